@@ -68,8 +68,7 @@ def _runtimes(layout: Layout, settings: Settings) -> list[Component]:
 def store(layout: Layout, settings: Settings) -> Component:
     """The etcd-compatible store: the only member, or one of several."""
     address, peer = settings.address("store"), settings.store_peer
-    client, tls = f"https://{address}", layout.tls("store")
-    peer_tls = layout.tls(PEER) if settings.members else tls
+    client, tls = f"https://{address}", layout.tls(PEER)
     name = settings.node_name if settings.members else "default"
     argv = [
         *_module("raftstore"),
@@ -84,9 +83,9 @@ def store(layout: Layout, settings: Settings) -> Component:
         f"--key-file={tls.key}",
         f"--trusted-ca-file={tls.ca}",
         "--client-cert-auth",
-        f"--peer-cert-file={peer_tls.cert}",
-        f"--peer-key-file={peer_tls.key}",
-        f"--peer-trusted-ca-file={peer_tls.ca}",
+        f"--peer-cert-file={tls.cert}",
+        f"--peer-key-file={tls.key}",
+        f"--peer-trusted-ca-file={tls.ca}",
         "--peer-client-cert-auth",
     ]
     if not settings.began_here:
@@ -97,7 +96,7 @@ def store(layout: Layout, settings: Settings) -> Component:
 def apiserver(layout: Layout, settings: Settings) -> Component:
     """The cluster API."""
     server, client = layout.tls("apiserver"), layout.tls("apiserver-client")
-    urls, access = store_of(layout, settings, "apiserver-client")
+    urls, access = store_of(layout, settings)
     address = settings.address("apiserver")
     listens = list(dict.fromkeys([address, settings.at(settings.node_ip, "apiserver")]))  # others use the second
     argv = [

@@ -8,6 +8,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from ctl.lab.components import Component, Probe
 from ctl.lab.layout import Layout
+from ctl.lab.servers import store_tls
 from knarr.rpc.serving import TLS, open_channel
 
 RETRY_S = 0.05
@@ -56,6 +57,8 @@ async def is_healthy(component: Component, layout: Layout, timeout_s: float = AN
 
 
 def _tls(component: Component, layout: Layout) -> TLS | None:
+    if component.name == "store":
+        return store_tls(layout)
     return layout.admin_tls() if component.probe is Probe.GRPC_TLS else None
 
 

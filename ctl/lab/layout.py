@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 
 DEFAULT_STATE_DIR = Path("/var/lib/knarr")
 DEFAULT_RUN_DIR = Path("/run/knarr")
-PEER, STORE_CA = "store-peer", "store-ca"
-"""The certificates with which the store's members know each other: that of this machine's member, and their CA. It is
-apart from the cluster's CA, whose certificates nodes and users have, too."""
+PEER, STORE_CLIENT, STORE_CA = "store-peer", "store-client", "store-ca"
+"""The certificates of this machine's member of the store and of its clients, and their CA. The store has a CA of its
+own, because it gives every client all data, and nodes and users have certificates of the cluster's CA."""
 ETCD, ETCD_CA = "etcd", "etcd-ca"
 """The certificate for an etcd cluster that exists already, and the CA that signed its own."""
 
@@ -159,7 +159,7 @@ class Layout:
         """Certificate, key and CA of the component or user ``name``."""
         from knarr.rpc.serving import TLS
 
-        ca = {PEER: STORE_CA, ETCD: ETCD_CA}.get(name, "ca")
+        ca = {PEER: STORE_CA, STORE_CLIENT: STORE_CA, ETCD: ETCD_CA}.get(name, "ca")
         return TLS(cert=self.pki / f"{name}.crt", key=self.pki / f"{name}.key", ca=self.pki / f"{ca}.crt")
 
     def admin_tls(self) -> "TLS":

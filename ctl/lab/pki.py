@@ -1,4 +1,4 @@
-"""The cluster's certificates: a CA, and a certificate for each component with its identity in Kubernetes.
+"""The cluster's certificates: one for each component with its identity in Kubernetes, and the CAs of cluster and store.
 
 The API server's authorization uses CN as the user and O as the group. Keys are ECDSA P-256, files have mode 0600.
 ``ensure_pki`` may run at every start: it keeps certificates with the same CA and names that do not expire soon.
@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from ctl.lab.layout import PEER, STORE_CA
+from ctl.lab.layout import PEER, STORE_CA, STORE_CLIENT
 from ctl.lab.nodes import Node, nodes
 from ctl.lab.settings import Settings
 
@@ -40,13 +40,12 @@ class Identity:
 
 
 def identities(settings: Settings) -> list[Identity]:
-    """The identities of all components and of the admin."""
+    """The identities that the cluster's CA signs: those of the admin and of all components but the store."""
     here = ("localhost", "127.0.0.1")
     names = ("kubernetes", "kubernetes.default", "kubernetes.default.svc", "kubernetes.default.svc.cluster.local")
     api = tuple(dict.fromkeys((*here, *names, settings.kubernetes, settings.node_ip)))
     return [
         Identity("admin", "kubernetes-admin", "system:masters"),
-        *([] if settings.store else [_store(settings, here)]),
         Identity("apiserver", "kube-apiserver", server=True, hosts=api),
         Identity("apiserver-client", "kube-apiserver", "system:masters"),
         Identity("scheduler", "system:kube-scheduler", server=True, hosts=here),
@@ -57,8 +56,9 @@ def identities(settings: Settings) -> list[Identity]:
     ]
 
 
-def _store(settings: Settings, here: Sequence[str]) -> Identity:
-    return Identity("store", "knarr-store", server=True, hosts=tuple(dict.fromkeys((*here, settings.node_ip))))
+def _of_store(settings: Settings) -> list[Identity]:
+    hosts = tuple(dict.fromkeys(("localhost", "127.0.0.1", settings.node_ip)))
+    return [Identity(PEER, "knarr-store", server=True, hosts=hosts), Identity(STORE_CLIENT, "knarr-store-client")]
 
 
 def _kubelet(node: Node, here: Sequence[str]) -> Identity:
@@ -81,12 +81,27 @@ def ensure_pki(directory: Path, settings: Settings, now: datetime | None = None)
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     ca = _ensure_ca(directory, now)
     wanted = [(identity, ca) for identity in identities(settings)]
-    if settings.has_members:
-        peer = Identity(PEER, "knarr-store", server=True, hosts=(settings.node_ip,))
-        wanted.append((peer, _ensure_ca(directory, now, STORE_CA)))
+    if not settings.store:
+        store_ca = _ensure_ca(directory, now, STORE_CA)
+        wanted += [(identity, store_ca) for identity in _of_store(settings)]
     for identity, authority in wanted:
         if not _is_good(directory, identity, authority, now):
             _issue(directory, identity, authority, now)
+
+
+def exposed(directory: Path) -> list[Path]:
+    """The keys in ``directory`` whose mode lets others than their owner read or write them. Raises OSError."""
+    files = sorted(directory.iterdir()) if directory.is_dir() else []
+    return [path for path in files if path.suffix != ".crt" and path.is_file() and path.stat().st_mode & 0o077]
+
+
+def protect(directory: Path) -> list[Path]:
+    """Make ``directory`` and its keys private. Returns the keys that were not. Raises OSError."""
+    keys = exposed(directory)
+    for path in keys:
+        path.chmod(0o600)
+    directory.chmod(0o700)
+    return keys
 
 
 def ensure_key(file: Path) -> None:

@@ -1,14 +1,15 @@
-"""The API servers that a machine knows. Its kubelet keeps their list up to date, in a file."""
+"""How commands reach the API servers and the store. The kubelet keeps a file with all API servers up to date."""
 
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
-from ctl.lab.layout import Layout
-from ctl.lab.settings import PORTS, Settings
+from ctl.lab.layout import STORE_CLIENT, Layout
+from ctl.lab.settings import PORTS, Settings, store_of
 
 if TYPE_CHECKING:
     from control.client import Client
+    from knarr.rpc.tls import TLS
 
 
 def client_of(layout: Layout, settings: Settings, **options: Any) -> "Client":
@@ -21,6 +22,20 @@ def client_of(layout: Layout, settings: Settings, **options: Any) -> "Client":
         tls = layout.admin_tls()
         return Client("", login=Login(settings.joined, ca=tls.ca, cert=tls.cert, key=tls.key), **options)
     return Client(settings.address("apiserver"), tls=layout.admin_tls(), **options)
+
+
+def store_access(layout: Layout, settings: Settings) -> "tuple[list[str], TLS | None]":
+    """The URLs of the store that runs now, and the credentials that it takes."""
+    return store_of(layout, settings) if settings.store else ([f"https://{settings.store_client}"], store_tls(layout))
+
+
+def store_tls(layout: Layout) -> "TLS":
+    """The credentials for this machine's store. Until ``ctl upgrade``, that of an older version takes the admin's."""
+    from ctl.lab import processes  # here, since it loads asyncio
+
+    admin, process = layout.admin_tls(), processes.recorded(layout.pid_file("store"))
+    is_older = process is not None and f"--trusted-ca-file={admin.ca}" in processes.command_line(process.pid)
+    return admin if is_older else layout.tls(STORE_CLIENT)
 
 
 def api_servers(layout: Layout, settings: Settings) -> list[str]:

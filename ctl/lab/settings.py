@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from ctl.lab.errors import LabError
-from ctl.lab.layout import ETCD, Layout
+from ctl.lab.layout import ETCD, STORE_CLIENT, Layout
 from ctl.lab.lock import claim
 from ctl.lab.reservations import is_reserved
 
@@ -227,11 +227,10 @@ def read_settings(layout: Layout) -> Settings:
         ) from err
 
 
-def store_of(layout: Layout, settings: Settings, identity: str = "admin") -> "tuple[list[str], TLS | None]":
-    """The URLs at which clients of the store reach it, and their credentials. Pure. ``identity``: who uses a store of
-    our own."""
+def store_of(layout: Layout, settings: Settings) -> "tuple[list[str], TLS | None]":
+    """The URLs at which clients of the store reach it, and their credentials. Pure."""
     if not settings.store:
-        return [f"https://{settings.store_client}"], layout.tls(identity)
+        return [f"https://{settings.store_client}"], layout.tls(STORE_CLIENT)
     return settings.store.split(","), layout.tls(ETCD) if settings.store.startswith("https:") else None
 
 

@@ -34,7 +34,7 @@ from ctl.lab.layout import Layout
 from ctl.lab.lock import exclusive
 from ctl.lab.nodes import Node, nodes
 from ctl.lab.patience import patiently
-from ctl.lab.pki import ensure_key, ensure_pki
+from ctl.lab.pki import ensure_key, ensure_pki, protect
 from ctl.lab.ports import check_network, check_room
 from ctl.lab.processes import find, log_tail
 from ctl.lab.room import check_ranges
@@ -236,6 +236,8 @@ def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Compone
         with supervision.present(layout):
             if not settings.joined:  # else another machine's cluster has signed the certificates
                 ensure_pki(layout.pki, settings)
+            if keys := protect(layout.pki):
+                say(f"warning: only root may read these keys now, but others could: {', '.join(map(str, keys))}")
             if settings.wireguard:
                 wireguard.ensure_key(layout.wireguard_key)
             if settings.tokens:
@@ -250,6 +252,8 @@ def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Compone
                 write_configs(layout, settings)
             supervision.warm(layout, [*absent, *old])
             asyncio.run(_converge(layout, settings, say, old))
+            for name in ("store.crt", "store.key"):  # the store of older versions had them, and nothing renews them
+                (layout.pki / name).unlink(missing_ok=True)
             write_configs(layout, settings)
             supervision.keep(layout, settings, wanted)
     except* LabError as group:

@@ -14,7 +14,7 @@ from ctl.lab.converge import STOP_GRACE_S, Say, changed_flags, converge, settled
 from ctl.lab.errors import LabError
 from ctl.lab.hold import held
 from ctl.lab.layout import Layout
-from ctl.lab.servers import api_servers
+from ctl.lab.servers import api_servers, store_tls
 from ctl.lab.settings import Settings
 from knarr.ours import HOME, NAMES
 
@@ -50,15 +50,15 @@ def _changed_at() -> float:
     return max(path.stat().st_ctime for path in files)
 
 
-def steps(old: Sequence[Component], everyone: Sequence[Component], has_others: bool) -> list[list[Component]]:
+def steps(old: Sequence[Component], everyone: Sequence[Component], together: bool) -> list[list[Component]]:
     """The components to replace, and which of them together. Pure.
 
-    ``has_others``: there are other API servers. Then this machine's stops before its store does, so that clients go on
-    at another one at once. Otherwise it stays, and lets them wait for the store.
+    ``together``: the API server stops before its store does, so that clients go on at another one at once, or because
+    it could not reach the new store. Otherwise it stays, and lets them wait for the store.
     """
     found: list[list[Component]] = []
     for component in old:
-        if component.name == "store" and has_others:
+        if component.name == "store" and together:
             found.append([component, *(each for each in everyone if each.name == "apiserver")])
         elif not any(component in step for step in found):
             found.append([component])
@@ -73,7 +73,8 @@ async def renew(layout: Layout, settings: Settings, old: Sequence[Component], sa
     from there.
     """
     everyone = components(layout, settings)
-    for step in steps(old, everyone, len(api_servers(layout, settings)) > 1):
+    together = len(api_servers(layout, settings)) > 1 or store_tls(layout) == layout.admin_tls()
+    for step in steps(old, everyone, together):
         others = [each for each in everyone if each not in step and processes.find(each, layout)]
         supervision.keep(layout, settings, others)  # else the supervisor would restart the old ones
         running = [(each, process) for each in step if (process := processes.find(each, layout))]

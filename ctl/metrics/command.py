@@ -8,6 +8,7 @@ from ctl import cli
 from ctl.context import Context
 from ctl.errors import CtlError, Failure
 from ctl.lab.components import components
+from ctl.lab.servers import store_tls
 from ctl.lab.settings import read_settings
 from ctl.metrics.targets import scrape_config, targets
 
@@ -27,14 +28,15 @@ def metrics(context: Context, component: str, prometheus: bool, grafana: bool) -
     layout = context.layout
     found = [*targets(components(layout, read_settings(layout)))]
     if prometheus:
-        return cli.echo(scrape_config(found, layout.admin_tls()), nl=False)
+        return cli.echo(scrape_config(found, layout.admin_tls(), store_tls(layout)), nl=False)
     chosen = [each for each in found if component in ("", each.component)]
     if not chosen:
         raise CtlError(
             f"no component {component!r} has metrics: use one of {', '.join({e.component: 0 for e in found})}"
         )
-    tls, failed = layout.admin_tls().client_context(("http/1.1",)), False
+    failed = False
     for each in chosen:
+        tls = (store_tls(layout) if each.job == "store" else layout.admin_tls()).client_context(("http/1.1",))
         cli.echo(f"# {each.component}: {each.url}")
         try:
             with urlopen(each.url, timeout=TIMEOUT_S, context=tls if each.secure else None) as answer:

@@ -39,14 +39,15 @@ def targets(components: Iterable[Component]) -> Iterator[Target]:
             yield Target(each.name.replace(KUBELET, RUNTIME), RUNTIME, each.address, "/metrics/runtime", True)
 
 
-def scrape_config(found: Iterable[Target], tls: TLS) -> str:
-    """A configuration file for Prometheus. ``tls`` has the files with which it logs in."""
+def scrape_config(found: Iterable[Target], tls: TLS, store_tls: TLS) -> str:
+    """A configuration file for Prometheus. It logs in with ``store_tls`` at the store, and with ``tls`` elsewhere."""
     jobs: dict[tuple[str, str], Any] = {}
-    files = {"ca_file": str(tls.ca), "cert_file": str(tls.cert), "key_file": str(tls.key)}
     for each in found:
+        login = store_tls if each.job == "store" else tls
+        files = {"ca_file": str(login.ca), "cert_file": str(login.cert), "key_file": str(login.key)}
         name = f"{each.job}-cadvisor" if each.path.endswith("cadvisor") else each.job
         job = {"job_name": name, "metrics_path": each.path, "scheme": each.url.partition(":")[0]}
-        job = jobs.setdefault((each.job, each.path), {**job, **({"tls_config": {**files}} if each.secure else {})})
+        job = jobs.setdefault((each.job, each.path), {**job, **({"tls_config": files} if each.secure else {})})
         targets = job.setdefault("static_configs", [{"targets": []}])
         targets[0]["targets"].append(each.address)
     return dump({"global": {"scrape_interval": "15s"}, "scrape_configs": [*jobs.values()]})

@@ -6,7 +6,8 @@ from pathlib import Path
 import protos
 from ctl import cli
 from ctl.context import Context
-from ctl.lab.settings import read_settings, store_of
+from ctl.lab.servers import store_access
+from ctl.lab.settings import read_settings
 
 
 @cli.command()
@@ -14,7 +15,7 @@ def env(context: Context) -> None:
     """Print endpoints and credentials as shell variables: eval "$(ctl env)"; etcdctl get --prefix /registry."""
     layout = context.layout
     settings, tls = read_settings(layout), layout.admin_tls()
-    store, access = store_of(layout, settings)
+    store, access = store_access(layout, settings)
     variables = {
         "KNARR_STATE_DIR": str(layout.state_dir),
         "ETCDCTL_API": "3",

@@ -70,7 +70,7 @@ class Etcd:
 
     def start(self, *names: str) -> None:
         cluster = ",".join(f"{name}={url}" for name, url in self.peers.items())
-        files = {"cert": "store.crt", "key": "store.key", "trusted-ca": "ca.crt"}
+        files = {"cert": "apiserver.crt", "key": "apiserver.key", "trusted-ca": "ca.crt"}
         tls = [f"--{peer}{name}-file={self.pki / file}" for peer in ("", "peer-") for name, file in files.items()]
         for name in names:
             client, peer = self.clients[name], self.peers[name]

@@ -80,7 +80,7 @@ def test_members_of_the_store_trust_no_certificate_of_a_node(tmp_path: Path) -> 
     own.verify_directly_issued_by(authority)
     assert authority.public_key() != clusters.public_key()
     hosts = own.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    assert hosts.get_values_for_type(x509.IPAddress) == [ipaddress.ip_address("192.0.2.1")]
+    assert ipaddress.ip_address("192.0.2.1") in hosts.get_values_for_type(x509.IPAddress)
     assert f"--peer-trusted-ca-file={tmp_path}/pki/store-ca.crt" in components.store(Layout(tmp_path), FIRST).argv
 
 

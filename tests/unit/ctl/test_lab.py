@@ -23,7 +23,7 @@ from ctl.lab.errors import LabError
 from ctl.lab.layout import Layout
 from ctl.lab.nodes import nodes
 from ctl.lab.offset import free_offset, give_back
-from ctl.lab.pki import ensure_key, ensure_pki, identities
+from ctl.lab.pki import ensure_key, ensure_pki, exposed, identities, protect
 from ctl.lab.settings import Settings, check, free_network, node_name_of, read_settings, settle, write_settings
 
 OFFSETS = range(11_000, 23_000, 200)
@@ -265,6 +265,14 @@ def test_keys_are_for_their_owner_only(tmp_path: Path) -> None:
     assert {stat.S_IMODE(path.stat().st_mode) for path in (tmp_path / "pki").iterdir()} == {0o600}
 
 
+def test_keys_that_others_can_read_become_private(tmp_path: Path) -> None:
+    ensure_pki(tmp_path, SETTINGS)
+    for name, mode in (("ca.key", 0o644), ("admin.key", 0o640), ("ca.crt", 0o644), (".", 0o755)):
+        (tmp_path / name).chmod(mode)
+    assert protect(tmp_path) == [tmp_path / "admin.key", tmp_path / "ca.key"]
+    assert not exposed(tmp_path) and stat.S_IMODE(tmp_path.stat().st_mode) == 0o700
+
+
 def test_what_is_still_right_is_kept(tmp_path: Path) -> None:
     ensure_pki(tmp_path, SETTINGS)
     before = {path: path.read_bytes() for path in tmp_path.iterdir()}
@@ -277,7 +285,7 @@ def test_a_new_node_address_renews_only_who_answers_to_it(tmp_path: Path) -> Non
     before = {path.stem: path.read_bytes() for path in tmp_path.glob("*.crt")}
     ensure_pki(tmp_path, replace(SETTINGS, node_ip="192.0.2.8"))
     after = {path.stem: path.read_bytes() for path in tmp_path.glob("*.crt")}
-    assert {name for name in after if after[name] != before[name]} == {"kubelet", "apiserver", "store"}
+    assert {name for name in after if after[name] != before[name]} == {"kubelet", "apiserver", "store-peer"}
 
 
 def test_certificates_are_renewed_before_they_expire(tmp_path: Path) -> None:
@@ -291,9 +299,9 @@ def test_certificates_are_renewed_before_they_expire(tmp_path: Path) -> None:
 @pytest.mark.parametrize("damage", [b"", b"not a certificate"])
 def test_a_damaged_pair_is_made_anew(tmp_path: Path, damage: bytes) -> None:
     ensure_pki(tmp_path, SETTINGS)
-    (tmp_path / "store.crt").write_bytes(damage)
+    (tmp_path / "proxy.crt").write_bytes(damage)
     ensure_pki(tmp_path, SETTINGS)
-    certificate(tmp_path, "store").verify_directly_issued_by(certificate(tmp_path, "ca"))
+    certificate(tmp_path, "proxy").verify_directly_issued_by(certificate(tmp_path, "ca"))
 
 
 def test_a_signing_key_stays_for_what_it_signed(tmp_path: Path) -> None:

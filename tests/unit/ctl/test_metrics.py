@@ -15,15 +15,17 @@ from ctl.metrics.targets import scrape_config, targets
 def test_prometheus_gets_every_component_and_logs_in_where_it_must() -> None:
     layout = Layout(Path("/state"))
     found = targets(components(layout, Settings("vm", "192.0.2.7", nodes=2)))
+    logins = layout.admin_tls(), layout.tls("store-client")
     jobs: dict[str, Any] = {
-        job["job_name"]: job for job in yaml.safe_load(scrape_config(found, layout.admin_tls()))["scrape_configs"]
+        job["job_name"]: job for job in yaml.safe_load(scrape_config(found, *logins))["scrape_configs"]
     }
     assert {*jobs} == {
         *("registry", "cri_runtime", "store", "apiserver", "scheduler", "controllers", "proxy"),
         *("kubelet", "kubelet-cadvisor"),
     }
     assert jobs["store"]["static_configs"] == [{"targets": ["127.0.0.1:2379"]}]
-    assert jobs["store"]["tls_config"]["key_file"] == "/state/pki/admin.key"
+    assert jobs["store"]["tls_config"]["key_file"] == "/state/pki/store-client.key"
+    assert jobs["apiserver"]["tls_config"]["key_file"] == "/state/pki/admin.key"
     assert jobs["scheduler"]["scheme"] == "http" and "tls_config" not in jobs["scheduler"]
     assert len(jobs["kubelet"]["static_configs"][0]["targets"]) == 2
     assert jobs["kubelet-cadvisor"]["metrics_path"] == "/metrics/cadvisor"

@@ -76,6 +76,6 @@ def test_a_machine_that_is_silent_is_not_being_upgraded_any_more() -> None:
 def test_an_api_server_stops_before_its_store_if_there_are_others() -> None:
     names = ("cri_runtime", "store", "apiserver", "scheduler")
     runtime, store, apiserver, scheduler = everyone = [Component(name, [], "", Probe.GRPC) for name in names]
-    assert steps(everyone, everyone, has_others=True) == [[runtime], [store, apiserver], [scheduler]]
-    assert steps([store], everyone, has_others=True) == [[store, apiserver]], "it has been replaced before"
-    assert steps(everyone, everyone, has_others=False) == [[each] for each in everyone]
+    assert steps(everyone, everyone, together=True) == [[runtime], [store, apiserver], [scheduler]]
+    assert steps([store], everyone, together=True) == [[store, apiserver]], "it has been replaced before"
+    assert steps(everyone, everyone, together=False) == [[each] for each in everyone]
