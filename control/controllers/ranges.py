@@ -1,6 +1,7 @@
 """Give each node a range of pod addresses that no other node has. ``free_range`` is pure.
 
 The range is written to the node's ``spec.podCIDR``, from where the kubelet takes it to the container runtime.
+Ranges go round, as in Kubernetes. The pods of a deleted node stay endpoints for a while, and its machine may come back.
 """
 
 import logging
@@ -8,6 +9,7 @@ import re
 from collections.abc import Iterable
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network
+from itertools import chain
 
 from control.api import meta
 from control.client import errors
@@ -21,10 +23,13 @@ PREFIX_LENGTH = 24
 
 
 def free_range(cluster: IPv4Network, taken: Iterable[str]) -> str | None:
-    """The first range of the cluster's network that overlaps none of ``taken``; None if there is none left."""
+    """The range of the cluster's network that follows the highest of ``taken``, or else the first that overlaps none of
+    them. None if there is none left."""
     length = max(PREFIX_LENGTH, cluster.prefixlen)
     used = {number for cidr in taken for number in _numbers(cidr, length)}
-    number = next((number for number in _numbers(str(cluster), length) if number not in used), None)
+    every = _numbers(str(cluster), length)
+    highest = max((number for number in used if number in every), default=every.start)
+    number = next((number for number in chain(range(highest, every.stop), every) if number not in used), None)
     return None if number is None else f"{IPv4Address(number << 32 - length)}/{length}"
 
 
@@ -51,30 +56,41 @@ class RangeController(Controller):
         super().__init__(env)
         self._cluster = IPv4Network(cluster_cidr)
         self._nodes = env.informer(core.Node)
-        self._nodes.add_handler(self.enqueue_either)
+        self._nodes.add_handler(self._changed)
         self._given: dict[str, str] = {}
+        self._released: dict[str, None] = {}
+        """The ranges of deleted nodes, the oldest first. A node gets one of them only if no other is left."""
         self._is_full = False
         """Whether no range was left, and no node has gone since."""
+
+    def _changed(self, old: core.Node | None, new: core.Node | None) -> None:
+        if old is not None and (new is None or new.metadata.uid != old.metadata.uid):
+            if cidr := self._given.pop(old.metadata.name, old.spec.podCIDR):
+                self._released[cidr] = None
+            self._is_full = False
+        self.enqueue_either(old, new)
 
     async def sync(self, key: str) -> None:
         """Give ranges to all nodes that have none, in the order of their names. ``key`` is a node that changed."""
         changed = self._nodes.get(key)
-        if changed is None:
-            self._given.pop(key, None)  # its range is free for another node
-            self._is_full = False
-        elif changed.spec.podCIDR or key in self._given or self._is_full:
+        if changed is not None and (changed.spec.podCIDR or key in self._given or self._is_full):
             return
         nodes = {node.metadata.name: node for node in self._nodes.list()}
         waiting = [name for name, node in nodes.items() if not node.spec.podCIDR and name not in self._given]
         for name in sorted(waiting, key=in_order):
             taken = [node.spec.podCIDR for node in nodes.values() if node.spec.podCIDR]
-            cidr = free_range(self._cluster, [*taken, *self._given.values()])
+            cidr = self._next([*taken, *self._given.values()])
             if cidr is None:
                 told = f"No range is left in {self._cluster}: remove nodes that no longer exist."
                 self.recorder.warning(nodes[name], "CIDRNotAvailable", told)
                 self._is_full = True
                 return
             await self._give(nodes[name], cidr)
+
+    def _next(self, taken: list[str]) -> str | None:
+        while (cidr := free_range(self._cluster, [*taken, *self._released])) is None and self._released:
+            del self._released[next(iter(self._released))]
+        return cidr
 
     async def _give(self, node: core.Node, cidr: str) -> None:
         changed: core.Node = meta.copy_of(node)
@@ -84,5 +100,6 @@ class RangeController(Controller):
             await self.client.update(changed)
         except errors.NotFound:
             return
-        self._given[node.metadata.name] = cidr
+        if (now := self._nodes.get(node.metadata.name)) is not None and now.metadata.uid == node.metadata.uid:
+            self._given[node.metadata.name] = cidr
         log.info("node got a range of pod addresses", extra={"node": node.metadata.name, "cidr": cidr})

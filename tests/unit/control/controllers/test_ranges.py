@@ -10,10 +10,11 @@ from control.controllers.ranges import RangeController, free_range, in_order
 from protos.k8s import core_v1_pb2 as core
 
 
-def test_the_first_free_range_is_given() -> None:
+def test_the_range_after_the_highest_is_given_and_then_the_first_free_one() -> None:
     cluster = IPv4Network("10.1.0.0/22")
     assert free_range(cluster, []) == "10.1.0.0/24"
-    assert free_range(cluster, ["10.1.0.0/24", "10.1.2.0/25"]) == "10.1.1.0/24"
+    assert free_range(cluster, ["10.1.0.0/24", "10.1.2.0/25"]) == "10.1.3.0/24"
+    assert free_range(cluster, ["10.1.0.0/24", "10.1.3.0/24", "10.2.0.0/24"]) == "10.1.1.0/24"
     assert free_range(cluster, ["10.1.0.0/23", "10.1.2.0/23"]) is None
     assert free_range(IPv4Network("10.1.0.0/26"), []) == "10.1.0.0/26"
 
@@ -45,3 +46,23 @@ async def test_no_two_nodes_get_the_same_range(client: Client, until: Any) -> No
         await until(replaced)
         for task in running:
             task.cancel()
+
+
+async def test_the_range_of_a_deleted_node_is_given_again_when_no_other_is_left(client: Client, until: Any) -> None:
+    env = Environment(client)
+    controller = RangeController(env, "10.1.0.0/22")
+
+    async def has_range() -> bool:
+        return bool((await client.get(core.Node, "replaced")).spec.podCIDR)
+
+    given = []
+    async with asyncio.TaskGroup() as tasks:
+        running = [tasks.create_task(env.run()), tasks.create_task(controller.run())]
+        for _ in range(6):
+            await client.create(core.Node(metadata={"name": "replaced"}))
+            await until(has_range)
+            given.append((await client.get(core.Node, "replaced")).spec.podCIDR)
+            await client.delete(core.Node, "replaced")
+        for task in running:
+            task.cancel()
+    assert given == [f"10.1.{number}.0/24" for number in (0, 1, 2, 3, 0, 1)]
