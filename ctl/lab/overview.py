@@ -40,6 +40,8 @@ class Machine:
     member: Member | None = None
     member_name: str = ""
     """The name of its member, if that is known."""
+    is_unread: bool = False
+    """Whether no API server listed the nodes. The machine may have one although ``node`` is None."""
 
     @property
     def name(self) -> str:
@@ -53,20 +55,22 @@ class Machine:
 
 
 def machines(
-    nodes: Iterable[Any], members: Mapping[str, Member | None], names: Mapping[str, str] | None = None
+    nodes: Iterable[Any] | None, members: Mapping[str, Member | None], names: Mapping[str, str] | None = None
 ) -> list[Machine]:
     """All machines. ``members`` has the host of each known API server, with None for one that does not answer.
 
-    ``names``: what the members at these hosts are called.
+    ``names``: what the members at these hosts are called. ``nodes`` is None if they could not be read.
     """
     found, left = list[Machine](), dict(members)
-    for node in sorted(nodes, key=lambda node: (machine_of(node), node.metadata.name)):
+    for node in sorted(nodes or (), key=lambda node: (machine_of(node), node.metadata.name)):
         address = machine_of(node)
         is_first = all(each.address != address for each in found)  # a machine may play several nodes
         role = is_first and (address in members or CONTROL_PLANE in node.metadata.labels)
         found.append(Machine(address, node, role, left.pop(address, None)))
     called = names or {}
-    return found + [Machine(address, None, True, member, called.get(address, "")) for address, member in left.items()]
+    return found + [
+        Machine(address, None, True, member, called.get(address, ""), nodes is None) for address, member in left.items()
+    ]
 
 
 def leader_of(everyone: Iterable[Machine]) -> Member | None:
@@ -116,6 +120,8 @@ def advice(everyone: Sequence[Machine]) -> Iterator[str]:
     planes = [each for each in everyone if each.is_control_plane]
     is_apart = any(each.member and each.member.is_apart for each in planes)
     yield from (_about_etcd if is_apart else _about_members)(planes)
+    if any(each.is_unread for each in everyone):
+        yield "no API server listed the nodes in time, so the table lacks them"
     if len({release_of(each.node) for each in everyone if each.node is not None and is_ours(each.node)}) > 1:
         yield (
             "the machines run different versions of knarr: install the same on all, and run 'ctl upgrade' on one after "
@@ -135,10 +141,15 @@ def _about_etcd(planes: Sequence[Machine]) -> Iterator[str]:
         yield "etcd has no leader, so the cluster refuses changes: more than half of etcd's members must run"
     for each in planes:
         if each.member is None:
-            yield (
-                f"{each.name} does not answer: start it ('ctl up' there). If the machine is lost for good, run "
-                f"'ctl delete node {each.name}'"
-            )
+            yield _about_silent(each)
+
+
+def _about_silent(plane: Machine, afterwards: str = "") -> str:
+    """A control plane that does not answer here. It may be deleted only if its name is known."""
+    start = f"{plane.name} does not answer: start it ('ctl up' there)"
+    if plane.node is None and not plane.member_name:
+        return start
+    return f"{start}. If the machine is lost for good, run 'ctl delete node {plane.name}'{afterwards}"
 
 
 def _about_members(planes: Sequence[Machine]) -> Iterator[str]:
@@ -152,19 +163,13 @@ def _about_members(planes: Sequence[Machine]) -> Iterator[str]:
             f"must run and reach each other. Start {names} ('ctl up' there), or check the network"
         )
     for each in silent if leader else ():
-        yield (
-            f"{each.name} does not answer: start it ('ctl up' there). If the machine is lost for good, run "
-            f"'ctl delete node {each.name}', and let another join as a control plane"
-        )
+        yield _about_silent(each, ", and let another join as a control plane")
     for each in planes if leader else ():
         if each.member and leader and each.member.leader != leader.id:
             yield f"{each.name} is cut off from the other control planes: check the network between them"
         elif each.member and leader and leader.applied_index - each.member.applied_index > LAG_MAX:
             yield f"{each.name} is behind with its copy of the store: check the speed of its disk and network"
-        elif each.member and each.member_name and each.node is None:
-            yield (
-                f"{each.name} has a copy of the store, but no node, since somebody deleted that: 'ctl up' there brings "
-                "the node back, 'ctl leave' there takes the copy out"
-            )
+        elif each.member and each.member_name and each.node is None and not each.is_unread:
+            yield f"{each.name} has a copy of the store, but no node at {each.address}: 'ctl up' there registers it"
     if len(planes) == 2 and not silent:
         yield "the cluster needs both of its control planes: let a third one join ('ctl token create --control-plane')"

@@ -2,8 +2,9 @@
 
 import asyncio
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -61,19 +62,27 @@ def status(context: Context) -> None:
 
 async def machines(layout: Layout) -> list[overview.Machine]:
     """All machines of the cluster, as far as its API servers answer."""
-    from control.client import errors
-    from protos.k8s import core_v1_pb2 as core
-
     settings = read_settings(layout)
     servers = api_servers(layout, settings)
-    members = asyncio.gather(*(_member(layout, server) for server in servers))
-    nodes: list[core.Node] = []
-    with suppress(errors.ApiError, OSError):
-        async with client_of(layout, settings, timeout_s=ANSWER_S) as client:
-            nodes = (await client.list(core.Node, label_selector=f"!{HOLLOW}")).items
+    members = await asyncio.gather(*(_member(layout, server) for server in servers))
+    working = [server for server, member in zip(servers, members, strict=True) if member and member.leader]
+    nodes = await _nodes(layout, settings, working)
     hosts = [server.rpartition(":")[0].strip("[]") for server in servers]
-    names = await _names(layout, settings) if {*hosts} - {machine_of(node) for node in nodes} else {}
-    return overview.machines(nodes, dict(zip(hosts, await members, strict=True)), names)
+    names = await _names(layout, settings) if {*hosts} - {machine_of(node) for node in nodes or ()} else {}
+    return overview.machines(nodes, dict(zip(hosts, members, strict=True)), names)
+
+
+async def _nodes(layout: Layout, settings: Settings, working: Sequence[str]) -> Sequence[Any] | None:
+    """The nodes, from the first API server that lists them; None if none does. ``working``: those with a leader."""
+    from control.client import Client, errors
+    from protos.k8s import core_v1_pb2 as core
+
+    clients = [partial(Client, server, layout.admin_tls()) for server in working]
+    for connect in clients or [partial(client_of, layout, settings)]:
+        with suppress(errors.ApiError, OSError):
+            async with connect(timeout_s=ANSWER_S) as client:
+                return (await client.list(core.Node, label_selector=f"!{HOLLOW}")).items
+    return None
 
 
 async def _names(layout: Layout, settings: Settings) -> dict[str, str]:

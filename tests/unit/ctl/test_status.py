@@ -83,3 +83,14 @@ def test_machines_with_different_versions_are_told() -> None:
     nodes[0].metadata.annotations[RELEASE] = "0.1.0+abc"
     [sentence] = advice(machines(nodes, {A: Member(1, 1, 1, 1)}))
     assert sentence.startswith("the machines run different versions")
+
+
+def test_nodes_that_could_not_be_read_do_not_count_as_deleted() -> None:
+    healthy = {A: Member(1, 1, 1, 1), B: Member(2, 1, 1, 1), C: Member(3, 1, 1, 1)}
+    [sentence] = advice(machines(None, healthy, {A: "a", B: "b", C: "c"}))
+    assert sentence.startswith("no API server listed the nodes")
+
+
+def test_nobody_is_advised_to_delete_a_machine_whose_name_is_unknown() -> None:
+    sentences = [*advice(machines(None, {A: Member(1, 1, 1, 1), B: Member(2, 1, 1, 1), C: None}))]
+    assert sentences[0] == f"{C} does not answer: start it ('ctl up' there)"
