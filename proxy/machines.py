@@ -21,15 +21,20 @@ RETRY_S = 5.0
 ZONE = "topology.kubernetes.io/zone"
 
 
-def split(nodes: Iterable[Node], is_local: Callable[[str], bool]) -> tuple[list[Machine], list[Machine]]:
-    """(nodes of this machine, nodes of others), of those that have an address and a range of pod addresses."""
+def split(nodes: Iterable[Node], is_local: Callable[[str], bool], own: str = "") -> tuple[list[Machine], list[Machine]]:
+    """(nodes of this machine, nodes of others), of those that have an address and a range of pod addresses.
+
+    The node named ``own`` is on this machine, as are those with the same address. The machine may have another by now.
+    """
     here: list[Machine] = []
     others: list[Machine] = []
-    for node in sorted(nodes, key=lambda node: node.metadata.name):
+    nodes = sorted(nodes, key=lambda node: node.metadata.name)
+    home = next((machine_of(node) for node in nodes if node.metadata.name == own), "")
+    for node in nodes:
         address = machine_of(node)
         if address and node.spec.podCIDR:
             door = node.metadata.annotations.get(TUNNEL, "")
-            (here if is_local(address) else others).append(Machine(address, node.spec.podCIDR, door))
+            (here if address == home or is_local(address) else others).append(Machine(address, node.spec.podCIDR, door))
     return here, others
 
 
@@ -39,6 +44,7 @@ def is_local(address: str) -> bool:
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
         try:
             probe.bind((address, 0))
+            probe.connect(probe.getsockname())  # with ip_nonlocal_bind, only this fails
         except OSError:
             return False
     return True
@@ -48,7 +54,8 @@ class MachineRoutes:
     """Keeps routes to the pods of all other machines, and tells ``addresses`` which machines are ready.
 
     ``cluster`` tells the tunnels of several clusters apart. ``place`` gets the nodes of this machine, and the
-    ranges of all other nodes' pods. ``key``: that of this machine, if the cluster encrypts.
+    ranges of all other nodes' pods. ``key``: that of this machine, if the cluster encrypts. ``node``: the name of
+    its first node.
     """
 
     def __init__(
@@ -58,17 +65,24 @@ class MachineRoutes:
         addresses: LanAddresses,
         place: Callable[[Sequence[Site], Collection[str]], None] = lambda *_: None,
         key: Key | None = None,
+        node: str = "",
     ) -> None:
-        self._place = place
+        self._place, self._node = place, node
         self._addresses = addresses
         self._nodes = Informer(client, Node)
         self._wake = asyncio.Event()
         self._routes = PodRoutes(cluster, key)
+        self._matched: tuple[list[Machine], list[Machine]] | None = None
 
     def _node_changed(self, old: Node | None, new: Node | None) -> None:
         """Look at all nodes again, but not for the heartbeat of one."""
         if _facts(old) != _facts(new):
             self._wake.set()
+
+    def renew(self) -> None:
+        """Look at the kernel's routes again, since they have changed."""
+        self._matched = None
+        self._wake.set()
 
     async def run(self) -> None:
         """Follow the nodes until cancelled, then remove the routes."""
@@ -76,7 +90,6 @@ class MachineRoutes:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._nodes.run(), name="nodes")
             await self._nodes.synced()
-            done: tuple[list[Machine], list[Machine]] | None = None
             try:
                 while True:
                     self._wake.clear()
@@ -84,17 +97,19 @@ class MachineRoutes:
                     ready = (node for node in nodes if meta.condition_is(node.status.conditions, "Ready"))
                     homes = {node.metadata.name: machine_of(node) for node in nodes}
                     self._addresses.follow([machine_of(node) for node in ready], homes)
-                    wanted = split(nodes, is_local)
+                    wanted = split(nodes, is_local, self._node)
                     ours = {machine.address for machine in wanted[0]}
                     sites = [_site(node) for node in nodes if homes[node.metadata.name] in ours]
                     self._place(sites, [machine.pod_cidr for machine in wanted[1]])
-                    if wanted != done:
-                        done = wanted if await asyncio.to_thread(self._routes.match, *wanted) else None
+                    if wanted != self._matched:
+                        self._matched = wanted
+                        if not await asyncio.to_thread(self._routes.match, *wanted):
+                            self._matched = None
                     with suppress(TimeoutError):
-                        async with asyncio.timeout(RETRY_S if done is None else None):
+                        async with asyncio.timeout(RETRY_S if self._matched is None else None):
                             await self._wake.wait()
             finally:
-                if done is None or done[1]:
+                if self._matched is None or self._matched[1]:
                     await asyncio.to_thread(self._routes.match, [], [])
 
 
@@ -107,8 +122,9 @@ def _site(node: Node) -> Site:
     return Site(node.metadata.name, zone_of(node), node.spec.podCIDR)
 
 
-def _facts(node: Node | None) -> tuple[str, str, str, bool] | None:
+def _facts(node: Node | None) -> tuple[str, str, str, str, bool] | None:
     """What the routes depend on; None for a node that is gone, or has no machine."""
     if node is None or not (machine := machine_of(node)):
         return None
-    return machine, node.spec.podCIDR, zone_of(node), meta.condition_is(node.status.conditions, "Ready")
+    is_ready = meta.condition_is(node.status.conditions, "Ready")
+    return machine, node.spec.podCIDR, zone_of(node), node.metadata.annotations.get(TUNNEL, ""), is_ready

@@ -10,18 +10,18 @@ Source: ip-route(8), ip-link(8) vxlan; flannel's page "Backends" for the address
 import logging
 import socket
 import zlib
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
-from knarr.linux.netlink import NLM_F_DUMP, Netlink, Request
-from proxy.wireguard import Key, Tunnel, own_address, peers_of
+from proxy import routes
+from proxy.wireguard import Key, Tunnel, mtu_towards, own_address, peers_of
 
 log = logging.getLogger(__name__)
 
 RTPROT_PODS = 76
 """``rtm_protocol`` of our routes. Those that a killed predecessor made are adopted or removed by it."""
-RTM_GETROUTE, PROTOCOL_AT = 26, 5
-"""The request for all routes, and where ``struct rtmsg`` has the ``rtm_protocol``."""
 VXLAN_PORT = 8472
 NTF_SELF = 2
 """The forwarding entry is one of the tunnel, not of a bridge that it may be in."""
@@ -58,49 +58,64 @@ class PodRoutes:
         self._device = f"knarrt{self._identifier:x}"
         self._encrypted = f"knarrw{self._identifier:x}"
         self._secure = Tunnel(self._encrypted, key) if key is not None else None
+        self._failures: dict[str, str] = {}  # what -> cause
 
     def match(self, here: list[Machine], others: list[Machine]) -> bool:
-        """Make the kernel's routes match. Returns False if one could not be made."""
-        if not others and not self._has_any():
+        """Make the kernel's routes match. Returns False if one could not be made.
+
+        A network that is attached to this machine keeps its route, whatever the nodes say.
+        """
+        present = routes.read()
+        attached = {route.network for route in present if route.protocol == routes.RTPROT_KERNEL}
+        others = [machine for machine in others if machine.pod_cidr not in attached]
+        has_tunnel = any(name in (self._device, self._encrypted) for _, name in socket.if_nameindex())
+        if not (others or has_tunnel or any(route.protocol == RTPROT_PODS for route in present)):
             return True
         from pyroute2 import IPRoute  # 12 MiB, which the proxy of a single machine saves
+
+        before, self._failures = self._failures, {}
+        with IPRoute() as kernel:
+            with self._trying("tunnel"):
+                self._remove(kernel, self._encrypted if self._secure is None else self._device)
+                if self._secure is None:
+                    self._lead(kernel, here, others)
+                else:
+                    others = self._lead_encrypted(kernel, self._secure, here, others)
+            with self._trying("old routes"):
+                self._forget(kernel, {machine.pod_cidr for machine in others})
+        for what, cause in self._failures.items() - before.items():
+            log.warning("pods on another machine cannot be reached", extra={"what": what, "cause": cause})
+        return not self._failures
+
+    @contextmanager
+    def _trying(self, what: str) -> Iterator[None]:
+        """Record a refusal of the kernel and go on. One machine without a route must not cost the others theirs."""
         from pyroute2.netlink.exceptions import NetlinkError
 
-        failed = False
-        with IPRoute() as kernel:
-            try:
-                if self._secure is None:
-                    self._remove(kernel, self._encrypted)
-                else:
-                    self._remove(kernel, self._device)
-                    others = self._lead_encrypted(kernel, self._secure, here, others)
-                    self._forget(kernel, {machine.pod_cidr for machine in others})
-                    return True
-                tunnelled = [each for each in others if self._is_far(kernel, each.address)]
-                tunnel = self._tunnel(kernel, here, tunnelled)
-                for machine in others:
-                    if machine in tunnelled:
-                        self._lead_through(kernel, tunnel, machine)
-                    else:
-                        kernel.route("replace", dst=machine.pod_cidr, gateway=machine.address, proto=RTPROT_PODS)
-            except (NetlinkError, OSError) as err:
-                log.warning("pods on another machine cannot be reached", extra={"cause": str(err)})
-                failed = True
-            self._forget(kernel, {machine.pod_cidr for machine in others})
-        return not failed
+        try:
+            yield
+        except (NetlinkError, OSError) as err:
+            self._failures[what] = str(err)
 
-    def _has_any(self) -> bool:
-        """Whether the kernel has a tunnel or routes, of a predecessor or from the time of other machines."""
-        if any(name in (self._device, self._encrypted) for _, name in socket.if_nameindex()):
-            return True
-        with Netlink() as kernel:
-            found = kernel.request(
-                Request(RTM_GETROUTE, NLM_F_DUMP, bytes([socket.AF_INET, *bytes(11)]), "read routes")
-            )
-        return any(route.payload[PROTOCOL_AT] == RTPROT_PODS for route in found)
+    def _lead(self, kernel: Any, here: list[Machine], others: list[Machine]) -> None:
+        """Send the packets for pods to their machine: directly on the same link, otherwise through the tunnel."""
+        far = []
+        for machine in others:
+            with self._trying(machine.address):
+                if self._is_far(kernel, machine.address):
+                    far.append(machine)
+                else:
+                    kernel.route("replace", dst=machine.pod_cidr, gateway=machine.address, proto=RTPROT_PODS)
+        if not far or not here:
+            return self._remove(kernel, self._device)
+        tunnel = self._tunnel(kernel, here[0], far[0])
+        for machine in far:
+            with self._trying(machine.address):
+                self._lead_through(kernel, tunnel, machine)
+        return None
 
     def _remove(self, kernel: Any, device: str) -> None:
-        """Remove the tunnel of a cluster that did or did not encrypt before."""
+        """Remove a tunnel, if it exists."""
         for index in kernel.link_lookup(ifname=device):
             kernel.link("del", index=index)
 
@@ -122,23 +137,20 @@ class PodRoutes:
         found = kernel.route("get", dst=address)[0]
         return found.get_attr("RTA_GATEWAY") is not None
 
-    def _tunnel(self, kernel: Any, here: list[Machine], far: list[Machine]) -> int:
-        """The index of our end of the tunnel, which exists while it is needed. 0 without one."""
-        found = kernel.link_lookup(ifname=self._device)
-        if not far or not here:
-            for device in found:
-                kernel.link("del", index=device)
-            return 0
-        if not found:
-            uplink = kernel.route("get", dst=far[0].address)[0].get_attr("RTA_OIF")
-            mtu = kernel.get_links(uplink)[0].get_attr("IFLA_MTU") - OVERHEAD_BYTES
-            own = {"vxlan_id": self._identifier, "vxlan_port": VXLAN_PORT, "vxlan_learning": False}
-            local = {"vxlan_local": here[0].address, "address": here[0].tunnel_mac, "mtu": mtu}
-            kernel.link("add", ifname=self._device, kind="vxlan", **own, **local)
-            found = kernel.link_lookup(ifname=self._device)
-            kernel.addr("add", index=found[0], address=here[0].tunnel_ip, prefixlen=32)
-            kernel.link("set", index=found[0], state="up")
-        index: int = found[0]
+    def _tunnel(self, kernel: Any, own: Machine, far: Machine) -> int:
+        """Make or adopt our end of the tunnel, and return its index. One with old addresses is replaced."""
+        for link in (kernel.get_links(index)[0] for index in kernel.link_lookup(ifname=self._device)):
+            local = link.get_nested("IFLA_LINKINFO", "IFLA_INFO_DATA", "IFLA_VXLAN_LOCAL")
+            if (local, link.get_attr("IFLA_ADDRESS")) != (own.address, own.tunnel_mac):
+                self._remove(kernel, self._device)
+        if not kernel.link_lookup(ifname=self._device):
+            vxlan = {"vxlan_id": self._identifier, "vxlan_port": VXLAN_PORT, "vxlan_learning": False}
+            kernel.link(
+                "add", ifname=self._device, kind="vxlan", vxlan_local=own.address, address=own.tunnel_mac, **vxlan
+            )
+        index: int = kernel.link_lookup(ifname=self._device)[0]
+        kernel.addr("replace", index=index, address=own.tunnel_ip, prefixlen=32)
+        kernel.link("set", index=index, state="up", mtu=mtu_towards(kernel, far.address) - OVERHEAD_BYTES)
         return index
 
     def _lead_through(self, kernel: Any, tunnel: int, machine: Machine) -> None:

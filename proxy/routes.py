@@ -4,18 +4,23 @@ Like ``ip route add local 10.96.0.0/16 dev lo``: packets to any address of the n
 a listener takes them or the kernel refuses them with RST. The routes have a protocol number of ours, so that we remove
 only routes that we (or a predecessor that was killed) created.
 
+Other programs change routes, too, and the kernel drops those of a link that goes down. ``follow`` reports both.
+
 Source: rtnetlink(7), linux/rtnetlink.h.
 """
 
+import asyncio
 import errno
 import logging
 import os
 import socket
 import struct
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
+from typing import NamedTuple
 
-from knarr.linux.netlink import NLM_F_CREATE, NLM_F_EXCL, Netlink, NetlinkError, Request, attr
+from knarr.linux.netlink import NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, Netlink, NetlinkError, Request, attr, parse_attrs
 
 log = logging.getLogger(__name__)
 
@@ -24,9 +29,23 @@ Network = IPv4Network | IPv6Network
 RTPROT_KNARR = 75
 """``rtm_protocol`` of our routes: not registered, not used by the routing daemons of rt_protos."""
 
-RTM_NEWROUTE, RTM_DELROUTE = 24, 25
+RTM_NEWROUTE, RTM_DELROUTE, RTM_GETROUTE = 24, 25, 26
+RTPROT_KERNEL, RTMGRP_IPV4_ROUTE = 2, 0x40
 RT_TABLE_LOCAL, RT_SCOPE_HOST, RTN_LOCAL = 255, 254, 2
 RTA_DST, RTA_OIF = 1, 4
+
+LOOK_S = 3.0
+"""How often to look at what changes without a notification, seconds: sysctls, and the routes of a link that is down."""
+SETTLED_S = 0.05
+"""How long to wait after a notification, seconds. A program that configures a link makes many changes."""
+
+
+class Route(NamedTuple):
+    """An IPv4 route of the kernel. ``protocol`` tells who made it. ``is_local``: it leads to this machine."""
+
+    network: str
+    protocol: int
+    is_local: bool
 
 
 class RouteError(OSError):
@@ -68,6 +87,14 @@ class AnyIPRoutes:
             except RouteError as err:
                 log.warning("service address is not reachable", extra={"cause": str(err)})
 
+    def renew(self) -> None:
+        """Make the routes again that somebody has removed."""
+        try:
+            for network in list(self._made):
+                self._make(network)
+        except RouteError as err:
+            log.warning("service address is not reachable", extra={"cause": str(err)})
+
     def make(self, address: str) -> None:
         """Make one address local. Raises RouteError."""
         self._make(ip_network(address))
@@ -93,6 +120,39 @@ class AnyIPRoutes:
     def _remove(self, network: Network) -> None:
         self._made.discard(network)
         _request(RTM_DELROUTE, 0, network)
+
+
+def read() -> list[Route]:
+    """Return the IPv4 routes of all tables."""
+    routes = []
+    for message in _dump():
+        address = socket.inet_ntoa(parse_attrs(message[12:]).get(RTA_DST, bytes(4)))
+        routes.append(Route(f"{address}/{message[1]}", message[5], message[7] == RTN_LOCAL))
+    return routes
+
+
+async def follow(*changed: Callable[[], None]) -> None:
+    """Call each of ``changed`` when the routes have changed, as they do with addresses and links. Until cancelled."""
+    loop, seen = asyncio.get_running_loop(), _dump()
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK) as notifications:
+        notifications.bind((0, RTMGRP_IPV4_ROUTE))
+        while True:
+            with suppress(OSError):  # TimeoutError, or ENOBUFS after too many notifications
+                async with asyncio.timeout(LOOK_S):
+                    await loop.sock_recv(notifications, 1)
+                seen = []
+                await asyncio.sleep(SETTLED_S)
+                while True:  # BlockingIOError ends it
+                    notifications.recv(1)
+            before, seen = seen, _dump()
+            for call in changed if seen != before else ():
+                call()
+
+
+def _dump() -> list[bytes]:
+    request = Request(RTM_GETROUTE, NLM_F_DUMP, bytes([socket.AF_INET, *bytes(11)]), "read routes")
+    with Netlink() as kernel:
+        return [message.payload for message in kernel.request(request)]
 
 
 def _request(kind: int, flags: int, network: Network) -> int:

@@ -26,6 +26,7 @@ from proxy.machines import MachineRoutes, is_local
 from proxy.outside import Outside
 from proxy.policy.enforcer import Enforcer
 from proxy.routes import AnyIPRoutes
+from proxy.routes import follow as follow_routes
 from proxy.server import SERVICE, Proxy, describe
 from proxy.services import Listener
 from proxy.watch import ServiceWatch
@@ -116,6 +117,7 @@ async def serve(
                         tasks.create_task(source, name="services")
                         await ready.wait()
                         tasks.create_task(opened.keep(), name="packet filters")
+                        tasks.create_task(follow_routes(routes.renew), name="routes of services")
                         tasks.create_task(kernel.listen(plane.note_first, plane.avoid), name="kernel's log")
                         await plane.status()  # responses come in order: each listener is open or has failed
                         for name in ("", SERVICE):
@@ -146,7 +148,8 @@ async def _follow_apiserver(
         opened.others[enforcer.table] = watch.renew_policies
         opened.others[outside.table] = watch.renew_outside
         tasks.create_task(watch.run(ready), name="watch")
-        machines = MachineRoutes(client, ",".join(networks), addresses, watch.place, key)
+        machines = MachineRoutes(client, ",".join(networks), addresses, watch.place, key, node)
+        tasks.create_task(follow_routes(machines.renew), name="routes to pods")
         tasks.create_task(machines.run(), name="machines")
         tasks.create_task(_answer(addresses, ready), name="addresses")
         if dns is not None:

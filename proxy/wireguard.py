@@ -70,7 +70,9 @@ class Tunnel:
             return 0
         if not found:
             self._peers = {}
-            kernel.link("add", ifname=self._device, kind="wireguard", mtu=_mtu(kernel, peers[0].address))
+            overhead = OVERHEAD_BYTES[socket.AF_INET6 if ":" in peers[0].address else socket.AF_INET]
+            mtu = mtu_towards(kernel, peers[0].address) - overhead
+            kernel.link("add", ifname=self._device, kind="wireguard", mtu=mtu)
             found = kernel.link_lookup(ifname=self._device)
         index: int = found[0]
         self._match_peers({peer.key: peer for peer in peers})
@@ -105,11 +107,11 @@ def _keys(answers: Any) -> list[str]:
     return found
 
 
-def _mtu(kernel: Any, address: str) -> int:
-    """The size of the largest packet that fits through the tunnel."""
+def mtu_towards(kernel: Any, address: str) -> int:
+    """The MTU of the device through which packets to an address leave."""
     route = kernel.route("get", dst=address)[0]
     size: int = kernel.get_links(route.get_attr("RTA_OIF"))[0].get_attr("IFLA_MTU")
-    return size - OVERHEAD_BYTES[socket.AF_INET6 if ":" in address else socket.AF_INET]
+    return size
 
 
 def own_address(pod_cidr: str) -> str:

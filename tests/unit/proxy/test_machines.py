@@ -174,6 +174,35 @@ def test_pods_of_all_machines_reach_each_other(hosts: dict[str, Host]) -> None:
     assert a.run("ip", "route", "show", "proto", "76") == ""
 
 
+def test_routes_follow_a_machine_whose_address_changes(hosts: dict[str, Host]) -> None:
+    a, b, c = everyone = tuple(hosts.values())
+    for address in ("192.0.2.10", "192.0.2.20"):
+        a.run("sh", "-c", f"ip address flush to-a; ip address add {address}/24 dev to-a")
+        a.run("ip", "route", "replace", "default", "via", "192.0.2.1")
+        a.machine = replace(a.machine, address=address)
+        for one in everyone:
+            one.match(*(other for other in everyone if other is not one))
+        assert a.reaches(b) and a.reaches(c)
+
+
+def test_the_route_to_a_bridge_of_this_machine_is_never_replaced(hosts: dict[str, Host]) -> None:
+    a, b, _ = hosts.values()
+    a.run("sh", "-c", "ip link add pods up type bridge; ip address add 10.1.2.1/24 dev pods")
+    before = a.run("ip", "route", "show", b.machine.pod_cidr)
+    for others in ([b], []):
+        a.match(*others)
+        assert a.run("ip", "route", "show", b.machine.pod_cidr).split()[:5] == before.split()[:5] != []
+
+
+def test_a_machine_without_a_route_costs_the_others_nothing(hosts: dict[str, Host]) -> None:
+    a, b, c = hosts.values()
+    a.run("ip", "route", "del", "default")
+    with pytest.raises(AssertionError, match="the routes do not match"):
+        a.match(c, b)
+    b.match(a)
+    assert a.reaches(b)
+
+
 def test_all_traffic_between_machines_is_encrypted(hosts: dict[str, Host], tmp_path: Path) -> None:
     if not has_wireguard():
         pytest.skip("the kernel has no WireGuard: make test-guest GUEST_TESTS=tests/unit/proxy/test_machines.py has")
@@ -227,6 +256,17 @@ def test_nodes_belong_to_machines() -> None:
         node("new", "192.0.2.6", ""),
     ]
     mine, others = split(nodes, lambda address: address == "127.0.0.1")
+    assert [each.pod_cidr for each in mine] == ["10.1.0.0/24", "10.1.1.0/24"]
+    assert others == [Machine("192.0.2.5", "10.1.3.0/24")]
+
+
+def test_a_machine_knows_its_nodes_while_they_have_its_old_address() -> None:
+    nodes = [
+        node("here", "192.0.2.4", "10.1.0.0/24"),
+        node("here-2", "10.1.1.1", "10.1.1.0/24", machine="192.0.2.4"),
+        node("there", "192.0.2.5", "10.1.3.0/24"),
+    ]
+    mine, others = split(nodes, lambda address: address == "192.0.2.44", "here")
     assert [each.pod_cidr for each in mine] == ["10.1.0.0/24", "10.1.1.0/24"]
     assert others == [Machine("192.0.2.5", "10.1.3.0/24")]
 
