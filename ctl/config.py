@@ -68,11 +68,13 @@ def target_of(context: "GlobalFlags") -> "Target":
     except (ValueError, OSError) as err:
         raise NoCluster(f"the config {path} cannot be used: {err}") from err
     server, login = context.server or target.server, target.login
+    name, groups = context.act_as or target.act_as.name, context.act_as_groups or target.act_as.groups
     return replace(
         target,
         server=server if login else server.removeprefix("https://"),
         namespace=context.namespace or target.namespace,
-        login=replace(login, server=server) if login else None,
+        login=replace(login, server=server.rstrip("/")) if login else None,
+        act_as=target.act_as._replace(name=name, groups=groups),
     )
 
 

@@ -50,7 +50,6 @@ class Context(GlobalFlags):
         from control.client import Client
 
         target = self.target()
-        act_as = (self.act_as or "", self.act_as_groups) if self.act_as or self.act_as_groups else None
         options: dict[str, Any] = {} if timeout_s is None else {"timeout_s": timeout_s}
         if self.request_timeout is not None:
             from ctl.durations import parse_duration
@@ -59,7 +58,7 @@ class Context(GlobalFlags):
         client = Client(
             [server] if server else [target.server, *self._others(target)],
             target.tls,
-            act_as=act_as,
+            act_as=target.act_as,
             blocking=blocking,
             warn=_Warnings().tell,
             login=self._login or target.login,

@@ -157,6 +157,8 @@ def _from_server(err: BaseException) -> str | None:
         elif "://" in str(err):
             remedy = "Check the cluster's address in kubectl's config, and the network."
         return f"Unable to connect to the server: {err}\n{remedy}"
+    if _is(err, "control.client.http.login", "LoginFailed"):
+        return f"error: {err}"
     if isinstance(err, errors.ApiError):
         from control.answers.wording import refusal
 

@@ -1,9 +1,16 @@
 """Reads text files in any Unicode encoding, with or without a byte order mark, with any line endings; and URLs."""
 
+import os
 from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 from ctl.errors import CtlError
 from knarr.text import decode_text
+
+if TYPE_CHECKING:
+    from http.client import HTTPResponse
+    from ssl import SSLContext
+    from urllib.request import Request
 
 SUFFIXES = (".yaml", ".yml", ".json")
 """Suffixes of the manifests in a directory, in upper or lower case."""
@@ -27,13 +34,26 @@ def text_of(name: str, data: bytes) -> str:
         raise CtlError(f"{name}: {err}") from err
 
 
+def open_url(request: "Request | str", timeout_s: float, tls: "SSLContext | None" = None) -> "HTTPResponse":
+    """Like ``urlopen``, which knows no networks in ``NO_PROXY`` and asks a proxy even for this machine."""
+    from urllib.request import HTTPSHandler, ProxyHandler, build_opener
+
+    from knarr.proxies import proxy_of
+
+    class Proxies(ProxyHandler):
+        def proxy_open(self, req: "Request", proxy: str, type: str) -> Any:
+            return super().proxy_open(req, proxy, type) if proxy_of(req.full_url, os.environ) else None
+
+    answer: HTTPResponse = build_opener(Proxies(), HTTPSHandler(context=tls)).open(request, timeout=timeout_s)
+    return answer
+
+
 def download(url: str) -> bytes:
     """Download ``url``. Raises CtlError, which names it."""
     from urllib.error import HTTPError
-    from urllib.request import urlopen
 
     try:
-        with urlopen(url, timeout=TIMEOUT_S) as answer:
+        with open_url(url, TIMEOUT_S) as answer:
             return bytes(answer.read())
     except HTTPError as err:
         raise CtlError(

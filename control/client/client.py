@@ -8,7 +8,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
 from control.api.kinds import define
-from control.client.config import read_target
+from control.client.config import ActAs, read_target
 from control.client.insight import Insight
 from control.client.messages import PROPAGATION as PROPAGATION
 from control.client.messages import Page as Page
@@ -24,9 +24,6 @@ from protos.knarr import cluster_pb2 as pb
 
 if TYPE_CHECKING:
     from control.client.http.login import Login
-
-USER_HEADER, GROUP_HEADER = "impersonate-user", "impersonate-group"
-"""Headers with the user and groups to impersonate, over gRPC and HTTP."""
 
 
 class Client(Objects, Subresources, Insight):
@@ -55,7 +52,7 @@ class Client(Objects, Subresources, Insight):
         tls: TLS | None = None,
         timeout_s: float | None = TIMEOUT_S,
         field_manager: str = "",
-        act_as: tuple[str, Sequence[str]] | None = None,
+        act_as: ActAs | tuple[str, Sequence[str]] | None = None,
         blocking: bool = False,
         warn: Callable[[str], None] | None = None,
         login: "Login | None" = None,
@@ -69,10 +66,7 @@ class Client(Objects, Subresources, Insight):
         self._warn = warn
         self._timeout_s = timeout_s
         self._field_manager = field_manager
-        name, groups = act_as or ("", ())
-        self._metadata: tuple[tuple[str, str], ...] = (
-            ((USER_HEADER, name), *((GROUP_HEADER, group) for group in groups)) if name else ()
-        )
+        self._metadata = ActAs(*act_as or ()).headers()
         if trace_id:
             self._metadata += (("traceparent", f"00-{trace_id}-{trace_id[:15]}1-01"),)
         self._service = service
@@ -100,7 +94,7 @@ class Client(Objects, Subresources, Insight):
     def from_config(cls, path: Path, context: str | None = None) -> Self:
         """A client for a context of a config file. Raises ConfigError, OSError."""
         target = read_target(path, context)
-        return cls(target.server, target.tls, login=target.login)
+        return cls(target.server, target.tls, login=target.login, act_as=target.act_as)
 
     async def __aenter__(self) -> Self:
         return self

@@ -3,10 +3,11 @@
 The file has the form of a kubeconfig (clusters, users, contexts), or is one that kubectl uses too.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
+from urllib.parse import quote
 
 from control.api.codec import yaml_documents
 from control.client.kubeconfig import SECTIONS, mark_of, pem_file
@@ -21,6 +22,23 @@ class ConfigError(ValueError):
     """The config cannot be used; the message names the file and the entry."""
 
 
+class ActAs(NamedTuple):
+    """The user whom a client impersonates; nobody if ``name`` is empty. ``extra`` has pairs of key and value."""
+
+    name: str = ""
+    groups: Sequence[str] = ()
+    uid: str = ""
+    extra: Sequence[tuple[str, str]] = ()
+
+    def headers(self) -> tuple[tuple[str, str], ...]:
+        """The headers of a request, over gRPC and HTTP. Raises ConfigError if there are groups or more, but no name."""
+        if not self.name and any(self):
+            raise ConfigError("groups, a uid or extras are impersonated without a user: name one with --as")
+        pairs = [("user", self.name), ("uid", self.uid), *(("group", group) for group in self.groups)]
+        pairs += [(f"extra-{quote(key, safe='').lower()}", value) for key, value in self.extra]
+        return tuple((f"impersonate-{what}", value) for what, value in pairs if value)
+
+
 @dataclass(frozen=True)
 class Target:
     """What a context selects: address, credentials (None: plaintext) and namespace."""
@@ -32,6 +50,7 @@ class Target:
     """The URL of Kubernetes' HTTP API, if the config has it beside ``server``."""
     login: "Login | None" = None
     """How to use a cluster that has only the HTTP API. None: ``server`` speaks gRPC."""
+    act_as: ActAs = ActAs()  # noqa: RUF009 - it is immutable
 
 
 def read_config(path: Path) -> dict[str, Any]:
@@ -63,8 +82,17 @@ def target_in(path: Path, config: Mapping[str, Any], context: str | None = None)
     server, grpc = str(cluster["server"]), mark_of(cluster).get("grpc")
     namespace = str(chosen.get("namespace") or "default")
     if not grpc and server.startswith(("http://", "https://")):
-        return Target(server, None, namespace, login=_login(path, cluster, user))
-    return Target(str(grpc or server), _tls(path, cluster, user), namespace, http=server if grpc else "")
+        return Target(server, None, namespace, login=_login(path, cluster, user), act_as=_act_as(path, user))
+    tls = _tls(path, cluster, user)
+    return Target(str(grpc or server), tls, namespace, http=server if grpc else "", act_as=_act_as(path, user))
+
+
+def _act_as(path: Path, user: Mapping[str, Any]) -> ActAs:
+    groups, extra = user.get("as-groups") or [], user.get("as-user-extra") or {}
+    if not isinstance(extra, dict) or not all(isinstance(each, list) for each in (groups, *extra.values())):
+        raise ConfigError(f"{path}: as-groups must be a list, and as-user-extra a map of lists")
+    pairs = tuple((str(key), str(value)) for key, values in extra.items() for value in values)
+    return ActAs(str(user.get("as") or ""), tuple(map(str, groups)), str(user.get("as-uid") or ""), pairs)
 
 
 def _entry(path: Path, config: Mapping[str, Any], section: str, name: Any) -> Mapping[str, Any]:

@@ -34,7 +34,7 @@ def client_of(args: argparse.Namespace, field_manager: str) -> Client:
     if args.kubeconfig is None:
         return Client(args.server, client_tls(args), field_manager=field_manager, more_servers=args.apiservers_file)
     target = _target(args.kubeconfig)
-    return Client(target.server, target.tls, field_manager=field_manager, login=target.login)
+    return Client(target.server, target.tls, field_manager=field_manager, login=target.login, act_as=target.act_as)
 
 
 def _target(kubeconfig: Path) -> Target:

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from cri_runtime.images.proxies import is_loopback
 from cri_runtime.images.trust import RegistriesFileError, Trust
+from knarr.proxies import is_loopback
 from knarr.text import decode_text, reason
 
 SYSTEM_DIRECTORIES = (Path("/etc/docker/certs.d"), Path("/etc/containers/certs.d"), Path("/etc/containerd/certs.d"))

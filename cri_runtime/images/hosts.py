@@ -26,8 +26,8 @@ from typing import Any
 from urllib.parse import unquote, urlsplit, urlunsplit
 
 from cri_runtime.images.certs import SYSTEM_DIRECTORIES, Directory, Host, read_directories
-from cri_runtime.images.proxies import is_loopback
 from cri_runtime.images.trust import NOT_THERE, RegistriesFileError, Trust, stamp
+from knarr.proxies import is_loopback
 from knarr.text import decode_text, reason
 
 DOCKER_HUB = "docker.io"

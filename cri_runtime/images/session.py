@@ -15,7 +15,7 @@ from urllib.parse import quote, urljoin, urlsplit
 
 from cri_runtime.images.bodies import AS_IT_IS
 from cri_runtime.images.errors import RegistryError
-from cri_runtime.images.proxies import is_loopback, proxy_of
+from knarr.proxies import is_loopback, proxy_of
 
 if TYPE_CHECKING:
     import aiohttp  # takes 9 MiB: imported only when something is transferred

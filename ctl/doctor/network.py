@@ -3,11 +3,11 @@
 from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Network
 
-from cri_runtime.images.proxies import is_exempt
 from ctl.doctor.facts import Facts
 from ctl.doctor.finding import Finding, error, note, ok, warning
 from ctl.lab.settings import NETWORKS, Settings
 from knarr.linux import resolver
+from knarr.proxies import is_exempt
 
 PROXIES = ("http_proxy", "https_proxy", "all_proxy")
 

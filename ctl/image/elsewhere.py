@@ -66,6 +66,7 @@ def download(url: str, opened: ExitStack) -> IO[bytes]:
     import urllib.request
 
     from cri_runtime.build.git import without_login
+    from ctl.reading import open_url
     from knarr.redaction import redacted
 
     url, login = without_login(url)
@@ -75,7 +76,7 @@ def download(url: str, opened: ExitStack) -> IO[bytes]:
         request.add_unredirected_header(*login.split(": ", 1))  # not sent to other servers after a redirect
     spool = opened.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 (opened closes it)
     try:
-        with urllib.request.urlopen(request, timeout=_TIMEOUT_S) as answer:
+        with open_url(request, _TIMEOUT_S) as answer:
             packed = answer.headers.get("Content-Encoding", "") in ("gzip", "x-gzip")  # some servers compress anyway
             shutil.copyfileobj(gzip.GzipFile(fileobj=answer) if packed else answer, spool)
     except urllib.error.HTTPError as err:

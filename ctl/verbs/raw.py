@@ -6,7 +6,6 @@ from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from control.client.client import GROUP_HEADER, USER_HEADER
 from control.client.config import read_target
 from control.client.http.blocking import Blocking
 from control.client.http.login import Login
@@ -32,9 +31,8 @@ def print_raw(context: Context, path: str, method: str = "GET", body: bytes = b"
     """Print the response to a request for ``path``. Raises ApiError, and CtlError if there is no HTTP API."""
     if not path.startswith("/"):
         raise CtlError(f'--raw must be a valid URL path: "{path}" does not begin with /')
-    users = [(USER_HEADER, context.act_as)] if context.act_as else []
-    groups = [(GROUP_HEADER, group) for group in context.act_as_groups]
-    finish(_print(Blocking(_login(context)), Call(method, path, body=body, accept="*/*", metadata=[*users, *groups])))
+    call = Call(method, path, body=body, accept="*/*", metadata=context.target().act_as.headers())
+    finish(_print(Blocking(_login(context)), call))
 
 
 async def _print(carrier: Blocking, call: Call) -> None:

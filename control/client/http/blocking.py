@@ -3,11 +3,13 @@
 import time
 from collections.abc import AsyncGenerator
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
+from ssl import SSLContext
+from typing import Any
 from urllib.parse import urlsplit
-from urllib.request import getproxies, proxy_bypass
 
 from control.client.http.login import Credentials, Login
 from control.client.http.messages import CHUNK_BYTES, Call, Reply, lost
+from control.client.http.proxy import Proxy, proxy_for, route
 
 
 class Blocking:
@@ -42,19 +44,18 @@ class Blocking:
 
     def send(self, call: Call, timeout_s: float | None, is_first: bool = True) -> tuple[HTTPConnection, HTTPResponse]:
         """Send a request and return the connection, and the response once its headers are there. Raises ApiError."""
+        proxy = proxy_for(self._credentials.login)
         try:
             given = self._credentials.headers()
-            connection = self._connection(timeout_s)
+            context = self._credentials.context() if self.server.startswith("https:") else None
         except OSError as err:
             raise lost(self.server, err) from err
         try:
-            connection.connect()
-            if connection.sock is not None:
-                connection.sock.settimeout(timeout_s)
+            connection = self._connect(context, proxy, timeout_s)
         except (OSError, HTTPException) as err:
-            raise lost(self.server, err, is_unsent=True) from err
+            raise lost(route(self.server, proxy), err, is_unsent=True) from err
         try:
-            connection.putrequest(call.method, call.target, skip_accept_encoding=True)
+            connection.putrequest(call.method, urlsplit(self.server).path + call.target, skip_accept_encoding=True)
             for name, value in (*call.headers, *given.items(), ("Content-Length", str(len(call.body)))):
                 connection.putheader(name, value)
             connection.endheaders(call.body)
@@ -66,21 +67,31 @@ class Blocking:
             return self.send(call, timeout_s, is_first=False)
         return connection, answer
 
-    def _connection(self, timeout_s: float | None) -> HTTPConnection:
-        login = self._credentials.login
-        address = urlsplit(login.server)
-        host, port = address.hostname or "", address.port or (443 if address.scheme == "https" else 80)
-        proxy = login.proxy or ("" if proxy_bypass(host) else getproxies().get(address.scheme, ""))
-        via = urlsplit(proxy if "//" in proxy else f"//{proxy}")
-        at = (via.hostname or host, (via.port or 80) if proxy else port)
+    def _connect(self, context: SSLContext | None, proxy: Proxy | None, timeout_s: float | None) -> HTTPConnection:
+        address = urlsplit(self.server)
+        host, port = address.hostname or "", address.port or (443 if context else 80)
         connect_s = self._connect_s if timeout_s is None else min(timeout_s, self._connect_s or timeout_s)
-        if address.scheme == "https":
-            connection: HTTPConnection = HTTPSConnection(*at, timeout=connect_s, context=self._credentials.context())
+        if context:
+            connection: HTTPConnection = HTTPSConnection(host, port, timeout=connect_s, context=context)
         else:
-            connection = HTTPConnection(*at, timeout=connect_s)
+            connection = HTTPConnection(host, port, timeout=connect_s)
         if proxy:
-            connection.set_tunnel(host, port)
+            connection.sock = _tunnel(proxy, host, port, context, connect_s)
+        else:
+            connection.connect()
+        connection.sock.settimeout(timeout_s)
         return connection
+
+
+def _tunnel(proxy: Proxy, host: str, port: int, context: SSLContext | None, timeout_s: float | None) -> Any:
+    """A socket that leads through the proxy to the server. Raises OSError."""
+    from python_socks import ProxyError
+    from python_socks.sync import v2
+
+    try:
+        return v2.Proxy(**proxy.tunnel()).connect(host, port, context, timeout_s).socket
+    except ProxyError as err:
+        raise ConnectionError(str(err)) from err
 
 
 class Body:

@@ -5,6 +5,7 @@ watches as JSON, because that is all that servers offer for them.
 """
 
 import json
+import time
 from collections.abc import AsyncIterator, Sequence
 from datetime import UTC, datetime
 from typing import Any
@@ -51,6 +52,10 @@ INITIAL_END = "k8s.io/initial-events-end"
 PODS, ACCOUNTS, DEFINITIONS = by_name("pods"), by_name("serviceaccounts"), by_name("customresourcedefinitions")
 REPEATS = 10
 """How often a request is repeated when the server asks for it, as by Kubernetes' own clients."""
+SHORT_WATCH_S = 1.0
+"""A watch that ends sooner was probably cut by a gateway, seconds."""
+PAUSE_S, PAUSE_S_MAX = 0.1, 5.0
+"""The first and the longest pause after such a watch, seconds."""
 
 
 class HttpCluster:
@@ -58,6 +63,7 @@ class HttpCluster:
 
     def __init__(self, carrier: "Blocking | Looped") -> None:
         self._carrier = carrier
+        self._pause_s = PAUSE_S
 
     # -- reading -------------------------------------------------------------------------------------------------
 
@@ -100,7 +106,18 @@ class HttpCluster:
             timeoutSeconds=str(request.timeout_seconds or ""),
         )
         body = self._carrier.stream(Call("GET", collection(kind, request.namespace), query, metadata=metadata), timeout)
-        return Streamed(body, _events(body, kind))
+        return Streamed(body, self._paced(_events(body, kind)))
+
+    async def _paced(self, events: AsyncIterator[pb.WatchEvent]) -> AsyncIterator[pb.WatchEvent]:
+        """The events of a watch, and a pause if it ends at once. Callers start the next watch without one."""
+        began = time.monotonic()
+        async for event in events:
+            yield event
+        if time.monotonic() - began < SHORT_WATCH_S:
+            await self._carrier.pause(self._pause_s)
+            self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
+        else:
+            self._pause_s = PAUSE_S
 
     # -- writing -------------------------------------------------------------------------------------------------
 

@@ -23,12 +23,16 @@ EARLY_S = 60.0
 """How long before its end a credential of a plugin is renewed, seconds."""
 
 
+class LoginFailed(Unauthorized):
+    """The plugin gave no credential, so the server was not asked."""
+
+
 @dataclass(frozen=True)
 class Login:
     """The address and credentials of a cluster's HTTP API.
 
     Attributes:
-        server: the URL, such as ``https://10.0.0.1:6443``, or several, separated by commas.
+        server: the URL, such as ``https://10.0.0.1:6443``, or several, separated by commas. It may have a path.
         ca: the file with the CA of the server's certificate. None: the CAs that this machine trusts.
         cert, key: the client's certificate.
         token, token_file: a bearer token, or the file that has it.
@@ -37,7 +41,7 @@ class Login:
         directory: the directory of the kubeconfig, for a plugin with a relative path.
         server_name: the name in the server's certificate, if it is not that of ``server``.
         is_unverified: whether any certificate of the server is accepted.
-        proxy: the URL of an HTTP proxy. Without it, the environment variables decide.
+        proxy: the URL of a proxy. Without it, the environment variables decide.
     """
 
     server: str
@@ -51,18 +55,18 @@ class Login:
     directory: Path = Path()
     server_name: str = ""
     is_unverified: bool = False
-    proxy: str = ""
+    proxy: str = field(default="", repr=False)
 
 
 def login_of(path: Path, cluster: Mapping[str, Any], user: Mapping[str, Any]) -> Login:
     """What the entries of a cluster and a user in the kubeconfig ``path`` describe. Raises ValueError."""
-    named = user.get("tokenFile")
+    named, provided = user.get("tokenFile"), (user.get("auth-provider") or {}).get("config") or {}
     return Login(
         server=str(cluster["server"]).rstrip("/"),
         ca=pem_file(path, cluster, "certificate-authority"),
         cert=pem_file(path, user, "client-certificate"),
         key=pem_file(path, user, "client-key"),
-        token=str(user.get("token") or ""),
+        token=str(user.get("token") or provided.get("id-token") or ""),
         token_file=path.parent / str(named) if named else None,
         password=(str(user["username"]), str(user.get("password") or "")) if user.get("username") else None,
         plugin=user.get("exec"),
@@ -158,11 +162,14 @@ class _Named(ssl.SSLContext):
 
 
 def _ask(plugin: Mapping[str, Any], login: Login) -> dict[str, Any]:
-    """Run a plugin and return the status of the ExecCredential that it prints. Raises Unauthorized."""
+    """Run a plugin and return the status of the ExecCredential that it prints. Raises LoginFailed.
+
+    The plugin shares our stderr, where it may tell the user how to log in.
+    """
     version = plugin.get("apiVersion") or "client.authentication.k8s.io/v1"
     command = str(plugin.get("command") or "")
     program = command if os.sep not in command else os.fspath(login.directory / command)
-    spec: dict[str, Any] = {"interactive": False}
+    spec: dict[str, Any] = {"interactive": plugin.get("interactiveMode") != "Never" and os.isatty(0)}
     if plugin.get("provideClusterInfo"):
         spec["cluster"] = {"server": login.server, "insecure-skip-tls-verify": login.is_unverified}
         if login.ca is not None:
@@ -173,6 +180,7 @@ def _ask(plugin: Mapping[str, Any], login: Login) -> dict[str, Any]:
         done = subprocess.run(
             [program, *(str(word) for word in plugin.get("args") or ())],
             env={**os.environ, **given, "KUBERNETES_EXEC_INFO": asked},
+            stdin=None if spec["interactive"] else subprocess.DEVNULL,  # a pipe may carry the command's manifests
             stdout=subprocess.PIPE,
             check=True,
         )
@@ -181,9 +189,13 @@ def _ask(plugin: Mapping[str, Any], login: Login) -> dict[str, Any]:
             raise TypeError("no status")
     except FileNotFoundError as err:
         hint = str(plugin.get("installHint") or "install it, or name another user in the kubeconfig").strip()
-        raise Unauthorized(f"the login needs the program {command}, which is not installed: {hint}") from err
-    except (OSError, subprocess.SubprocessError) as err:
-        raise Unauthorized(f"the login failed: {err}") from err
+        raise LoginFailed(f"the login needs the program {command}, which is not installed: {hint}") from err
+    except subprocess.CalledProcessError as err:  # its text has the arguments, which may be secret
+        said = err.stdout.decode(errors="replace").strip()
+        said = f": {said[-1000:]}" if said and not said.startswith("{") else ""  # JSON may have a credential
+        raise LoginFailed(f"the login failed: {command} ended with exit code {err.returncode}{said}") from None
+    except OSError as err:
+        raise LoginFailed(f"the login failed: {err}") from err
     except (ValueError, KeyError, TypeError) as err:
-        raise Unauthorized(f"the login failed: {command} printed no ExecCredential") from err
+        raise LoginFailed(f"the login failed: {command} printed no ExecCredential") from err
     return status

@@ -6,13 +6,16 @@ from collections.abc import AsyncGenerator, Sequence
 from typing import Any
 
 import aiohttp
+from aiohttp_socks import ProxyConnectionError, ProxyConnector, ProxyError, ProxyTimeoutError
 
 from control.api.errors import ApiError, InternalError
 from control.client.http.login import Credentials, Login
 from control.client.http.messages import CHUNK_BYTES, Call, Reply, lost
+from control.client.http.proxy import Proxy, proxy_for, route
 
 CHECK_S = 60.0
 """How often the client's certificate is looked at, seconds."""
+PROXY_ERRORS = (ProxyError, ProxyConnectionError, ProxyTimeoutError)
 
 
 class Looped:
@@ -24,6 +27,7 @@ class Looped:
     def __init__(self, login: Login, connect_s: float | None = None) -> None:
         self._credentials, self.server, self._connect_s = Credentials(login), login.server, connect_s
         self._session: aiohttp.ClientSession | None = None
+        self._proxy: Proxy | None = None
         self._former: list[aiohttp.ClientSession] = []
         self._written_at, self._check_at = 0, 0.0
         self._opening = asyncio.Lock()
@@ -66,11 +70,12 @@ class Looped:
                 data=call.body or None,
                 headers=[*call.headers, *headers.items()],
                 timeout=limit,
-                proxy=self._credentials.login.proxy or None,
             )
         except (aiohttp.ClientError, OSError) as err:
             is_unsent = isinstance(err, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError)
-            raise lost(self.server, err, is_unsent) from err
+            raise lost(route(self.server, self._proxy), err, is_unsent) from err
+        except PROXY_ERRORS as err:
+            raise lost(route(self.server, self._proxy), err, is_unsent=True) from err
         if answer.status == 401 and is_first and self._credentials.forget():
             answer.close()
             await self.aclose()
@@ -87,15 +92,14 @@ class Looped:
         session = await self._opened()
         headers = await asyncio.to_thread(self._credentials.headers)
         metadata: Sequence[tuple[str, str]] = options.pop("metadata", ())
-        proxy = self._credentials.login.proxy or None
-        given = {**options, "ssl": True, "headers": [*metadata, *headers.items()], "proxy": proxy}
+        given = {**options, "ssl": True, "headers": [*metadata, *headers.items()]}
         try:
             return await session.ws_connect(self.server + target, **given)
         except aiohttp.WSServerHandshakeError as err:
             kinds = {each.code: each for each in reversed(ApiError.subclasses.values())}
             raise kinds.get(err.status, InternalError)(f"the stream was refused: {err.status} {err.message}") from err
-        except (aiohttp.ClientError, OSError) as err:
-            raise lost(self.server, err) from err
+        except (aiohttp.ClientError, OSError, *PROXY_ERRORS) as err:
+            raise lost(route(self.server, self._proxy), err) from err
 
     async def _opened(self) -> aiohttp.ClientSession:
         async with self._opening:
@@ -108,8 +112,12 @@ class Looped:
                 self._written_at, self._check_at = self._credentials.written_at(), time.monotonic() + CHECK_S
                 is_tls = self.server.startswith("https:")
                 context = await asyncio.to_thread(self._credentials.context) if is_tls else True
-                connector = aiohttp.TCPConnector(limit=0, ssl=context)
-                self._session = aiohttp.ClientSession(connector=connector, trust_env=True)
+                if proxy := proxy_for(self._credentials.login):
+                    connector: aiohttp.TCPConnector = ProxyConnector(**proxy.tunnel(), limit=0, ssl=context)
+                else:
+                    connector = aiohttp.TCPConnector(limit=0, ssl=context)
+                # With trust_env, aiohttp would send the logins in ~/.netrc to the server.
+                self._session, self._proxy = aiohttp.ClientSession(connector=connector), proxy
             return self._session
 
 

@@ -1,6 +1,7 @@
 """Every way in which a kubeconfig logs in to Kubernetes' HTTP API, against a server that requires it."""
 
 import asyncio
+import base64
 import contextlib
 import gc
 import json
@@ -11,6 +12,7 @@ from typing import Any
 
 import pytest
 from aiohttp import web
+from claims import free_port as another_port
 
 from control.client import Client, errors
 from control.client.config import read_target
@@ -74,9 +76,15 @@ def plugin(directory: Path, *tokens: str) -> dict[str, Any]:
 
 @pytest.mark.parametrize("blocking", [False, True])
 async def test_each_login_of_a_kubeconfig_works(
-    asked: tuple[str, list[tuple[str, str]]], authority: Any, tmp_path: Path, blocking: bool
+    asked: tuple[str, list[tuple[str, str]]],
+    authority: Any,
+    tmp_path: Path,
+    blocking: bool,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     server, requests = asked
+    (tmp_path / "netrc").write_text("default login anonymous password for-ftp\n")  # it is not for clusters
+    monkeypatch.setenv("NETRC", str(tmp_path / "netrc"))
     tls = authority.issue("ann", "developers")
     (tmp_path / "token").write_text("from-file\n")
     users: list[tuple[dict[str, Any], tuple[str, str]]] = [
@@ -85,6 +93,8 @@ async def test_each_login_of_a_kubeconfig_works(
         ({"tokenFile": "token"}, ("Bearer from-file", "")),
         ({"username": "ann", "password": "pä"}, ("Basic YW5uOnDDpA==", "")),
         (plugin(tmp_path, "old", "new"), ("Bearer new", "")),
+        ({"auth-provider": {"name": "oidc", "config": {"id-token": "id"}}}, ("Bearer id", "")),
+        ({}, ("", "")),
     ]
     for user, shown in users:
         path = config(tmp_path / "config", server, user, **{"certificate-authority": str(authority.ca)})
@@ -176,7 +186,7 @@ async def test_a_certificate_counts_by_its_ca_and_name(
 async def test_a_login_that_fails_says_why(asked: tuple[str, list[tuple[str, str]]], tmp_path: Path) -> None:
     ways = [
         ({"command": "no-such-login", "installHint": "apt install it"}, "needs the program no-such-login.*apt install"),
-        ({"command": "false"}, "the login failed: .*false"),
+        ({"command": "sh", "args": ["-c", "echo expired; exit 3", "secret"]}, "sh ended with exit code 3: expired$"),
         ({"command": "echo", "args": ["hello"]}, "echo printed no ExecCredential"),
     ]
     for told, expected in ways:
@@ -184,3 +194,82 @@ async def test_a_login_that_fails_says_why(asked: tuple[str, list[tuple[str, str
         async with Client.from_config(path) as client:
             with pytest.raises(errors.Unauthorized, match=expected):
                 await _off_the_loop(client, False)
+
+
+# --- proxies ---------------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture(params=["http", "https", "socks5"])
+async def proxy(
+    request: pytest.FixtureRequest, authority: Any, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[tuple[str, list[str]]]:
+    """The URL of a proxy with a login, and the hosts that it was asked for. It finds all of them on this machine."""
+    hosts: list[str] = []
+
+    async def http(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> tuple[str, int] | None:
+        head = await reader.readuntil(b"\r\n\r\n")
+        is_known = base64.b64encode(b"ann:p@ss") in head
+        writer.write(b"HTTP/1.1 200 OK\r\n\r\n" if is_known else b"HTTP/1.1 407 Who are you\r\n\r\n")
+        host, port = head.split()[1].decode().split(":")
+        return (host, int(port)) if is_known else None
+
+    async def socks(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> tuple[str, int] | None:
+        await reader.read(100)
+        writer.write(b"\5\2")
+        if await reader.read(100) != b"\1\3ann\4p@ss":
+            return writer.write(b"\1\1")
+        writer.write(b"\1\0")
+        wanted = await reader.read(300)
+        writer.write(b"\5\0\0\1" + bytes(6))
+        host = wanted[5:-2].decode() if wanted[3] == 3 else ".".join(map(str, wanted[4:-2]))
+        return host, int.from_bytes(wanted[-2:])
+
+    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            while data := await reader.read(65536):
+                writer.write(data)
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer):
+            if wanted := await (socks if request.param == "socks5" else http)(reader, writer):
+                hosts.append(wanted[0])
+                far_reader, far_writer = await asyncio.open_connection("127.0.0.1", wanted[1])
+                await asyncio.gather(copy(reader, far_writer), copy(far_reader, writer))
+
+    context, port = None, another_port()
+    if request.param == "https":
+        tls, context = authority.issue("proxy"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(tls.cert, tls.key)
+        monkeypatch.setenv("SSL_CERT_FILE", str(authority.ca))
+    with contextlib.closing(await asyncio.start_server(serve, "127.0.0.1", port, ssl=context)):
+        yield f"{request.param}://ann:p%40ss@127.0.0.1:{port}", hosts
+
+
+@pytest.mark.parametrize("blocking", [False, True])
+async def test_a_proxy_is_used_with_its_login_unless_no_proxy_has_the_network(
+    asked: tuple[str, list[tuple[str, str]]],
+    proxy: tuple[str, list[str]],
+    authority: Any,
+    tmp_path: Path,
+    blocking: bool,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    url, hosts = proxy
+
+    async def ask(host: str, **cluster: str) -> None:
+        trust = {"certificate-authority": str(authority.ca), "tls-server-name": "localhost"}
+        path = config(tmp_path / "config", asked[0].replace("127.0.0.1", host), {}, **trust, **cluster)
+        async with Client("", login=read_target(path).login, blocking=blocking) as client:
+            await _off_the_loop(client, blocking)
+
+    await ask("cluster.test", **{"proxy-url": url})
+    monkeypatch.setenv("https_proxy", url)
+    await ask("0.0.0.0")  # it leads to this machine, but is no loopback address
+    await ask("127.0.0.1")
+    monkeypatch.setenv("no_proxy", "example.test, 0.0.0.0/8")
+    await ask("0.0.0.0")
+    assert hosts == ["cluster.test", "0.0.0.0"]
+    for wrong, expected in ((url.replace("ss@", "secret@"), "through the proxy"), ("ftp://a:secret@b", "socks5://")):
+        with pytest.raises(errors.Unavailable, match=expected) as raised:
+            await ask("cluster.test", **{"proxy-url": wrong})
+        assert "secret" not in str(raised.value)

@@ -8,7 +8,7 @@ import pytest
 from cri_runtime.images.answers import duration, message, refusal, retry_after_s
 from cri_runtime.images.challenges import Challenge, parse_challenges, scopes
 from cri_runtime.images.errors import RegistryUnavailable
-from cri_runtime.images.proxies import is_exempt, proxy_of
+from knarr.proxies import is_exempt, proxy_of
 
 
 @pytest.mark.parametrize(

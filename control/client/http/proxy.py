@@ -1,0 +1,65 @@
+"""The proxy between a client and its API server: an HTTP, HTTPS or SOCKS5 proxy, with or without a login."""
+
+import os
+import ssl
+from dataclasses import dataclass, field
+from typing import Any
+from urllib.parse import unquote, urlsplit
+
+from control.client.http.login import Login
+from control.client.http.messages import lost
+from knarr.proxies import proxy_of
+
+PORTS = {"http": 80, "https": 443, "socks5": 1080, "socks5h": 1080}
+"""The kinds of proxy that kubectl knows, with their default ports."""
+
+
+@dataclass(frozen=True)
+class Proxy:
+    """The parts of a proxy's URL."""
+
+    scheme: str
+    host: str
+    port: int
+    username: str
+    password: str = field(repr=False)
+
+    def __str__(self) -> str:
+        """The URL without the login."""
+        return f"{self.scheme}://{f'[{self.host}]' if ':' in self.host else self.host}:{self.port}"
+
+    def tunnel(self) -> dict[str, Any]:
+        """The arguments for a tunnel of python-socks. The proxy resolves the server's name, as it does for kubectl."""
+        from python_socks import ProxyType
+
+        return {
+            "proxy_type": ProxyType.SOCKS5 if self.scheme.startswith("socks") else ProxyType.HTTP,
+            "host": self.host,
+            "port": self.port,
+            "username": self.username,
+            "password": self.password,
+            "rdns": True,
+            "proxy_ssl": ssl.create_default_context() if self.scheme == "https" else None,
+        }
+
+
+def proxy_for(login: Login) -> Proxy | None:
+    """The proxy that the kubeconfig names, else that of the environment. Raises Unavailable if its URL is wrong."""
+    url = login.proxy or proxy_of(login.server, os.environ)
+    if not url:
+        return None
+    try:
+        parts = urlsplit(url if "://" in url else f"http://{url}")
+        if parts.scheme in PORTS and parts.hostname:
+            username, password = unquote(parts.username or ""), unquote(parts.password or "")
+            return Proxy(parts.scheme, parts.hostname, parts.port or PORTS[parts.scheme], username, password)
+    except ValueError:  # its text may quote the password
+        pass
+    where = "proxy-url in the kubeconfig" if login.proxy else "the proxy in HTTPS_PROXY or HTTP_PROXY"
+    wrong = ValueError(f"{where} must have the form http://, https:// or socks5://[USER:PASSWORD@]HOST[:PORT]")
+    raise lost(login.server, wrong, is_unsent=True)
+
+
+def route(server: str, proxy: Proxy | None) -> str:
+    """The server and its proxy, for error messages."""
+    return f"{server} (through the proxy {proxy})" if proxy else server
