@@ -5,10 +5,11 @@ import logging
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor
 from functools import partial
+from pathlib import Path
 from typing import IO
 
 from raftstore import limits, snapshot
-from raftstore.errors import DiskFull
+from raftstore.errors import DISK_FULL, DiskFull
 from raftstore.logwriter import LogWriter
 from raftstore.machine import Machine
 from raftstore.raft.node import Node
@@ -17,14 +18,55 @@ from raftstore.raft.types import Index, Snapshot
 log = logging.getLogger(__name__)
 
 
+class Room:
+    """Repeats the disk operations of one member while its disk is full."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._waiting = 0
+
+    @property
+    def trouble(self) -> str:
+        """A sentence for clients while an operation waits for space; else empty."""
+        return f"{DISK_FULL}: writes wait for space in {self._directory}" if self._waiting else ""
+
+    async def until_written(
+        self,
+        begun: Awaitable[None] | None,
+        again: Callable[[], Awaitable[None] | None],
+        full: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        """Wait for a disk operation, and retry it with ``again`` while the disk is full.
+
+        ``begun`` is the first attempt, or None if there is nothing to wait for. ``full`` is called before each pause.
+        """
+        has_failed = False
+        try:
+            while begun is not None:
+                try:
+                    await begun
+                    return
+                except DiskFull as err:
+                    if not has_failed:
+                        has_failed, self._waiting = True, self._waiting + 1
+                        log.error("the disk is full or read-only: writes wait", extra={"cause": str(err)})
+                if full is not None:
+                    await full()
+                await asyncio.sleep(limits.DISK_FULL_RETRY_S)
+                begun = again()
+        finally:
+            self._waiting -= has_failed
+
+
 class Checkpoints:
     """Writes the checkpoints of one member. ``README.md`` explains why they are needed."""
 
-    def __init__(self, machine: Machine, log_writer: LogWriter, thread: Executor) -> None:
+    def __init__(self, machine: Machine, log_writer: LogWriter, thread: Executor, room: Room) -> None:
         """``thread`` is an executor with one thread, on which the database is written."""
         self._machine = machine
         self._log = log_writer
         self._thread = thread
+        self._room = room
         self.lock = asyncio.Lock()
         """Held while the database is written, copied or replaced."""
         self.latest: Snapshot | None = None
@@ -89,13 +131,13 @@ class Checkpoints:
             machine.before_checkpoint()
             taken = backend.take_checkpoint()
             write = partial(asyncio.get_running_loop().run_in_executor, self._thread, backend.write, taken)
-            await until_room(write(), write)
+            await self._room.until_written(write(), write)
             backend.finish_checkpoint()
             if conf_state is not None:
                 self.latest = Snapshot(index, term, conf_state)
         _forget_log(node, min(index, node.log.applied))
         trim = partial(self._log.trim, index)
-        await until_room(trim(), trim)
+        await self._room.until_written(trim(), trim)
         log.debug("wrote a checkpoint", extra={"applied": index, "records": len(taken.records)})
 
     async def copy(self, file: IO[bytes]) -> None:
@@ -127,24 +169,3 @@ def _forget_log(node: Node, index: Index) -> None:
         while first <= index and raft_log.size_bytes(index + 1, raft_log.applied + 1) > limits.CATCH_UP_BYTES:
             index += max((raft_log.applied - index) // 2, 1)
     raft_log.compact(min(index, raft_log.applied))
-
-
-async def until_room(
-    begun: Awaitable[None] | None,
-    again: Callable[[], Awaitable[None] | None],
-    full: Callable[[], Awaitable[None]] | None = None,
-) -> None:
-    """Wait for a disk operation, and retry it with ``again`` while the disk is full.
-
-    ``begun`` is the first attempt, or None if there is nothing to wait for. ``full`` is called before each pause.
-    """
-    while begun is not None:
-        try:
-            await begun
-            return
-        except DiskFull as err:
-            log.error("the disk is full or read-only: writes wait", extra={"cause": str(err)})
-        if full is not None:
-            await full()
-        await asyncio.sleep(limits.DISK_FULL_RETRY_S)
-        begun = again()

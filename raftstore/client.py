@@ -212,6 +212,14 @@ class Client:
 
     # -- Maintenance and cluster ---------------------------------------------------------------------------------
 
+    async def disk_trouble(self, timeout_s: float) -> str:
+        """What the member says while it waits for space on its disk; empty otherwise, and without an answer in time."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                return next((each for each in (await self.status()).errors if each.startswith(errors.DISK_FULL)), "")
+        except (errors.EtcdError, TimeoutError):
+            return ""
+
     async def status(self) -> pb.StatusResponse:
         """Version, sizes, leader and Raft state of the current endpoint's member."""
         return await self._read(lambda e: e.maintenance.Status, pb.StatusRequest())

@@ -316,6 +316,10 @@ class StorageError(OSError):
     """The member's own files are unusable. The message names the file and what to do; the process stops."""
 
 
+DISK_FULL = "the store's disk is full or read-only"
+"""The beginning of the error in a member's status while it waits for space."""
+
+
 class DiskFull(StorageError):
     """The disk is full or read-only. The operation had no effect and may be repeated later."""
 

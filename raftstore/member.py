@@ -28,7 +28,7 @@ from protos.knarr import raft_pb2
 from raftstore import command, limits
 from raftstore.applier import Applier
 from raftstore.auth.identity import ANONYMOUS, CLUSTER, Identity
-from raftstore.checkpoints import Checkpoints, until_room
+from raftstore.checkpoints import Checkpoints, Room
 from raftstore.command import Kind
 from raftstore.config import Config
 from raftstore.driver import Driver
@@ -108,7 +108,8 @@ class Member:
         self.watches = WatchHub(self.store)
         self.replay = asyncio.Lock()
         """Allows only one watch stream per turn of the event loop to replay history, since a thousand may want to."""
-        self.checkpoints = Checkpoints(self.machine, self._log, storage_thread)
+        self.room = Room(config.data_dir)
+        self.checkpoints = Checkpoints(self.machine, self._log, storage_thread, self.room)
         self.node = recover(config, self._wal, self.machine, lambda: self.checkpoints.latest)
         self._driver = Driver(self.node, self)
         self._proposals = Proposals(self.node, config)
@@ -401,7 +402,7 @@ class Member:
         return None if begun is None else self._saved(begun, write)
 
     async def _saved(self, begun: Awaitable[None], again: Callable[[], Awaitable[None] | None]) -> None:
-        await until_room(begun, again, self._step_aside)
+        await self.room.until_written(begun, again, self._step_aside)
         if self._aside and not self._stopping:
             self._aside = self.draining = False
             self._proposals.resume()

@@ -8,6 +8,7 @@ if __name__ == "__main__":  # check before the imports below, since another inst
     run_path(str(Path(__file__).parents[2] / "knarr/ours.py"))["check"]("protos")
 
 from cri_runtime.images.hosts import load_registries
+from cri_runtime.registry.app import PUSHES
 from cri_runtime.registry.collect import Policy
 from cri_runtime.registry.serve import Options, serve
 from knarr.process import add_flags, configure_logging, run
@@ -49,6 +50,7 @@ def _add_options(parser: argparse.ArgumentParser) -> None:
     add("--tls-cert-file", type=Path, metavar="FILE", help="serve TLS with this certificate (PEM, with its chain)")
     add("--tls-private-key-file", type=Path, metavar="FILE", help="its key")
     add("--users", type=Path, metavar="FILE", help="file of users who may log in, as of htpasswd -B; default: no login")
+    add("--pushes", choices=PUSHES, default="everybody", help="who may push; root is that of this machine")
     add("--mirror", default="", metavar="URL", help="act as a cache of this registry")
     add(
         "--registries",
@@ -86,6 +88,7 @@ def _options(flags: argparse.Namespace) -> Options:
         flags.mirror,
         load_registries(flags.registries),
         Policy(flags.gc_interval, flags.gc_grace, flags.gc_untagged),
+        flags.pushes,
     )
 
 

@@ -18,10 +18,14 @@ from cri_runtime.registry.mirror import Mirror
 from cri_runtime.registry.repositories import Repositories, Repository, is_tag
 from cri_runtime.registry.uploads import Upload, Uploads
 from cri_runtime.registry.users import Users
+from knarr.linux.peers import owner_of
 
 log = logging.getLogger(__name__)
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
+
+PUSHES = ("everybody", "root", "nobody")
+"""Who may push and delete: all who may pull; of those only root of this machine, over IPv4; or nobody."""
 
 _CHUNK_BYTES = 1 << 20
 _PAGE_MAX = 1000
@@ -29,9 +33,19 @@ _OCTETS = {"Content-Type": "application/octet-stream"}
 
 
 class Registry:
-    """The endpoints for one storage. ``users`` restricts access, ``mirror`` adds the content of another registry."""
+    """The endpoints for one storage. ``users`` restricts access, ``mirror`` adds the content of another registry.
 
-    def __init__(self, repositories: Repositories, users: Users | None = None, mirror: Mirror | None = None) -> None:
+    ``pushes`` is one of PUSHES.
+    """
+
+    def __init__(
+        self,
+        repositories: Repositories,
+        users: Users | None = None,
+        mirror: Mirror | None = None,
+        pushes: str = "everybody",
+    ) -> None:
+        self._pushes = pushes
         self._repositories = repositories
         self._blobs = repositories.blobs
         self._uploads = Uploads(repositories.blobs)
@@ -41,7 +55,7 @@ class Registry:
     def app(self) -> web.Application:
         """The aiohttp application with its routes."""
         measures = Measures()
-        middlewares = [measures.measure, _answer_errors, *([self._authenticate] if self._users else [])]
+        middlewares = [measures.measure, _answer_errors, *([self._authenticate] if self._users else []), self._guard]
         app = web.Application(middlewares=middlewares, client_max_size=MANIFEST_BYTES_MAX + 1)
         name = "/v2/{name:.+}"
         get, post, put, patch, delete = web.get, web.post, web.put, web.patch, web.delete
@@ -74,6 +88,19 @@ class Registry:
         if self._users is None or await self._users.allow(request.headers.get("Authorization", "")):
             return await handler(request)
         raise errors.unauthorized()
+
+    @web.middleware
+    async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Refuse pushes and deletions of those who may only pull."""
+        if request.method in ("GET", "HEAD") or self._pushes == "everybody":
+            return await handler(request)
+        if self._pushes == "root" and request.transport is not None:
+            ends = [request.transport.get_extra_info(name) for name in ("peername", "sockname")]
+            if await asyncio.to_thread(owner_of, *ends) == 0:
+                return await handler(request)
+        who = "only root of its machine" if self._pushes == "root" else "nobody"
+        why = f"{who} may change this registry: 'ctl up --registry-pushes' or the registry's --pushes chooses who may"
+        raise errors.RegistryRefusal(403, "DENIED", why)
 
     def _repository(self, request: web.Request) -> Repository:
         return self._repositories.get(request.match_info["name"])

@@ -45,6 +45,8 @@ class Options:
     registries: Registries = field(default_factory=Registries)
     """Login and CA of the upstream."""
     collect: Policy = field(default_factory=Policy)
+    pushes: str = "everybody"
+    """See ``app.PUSHES``."""
 
 
 def split_address(listen: str) -> tuple[str, int]:
@@ -80,7 +82,8 @@ async def opened(root: Path, listen: str, options: Options) -> AsyncIterator[tup
         if options.mirror:
             session = await stack.enter_async_context(Session())
             mirror = Mirror(repositories, session, upstream(options), tasks)
-        runner = web.AppRunner(Registry(repositories, users, mirror).app(), access_log=None, shutdown_timeout=DRAIN_S)
+        app = Registry(repositories, users, mirror, options.pushes).app()
+        runner = web.AppRunner(app, access_log=None, shutdown_timeout=DRAIN_S)
         await runner.setup()
         stack.push_async_callback(runner.cleanup)
         try:

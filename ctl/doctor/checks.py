@@ -38,6 +38,7 @@ CHECKS = (
     Check("cluster-store", cluster.store),
     Check("cluster-runtime", cluster.runtime),
     Check("cluster-certificates", cluster.certificates),
+    Check("cluster-keys", cluster.keys),
 )
 
 QUICK = tuple(check for check in CHECKS if check.is_quick)

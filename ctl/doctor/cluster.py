@@ -46,6 +46,15 @@ def runtime(facts: Facts) -> Iterator[Finding]:
     yield ok(f"the node's runtime is {what}") if is_usable else error(what, "start or repair that runtime")
 
 
+def keys(facts: Facts) -> Iterator[Finding]:
+    """Whether the cluster's keys are private."""
+    if not facts.exposed_keys:
+        yield ok("no key of the cluster is open to other users")
+        return
+    remedy = f"{facts.ctl} up; if somebody may have copied them, {facts.ctl} reset --new-keys"
+    yield warning(f"other users may read or change {', '.join(map(str, facts.exposed_keys))}", remedy)
+
+
 def certificates(facts: Facts) -> Iterator[Finding]:
     """Whether certificates expire soon. They are valid for a year, and ``ctl up`` renews those that expire soon, except
     those for an etcd cluster."""

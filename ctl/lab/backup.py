@@ -32,6 +32,7 @@ from ctl.lab.settings import Settings, check, node_address, own_address, read_se
 from ctl.store.snapshot import save_to
 
 FORMAT = 1
+BACKUPS_KEPT = 10
 ABOUT, KEYS, STORE = "backup.json", "pki/", "store"
 KEPT = (
     "node_name", "network", "rest", "tokens", "encrypt", "nodes", "lan", "wireguard", "kernel_path", "mirror",
@@ -41,15 +42,33 @@ KEPT = (
 
 
 @cli.command()
-@cli.argument("file", type=cli.PATH)
-def create(context: Context, file: Path) -> None:
-    """Write all objects, keys and settings of the running cluster to FILE. Keep it safe: it contains every secret."""
+@cli.argument("file", type=cli.PATH, required=False)
+def create(context: Context, file: Path | None) -> None:
+    """Write all objects, keys and settings of the running cluster to FILE. Keep it safe: it contains every secret.
+
+    Without FILE it goes to the folder 'backups' of the state directory, which keeps the last ten. Each control plane
+    does this by itself twice a day.
+    """
     layout = context.layout
     if os.geteuid() != 0:
         raise NotRoot("ctl backup create")
     settings = read_settings(layout)
     if settings.joined:
         raise LabError("this machine has no copy of the store: run 'ctl backup create' on a control plane")
+    if file is not None:
+        return _write(context, settings, file)
+    try:
+        layout.backups.mkdir(mode=0o700, exist_ok=True)
+    except OSError as err:
+        raise NotWritable(layout.state_dir, err) from err
+    _write(context, settings, layout.backups / time.strftime("auto-%Y%m%d-%H%M%SZ.tar", time.gmtime()))
+    for old in sorted(layout.backups.glob("auto-*.tar"))[:-BACKUPS_KEPT]:
+        old.unlink(missing_ok=True)
+    return None
+
+
+def _write(context: Context, settings: Settings, file: Path) -> None:
+    layout = context.layout
     if file.exists() and not file.is_file():  # do not replace /dev/null and the like
         raise CtlError(f"cannot write {file}: it is no regular file")
     partial = file.with_name(file.name + ".part")

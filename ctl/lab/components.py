@@ -243,7 +243,7 @@ def registry(layout: Layout, settings: Settings) -> Component:
     """The local image registry."""
     address = settings.address("registry")
     argv = [*_module("cri_runtime.registry"), f"--root={layout.state_dir / 'registry'}", f"--listen={address}"]
-    argv += mirror.flags(layout, settings)
+    argv += [f"--pushes={settings.pushes}", *mirror.flags(layout, settings)]
     return Component("registry", argv, address, Probe.HTTP, [address])
 
 

@@ -6,20 +6,25 @@ from ctl.lab.components import apiserver
 from ctl.lab.errors import AddressTaken
 from ctl.lab.layout import Layout
 from ctl.lab.ports import check_ports
+from ctl.lab.processes import find
 from ctl.lab.settings import Settings
 
 
 def decide(layout: Layout, settings: Settings, asked: bool | None) -> tuple[Settings, str]:
     """The settings to start with. If another process has the port of the HTTP API, it stays off, and the text says why.
 
-    A cluster that was up before keeps its setting: components may run, and its pods were created for that setting.
+    Each later start of the API server tries again. Any other cluster that was up before keeps its setting.
     """
-    if asked is not None or settings.joined or layout.config.exists():
+    if asked is not None:
+        return replace(settings, rest_postponed=False), ""
+    if settings.joined or (layout.config.exists() and not settings.rest_postponed):
         return settings, ""
-    served = replace(settings, rest=True, tokens=True)
+    if settings.rest_postponed and find(apiserver(layout, settings), layout):
+        return settings, "its port was taken at the start: 'ctl down' and 'ctl up' try again"
+    served = replace(settings, rest=True, tokens=True, rest_postponed=False)
     plain, full = apiserver(layout, settings), apiserver(layout, served)
     try:
         check_ports([replace(full, listens=[each for each in full.listens if each not in plain.listens])])
     except AddressTaken as err:
-        return settings, str(err)
+        return replace(settings, rest_postponed=True), str(err)
     return served, ""

@@ -7,7 +7,7 @@ X/registries.toml  registries of the node runtime      X/registry/  the local re
 X/pki/           CA, certificates, keys                X/kubelet/   pods' volumes and logs
 X/logs/          one file per component                X/run/       sockets, pid files, mounts
 X/containers/    logs of containers without a pod      X/volumes/   their volumes
-X/nodes/NAME/    the same for each further node
+X/nodes/NAME/    the same for each further node        X/backups/   the last backups
 """
 
 import os
@@ -98,6 +98,11 @@ class Layout:
     def wireguard_key(self) -> Path:
         """The key with which this machine encrypts traffic to the pods on others."""
         return self.pki / "wireguard.key"
+
+    @property
+    def backups(self) -> Path:
+        """The backups that the supervisor starts twice a day."""
+        return self.state_dir / "backups"
 
     @property
     def logs(self) -> Path:

@@ -25,12 +25,13 @@ def is_reserved(bridge: str) -> bool:
     return (TABLE / bridge).exists()
 
 
-def offsets() -> set[int]:
-    """The port offsets of all clusters with a reservation."""
+def offsets(but: Path | None = None) -> set[int]:
+    """The port offsets of all clusters with a reservation, except the one whose settings are in ``but``."""
     found = set()
     for link in TABLE.glob("*"):
         with suppress(OSError, ValueError, TypeError):
-            found.add(int(json.loads(link.read_text()).get("port_offset", 0)))
+            if but is None or link.readlink() != but.absolute():
+                found.add(int(json.loads(link.read_text()).get("port_offset", 0)))
     return found
 
 

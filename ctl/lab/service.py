@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 from ctl.errors import report
-from ctl.lab import supervision
+from ctl.lab import gateway, supervision
 from ctl.lab.boot import read_environment
 from ctl.lab.down import bring_down
 from ctl.lab.layout import Layout
@@ -29,7 +29,7 @@ def start(layout: Layout) -> None:
         os.environ.setdefault(name, value)
     with exclusive(layout):
         if _is_supervisor_there() and not supervision.history(layout):
-            bring_up(layout, settle(layout), print)
+            bring_up(layout, gateway.decide(layout, settle(layout), None)[0], print)
 
 
 def stop(layout: Layout) -> None:

@@ -3,7 +3,7 @@
 import json
 import re
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import asdict, dataclass, fields, replace
 from ipaddress import ip_address, ip_network
 from pathlib import Path
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from ctl.lab.errors import LabError
 from ctl.lab.layout import ETCD, STORE_CLIENT, Layout
 from ctl.lab.lock import claim
-from ctl.lab.reservations import is_reserved
+from ctl.lab.reservations import is_reserved, offsets
 
 if TYPE_CHECKING:
     from knarr.rpc.tls import TLS
@@ -51,8 +51,14 @@ class Settings:
     node_ip: str
     port_offset: int = 0
     network: int = 0
+    rest_step: int = 0
+    api_step: int = 0
+    """What is added to the ports of the HTTP API and of the gRPC API, if a cluster whose offset differs by 1,000 has
+    the usual one. The store's peer port moves with the gRPC API's: other machines compute one from the other."""
     rest: bool = False
     """Whether the apiserver also serves Kubernetes' HTTP API, for kubectl."""
+    rest_postponed: bool = False
+    """Whether that API is off only because its port was taken, so that the next start tries again."""
     tokens: bool = False
     """Whether service accounts get tokens. This is on from the first use of ``rest``, also if ``rest`` is turned off
     later: pods from that time need tokens to start again."""
@@ -87,6 +93,8 @@ class Settings:
     """Whether the cluster was restored from a backup. Its nodes have their addresses already."""
     mirror: str = ""
     """The registry, by name or URL, from which the local one fetches missing images; empty for none."""
+    pushes: str = "root"
+    """Which users of this machine may push to the local registry: root, everybody or nobody."""
     restart: bool = True
     """Whether components that die are restarted, or stay dead until the next ``ctl up``."""
     log_bytes_max: int = 10 << 20
@@ -107,7 +115,8 @@ class Settings:
 
     def port(self, listener: str) -> int:
         """The port of one listener of ``PORTS``."""
-        return PORTS[listener] + self.port_offset
+        steps = {"rest": self.rest_step, "apiserver": self.api_step, "store-peer": self.api_step}
+        return PORTS[listener] + self.port_offset + steps.get(listener, 0)
 
     def address(self, listener: str) -> str:
         """``host:port`` of one listener. It is on loopback, except the kubelet's, which is on the node's address, and
@@ -252,19 +261,31 @@ def settle(layout: Layout, **asked: Any) -> Settings:
     Raises LabError if a name is not RFC 1123, a port would be out of range, or every network is taken.
     """
     try:
-        settings = read_settings(layout) if layout.settings.exists() else _fresh()
+        settings = read_settings(layout) if (is_stored := layout.settings.exists()) else _fresh()
     except PermissionError:
-        settings = _fresh()
+        settings, is_stored = _fresh(), False
     if (asked.get("nodes") or settings.nodes) < settings.nodes and layout.run.exists():
         raise LabError(f"there are {settings.nodes} nodes: to have fewer take the cluster down first ('ctl down')")
     if asked.get("hollow") == 0 < settings.hollow and layout.run.exists():
         raise LabError(f"there are {settings.hollow} hollow nodes: take the cluster down first ('ctl down')")
+    is_placed = is_stored and asked.get("port_offset") in (None, settings.port_offset)
     settings = replace(settings, **{key: value for key, value in asked.items() if value is not None})
+    if not is_placed:
+        settings = beside(settings, offsets(but=layout.settings))
     settings = replace(settings, tokens=settings.tokens or settings.rest)
     # Without a network, the address was a loopback one. A cluster that runs keeps it.
     if not _is_local(settings.node_ip) or (ip_address(settings.node_ip).is_loopback and not layout.run.exists()):
         settings = replace(settings, node_ip=node_address())
     return check(settings)
+
+
+def beside(settings: Settings, others: Container[int]) -> Settings:
+    """The settings with ports that do not collide with those of clusters at the offsets ``others``. Pure.
+
+    The two APIs are 1,000 ports apart. The steps differ, so that two ports that have both moved do not meet again.
+    """
+    apart, own = PORTS["apiserver"] - PORTS["rest"], settings.port_offset
+    return replace(settings, rest_step=1 if own - apart in others else 0, api_step=2 if own + apart in others else 0)
 
 
 def check(settings: Settings) -> Settings:

@@ -19,6 +19,7 @@ from ctl.lab.components import Component, Probe
 from ctl.lab.errors import LabError
 from ctl.lab.layout import Layout
 from ctl.lab.settings import Settings
+from ctl.supervisor.children import writable
 
 NAME = "supervisor"
 PROGRAM = Path(__file__).parents[1] / NAME / "__main__.py"
@@ -105,7 +106,7 @@ def ensure(layout: Layout) -> bool:
     if by_systemd:
         boot.start(layout)
         return True
-    with layout.log(NAME).open("ab") as log:
+    with Path(writable(str(layout.log(NAME)))).open("ab") as log:
         child = subprocess.Popen(
             program.argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", env={}, start_new_session=True
         )
@@ -193,6 +194,7 @@ def keep(layout: Layout, settings: Settings, wanted: Sequence[Component]) -> Non
         process = processes.find(component, layout) or processes.Process(0, 0)
         running = {"pid": process.pid, "started_ticks": process.started_ticks}
         parts.append({**part_of(component, layout, environment), "process": running})
+    backup = [sys.executable, "-P", "-m", "ctl", f"--state-dir={layout.state_dir}", "backup", "create"]
     told = {
         "do": "keep",
         "parts": parts,
@@ -200,6 +202,7 @@ def keep(layout: Layout, settings: Settings, wanted: Sequence[Component]) -> Non
         "log_bytes_max": settings.log_bytes_max,
         "log_files": settings.log_files,
         "news": [sys.executable, "-P", "-m", "ctl.lab.news", str(layout.state_dir)],
+        "backups": [str(layout.backups), [] if settings.joined else backup, environment],
     }
     if (connection := _connect(layout, ANSWER_S)) is None:
         raise LabError(f"the supervisor does not answer: see {layout.log(NAME)}")

@@ -105,6 +105,12 @@ def age(text: str) -> str:
 )
 @cli.option("--mirror", metavar="REGISTRY", help="Cache images of this registry in the local one, for offline use.")
 @cli.option(
+    "--registry-pushes",
+    "pushes",
+    type=cli.Choice(("root", "everybody", "nobody")),
+    help="Which users of this machine may push to the local registry; default root.",
+)
+@cli.option(
     "--rest/--no-rest",
     default=None,
     help="Serve Kubernetes' HTTP API, for kubectl and pods (default).",

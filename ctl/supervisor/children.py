@@ -15,6 +15,15 @@ TAIL_BYTES = 4096
 LINE_CHARS_MAX = 160
 
 
+def writable(log: str) -> str:
+    """``log``, if it can be opened or created, else /dev/null. A process without a log is better than none."""
+    try:
+        os.close(os.open(log, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o644))
+    except OSError:
+        return os.devnull
+    return log
+
+
 def spawn(part: Part) -> int:
     """Start a component in a session of its own, its output appended to its log. Returns its pid. Raises OSError."""
     return os.posix_spawn(
@@ -23,7 +32,7 @@ def spawn(part: Part) -> int:
         part.env,
         file_actions=[
             (os.POSIX_SPAWN_OPEN, 0, "/dev/null", os.O_RDONLY, 0),
-            (os.POSIX_SPAWN_OPEN, 1, part.log, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644),
+            (os.POSIX_SPAWN_OPEN, 1, writable(part.log), os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644),
             (os.POSIX_SPAWN_DUP2, 1, 2),
         ],
         setsid=True,
@@ -92,6 +101,15 @@ def size_of(log: str) -> int:
         return 0
 
 
+def newest(directory: str, suffix: str) -> float:
+    """When the newest file with this suffix was written, in seconds since 1970; 0 when there is none."""
+    try:
+        with os.scandir(directory) as files:
+            return max((file.stat().st_mtime for file in files if file.name.endswith(suffix)), default=0.0)
+    except OSError:
+        return 0.0
+
+
 def last_line(log: str, since: int) -> str:
     """The last line that was written after byte ``since``, without control characters."""
     size = size_of(log)
@@ -99,7 +117,7 @@ def last_line(log: str, since: int) -> str:
     try:
         with open(log, "rb") as file:  # noqa: PTH123
             file.seek(start)
-            lines = file.read().decode(errors="replace").split("\n")
+            lines = file.read(TAIL_BYTES).decode(errors="replace").split("\n")
     except OSError:
         return ""
     said = [line.strip() for line in lines if line.strip()]

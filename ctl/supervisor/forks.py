@@ -8,6 +8,8 @@ import os
 import signal
 from contextlib import suppress
 
+from ctl.supervisor.children import writable
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -46,7 +48,7 @@ class ForkServer:
         """Start a component. Returns its pid; 0 if that is not possible here."""
         if not self.suits(part.argv, part.env):
             return 0
-        told = self._ask({"argv": part.argv, "log": part.log})
+        told = self._ask({"argv": part.argv, "log": writable(part.log)})
         return int(told["pid"]) if told else 0
 
     def reap(self, pid: int) -> int | None:

@@ -29,18 +29,31 @@ if TYPE_CHECKING:
 
 LOGS_INTERVAL_S = 10.0
 PROBE_INTERVAL_S = 120.0
+BACKUP_LOOK_S = 900.0
 NEWS_DELAY_S = 5.0
 """How long to wait before the cluster is told of restarts: more may follow, and the machine may become less busy."""
 NEVER = float("inf")
 NEEDS_INTERVAL_S = 0.2
 """How often to check whether the components that another one needs are listening."""
 REQUEST_BYTES_MAX = 1 << 22
+RETRY_S = 1.0
+"""The pause after an unexpected failure, whose cause may last."""
 
 
 def say(level: str, text: str) -> None:
-    """Write a line to the supervisor's log, in the format of the components' logs."""
+    """Write a line to the supervisor's log, in the format of the components' logs. On a full disk it is lost."""
     stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime())
-    print(f"{stamp}.{int(time.time() % 1 * 1000):03d}Z {level} supervisor {text}", file=sys.stderr, flush=True)
+    with suppress(OSError):
+        os.write(2, os.fsencode(f"{stamp}.{int(time.time() % 1 * 1000):03d}Z {level} supervisor {text}\n"))
+
+
+def attempt(work: Callable[[], None]) -> None:
+    """Call ``work``, and log a failure. The supervisor goes on, because nobody would restart it."""
+    try:
+        work()
+    except Exception as err:
+        say("ERROR", f"goes on after a failure: {err!r}")
+        time.sleep(RETRY_S)
 
 
 def reap(pid: int) -> int:
@@ -68,6 +81,12 @@ class Supervisor:
         self.news_at = NEVER
         self.news_argv: list[str] = []
         """The program that tells the cluster."""
+        self.backups = ""
+        """The directory of backups."""
+        self.backup_argv: list[str] = []
+        """The program that adds one; none on a machine without a store."""
+        self.backup_env: Mapping[str, str] = {}
+        self.backup_at = time.monotonic() + BACKUP_LOOK_S
         self.look_at = NEVER
         """When to look for answers."""
         self.slowness = 1.0
@@ -81,7 +100,7 @@ class Supervisor:
             os.unlink(path)  # noqa: PTH108 - pathlib would double what this process imports
         listener = _socket.socket(_socket.AF_UNIX)
         listener.bind(path)
-        os.chmod(path, 0o600)  # noqa: PTH101
+        os.chmod(path, 0o600)  # noqa: PTH101 - before listen, so that no other user ever connects
         listener.listen(16)
         self.listener = listener
         self.on(listener.fileno(), self.accept)
@@ -89,8 +108,8 @@ class Supervisor:
             wait_s = max(0.0, min(self.due_times()) - time.monotonic())
             for fd, _ in self.poll.poll(wait_s * 1000 + 1):
                 if fd in self.handlers:
-                    self.handlers[fd]()
-            self.do_what_is_due(time.monotonic())
+                    attempt(self.handlers[fd])
+            attempt(lambda: self.do_what_is_due(time.monotonic()))
 
     def on(self, fd: int, handler: Callable[[], None]) -> None:
         """Call ``handler`` whenever there is something on ``fd``."""
@@ -111,11 +130,12 @@ class Supervisor:
             self.probe_at,
             self.look_at,
             self.news_at,
+            self.backup_at,
             *(child.starts_at for child in self.children.values() if child.starts_at is not None),
         ]
 
     def do_what_is_due(self, now: float) -> None:
-        """Restart components, rotate logs, tell the cluster, probe: whatever is due."""
+        """Restart components, rotate logs, tell the cluster, back up, probe: whatever is due."""
         for child in self.children.values():
             if child.starts_at is not None and child.starts_at <= now:
                 if all(self.listens(name) for name in child.part.needs):
@@ -128,6 +148,9 @@ class Supervisor:
         if self.news_at <= now:
             self.news_at = NEVER
             self.tell()
+        if self.backup_at <= now:
+            self.backup_at = now + BACKUP_LOOK_S
+            self.back_up()
         if self.probe_at <= now:
             self.probe_at = now + PROBE_INTERVAL_S
             self.ask(now)
@@ -171,8 +194,8 @@ class Supervisor:
             return
         if pid == 0:
             self.rotate_all(large)
+        self.reap(pid, lambda: setattr(self, "is_rotating", False))
         self.is_rotating = True
-        self.reap(pid)
 
     def rotate_all(self, large: list[str]) -> NoReturn:
         """Rotate logs, and end this process, which is a child of the supervisor."""
@@ -186,15 +209,15 @@ class Supervisor:
         finally:
             os._exit(0)
 
-    def reap(self, pid: int) -> None:
-        """Wait for the end of the process that rotates logs, without blocking."""
+    def reap(self, pid: int, then: Callable[[], None] = lambda: None) -> None:
+        """Wait for the end of a helper process, without blocking."""
         pidfd = os.pidfd_open(pid)
 
         def ended() -> None:
             os.waitpid(pid, 0)
             self.off(pidfd)
             os.close(pidfd)
-            self.is_rotating = False
+            then()
 
         self.on(pidfd, ended)
 
@@ -202,18 +225,14 @@ class Supervisor:
         """Start a program that tells the cluster what happened."""
         news, self.news = self.news, []
         try:
-            pid = os.posix_spawn(self.news_argv[0], [*self.news_argv, *news], self.news_env)
+            self.reap(os.posix_spawn(self.news_argv[0], [*self.news_argv, *news], self.news_env))
         except OSError as err:
             say("WARNING", f"cannot tell the cluster of restarts: {err}")
-            return
-        pidfd = os.pidfd_open(pid)
 
-        def ended() -> None:
-            os.waitpid(pid, 0)
-            self.off(pidfd)
-            os.close(pidfd)
-
-        self.on(pidfd, ended)
+    def back_up(self) -> None:
+        """Start the program that writes a backup, if the newest one is old enough."""
+        if self.backup_argv and rules.is_backup_due(time.time() - children.newest(self.backups, ".tar")):
+            self.reap(os.posix_spawn(self.backup_argv[0], self.backup_argv, self.backup_env))
 
     # -- components ------------------------------------------------------------------------------------------------
 
@@ -396,6 +415,7 @@ class Supervisor:
         """Keep these components running, and no others."""
         self.restart, self.log_bytes_max, self.log_files = told["restart"], told["log_bytes_max"], told["log_files"]
         self.news_argv = told["news"]
+        self.backups, self.backup_argv, self.backup_env = told.get("backups", ("", [], {}))
         parts = {each["name"]: each for each in told["parts"]}
         for name, child in list(self.children.items()):
             child.is_kept = name in parts
@@ -453,10 +473,11 @@ def main(run: str, log: str) -> None:
         fcntl.flock(alone, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         sys.exit(f"error: another supervisor has {run}")
-    output = os.open(log, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o644)
+    output = os.open(children.writable(log), os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
     os.dup2(output, 1)
     os.dup2(output, 2)
-    children.write_pid(f"{run}/supervisor.pid", os.getpid())
+    with suppress(OSError):  # the disk is full; ctl also finds the supervisor by its command line
+        children.write_pid(f"{run}/supervisor.pid", os.getpid())
     supervisor = Supervisor(run, log)
     supervisor.slowness = rules.slowness(time.process_time())
     supervisor.serve(f"{run}/ctl.sock")

@@ -16,6 +16,8 @@ PATIENCE_S = 90.0
 PATIENCE_START_S = 300.0
 """The same for a component that has not answered since its start."""
 
+BACKUP_INTERVAL_S = 12 * 3600.0
+
 USUAL_START_CPU_S = 0.05
 """The processor time in which the supervisor starts on a usual machine."""
 SLOWNESS_MAX = 100.0
@@ -31,6 +33,11 @@ def backoff_s(failures: int) -> float:
     if failures <= 1:
         return 0.0
     return min(BACKOFF_FIRST_S * 2.0 ** min(failures - 2, 30), BACKOFF_MAX_S)
+
+
+def is_backup_due(age_s: float) -> bool:
+    """Whether to write a backup when the newest has this age. A negative age means that the clock was set back."""
+    return not 0 <= age_s < BACKUP_INTERVAL_S
 
 
 def slowness(start_cpu_s: float) -> float:

@@ -60,7 +60,7 @@ class Pages:
 
     async def health(self, request: web.BaseRequest) -> web.Response:
         """etcd's health status. ``?exclude=NOSPACE`` ignores an alarm, ``?serializable=true`` needs no leader."""
-        reason = self._alarm(request.query.getall("exclude", []))
+        reason = self._alarm(request.query.getall("exclude", [])) or self._member.room.trouble
         if not reason:
             reason = await self._unready(request.query.get("serializable") == "true")
         return web.json_response({"health": "false" if reason else "true", "reason": reason}, status=_status(reason))

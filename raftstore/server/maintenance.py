@@ -53,6 +53,7 @@ class Maintenance(rpc.MaintenanceServicer):
             storageVersion=ETCD_VERSION,
             isLearner=member.is_learner,
             errors=([] if member.node.leader else ["etcdserver: no leader"])
+            + ([member.room.trouble] if member.room.trouble else [])
             + [
                 f"memberID:{alarm.memberID} alarm:{pb.AlarmType.Name(alarm.alarm)}"
                 for alarm in member.machine.alarm_members()

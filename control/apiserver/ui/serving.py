@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from control.api import errors
 from control.apiserver.identity import User
-from control.apiserver.ui.peers import owner_of
 from control.apiserver.ui.sessions import SESSION_S, Sessions
+from knarr.linux.peers import owner_of
 
 if TYPE_CHECKING:
     from aiohttp import web

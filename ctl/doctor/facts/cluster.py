@@ -4,6 +4,7 @@ import asyncio
 import os
 from contextlib import suppress
 from functools import cached_property
+from pathlib import Path
 from typing import NamedTuple
 
 from ctl.doctor.facts.program import Program
@@ -73,6 +74,13 @@ class Cluster(Program):
             span = (made.not_valid_before_utc.timestamp(), made.not_valid_after_utc.timestamp())
             found.append(Certificate(name.removesuffix(".crt"), *span))
         return found
+
+    @cached_property
+    def exposed_keys(self) -> list[Path]:
+        """The keys whose mode gives rights to other users."""
+        from ctl.lab.pki import exposed
+
+        return exposed(self.layout.pki)
 
     @cached_property
     def store_written_s(self) -> float:

@@ -206,12 +206,14 @@ async def test_a_full_disk_stops_writes_until_there_is_room(small_disk: Path, st
         found = await client.range(b"k", b"l", count_only=True)
         assert found.header.revision == written
         assert (await client.range(b"first")).kvs[0].value == b"1"
+        assert f"disk is full or read-only: writes wait for space in {small_disk}" in await client.disk_trouble(10)
         ballast.unlink()
         async with asyncio.timeout(20):
             while True:
                 with contextlib.suppress(errors.RequestTimeout):
                     await client.put(b"again", b"1")
-                    break
+                    if not (await client.status()).errors:
+                        break
     server.kill()
     server.start()
     async with Client([server.url]) as client:

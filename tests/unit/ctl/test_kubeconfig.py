@@ -325,9 +325,11 @@ def test_a_new_cluster_serves_the_http_api_and_an_older_one_stays_as_it_is(tmp_p
     assert decide(layout, settings, False) == (settings, "")
     with socket.create_server(("127.0.0.1", settings.port("rest"))):
         off, why = decide(layout, settings, None)
-        assert off == settings and "the port is taken by" in why
+        assert not off.rest and "the port is taken by" in why
     layout.config.touch()  # it has been up
     assert decide(layout, settings, None) == (settings, "")
+    assert decide(layout, off, None) == (served, ""), "the port is free now"
+    assert decide(layout, off, False) == (settings, "")
 
 
 def test_names_stay_as_they_are_in_any_locale(tmp_path: Path) -> None:

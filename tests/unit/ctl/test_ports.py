@@ -1,12 +1,13 @@
 """Which ports a cluster is advised when its own are taken."""
 
-from itertools import product
+from itertools import permutations, product
 
 import pytest
 
 from ctl.lab.cluster import OFFSETS
 from ctl.lab.ports import SHIFTS, free_shift, shift_of, shifted
-from ctl.lab.settings import PORTS
+from ctl.lab.servers import api_server_of
+from ctl.lab.settings import PORTS, Settings, beside
 from ctl.sudo import as_typed, with_sudo
 
 
@@ -45,3 +46,12 @@ def test_advice_goes_by_sudo_where_the_command_did(monkeypatch: pytest.MonkeyPat
     monkeypatch.setenv("SUDO_UID", "1000")
     monkeypatch.setenv("SUDO_COMMAND", "/v/bin/ctl up")
     assert as_typed(["up"]) == with_sudo(["up"]) and with_sudo(["up"]).startswith("sudo ")
+
+
+@pytest.mark.parametrize("order", [*permutations((0, 1000, 2000, 3000))])
+def test_clusters_whose_offsets_differ_by_a_thousand_share_no_port(order: tuple[int, ...]) -> None:
+    everyone = [beside(Settings("n", "192.0.2.1", offset), order[:at]) for at, offset in enumerate(order)]
+    ports = [each.port(listener) for each in everyone for listener in PORTS]
+    assert len({*ports}) == len(ports)
+    assert everyone[0] == Settings("n", "192.0.2.1", order[0]), "a cluster without such a neighbour has the usual ones"
+    assert all(api_server_of(each.store_peer) == each.address("apiserver") for each in everyone)

@@ -11,9 +11,9 @@ import aiohttp
 import pytest
 
 from control.apiserver.identity import User
-from control.apiserver.ui.peers import find_owner, owner_of
 from control.apiserver.ui.sessions import INVITATION_S, SESSION_S, Sessions
 from control.client import Client, errors
+from knarr.linux.peers import find_owner, owner_of
 from knarr.streams import bearer
 
 ANN = User("ann", ("staff",))
@@ -66,6 +66,9 @@ def test_the_kernel_knows_the_owner_of_a_connection() -> None:
         served, _ = server.accept()
         with served:
             assert owner_of(client.getsockname(), served.getsockname()) == os.geteuid()
+            ends = client.getsockname(), served.getsockname()
+            client.close()
+            assert owner_of(*ends) is None, "the kernel shows a closed socket as root's"
 
 
 @pytest.fixture

@@ -1,7 +1,11 @@
 """Who may use the registry, and over what."""
 
+import asyncio
+import http.client
+import os
 import ssl
 import subprocess
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -46,6 +50,25 @@ async def test_only_users_of_the_file_are_served(
         async with pushes.http.get(f"http://{address}/v2/r/blobs/x") as refused:
             assert refused.headers["WWW-Authenticate"].startswith("Basic ")
             assert (await refused.json())["errors"][0]["code"] == "UNAUTHORIZED"
+
+
+@pytest.mark.root
+@pytest.mark.parametrize(
+    ("who", "uid", "status"), [("root", 0, 202), ("root", 65534, 403), ("everybody", 65534, 202), ("nobody", 0, 403)]
+)
+async def test_only_the_chosen_users_of_the_machine_push(tmp_path: Path, who: str, uid: int, status: int) -> None:
+    async with running(tmp_path / "root", "127.0.0.1:0", Options(pushes=who)) as address:
+
+        def ask(method: str, path: str) -> int:
+            connection = http.client.HTTPConnection(address)
+            connection.connect()
+            os.fchown(connection.sock.fileno(), uid, -1)  # as if that user had opened it
+            with closing(connection):
+                connection.request(method, path)
+                return connection.getresponse().status
+
+        assert await asyncio.to_thread(ask, "POST", "/v2/r/blobs/uploads/") == status
+        assert await asyncio.to_thread(ask, "GET", "/v2/") == 200
 
 
 @pytest.mark.parametrize("text", ["bob", "bob:", "bob:plain", ":$6$a$b"])

@@ -246,6 +246,8 @@ def disk_with(**changes: Any) -> Any:
             "the store runs and does not serve",
             "ctl up",
         ),
+        (cluster.keys, {"exposed_keys": []}, OK, "no key", ""),
+        (cluster.keys, {"exposed_keys": [Path("/s/pki/ca.key")]}, WARNING, "/s/pki/ca.key", "ctl up"),
         (cluster.certificates, {"certificates": [SHORT], "now_s": 0}, OK, "30 days", ""),
         (cluster.certificates, {"certificates": [SHORT], "now_s": 35 * 86400}, WARNING, "in 5 days: store", "ctl up"),
         (cluster.certificates, {"certificates": [SHORT], "now_s": 41 * 86400}, ERROR, "have expired", "ctl up"),

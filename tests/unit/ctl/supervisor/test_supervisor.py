@@ -71,6 +71,37 @@ def test_what_dies_is_started_again_then_waits_and_the_reason_is_told(layout: La
     assert supervision.launch(one, layout).process.alive()  # 'ctl up' does not wait
 
 
+@pytest.mark.parametrize("is_full", [True, False], ids=["full disk", "cannot be opened"])
+def test_components_come_back_without_logs_and_pid_files(layout: Layout, is_full: bool) -> None:
+    supervision.stop(layout)
+    one = sleeper("one")
+    for path in (
+        layout.log("supervisor"),
+        layout.log("one"),
+        *(layout.run / f"{n}.pid.new" for n in ("one", "supervisor")),
+    ):
+        path.unlink(missing_ok=True)
+        path.symlink_to("/dev/full" if is_full else "/nowhere/file")
+    supervision.ensure(layout)
+    kill(start(layout, one))
+    until(lambda: supervision.history(layout)["one"]["restarts"], "it is started again")
+    assert until(lambda: processes.find(one, layout), "it runs").alive()
+
+
+def test_a_backup_is_started_when_the_newest_is_half_a_day_old(tmp_path: Path) -> None:
+    supervisor, newest = Supervisor(str(tmp_path), os.devnull), tmp_path / "a.tar"
+    supervisor.backups, supervisor.backup_argv = str(tmp_path), ["/bin/touch", str(newest)]
+
+    def has_started() -> bool:
+        supervisor.backup_at = 0.0
+        supervisor.do_what_is_due(time.monotonic())
+        return bool([reap() for reap in [*supervisor.handlers.values()]])
+
+    assert has_started() and newest.exists() and not has_started()
+    os.utime(newest, (0, time.time() - 12.1 * 3600))
+    assert has_started()
+
+
 def test_the_last_words_of_a_component_are_told(layout: Layout) -> None:
     script = "import time; time.sleep(0.5); print('no \\x1b[31mdisk'); raise SystemExit(3)"
     start(layout, sleeper("sad", script))

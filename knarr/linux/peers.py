@@ -9,17 +9,22 @@ TABLE = Path("/proc/self/net/tcp")
 
 
 def owner_of(client: tuple[str, int], server: tuple[str, int]) -> int | None:
-    """The user's number. None if the client's end of the connection is not on this machine."""
+    """The user's number. None if the client's end of the connection is not on this machine, or not of IPv4."""
+    if ":" in client[0]:
+        return None
     with TABLE.open() as lines:
         return find_owner(lines, client, server)
 
 
 def find_owner(lines: Iterable[str], client: tuple[str, int], server: tuple[str, int]) -> int | None:
-    """The same in the lines of the table (pure). The columns are ``number: local remote state ... uid``."""
+    """The same in the lines of the table (pure). The columns are ``number: local remote state ... uid timeout inode``.
+
+    A socket that its process has closed has no inode any more, and the kernel may show it as root's.
+    """
     wanted = [_written(client), _written(server)]
     for line in lines:
         fields = line.split()
-        if fields[1:3] == wanted:
+        if fields[1:3] == wanted and fields[9] != "0":
             return int(fields[7])
     return None
 
