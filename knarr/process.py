@@ -49,9 +49,9 @@ class _Version(argparse.Action):
     """Looks up the version only when the flag is used: the import takes as long as starting several processes."""
 
     def __call__(self, parser: argparse.ArgumentParser, *_: Any) -> None:
-        from importlib.metadata import version
+        from knarr.release import release
 
-        print("knarr", version("knarr"))
+        print("knarr", release())
         parser.exit()
 
 

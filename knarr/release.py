@@ -1,23 +1,43 @@
-"""Which knarr this is: the version of the package, and the commit that it was made from, if that is known."""
+"""Which knarr this is: its version, and the commit that it was made from, if that is known."""
 
-import json
+import re
+import time
 from contextlib import suppress
-from importlib.metadata import Distribution, PackageNotFoundError
 from pathlib import Path
 
+VERSION = "0.1.0"
 HOME = Path(__file__).resolve().parent.parent
 """The directory that contains all our packages."""
 DIGITS = 8
 """How many digits of a commit are told."""
+ARCHIVED = "$Format:%ct %H$"
+"""``git archive`` replaces this by the time and hash of its commit (see .gitattributes)."""
 
 
 def release(home: Path = HOME) -> str:
     """The version of the installed knarr, such as ``0.1.0+fc3e2329``; just ``0.1.0`` if no commit is known."""
-    version, commit = "0", _checked_out(home)
-    with suppress(PackageNotFoundError):
-        package = Distribution.from_name("knarr")
-        version, commit = package.version, commit or _installed(package)
-    return f"{version}+{commit[:DIGITS]}" if commit else version
+    commit = _checked_out(home) or _installed()
+    return f"{VERSION}+{commit[:DIGITS]}" if commit else VERSION
+
+
+def package_version(home: Path = HOME) -> str:
+    """The version of a package that is built from ``home``, such as ``0.1.0.post20261225182423+fc3e2329``.
+
+    It rises with each commit, because pip and pipx do not upgrade to an equal version. It has the commit's time in UTC
+    instead of a count of commits, which shallow clones and archives do not know.
+    """
+    import subprocess
+
+    commit = ARCHIVED
+    with suppress(OSError, subprocess.CalledProcessError):
+        if (home / "PKG-INFO").exists():  # a source distribution
+            return str(re.findall(r"^Version: (.*)", (home / "PKG-INFO").read_text("utf-8"), re.MULTILINE)[0])
+        # With --git-dir, git also reads a checkout of another user, and never the repository around ``home``.
+        log = ["git", f"--git-dir={home / '.git'}", "log", "-1", "--no-show-signature", "--format=%ct %H"]
+        commit = subprocess.run(log, capture_output=True, text=True, check=True).stdout
+    if not (found := re.match(r"(\d+) (\w+)", commit)):
+        return VERSION
+    return f"{VERSION}.post{time.strftime('%Y%m%d%H%M%S', time.gmtime(int(found[1])))}+{found[2][:DIGITS]}"
 
 
 def _checked_out(home: Path) -> str:
@@ -38,8 +58,12 @@ def _checked_out(home: Path) -> str:
     return ""
 
 
-def _installed(package: Distribution) -> str:
-    """The commit from which pip has installed the package; empty if it came from elsewhere. Source: PEP 610."""
-    with suppress(ValueError, TypeError, KeyError):
-        return str(json.loads(package.read_text("direct_url.json") or "{}")["vcs_info"]["commit_id"])
-    return ""
+def _installed() -> str:
+    """The commit from which the installed package was built; empty if that is not known."""
+    from importlib import metadata
+
+    try:
+        commit = metadata.version("knarr").partition("+")[2]
+    except metadata.PackageNotFoundError:
+        return ""
+    return commit.zfill(DIGITS) if commit else ""  # the build drops the leading zeros of a hash without letters

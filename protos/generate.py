@@ -5,6 +5,7 @@ committed. setuptools calls :class:`BuildPy` (see ``[tool.setuptools.cmdclass]``
 editable installs.
 """
 
+import shutil
 import sys
 import tempfile
 from pathlib import Path
@@ -16,6 +17,9 @@ ROOT = Path(__file__).resolve().parent.parent
 
 def generate(root: Path = ROOT) -> None:
     """Run protoc over ``protos/*/*.proto`` below ``root``, then write the tables. Raises SystemExit on a bad file."""
+    for path in root.glob("protos/*/*_pb2*.py*"):
+        if not path.with_name(path.name.partition("_pb2")[0].removesuffix("_plain") + ".proto").exists():
+            path.unlink()
     with tempfile.TemporaryDirectory() as scratch:
         descriptors = Path(scratch, "descriptors")
         _run_protoc(root, descriptors)
@@ -45,6 +49,7 @@ class BuildPy(build_py):
 
     def run(self) -> None:
         generate()
+        shutil.rmtree(self.build_lib, ignore_errors=True)  # else modules of an earlier build would be installed, too
         super().run()
 
 

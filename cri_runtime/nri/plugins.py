@@ -5,7 +5,6 @@ import logging
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import asynccontextmanager
-from importlib import metadata
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +21,7 @@ from cri_runtime.pod.errors import PluginRefused, PodError
 from cri_runtime.pod.hooks import Hooks
 from cri_runtime.pod.records import ContainerRecord, SandboxRecord
 from cri_runtime.pod.world import World
+from knarr.release import VERSION
 from protos.cri import nri_pb2 as nri
 from protos.cri import runtime_pb2 as cri
 
@@ -110,7 +110,7 @@ class Plugins(Hooks):
         await plugin.configure(
             nri.ConfigureRequest(
                 runtime_name="knarr",
-                runtime_version=metadata.version("knarr"),
+                runtime_version=VERSION,
                 registration_timeout=int(REGISTRATION_S * 1000),
                 request_timeout=int(REQUEST_S * 1000),
                 NRI_version=NRI_VERSION,

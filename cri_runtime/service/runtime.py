@@ -7,7 +7,6 @@ import os
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import asdict, dataclass
-from importlib import metadata
 from typing import Any, TypeVar
 
 import grpc
@@ -29,11 +28,11 @@ from cri_runtime.pod.world import Container, Sandbox, World
 from cri_runtime.service import views
 from cri_runtime.service.errors import translated
 from cri_runtime.service.streaming import TOKEN_TTL_S, Session, StreamingServer
+from knarr.release import VERSION
 from knarr.rpc.serving import unimplemented
 from protos.cri import runtime_pb2 as cri
 from protos.cri.runtime_pb2_grpc import RuntimeServiceServicer
 
-VERSION = metadata.version("knarr")
 API_VERSION = "v1"
 KUBELET_API_VERSION = "0.1.0"
 USER_NAMESPACES = tuple(int(part) for part in os.uname().release.split(".")[:2]) >= (6, 1)

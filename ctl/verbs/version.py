@@ -11,9 +11,9 @@ from ctl.context import Context
 @cli.option("-o", "--output", "output_format", type=cli.choice("json", "yaml"), help="Output format.")
 def version(context: Context, client_only: bool, output_format: str | None) -> None:
     """Print versions."""
-    from importlib.metadata import version as version_of
+    from knarr.release import release
 
-    client, answer = f"v{version_of('knarr')}", None
+    client, answer = f"v{release()}", None
     if not output_format:
         cli.echo(f"Client Version: {client}")
     try:

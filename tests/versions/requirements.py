@@ -8,8 +8,8 @@ PROJECT = Path(__file__).parents[2]
 
 
 def oldest(project: Path = PROJECT) -> list[str]:
-    """Each dependency at the lowest version that pyproject.toml allows, as pip's constraints."""
+    """Each dependency at the lowest version that pyproject.toml allows for the oldest Python, as pip's constraints."""
     declared = tomllib.loads((project / "pyproject.toml").read_text())["project"]["dependencies"]
-    found = [re.fullmatch(r"([\w.-]+)>=([\w.]+)", each) for each in declared]
+    found = [re.fullmatch(r"([\w.-]+)>=([\w.]+)", each) for each in declared if ";" not in each]
     assert all(found), f"a dependency without a lowest version: {declared}"
     return [f"{match[1]}=={match[2]}" for match in found if match]

@@ -1,11 +1,14 @@
 """The version of knarr with its commit, from a checkout in each form that git gives it."""
 
-from importlib.metadata import version
+import os
+import subprocess
 from pathlib import Path
+from runpy import run_path
 
 import pytest
+from packaging.version import Version
 
-from knarr.release import release
+from knarr.release import HOME, VERSION, package_version, release
 
 COMMIT = "0123456789abcdef0123456789abcdef01234567"
 
@@ -25,8 +28,42 @@ def test_the_commit_of_a_checkout_is_told(tmp_path: Path, form: str) -> None:
         (git / "commondir").write_text("..\n")
         (tmp_path / "of/refs/heads/a").mkdir(parents=True)
         (tmp_path / "of/refs/heads/a/b").write_text(f"{COMMIT}\n")
-    assert release(tmp_path) == f"{version('knarr')}+01234567"
+    assert release(tmp_path) == f"{VERSION}+01234567"
 
 
-def test_without_a_commit_there_is_the_version(tmp_path: Path) -> None:
-    assert release(tmp_path) == version("knarr")
+@pytest.mark.parametrize(
+    ("installed", "expected"), [("0.1.0", ""), ("0.1.0.post1+fc3e2329", "+fc3e2329"), ("0.1.0+1234567", "+01234567")]
+)
+def test_without_a_checkout_the_package_names_its_commit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, installed: str, expected: str
+) -> None:
+    monkeypatch.setattr("importlib.metadata.version", lambda name: installed)
+    assert release(tmp_path) == VERSION + expected
+
+
+def test_the_version_of_the_package_rises_with_each_commit_in_any_form_of_the_source(tmp_path: Path) -> None:
+    def git(*words: str, at: str = "2031-01-01T00:00:00Z") -> str:
+        command = ["git", "-C", str(full), "-c", "user.name=a", "-c", "user.email=a@a.test", *words]
+        return subprocess.check_output(command, env={**os.environ, "GIT_COMMITTER_DATE": at}, text=True)
+
+    full = tmp_path / "full"
+    (full / "knarr").mkdir(parents=True)
+    for name in (".gitattributes", "knarr/release.py"):
+        (full / name).write_bytes((HOME / name).read_bytes())
+    assert package_version(full) == VERSION
+    git("init", "-q")
+    git("add", ".")
+    git("commit", "-qm", "first")
+    first = Version(package_version(full))
+    git("commit", "-qm", "second", "--allow-empty", at="2030-12-31T20:00:01-04:00")
+    second = f"{VERSION}.post20310101000001+{git('rev-parse', 'HEAD')[:8]}"
+    assert package_version(full) == second and Version(VERSION) < first < Version(second)
+    assert package_version(full / "knarr") == VERSION, "the repository around the source is another project's"
+
+    git("clone", "-q", "--depth=1", f"file://{full}", str(tmp_path / "shallow"))
+    assert package_version(tmp_path / "shallow") == second
+    git("archive", "-o", str(tmp_path / "source.tar"), "HEAD")
+    subprocess.run(["tar", "xf", "source.tar", "--one-top-level=archive"], cwd=tmp_path, check=True)
+    assert run_path(str(tmp_path / "archive/knarr/release.py"))["package_version"]() == second
+    (tmp_path / "PKG-INFO").write_text(f"Metadata-Version: 2.4\nName: knarr\nVersion: {second}\n")
+    assert package_version(tmp_path) == second

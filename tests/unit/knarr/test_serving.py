@@ -5,13 +5,13 @@ import socket
 import subprocess
 import sys
 from contextlib import aclosing, suppress
-from importlib.metadata import version
 from pathlib import Path
 
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
+from knarr.release import release
 from knarr.rpc.serving import AddressInUse, new_server, open_channel, running
 
 
@@ -83,4 +83,4 @@ async def test_a_server_that_is_slow_to_answer_is_waited_for(tmp_path: Path) -> 
 @pytest.mark.parametrize("module", ["raftstore", "cri_runtime", "cri_runtime.registry", "control apiserver", "proxy"])
 def test_every_service_tells_its_version(module: str) -> None:
     done = subprocess.run([sys.executable, "-m", *module.split(), "--version"], capture_output=True, text=True)
-    assert (done.returncode, done.stdout) == (0, f"knarr {version('knarr')}\n")
+    assert (done.returncode, done.stdout) == (0, f"knarr {release()}\n")
