@@ -115,7 +115,7 @@ def _places(node: Any, path: Sequence[str], empty: Any) -> Iterator[tuple[Any, A
     elif isinstance(node, dict):
         name = name.strip("[]") if "=" not in name else name
         if node.get(name) is None and empty is not None:
-            node[name] = empty if not rest else [] if re.match(r"\[|\d+$|\*$", rest[0]) else {}
+            node[name] = empty if not rest else [] if re.fullmatch(r"\[.*=.*\]|\d+|\*", rest[0]) else {}
         keys = [name] if name in node else []
     for key in keys:
         if rest:

@@ -317,6 +317,16 @@ targets:
   fieldPaths: ["metadata.annotations.a\\\\.b/c"]
   options: {{create: true}}
 """,
+    "replacements that create maps": """resources: [service.yaml]
+replacements:
+- source: {kind: Service, fieldPath: metadata.name}
+  targets:
+  - select: {kind: Service}
+    fieldPaths: ["metadata.annotations.[example.com/name]", "spec.selector.[app.test/name]", "spec.ports.[name=a].b"]
+    options: {create: true}
+## service.yaml
+{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {type: ClusterIP}}
+""",
     "other kinds": f"""resources: [more.yaml]
 namePrefix: x-
 namespace: shop
