@@ -1,10 +1,11 @@
 """Finds what a cluster leaves on a machine: lists all processes, mounts, files and so on, to compare them before and
 after.
 
-Other programs change a machine, too. So a new item counts as left behind only if its name contains one of the cluster's
-marks (``Marks``): its directories, bridge, networks, or ids of its sandboxes and pods. A network namespace has no mark
-(the kernel reuses its number), but the process or mount that keeps it alive has one. In strict mode every new item
-counts.
+Other programs change a machine, too, and other clusters have similar names. So a new item counts as left behind only if
+it has one of the cluster's marks (``Marks``). A process, mount, cgroup or file is known by the cluster's directories,
+its cgroup or the ids of its sandboxes and pods; a link, route or table by its bridge and networks. A network namespace
+has no mark (the kernel reuses its number), but the process or mount that keeps it alive has one. In strict mode every
+new item counts.
 """
 
 import os
@@ -53,11 +54,17 @@ class Marks:
     """Texts that identify items of the cluster. More are added as pods come and go."""
 
     texts: set[str] = field(default_factory=set)
+    """The cluster's cgroup, and the ids of sandboxes and pods."""
+    directories: set[str] = field(default_factory=set)
+    networks: set[str] = field(default_factory=set)
+    """The names of links and tables, and the destinations of routes."""
 
     def of(self, layout: Layout, settings: Settings) -> None:
         """Add the marks that are known from the start: directories and networks."""
-        self.texts |= {str(layout.state_dir), str(layout.run), f"{settings.bridge} ", f"knarr_{settings.bridge}"}
-        self.texts |= {settings.pod_cidr, settings.service_cidr, settings.load_balancer_cidr}
+        self.directories |= {str(layout.state_dir), str(layout.run)}
+        self.texts.add(layout.cgroup_root)
+        self.networks |= {settings.bridge, f"knarr_{settings.bridge}"}
+        self.networks |= {settings.pod_cidr, settings.service_cidr, settings.load_balancer_cidr}
 
     def learn(self, endpoint: str) -> None:
         """Add the ids of the runtime's present sandboxes and of their pods."""
@@ -67,9 +74,13 @@ class Marks:
         for sandbox in found:
             self.texts |= {sandbox.id[:ID_SHOWN], sandbox.metadata.uid}
 
-    def pattern(self) -> re.Pattern[str]:
-        """A pattern that matches names with a mark."""
-        return re.compile("|".join(map(re.escape, sorted(self.texts))))
+    def are_on(self, thing: Thing) -> bool:
+        """Whether an item belongs to the cluster."""
+        sort, name = thing
+        if sort in ("link", "route", "nftables table") and self.networks & {*name.split()}:
+            return True
+        is_below = any(re.search(rf"(?<![\w.-]){re.escape(each)}(?![\w.-])", name) for each in self.directories)
+        return is_below or any(text in name for text in self.texts)
 
 
 def take(state_dir: Path) -> Traces:
@@ -92,8 +103,7 @@ def take(state_dir: Path) -> Traces:
 def left_behind(before: Traces, after: Traces, marks: Marks, strict: bool) -> tuple[list[Thing], list[Thing]]:
     """The new items in two lists: those left behind by the cluster, and those of other programs."""
     new = sorted(after.things - before.things)
-    pattern = marks.pattern()
-    ours = [thing for thing in new if strict or pattern.search(thing[1])]
+    ours = [thing for thing in new if strict or marks.are_on(thing)]
     return ours, [thing for thing in new if thing not in ours]
 
 

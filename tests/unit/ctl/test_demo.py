@@ -50,7 +50,7 @@ def test_nothing_new_is_nothing_left(marks: Marks) -> None:
         ("route", "10.247.0.0/24 table 254 type 1 oif 9"),
         ("nftables table", "table inet knarr_knarr3"),
         ("cgroup", "/sys/fs/cgroup/pids/kubepods/besteffort/poda-pods-uid"),
-        ("file", "/tmp/state.sock"),
+        ("process", "7 (since tick 9) sleep: sleep 9 KNARR_STATE_DIR=/tmp/state 0::/"),
     ],
     ids=lambda thing: thing[1],
 )
@@ -63,6 +63,11 @@ def test_what_bears_a_mark_of_the_cluster_is_left_behind(marks: Marks, thing: tr
     [
         ("process", "9 (since tick 9) bash: bash 0::/user.slice"),
         ("network namespace", "net:[4026]"),
+        ("process", "9 (since tick 9) python3: python3 -m cri_runtime --root=/tmp/state-2/cri"),
+        ("process", "9 (since tick 9) python3: python3 -m cri_runtime --root=/var/tmp/state/cri"),
+        ("process", "9 (since tick 9) python3: python3 -m cri_runtime --bridge knarr3 --pod-cidr 10.247.0.0/24 0::/"),
+        ("nftables table", "table inet knarr_knarr31"),
+        ("route", "110.247.0.0/24 table 254 type 1 oif 9"),
         ("link", "knarr31 (9)"),
         ("link", "vethffff (10)"),
         ("nftables table", "table inet filter"),
