@@ -27,6 +27,7 @@ from cri_runtime.network.cni_config import (
 from cri_runtime.network.errors import ConfigInvalid, KernelRefused, NetworkError, PluginFailed
 from cri_runtime.network.types import Attachment, PodIdentity, PortMapping
 from knarr import programs
+from knarr.stored import from_stored
 
 log = logging.getLogger(__name__)
 
@@ -56,7 +57,7 @@ class Record:
     @classmethod
     def load(cls, path: Path) -> "Record":
         """Read a record."""
-        return cls(**json.loads(path.read_bytes()), path=path)
+        return from_stored(cls, {**json.loads(path.read_bytes()), "path": path})
 
 
 class CNINetwork:

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from cri_runtime.pod.files import write_all
+from knarr.stored import from_stored
 from protos.cri import runtime_pb2 as cri
 
 T = TypeVar("T")
@@ -101,12 +102,12 @@ def encode(record: Record) -> bytes:
 def decode_sandbox(data: bytes) -> SandboxRecord:
     """Raises ValueError, KeyError, TypeError if ``data`` is not a record."""
     row = {"aftercare": (), **json.loads(data)}  # records of earlier versions have no "aftercare"
-    return SandboxRecord(**_plain(row, ("config",), ("ips", "aftercare")))
+    return from_stored(SandboxRecord, _plain(row, ("config",), ("ips", "aftercare")))
 
 
 def decode_container(data: bytes) -> ContainerRecord:
     """Raises ValueError, KeyError, TypeError if ``data`` is not a record."""
-    return ContainerRecord(**_plain(json.loads(data), ("config", "resources"), ("groups",)))
+    return from_stored(ContainerRecord, _plain(json.loads(data), ("config", "resources"), ("groups",)))
 
 
 def _plain(row: dict[str, Any], binary: tuple[str, ...], tuples: tuple[str, ...]) -> dict[str, Any]:

@@ -10,6 +10,7 @@ from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from knarr.linux import resolver
+from knarr.stored import from_stored
 
 if TYPE_CHECKING:
     from protos.cri import runtime_pb2 as pb
@@ -158,10 +159,9 @@ def encode(spec: Spec) -> str:
 def decode(text: str) -> Spec:
     """The reverse. Fields of another version of this program are left out. Raises ValueError for anything else."""
     row = json.loads(text)
-    known = {name: value for name, value in row.items() if name in Spec.__dataclass_fields__}
-    known["ports"] = [Port(**port) for port in known.get("ports", [])]
-    known["mounts"] = [Mount(**mount) for mount in known.get("mounts", [])]
-    return Spec(**known)
+    row["ports"] = [from_stored(Port, port) for port in row.get("ports", [])]
+    row["mounts"] = [from_stored(Mount, mount) for mount in row.get("mounts", [])]
+    return from_stored(Spec, row)
 
 
 def command_line(spec: Spec, image: dict[str, Any]) -> list[str]:

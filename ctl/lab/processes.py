@@ -16,6 +16,7 @@ from typing import Protocol
 
 from ctl.lab.components import Component
 from ctl.lab.layout import Layout
+from knarr.stored import from_stored
 
 TAIL_LINES = 15
 
@@ -177,7 +178,7 @@ def find(component: Component, layout: Layout) -> Process | None:
 def recorded(path: Path) -> Process | None:
     """The process in a pid file, if it still runs."""
     try:
-        process = Process(**json.loads(path.read_text()))
+        process = from_stored(Process, json.loads(path.read_text()))
     except (OSError, ValueError, TypeError):
         return None
     return process if process.alive() else None

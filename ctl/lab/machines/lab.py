@@ -30,6 +30,7 @@ from ctl.lab.machines.timeline import Entry
 from ctl.lab.processes import Process
 from ctl.lab.settings import read_settings
 from ctl.trees import remove_tree
+from knarr.stored import from_stored
 
 MACHINES_MAX = 20
 NETWORKS = [f"198.18.{number}" for number in range(256)]
@@ -254,7 +255,7 @@ class Lab:
 
     def _read(self) -> State:
         try:
-            return State(**json.loads(self._file.read_text()))
+            return from_stored(State, json.loads(self._file.read_text()))
         except FileNotFoundError:
             raise LabError("there is no lab: 'ctl lab up' starts one") from None
 

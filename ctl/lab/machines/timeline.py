@@ -4,6 +4,8 @@ import json
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
+from knarr.stored import from_stored
+
 STARTED, KILLED = "MachineStarted", "MachineKilled"
 PAUSED, RESUMED = "MachinePaused", "MachineResumed"
 CUT, HEALED = "LinkCut", "LinkHealed"
@@ -36,4 +38,4 @@ def read(directory: Path) -> list[Entry]:
         lines = _file(directory).read_text().splitlines()
     except FileNotFoundError:
         return []
-    return [Entry(**json.loads(line)) for line in lines]
+    return [from_stored(Entry, json.loads(line)) for line in lines]

@@ -164,6 +164,12 @@ def given(*words: str) -> dict[str, Any]:
     return values
 
 
+def test_fields_of_a_later_version_are_ignored() -> None:
+    spec = spec_of("image", (), given("-p", "80:80", "--tmpfs", "/t"), VOLUMES)
+    later = encode(spec).replace("{", '{"later": 1, ').replace(", }", "}")
+    assert (decode(later).ports, decode(later).mounts[0].target) == (spec.ports, "/t")
+
+
 def test_flags_become_a_spec_and_cri_messages() -> None:
     words = ("-m", "64m", "--cpus", "0.5", "-u", "7:8", "-e", "A=b", "--cap-drop", "ALL", "--read-only", "-p", "80:80")
     spec = spec_of("image", ("run", "me"), given(*words), VOLUMES)
