@@ -4,9 +4,11 @@ Reasons and messages are the Kubernetes kubelet's. Controllers replace a rejecte
 would wait for ever.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
+from fnmatch import fnmatchcase
 from typing import NamedTuple
 
+from control.api.podsecurity import SAFE_SYSCTLS
 from control.api.resources import amount, pod_requests
 from control.kubelet.housekeeping.ranking import is_critical
 from control.kubelet.resize import Refusal
@@ -14,12 +16,33 @@ from control.scheduler.cache import NodeInfo, record_of
 from control.scheduler.filters import ports
 from protos.k8s import core_v1_pb2 as core
 
+OS_LABEL = "kubernetes.io/os"
+
 
 class Rejection(NamedTuple):
     """Why a pod is rejected, for its status."""
 
     reason: str
     message: str
+
+
+def unsupported(pod: core.Pod, unsafe_sysctls: Collection[str]) -> Rejection | None:
+    """Why the node rejects ``pod`` however much room it has, or None. ``unsafe_sysctls``: the patterns it allows."""
+    if pod.metadata.labels.get(OS_LABEL, "linux") != "linux":
+        message = f"Failed to admit pod as the `{OS_LABEL}` label doesn't match node label"
+        return Rejection("PodOSSelectorNodeLabelDoesNotMatch", message)
+    if pod.spec.os.name not in ("", "linux"):
+        return Rejection("PodOSNotSupported", "Failed to admit pod as the OS field doesn't match node OS")
+    if pod.spec.nodeSelector.get(OS_LABEL, "linux") != "linux":
+        return Rejection(
+            "NodeAffinity", "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector"
+        )
+    for sysctl in pod.spec.securityContext.sysctls:
+        name = sysctl.name.replace("/", ".")
+        if name not in SAFE_SYSCTLS and not any(fnmatchcase(name, each.replace("/", ".")) for each in unsafe_sysctls):
+            remedy = "add it to allowedUnsafeSysctls of the kubelet"
+            return Rejection("SysctlForbidden", f'forbidden sysctl: "{sysctl.name}" not allowlisted: {remedy}')
+    return None
 
 
 def rejection(pod: core.Pod, others: Iterable[core.Pod], allocatable: Mapping[str, str]) -> Rejection | None:

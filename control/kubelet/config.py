@@ -94,6 +94,10 @@ class Inputs:
     """The id of the container whose PID namespace an ephemeral container joins."""
     devices: Sequence[str] = ()
     """The devices of the container's claims, by the names that the runtime knows (CDI)."""
+    plugged: cri.ContainerConfig = field(default_factory=cri.ContainerConfig)
+    """What device plugins add to the container."""
+    userns: cri.UserNamespace | None = None
+    """The pod's user namespace."""
 
 
 def parse_resolv_conf(text: str) -> DNS:
@@ -149,7 +153,9 @@ def log_directory(pod: core.Pod, node: Node) -> str:
     return f"{node.log_root}/{pod.metadata.namespace}_{pod.metadata.name}_{pod.metadata.uid}"
 
 
-def sandbox_config(pod: core.Pod, attempt: int, node: Node) -> cri.PodSandboxConfig:
+def sandbox_config(
+    pod: core.Pod, attempt: int, node: Node, userns: cri.UserNamespace | None = None
+) -> cri.PodSandboxConfig:
     """The CRI config of the pod's sandbox number ``attempt``. Raises ConfigError."""
     config = cri.PodSandboxConfig(
         metadata=cri.PodSandboxMetadata(
@@ -165,6 +171,8 @@ def sandbox_config(pod: core.Pod, attempt: int, node: Node) -> cri.PodSandboxCon
         config.annotations[OWNER] = node.owner
     config.port_mappings.extend(_port_mappings(pod))
     config.linux.CopyFrom(_linux_sandbox(pod, node))
+    if userns is not None:
+        config.linux.security_context.namespace_options.userns_options.CopyFrom(userns)
     return config
 
 
@@ -263,9 +271,30 @@ def container_config(
         config.linux.security_context.namespace_options.target_id = inputs.target_id
     for name in inputs.devices:
         config.CDI_devices.add(name=name)
+    _plug(config, inputs.plugged)
+    if inputs.userns is not None:
+        _map_ids(config, inputs.userns)
     if spec.lifecycle.stopSignal:
         config.stop_signal = cri.Signal.Value(f"SIGNAL_{spec.lifecycle.stopSignal}")  # type: ignore[assignment]
     return config
+
+
+def _plug(config: cri.ContainerConfig, plugged: cri.ContainerConfig) -> None:
+    """Add what device plugins give. The container's own variables, mounts and annotations have priority."""
+    names, paths = {each.key for each in config.envs}, {each.container_path for each in config.mounts}
+    config.envs.extend(each for each in plugged.envs if each.key not in names)
+    config.mounts.extend(each for each in plugged.mounts if each.container_path not in paths)
+    config.annotations.update({**plugged.annotations, **config.annotations})
+    config.devices.extend(plugged.devices)
+    config.CDI_devices.extend(plugged.CDI_devices)
+
+
+def _map_ids(config: cri.ContainerConfig, userns: cri.UserNamespace) -> None:
+    """Put the container into the pod's user namespace. Files of volumes keep the owners that they have on the node."""
+    config.linux.security_context.namespace_options.userns_options.CopyFrom(userns)
+    for mount in config.mounts:
+        mount.uidMappings.extend(userns.uids)
+        mount.gidMappings.extend(userns.gids)
 
 
 def _bytes(value: str | bytes) -> bytes:

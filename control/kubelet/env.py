@@ -35,7 +35,7 @@ class Sources:
     claimed: Mapping[str, core.PersistentVolume | None] = field(default_factory=dict)
     """The volumes of the pod's claims, by claim name; None for an unbound claim."""
     mounted: Mapping[str, str] = field(default_factory=dict)
-    """The directories of volumes that storage drivers have mounted, by volume name."""
+    """The directories of volumes that are mounted already (by storage drivers, or NFS), by volume name."""
     tokens: Mapping[TokenKey, str] = field(default_factory=dict)
     services: Iterable[core.Service] = ()
     host_ip: str = ""

@@ -9,7 +9,7 @@ from typing import Any
 
 from control.api import claims
 from control.client import errors
-from control.kubelet import qos
+from control.kubelet import nfs, qos, userns
 from control.kubelet.config import (
     Inputs,
     Node,
@@ -23,7 +23,7 @@ from control.kubelet.config import (
 from control.kubelet.env import ConfigError, Sources, environment
 from control.kubelet.hooks import HookFailed, run_hook
 from control.kubelet.housekeeping.podlogs import link_log, link_name, remove_log
-from control.kubelet.images import Image, credentials
+from control.kubelet.images import Backoffs, Image, credentials
 from control.kubelet.plan import (
     Action,
     FinishPod,
@@ -62,6 +62,8 @@ class Executor:
         self._prefetched: set[str] = set()
         self._hooked: set[str] = set()
         self._tokens = Tokens(self.services)
+        self._backoffs: Backoffs = {}
+        self._mounting = asyncio.Lock()  # containers are prepared in parallel
 
     async def execute(self, action: Action) -> None:
         """Do ``action``. Raises RuntimeFailed, ImageProblem, ConfigError, ApiError, OSError."""
@@ -96,11 +98,14 @@ class Executor:
             self.subject.event("Normal", "SandboxChanged", "Pod sandbox changed, it will be killed and re-created.")
             await self._call("StopPodSandbox", cri.StopPodSandboxRequest(pod_sandbox_id=sandbox_id))
         node = self.services.node_now()
-        config = sandbox_config(pod, action.attempt, node)
+        handler = await self._handler(pod.spec.runtimeClassName)
+        if userns.is_wanted(pod):
+            userns.require_support(await self.services.runtime.status(), handler)
+            userns.allocate(self._pod_dir())
+        config = sandbox_config(pod, action.attempt, node, userns.namespace_of(self._pod_dir()))
         if node.dns.missing and not (config.dns_config.servers or pod.spec.hostNetwork):
             self.subject.event("Warning", "DNSConfigForming", node.dns.missing)
         await asyncio.to_thread(Path(config.log_directory).mkdir, parents=True, exist_ok=True)
-        handler = await self._handler(pod.spec.runtimeClassName)
         request = cri.RunPodSandboxRequest(config=config, runtime_handler=handler)
         await self._call("RunPodSandbox", request)
 
@@ -157,9 +162,8 @@ class Executor:
         config = container_config(pod, spec, action.attempt, action.backoff_s, node, inputs)
         runtime = self.subject.runtime
         attempt = runtime.sandbox.attempt if runtime is not None and runtime.sandbox is not None else 0
-        request = cri.CreateContainerRequest(
-            pod_sandbox_id=action.sandbox_id, config=config, sandbox_config=sandbox_config(pod, attempt, node)
-        )
+        sandbox = sandbox_config(pod, attempt, node, inputs.userns)
+        request = cri.CreateContainerRequest(pod_sandbox_id=action.sandbox_id, config=config, sandbox_config=sandbox)
         answer = await self._call("CreateContainer", request)
         self.subject.event("Normal", "Created", f"Created container: {spec.name}", spec.name)
         return str(answer.container_id)
@@ -178,13 +182,14 @@ class Executor:
         volumes = self.services.volumes
         Path(log_directory(pod, self.services.node), spec.name).mkdir(parents=True, exist_ok=True)
         mounts = []
-        if not pod.spec.hostNetwork:
+        if not pod.spec.hostNetwork or pod.spec.hostAliases:
             hosts = volumes.hosts_file(pod, hostname_of(pod), sources.pod_ips, node.dns.domain)
             mounts.append(cri.Mount(container_path="/etc/hosts", host_path=str(hosts)))
         message = volumes.message_file(pod, spec.name, attempt)
         target = spec.terminationMessagePath or "/dev/termination-log"
         mounts.append(cri.Mount(container_path=target, host_path=str(message)))
         variables, paths = environment(pod, spec, sources), volumes.mount(pod, sources)
+        self.subject.volume_paths = paths
         subpaths = {
             index: str(volumes.subpath(pod, spec.name, index, volume_path(mount, paths), path))
             for index, mount in enumerate(spec.volumeMounts)
@@ -200,6 +205,7 @@ class Executor:
             message_path=str(message),
             images=images,
             target_id=self._target_of(pod, spec),
+            userns=userns.namespace_of(self._pod_dir()),
         )
 
     def _target_of(self, pod: core.Pod, spec: core.Container) -> str:
@@ -277,7 +283,7 @@ class Executor:
         def tell(type_: str, reason: str, message: str) -> None:
             self.subject.event(type_, reason, message, name)
 
-        await self.services.images.prefetch(spec, auths, tell)
+        await self.services.images.prefetch(spec, auths, tell, self._backoffs)
 
     async def _image_volumes(self, pod: core.Pod, spec: core.Container) -> dict[str, cri.ImageSpec]:
         """The images that the container mounts as volumes, by volume name. Pulls them like the container's own."""
@@ -296,7 +302,7 @@ class Executor:
                 self.subject.event(type_, reason, message, spec.name)
 
         auths = credentials(spec.image, await self._pull_secrets(pod))
-        image = await self.services.images.ensure(spec, auths, tell)
+        image = await self.services.images.ensure(spec, auths, tell, self._backoffs)
         self._prefetched.discard(spec.name)
         return image
 
@@ -311,7 +317,7 @@ class Executor:
         """Update the files of mounted ConfigMaps, Secrets and tokens. Raises ConfigError, ApiError, OSError."""
         pod = self._pod()
         sources = await self._sources(pod)
-        await asyncio.to_thread(self.services.volumes.mount, pod, sources)
+        self.subject.volume_paths = await asyncio.to_thread(self.services.volumes.mount, pod, sources)
 
     async def _sources(self, pod: core.Pod) -> Sources:
         """Fetch the objects that the pod refers to."""
@@ -323,8 +329,10 @@ class Executor:
             self._tokens.of(pod),
         )
         node, mounter = self.services.node, self.services.mounter
+        async with self._mounting:
+            shares = await nfs.mount(pod, claimed, self._pod_dir() / "volumes")
         return Sources(
-            mounted=await mounter.mount(pod, claimed) if mounter is not None else {},
+            mounted=shares | (await mounter.mount(pod, claimed) if mounter is not None else {}),
             config_maps=found_maps,
             secrets=found_secrets,
             claimed=claimed,
@@ -368,6 +376,9 @@ class Executor:
         if pod is None:
             raise ConfigError("the pod is gone")
         return pod
+
+    def _pod_dir(self) -> Path:
+        return self.services.volumes.pod_dir(self.subject.uid)
 
     def _spec(self, name: str) -> core.Container:
         spec = self.subject.spec(name)

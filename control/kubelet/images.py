@@ -1,7 +1,7 @@
 """Pulls images according to imagePullPolicy: one pull at a time per image, with back-off after failures.
 
-The back-off is 10 s doubling to 5 min per image, as for containers. It is only in memory, so a restarted kubelet tries
-again at once.
+The back-off is 10 s doubling to 5 min, as for containers. It is per pod and image: another pod may have the right pull
+secret. It is only in memory, so a restarted kubelet tries again at once.
 """
 
 import asyncio
@@ -50,6 +50,10 @@ class _Backoff:
     message: str
 
 
+Backoffs = dict[str, _Backoff]
+"""The failed pulls of one pod, by image."""
+
+
 def pull_policy(spec: core.Container) -> str:
     """imagePullPolicy, or Kubernetes' default: Always for tag latest or no tag, else IfNotPresent."""
     if spec.imagePullPolicy:
@@ -68,9 +72,10 @@ class Images:
     def __init__(self, runtime: Runtime, now: Callable[[], float] = time.time, fetch: Fetch | None = None) -> None:
         self._runtime, self._now, self._fetch = runtime, now, fetch
         self._pulls: dict[str, asyncio.Lock] = {}
-        self._backoffs: dict[str, _Backoff] = {}
 
-    async def ensure(self, spec: core.Container, auths: Iterable[cri.AuthConfig], tell: Tell) -> Image:
+    async def ensure(
+        self, spec: core.Container, auths: Iterable[cri.AuthConfig], tell: Tell, backoffs: Backoffs
+    ) -> Image:
         """The image of ``spec``, pulled if its policy says so. Raises ImageProblem; RuntimeFailed if the runtime is
         down.
         """
@@ -86,20 +91,24 @@ class Images:
             raise ImageProblem("ErrImageNeverPull", message, self._now() + BACKOFF_INITIAL_S)
         asked = self._now()
         async with self._pulls.setdefault(name, asyncio.Lock()):
-            return await self._pull(name, policy, list(auths), tell, asked)
+            return await self._pull(name, policy, list(auths), tell, asked, backoffs)
 
-    async def prefetch(self, spec: core.Container, auths: Iterable[cri.AuthConfig], tell: Tell) -> None:
+    async def prefetch(
+        self, spec: core.Container, auths: Iterable[cri.AuthConfig], tell: Tell, backoffs: Backoffs
+    ) -> None:
         """Pull a missing image before its container needs it, if the policy is IfNotPresent. Raises like ``ensure``."""
         if pull_policy(spec) == "IfNotPresent" and await self._find(spec.image) is None:
             asked = self._now()
             async with self._pulls.setdefault(spec.image, asyncio.Lock()):
-                await self._pull(spec.image, "IfNotPresent", list(auths), tell, asked)
+                await self._pull(spec.image, "IfNotPresent", list(auths), tell, asked, backoffs)
 
     async def _find(self, name: str) -> Image | None:
         answer = await self._runtime.call("ImageStatus", cri.ImageStatusRequest(image=cri.ImageSpec(image=name)))
         return _image(answer.image) if answer.HasField("image") else None
 
-    async def _pull(self, name: str, policy: str, auths: list[cri.AuthConfig], tell: Tell, asked: float) -> Image:
+    async def _pull(
+        self, name: str, policy: str, auths: list[cri.AuthConfig], tell: Tell, asked: float, backoffs: Backoffs
+    ) -> Image:
         """Pull an image whose lock the caller holds; ``asked`` is when the caller began to wait for the lock.
 
         With IfNotPresent another container may have pulled the image in the meantime.
@@ -111,7 +120,7 @@ class Images:
         if node and (found := await self._find(name)) is not None:
             tell("Normal", "Pulled", f'Container image "{name}" copied from node {node}')
             return found
-        held = self._backoffs.get(name)
+        held = backoffs.get(name)
         if held is not None and held.until > self._now():
             raise ImageProblem("ErrImagePull", held.message, held.until)
         began = self._now()
@@ -121,8 +130,8 @@ class Images:
         except RuntimeFailed as err:
             if err.unavailable:
                 raise
-            raise self._failed(name, err, tell) from err
-        self._backoffs.pop(name, None)
+            raise self._failed(name, err, tell, backoffs) from err
+        backoffs.pop(name, None)
         found = await self._find(name)
         if found is None:
             raise ImageProblem("ErrImagePull", f"{name} was pulled but is not there", self._now() + BACKOFF_INITIAL_S)
@@ -148,10 +157,10 @@ class Images:
                 if number + 1 >= len(auths):
                     raise
 
-    def _failed(self, name: str, err: RuntimeFailed, tell: Tell) -> ImageProblem:
-        held = self._backoffs.get(name)
+    def _failed(self, name: str, err: RuntimeFailed, tell: Tell, backoffs: Backoffs) -> ImageProblem:
+        held = backoffs.get(name)
         delay = BACKOFF_INITIAL_S if held is None else min(2 * held.delay_s, BACKOFF_MAX_S)
-        backoff = self._backoffs[name] = _Backoff(delay, self._now() + delay, str(err))
+        backoff = backoffs[name] = _Backoff(delay, self._now() + delay, str(err))
         tell("Warning", "Failed", f'Failed to pull image "{name}": {err}')
         tell("Warning", "Failed", "Error: ErrImagePull")
         log.info("image pull failed", extra={"image": name, "cause": str(err), "retry_s": delay})
@@ -167,4 +176,4 @@ def _duration(seconds: float) -> str:
     return f"{seconds * 1000:.0f}ms" if seconds < 1 else f"{seconds:.3f}s"
 
 
-__all__ = ["Image", "ImageProblem", "Images", "credentials", "pull_policy"]
+__all__ = ["Backoffs", "Image", "ImageProblem", "Images", "credentials", "pull_policy"]

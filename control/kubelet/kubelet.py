@@ -11,7 +11,7 @@ from pathlib import Path
 
 from control.api.staticpods import is_mirror
 from control.client import Client, Informer
-from control.kubelet.admission import rejection, resize_refusal
+from control.kubelet.admission import rejection, resize_refusal, unsupported
 from control.kubelet.housekeeping.housekeeper import Housekeeper
 from control.kubelet.housekeeping.ranking import refusal
 from control.kubelet.housekeeping.settings import DEFAULTS, Settings
@@ -38,6 +38,7 @@ class Kubelet:
         settings: Settings = DEFAULTS,
     ) -> None:
         self.services, self.reporter, self.provisioner = services, reporter, provisioner
+        self._settings = settings
         node = services.node.name
         self.pods: Informer[core.Pod] = Informer(services.client, core.Pod, field_selector=f"spec.nodeName={node}")
         self.listener = Listener(services.runtime, self._look_at, self._runtime_up)
@@ -118,7 +119,7 @@ class Kubelet:
             return
         if why := refusal(pod, self.housekeeper.pressures):
             worker.refuse(why)
-        elif (found := rejection(pod, others, allocatable)) is not None:
+        elif found := unsupported(pod, self._settings.unsafe_sysctls) or rejection(pod, others, allocatable):
             worker.refuse(found.message, found.reason)
 
     def _judge_resize(self, pod: core.Pod) -> Refusal | None:

@@ -47,6 +47,16 @@ def is_mounted(target: Path) -> bool:
         return False
 
 
+def mount_points_in(folder: Path) -> list[Path]:
+    """The entries of ``folder`` on which something is mounted.
+
+    The kernel's table says so. A look at the entries themselves would block while an NFS server is down.
+    """
+    rows = Path("/proc/self/mountinfo").read_bytes().splitlines()
+    points = {os.fsdecode(row.split(b" ")[4].decode("unicode_escape").encode("latin-1")) for row in rows}
+    return [entry for entry in folder.glob("*") if str(folder.resolve() / entry.name) in points]
+
+
 def _mount_id(path: Path) -> str:
     descriptor = os.open(path, os.O_PATH)
     try:

@@ -9,7 +9,7 @@ import logging
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from control.api import meta, quantity, times
 from control.api.nodes import MACHINE, RELEASE, TUNNEL
@@ -18,7 +18,7 @@ from control.kubelet.housekeeping.thresholds import DISK, MEMORY, PIDS
 from control.kubelet.hugepages import PREFIX
 from control.kubelet.machine import Machine
 from control.kubelet.podnetwork import PodNetwork
-from control.kubelet.runtime import Runtime, RuntimeFailed
+from control.kubelet.runtime import Runtime, RuntimeFailed, RuntimeSilent
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.coordination_v1_pb2 import Lease
@@ -71,6 +71,7 @@ class RuntimeHealth:
 
     version: str = ""
     problem: str = ""
+    handlers: tuple[cri.RuntimeHandler, ...] = ()
 
 
 def node_labels(identity: Identity, machine: Machine) -> dict[str, str]:
@@ -112,6 +113,8 @@ def node_status(
     info.kernelVersion, info.osImage, info.architecture = machine.kernel, machine.os_image, machine.architecture
     info.containerRuntimeVersion, info.kubeletVersion = runtime.version, identity.version
     info.kubeProxyVersion, info.operatingSystem = "", "linux"
+    for handler in runtime.handlers:
+        status.runtimeHandlers.add(name=handler.name).features.userNamespaces = handler.features.user_namespaces
     for condition in _conditions(pressures, runtime):
         _stamp(condition, old, now)
         status.conditions.append(condition)
@@ -177,7 +180,7 @@ def health_of(version: cri.VersionResponse, status: cri.StatusResponse) -> Runti
     false = [c for c in status.status.conditions if not c.status and c.type in ("RuntimeReady", "NetworkReady")]
     problem = "; ".join(f"{c.type}=false reason:{c.reason} message:{c.message}" for c in false)
     name = f"{version.runtime_name}://{version.runtime_version.removeprefix('v')}"
-    return RuntimeHealth(name, problem)
+    return RuntimeHealth(name, problem, tuple(status.runtime_handlers))
 
 
 def _give_range(node: core.Node, pod_cidr: str) -> None:
@@ -208,7 +211,9 @@ class NodeReporter:
         self.node: core.Node | None = None
         self._reported_at = 0.0
         self._lease: Lease | None = None
-        self._version = self._told = ""
+        self._last_health = RuntimeHealth()
+        self._told = self._range_problem = ""
+        self._registered_at = 0.0
         self._heard_at = -RUNTIME_GRACE_S
         self._changed = asyncio.Event()
 
@@ -227,6 +232,8 @@ class NodeReporter:
             wait_s = HEARTBEAT_S
             try:
                 await self._report()
+                if not self._told and self.now() - self._registered_at < HEARTBEAT_S:
+                    wait_s = RETRY_S  # the control plane is about to give the new node its range
             except errors.ApiError as err:
                 log.info("cannot report node status", extra={"node": self.identity.name, "cause": err.message})
                 self.node, wait_s = None, RETRY_S
@@ -274,7 +281,7 @@ class NodeReporter:
             # With its status: the control plane need not take it for a node that is not ready, and taint it.
             made = await self.client.create(self._changed_node(node, health, now))
             log.info("registered node", extra={"node": self.identity.name})
-            self._reported_at = now
+            self._reported_at = self._registered_at = now
             return made
         except errors.AlreadyExists:
             found = await self.client.get(core.Node, self.identity.name)
@@ -286,7 +293,10 @@ class NodeReporter:
         return found if wanted == found else await self.client.update(wanted)
 
     async def _tell_runtime(self, pod_cidr: str) -> None:
-        """Tell the runtime the range of pod addresses that the control plane has given this node."""
+        """Tell the runtime the range of pod addresses that the control plane has given this node.
+
+        A node whose runtime refuses it is not ready: its pods would get addresses that belong to another node.
+        """
         if pod_cidr and pod_cidr != self._told:
             network = cri.NetworkConfig(pod_cidr=pod_cidr)
             request = cri.UpdateRuntimeConfigRequest(runtime_config=cri.RuntimeConfig(network_config=network))
@@ -294,8 +304,12 @@ class NodeReporter:
                 await self.runtime.call("UpdateRuntimeConfig", request)
                 if self._network is not None:
                     await self._network.provide(pod_cidr)
+                self._told, self._range_problem = pod_cidr, ""
+            except RuntimeSilent:  # the runtime gets its addresses elsewhere
                 self._told = pod_cidr
             except (RuntimeFailed, OSError) as err:
+                if not (isinstance(err, RuntimeFailed) and err.unavailable):
+                    self._range_problem = f"the runtime refuses the range of pod addresses {pod_cidr}: {err}"
                 log.warning("the runtime does not take the range of pod addresses", extra={"cause": str(err)})
 
     async def _health(self) -> RuntimeHealth:
@@ -303,11 +317,10 @@ class NodeReporter:
             version, status = await self.runtime.version(), await self.runtime.status()
         except RuntimeFailed as err:
             if self.now() - self._heard_at < RUNTIME_GRACE_S:
-                return RuntimeHealth(self._version)
-            return RuntimeHealth(self._version, f"container runtime is down: {err}")
-        health = health_of(version, status)
-        self._version, self._heard_at = health.version, self.now()
-        return health
+                return replace(self._last_health, problem=self._range_problem)
+            return replace(self._last_health, problem=f"container runtime is down: {err}")
+        self._last_health, self._heard_at = health_of(version, status), self.now()
+        return replace(self._last_health, problem=self._range_problem or self._last_health.problem)
 
     async def _renew_lease(self) -> None:
         while True:

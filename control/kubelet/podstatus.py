@@ -231,16 +231,21 @@ class _Status:
         pod_ready.type = "Ready"
         self._readiness_gates(pod_ready)
         for condition in (network, initialised, pod_ready, ready, scheduled):
-            status.conditions.append(stamped(condition, self.old.conditions, self.now))
+            status.conditions.append(self._stamped(condition))
         if (resize := self._resize()) is not None:
-            status.conditions.append(stamped(resize, self.old.conditions, self.now))
+            status.conditions.append(self._stamped(resize))
         others = [c for c in self.old.conditions if c.type not in OWNED_CONDITIONS]
         if self.view.eviction is not None and self.view.eviction.is_disruption:
             target = core.PodCondition(type="DisruptionTarget", status="True", reason="TerminationByKubelet")
             target.message = self.view.eviction.message
             others = [c for c in others if c.type != target.type]
-            others.append(stamped(target, self.old.conditions, self.now))
+            others.append(self._stamped(target))
         status.conditions.extend(others)
+
+    def _stamped(self, condition: core.PodCondition) -> core.PodCondition:
+        if self.pod.metadata.HasField("generation"):
+            condition.observedGeneration = self.pod.metadata.generation
+        return stamped(condition, self.old.conditions, self.now)
 
     def _resize(self) -> core.PodCondition | None:
         """The condition of a resize that is not done yet."""

@@ -1,7 +1,7 @@
 """``Services``: what all pods of a node share. ``Subject``: the known state of one pod, for all parts of its worker."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
 from control.api import meta
@@ -57,6 +57,8 @@ class Subject:
         self.last_pod: core.Pod | None = None
         self.runtime: PodRuntime | None = None
         self.is_resize_refused = False
+        self.volume_paths: Mapping[str, str] = {}
+        """Where the pod's volumes are on the node, by name."""
 
     def accept(self, pod: core.Pod) -> bool:
         """Take over a version of the pod, unless a newer one is known. True if it was taken."""

@@ -5,6 +5,7 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from pathlib import Path
 
+from control.kubelet.config import log_directory
 from control.kubelet.kubelet import Kubelet
 from control.kubelet.logformat import Place, Query
 from control.kubelet.logs import read_log
@@ -61,7 +62,14 @@ async def read(worker: PodWorker, request: pb.LogRequest, place: Place | None = 
 
     Raises NotHere, NotNow, FileNotFoundError.
     """
-    container = instance(worker, request.target.container, request.previous)
+    name = _default(worker, request.target.container)
+    try:
+        container = instance(worker, name, request.previous)
+        log, container_id = Path(container.log_path), container.id
+    except (NotHere, NotNow):
+        if (left := _log_left(worker, name, request.previous)) is None:
+            raise
+        log, container_id = left, ""
     query = Query(
         follow=request.follow and not request.previous,
         timestamps=request.timestamps,
@@ -70,10 +78,30 @@ async def read(worker: PodWorker, request: pb.LogRequest, place: Place | None = 
         limit_bytes=request.limit_bytes,
         stream=request.stream.lower() if request.stream != "All" else "",
     )
-    log, alive = Path(container.log_path), lambda: _alive(worker, container.id)
-    async with aclosing(read_log(log, query, alive, place)) as chunks:
+    async with aclosing(read_log(log, query, lambda: _alive(worker, container_id), place)) as chunks:
         async for data in chunks:
             yield data
+
+
+def _log_left(worker: PodWorker, name: str, previous: bool) -> Path | None:
+    """The log of an ended container that only the pod's status still knows, as after ``ctl down`` and ``up``.
+
+    Raises NotHere if the log is gone, too.
+    """
+    if (pod := worker.subject.pod) is None:
+        return None
+    reported = (
+        *pod.status.initContainerStatuses,
+        *pod.status.containerStatuses,
+        *pod.status.ephemeralContainerStatuses,
+    )
+    for status in reported:
+        if status.name == name and status.state.HasField("terminated") and status.restartCount >= previous:
+            log = Path(log_directory(pod, worker.services.node), name, f"{status.restartCount - previous}.log")
+            if not log.exists():
+                raise NotHere(f'container "{name}" in pod "{worker.subject.name}" has ended, and its log was removed')
+            return log
+    return None
 
 
 def _default(worker: PodWorker, name: str) -> str:

@@ -20,13 +20,14 @@ from control.api import quantity
 from control.kubelet import hugepages, qos
 from control.kubelet.config import full_name_of
 from control.kubelet.env import ConfigError, Sources, field_value, resource_value
-from control.kubelet.mounts import mount_hugepages, mount_tmpfs, unmount
+from control.kubelet.mounts import mount_hugepages, mount_points_in, mount_tmpfs, unmount
 from control.kubelet.subpaths import bind_subpath, release_subpaths
 from protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 
 DEFAULT_MODE = 0o644
+NODE_HOSTS = Path("/etc/hosts")
 SUBPATHS = "volume-subpaths"
 """Subdirectory of a pod's directory with the bind mounts of ``Volumes.subpath``."""
 
@@ -38,6 +39,8 @@ class File:
     path: str
     content: bytes
     mode: int
+    owner: int = -1
+    """The user id of its owner; -1 leaves it to root."""
 
 
 def files_of(pod: core.Pod, volume: core.Volume, sources: Sources) -> list[File] | None:
@@ -132,11 +135,22 @@ def _projected(pod: core.Pod, projected: core.ProjectedVolumeSource, sources: So
         elif source.HasField("serviceAccountToken"):
             token = source.serviceAccountToken
             content = sources.tokens[token.audience, token.expirationSeconds].encode()
-            files.append(File(_inside(token.path), content, mode))
+            user = _user(pod)
+            is_private = user >= 0 or _group(pod) is not None
+            files.append(File(_inside(token.path), content, 0o600 if is_private else mode, user))
         else:
             kind = source.ListFields()[0][0].name if source.ListFields() else "empty"
             raise ConfigError(f"projected volume source {kind} is not supported by this kubelet")
     return files
+
+
+def _user(pod: core.Pod) -> int:
+    """The ``runAsUser`` that all containers of the pod have in common; -1 if there is none."""
+    shared = pod.spec.securityContext
+    default = shared.runAsUser if shared.HasField("runAsUser") else -1
+    contexts = (spec.securityContext for spec in (*pod.spec.initContainers, *pod.spec.containers))
+    users = {own.runAsUser if own.HasField("runAsUser") else default for own in contexts}
+    return users.pop() if len(users) == 1 else -1
 
 
 def wanted_objects(pod: core.Pod) -> tuple[set[str], set[str]]:
@@ -226,11 +240,10 @@ class Volumes:
         return target
 
     def unmount(self, uid: str) -> None:
-        """Unmount the sub-paths and the volumes in memory of a pod that has ended. Raises OSError."""
+        """Unmount the sub-paths, NFS volumes and volumes in memory of a pod that has ended. Raises OSError."""
         release_subpaths(self.pod_dir(uid) / SUBPATHS)  # they would keep the memory in use
-        for path in (self.pod_dir(uid) / "volumes").glob("*"):
-            if path.is_mount():
-                unmount(path)
+        for path in mount_points_in(self.pod_dir(uid) / "volumes"):
+            unmount(path)
 
     def remove(self, uid: str) -> None:
         """Remove a pod's directory. If something in it cannot be unmounted, keep it and log a warning."""
@@ -280,10 +293,12 @@ def _make_empty_dir(path: Path, pod: core.Pod, source: core.EmptyDirVolumeSource
     path.mkdir(parents=True, exist_ok=True)
     if size is not None and not path.is_mount():
         (mount_hugepages if is_huge else mount_tmpfs)(path, size)
-    path.chmod(0o777)
+    # As in Kubernetes, only a tmpfs is sticky: on disk, containers of different users may replace each other's files.
+    mode = 0o1777 if source.medium == "Memory" else 0o777
     if (group := _group(pod)) is not None:
         os.chown(path, -1, group)
-        path.chmod(0o2777)
+        mode |= stat.S_ISGID
+    path.chmod(mode)
 
 
 def _group(pod: core.Pod) -> int | None:
@@ -344,8 +359,8 @@ def write_files(path: Path, files: Iterable[File], group: int | None = None) -> 
         target = fresh / file.path
         target.parent.mkdir(parents=True, exist_ok=True)
         target.write_bytes(file.content)
-        if group is not None:
-            os.chown(target, -1, group)
+        if group is not None or file.owner >= 0:
+            os.chown(target, file.owner, -1 if group is None else group)
         target.chmod(file.mode if group is None else file.mode | 0o440)
     fresh.mkdir(exist_ok=True)
     old = path / data.readlink() if data.is_symlink() else None
@@ -378,7 +393,10 @@ def _link_names(path: Path, files: list[File]) -> None:
 
 
 def hosts_text(pod: core.Pod, hostname: str, ips: tuple[str, ...], domain: str) -> str:
-    """The text of a pod's hosts(5) file."""
+    """The text of a pod's hosts(5) file. With hostNetwork it begins with the node's."""
+    if pod.spec.hostNetwork:
+        of_node = NODE_HOSTS.read_text(errors="replace").splitlines() if NODE_HOSTS.exists() else []
+        return _with_aliases(pod, ["# Kubernetes-managed hosts file (host network).", *of_node])
     lines = [
         "# Kubernetes-managed hosts file.",
         "127.0.0.1\tlocalhost",
@@ -388,7 +406,10 @@ def hosts_text(pod: core.Pod, hostname: str, ips: tuple[str, ...], domain: str) 
         "fe00::2\tip6-allrouters",
     ]
     names = "\t".join(filter(None, (full_name_of(pod, domain), hostname)))
-    lines += [f"{ip}\t{names}" for ip in ips]
+    return _with_aliases(pod, lines + [f"{ip}\t{names}" for ip in ips])
+
+
+def _with_aliases(pod: core.Pod, lines: list[str]) -> str:
     if pod.spec.hostAliases:
         lines += ["", "# Entries added by HostAliases."]
         lines += ["\t".join([alias.ip, *alias.hostnames]) for alias in pod.spec.hostAliases]

@@ -35,6 +35,7 @@ from control.kubelet.plan import (
     keeps_nothing,
     over,
     plan_pod,
+    specs,
 )
 from control.kubelet.podstatus import IMAGE_BACKOFF_SHOWS_AFTER_S, pod_status
 from control.kubelet.probes import Prober
@@ -49,7 +50,8 @@ from protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 
-RETRY_S, RETRY_MAX_S = 1.0, 60.0
+RETRY_S, RETRY_MAX_S = 1.0, 10.0
+"""The first and the longest pause after a failed action, seconds. A pod waits this long for a late ConfigMap."""
 RESIZE_RETRY_S = 30.0
 """Interval at which a refused resize is tried again, seconds."""
 FORCED_GRACE_S = 1
@@ -91,7 +93,12 @@ class PodWorker:
 
     def update(self, pod: core.Pod) -> None:
         """Take over a version of the pod from the API, unless a newer one is known."""
+        old = self.subject.pod
         if self.subject.accept(pod):
+            images = {spec.name: spec.image for spec in specs(old or pod)}
+            for spec in specs(pod):
+                if images.get(spec.name) != spec.image:  # the pause after a failed pull belongs to the old image
+                    self._failures.pop(spec.name, None)
             self.poke()
 
     def gone(self) -> None:

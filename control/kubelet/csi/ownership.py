@@ -29,7 +29,7 @@ def is_ours(driver: CSIDriver, wanted: Wanted) -> bool:
     policy = driver.spec.fsGroupPolicy or "ReadWriteOnceWithFSType"
     if wanted.read_only or policy == "None":
         return False
-    is_alone = wanted.is_ephemeral or "ReadWriteOnce" in wanted.modes
+    is_alone = wanted.is_ephemeral or "ReadWriteOnce" in wanted.modes or "ReadWriteOncePod" in wanted.modes
     return policy == "File" or (bool(wanted.fs_type) and is_alone)
 
 

@@ -83,6 +83,8 @@ class Settings:
     eviction: EvictionPolicy = EvictionPolicy()
     pod_logs_dir: str = ""
     static_pods: str = ""
+    unsafe_sysctls: tuple[str, ...] = ()
+    """The sysctls that pods may set beside the safe ones: names, or prefixes with ``*``."""
     unused: tuple[str, ...] = ()
     """Settings of the file that have no effect here."""
 
@@ -111,6 +113,12 @@ def _truth(value: Any) -> bool:
     if str(value).lower() not in ("true", "false"):
         raise ValueError("true or false is expected")
     return str(value).lower() == "true"
+
+
+def _words(value: Any) -> tuple[str, ...]:
+    """A list in the file, or a flag's comma-separated text."""
+    words = value if isinstance(value, list) else str(value).split(",")
+    return tuple(filter(None, (str(word).strip() for word in words)))
 
 
 def _pairs(separator: str) -> Callable[[Any], dict[str, str]]:
@@ -225,6 +233,13 @@ TABLE = (
         "directory with manifests of pods that this node runs by itself, without the API; default: none",
     ),
     _Setting(
+        "allowedUnsafeSysctls",
+        "allowed-unsafe-sysctls",
+        _words,
+        [],
+        "sysctls that pods may set beside the safe ones, such as net.core.somaxconn,kernel.msg*; default: none",
+    ),
+    _Setting(
         "",
         "maximum-dead-containers-per-container",
         _integer,
@@ -257,7 +272,9 @@ def add_housekeeping_flags(parser: argparse.ArgumentParser) -> None:
     )
     for each in TABLE:
         if each.flag:
-            shown = "" if isinstance(each.default, Mapping) or each.default == "" else f" (default {each.default})"
+            shown = (
+                "" if isinstance(each.default, Mapping | list) or each.default == "" else f" (default {each.default})"
+            )
             group.add_argument(f"--{each.flag}", metavar="VALUE", help=each.help + shown)
 
 
@@ -272,7 +289,7 @@ def shown(args: argparse.Namespace) -> dict[str, Any]:
     named = [each for each in TABLE if each.field]
     values = {each.field: flags.get(each.flag, given.get(each.field, each.default)) for each in named}
     for each in named:
-        if isinstance(each.default, Mapping):
+        if isinstance(each.default, Mapping | list):
             values[each.field] = each.read(values[each.field])
     return values
 
@@ -348,6 +365,7 @@ def settings_of(given: Mapping[str, Any], flags: Mapping[str, str], is_shared: b
         EvictionPolicy(thresholds, value["evictionPressureTransitionPeriod"], value["evictionMaxPodGracePeriod"]),
         value["podLogsDir"],
         value["staticPodPath"],
+        value["allowedUnsafeSysctls"],
         tuple(sorted(set(given) - {each.field for each in TABLE})),
     )
 

@@ -115,7 +115,7 @@ def test_an_empty_dir_in_memory_is_a_tmpfs_of_its_size(tmp_path: Path, pod: Any)
     assert ["tmpfs" in row and "size=8192k" in row for row in _mounted(paths["all"])] == [True]
     assert ["tmpfs" in row and "size=1024k" in row for row in _mounted(paths["small"])] == [True]
     found = Path(paths["small"]).stat()
-    assert (found.st_mode & 0o7777, found.st_gid) == (0o2777, 2000)
+    assert (found.st_mode & 0o7777, found.st_gid) == (0o3777, 2000)
     with pytest.raises(OSError, match="No space left"):
         (Path(paths["small"]) / "large").write_bytes(b"x" * (2 << 20))
     Volumes(tmp_path).subpath(web, "main", 0, paths["all"], "below")

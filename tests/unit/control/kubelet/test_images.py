@@ -5,7 +5,7 @@ from typing import Any, cast
 import grpc
 import pytest
 
-from control.kubelet.images import ImageProblem, Images
+from control.kubelet.images import Backoffs, ImageProblem, Images
 from control.kubelet.runtime import Runtime, RuntimeFailed
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
@@ -28,12 +28,12 @@ class Node:
         return cri.PullImageResponse(image_ref="sha256:1")
 
 
-async def told(images: Images, policy: str = "") -> list[tuple[str, str, str]]:
+async def told(images: Images, policy: str = "", backoffs: Backoffs | None = None) -> list[tuple[str, str, str]]:
     """The events of one container's start."""
     events: list[tuple[str, str, str]] = []
     spec = core.Container(image="web:v1", imagePullPolicy=policy)
     try:
-        await images.ensure(spec, [], lambda *event: events.append(event))
+        await images.ensure(spec, [], lambda *event: events.append(event), {} if backoffs is None else backoffs)
     except ImageProblem as problem:
         events.append(("", problem.reason, problem.message))
     return events
@@ -57,15 +57,17 @@ async def test_a_pull_is_told_when_it_begins_and_with_its_time_when_it_ends() ->
 async def test_a_failed_pull_is_told_once_and_tried_again_later(policy: str) -> None:
     node = Node("no such image")
     images = Images(cast(Runtime, node), lambda: node.now)
-    assert await told(images, policy) == [
+    failed: Backoffs = {}
+    assert await told(images, policy, failed) == [
         ("Normal", "Pulling", 'Pulling image "web:v1"'),
         ("Warning", "Failed", 'Failed to pull image "web:v1": no such image'),
         ("Warning", "Failed", "Error: ErrImagePull"),
         ("", "ErrImagePull", "no such image"),
     ]
-    assert await told(images, policy) == [("", "ErrImagePull", "no such image")]  # it is too early
+    assert await told(images, policy, failed) == [("", "ErrImagePull", "no such image")]  # it is too early
+    assert len(await told(images, policy)) == 4, "another pod tries at once"
     node.now += 10
-    assert len(await told(images, policy)) == 4
+    assert len(await told(images, policy, failed)) == 4
 
 
 async def test_an_image_that_may_not_be_pulled_is_told() -> None:

@@ -1,0 +1,82 @@
+"""Gives each pod with ``hostUsers: false`` its own range of the node's user and group ids.
+
+The range is recorded in the pod's directory. So the pod keeps it when the kubelet or the machine restarts, and frees it
+when the directory is removed. Volumes are mounted with mapped ids, so the owners of their files do not depend on it.
+Source: Kubernetes' page "User Namespaces".
+"""
+
+import zlib
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from protos.cri import runtime_pb2 as cri
+from protos.k8s import core_v1_pb2 as core
+
+RECORD = "userns"
+LENGTH = 65536
+FIRSTS = range(10_000 * LENGTH, 15_000 * LENGTH, LENGTH)
+"""The first id of each range. They lie above the ranges that useradd gives to users in /etc/subuid."""
+
+
+def is_wanted(pod: core.Pod) -> bool:
+    """Whether the pod asks for a user namespace."""
+    return pod.spec.HasField("hostUsers") and not pod.spec.hostUsers
+
+
+def require_support(status: cri.StatusResponse, handler: str) -> None:
+    """Raises OSError unless the runtime has user namespaces. One without them would silently ignore the request."""
+    if not any(each.name == handler and each.features.user_namespaces for each in status.runtime_handlers):
+        which = f'the runtime handler "{handler}"' if handler else "the container runtime"
+        raise OSError(
+            f"{which} of this node does not support user namespaces, which hostUsers: false needs: "
+            "use knarr's runtime or containerd 2.0 or later, on Linux 6.3 or later"
+        )
+
+
+def free_range(uid: str, taken: Collection[int]) -> int:
+    """The first id of a free range. Pure. Raises OSError.
+
+    The search starts at a place that the pod's uid decides. So the kubelets of one machine rarely try the same range.
+    """
+    start = zlib.crc32(uid.encode()) % len(FIRSTS)
+    for first in (*FIRSTS[start:], *FIRSTS[:start]):
+        if first not in taken:
+            return first
+    raise OSError(f"all {len(FIRSTS)} ranges of user ids are in use: delete finished pods with hostUsers: false")
+
+
+def allocate(pod_dir: Path) -> None:
+    """Record a range for the pod, unless it has one. Raises OSError.
+
+    Call it on the event loop: in threads, two pods could get the same range.
+    """
+    if namespace_of(pod_dir) is None:
+        recorded = (_read(record) for record in pod_dir.parent.glob(f"*/{RECORD}"))
+        first = free_range(pod_dir.name, {*recorded, *_ranges_of_processes()})
+        pod_dir.mkdir(parents=True, exist_ok=True)
+        (pod_dir / RECORD).write_text(f"{first}\n")
+
+
+def namespace_of(pod_dir: Path) -> cri.UserNamespace | None:
+    """The pod's user namespace; None if it has no range."""
+    if not (first := _read(pod_dir / RECORD)):
+        return None
+    ids = [cri.IDMapping(host_id=first, container_id=0, length=LENGTH)]
+    return cri.UserNamespace(mode=cri.POD, uids=ids, gids=ids)
+
+
+def _read(record: Path) -> int:
+    """The id in a record; 0 if the record is missing, or a crash left it incomplete."""
+    try:
+        first = int(record.read_text())
+    except (FileNotFoundError, NotADirectoryError, ValueError):
+        return 0
+    return first if first in FIRSTS else 0
+
+
+def _ranges_of_processes() -> Iterator[int]:
+    """The ranges that this machine's processes use, such as the pods of its other nodes."""
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError, IndexError):  # the process has ended, or has no mapping yet
+            yield int((process / "uid_map").read_text().split()[1])
