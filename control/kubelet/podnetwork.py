@@ -17,6 +17,7 @@ from typing import Any
 
 from control.kubelet.runtime import Runtime, RuntimeFailed
 from knarr import containerd
+from knarr.linux.firewall.kernel import TUNNEL_BYTES, uplink_mtu
 from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
@@ -26,11 +27,14 @@ LOAD_S, LOOK_S = 5.0, 0.05
 """How long a runtime may take to notice the file, and how often to look, seconds."""
 
 
-def configuration(pod_cidr: str, records: str, has_iptables: bool) -> dict[str, Any]:
-    """The CNI configuration for a range of addresses. Pure. ``records``: where the plugin notes who has which."""
+def configuration(pod_cidr: str, records: str, has_iptables: bool, mtu: int = 0) -> dict[str, Any]:
+    """The CNI configuration for a range of addresses. Pure. ``records``: where the plugin notes who has which.
+    ``mtu`` 0 is the kernel's default."""
     ranges = [[{"subnet": pod_cidr}]]
     ipam = {"type": "host-local", "dataDir": records, "ranges": ranges, "routes": [{"dst": "0.0.0.0/0"}]}
-    plugins: list[dict[str, Any]] = [{"type": "ptp", "ipMasq": False, "ipam": ipam}]  # the proxy masquerades
+    plugins: list[dict[str, Any]] = [
+        {"type": "ptp", "ipMasq": False, "mtu": mtu, "ipam": ipam}
+    ]  # the proxy masquerades
     if has_iptables:
         plugins += [{"type": "portmap", "capabilities": {"portMappings": True}, "snat": True}, {"type": "firewall"}]
     return {"cniVersion": "0.4.0", "name": NAME, "plugins": plugins}
@@ -54,7 +58,8 @@ class PodNetwork:
         directory = containerd.configurations_of(status.info)
         if directory is None or (is_ready(status) and not (directory / containerd.NETWORK).exists()):
             return
-        wanted = json.dumps(configuration(pod_cidr, str(self._records), shutil.which("iptables") is not None), indent=2)
+        has_iptables, mtu = shutil.which("iptables") is not None, uplink_mtu() - TUNNEL_BYTES
+        wanted = json.dumps(configuration(pod_cidr, str(self._records), has_iptables, mtu), indent=2)
         file = directory / containerd.NETWORK
         if file.exists() and file.read_text() == wanted:
             return

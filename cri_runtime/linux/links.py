@@ -10,7 +10,7 @@ import socket
 import struct
 import sys
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from ipaddress import IPv4Address, IPv4Interface
 
 from cri_runtime.linux.namespace import setns
 from knarr.linux.constants import CLONE_NEWNET
@@ -39,7 +39,8 @@ IFLA_NUM_TX_QUEUES, IFLA_NUM_RX_QUEUES = 31, 32
 IFLA_INFO_KIND, IFLA_INFO_DATA, VETH_INFO_PEER = 1, 2, 1
 IFLA_INFO_SLAVE_KIND, IFLA_INFO_SLAVE_DATA, IFLA_BRPORT_MODE = 4, 5, 4
 IFA_ADDRESS, IFA_LOCAL, IFA_BROADCAST = 1, 2, 4
-RTA_GATEWAY = 5
+RTA_DST, RTA_OIF, RTA_GATEWAY, RTA_PREFSRC, RTA_METRICS, RTAX_MTU = 1, 4, 5, 7, 8, 2
+RTPROT_KERNEL, RT_SCOPE_LINK = 2, 253
 RT_TABLE_MAIN, RTPROT_STATIC, RT_SCOPE_UNIVERSE, RTN_UNICAST = 254, 4, 0, 1
 
 LOOPBACK_INDEX = 1
@@ -118,6 +119,12 @@ def delete_link(name: str, tolerated: frozenset[int] = frozenset()) -> Request:
     return Request(RTM_DELLINK, 0, _ifinfomsg() + attr(IFLA_IFNAME, name), f"delete device {name}", tolerated)
 
 
+def set_master(name: str, bridge_index: int) -> Request:
+    """Make a device a port of a bridge, and bring it up."""
+    body = _ifinfomsg(0, IFF_UP, IFF_UP) + attr(IFLA_IFNAME, name) + attr(IFLA_MASTER, bridge_index)
+    return Request(RTM_SETLINK, 0, body, f"put device {name} into its bridge")
+
+
 def set_hairpin(name: str) -> Request:
     """Let a bridge port send a frame back to where it came from."""
     port = nested(IFLA_INFO_SLAVE_DATA, attr(IFLA_BRPORT_MODE, b"\x01"))
@@ -163,16 +170,25 @@ def add_address(index: int, address: IPv4Interface, tolerated: frozenset[int] = 
     return Request(RTM_NEWADDR, NLM_F_CREATE | NLM_F_EXCL, body, f"add address {address}", tolerated)
 
 
-def add_route(gateway: IPv4Address, destination: IPv4Network | None = None) -> Request:
-    """Add a route through ``gateway``; to everywhere when there is no ``destination``."""
-    length = destination.prefixlen if destination else 0
-    body = struct.pack(
-        "=BBBBBBBBI", socket.AF_INET, length, 0, 0, RT_TABLE_MAIN, RTPROT_STATIC, RT_SCOPE_UNIVERSE, RTN_UNICAST, 0
-    )
-    if destination:
-        body += attr(1, destination.network_address.packed)
-    body += attr(RTA_GATEWAY, gateway.packed)
+def add_network_route(index: int, address: IPv4Interface, tolerated: frozenset[int] = frozenset()) -> Request:
+    """Add the route that the kernel makes with an address of a device."""
+    body = _rtmsg(address.network.prefixlen, RTPROT_KERNEL, RT_SCOPE_LINK)
+    body += attr(RTA_DST, address.network.network_address.packed) + attr(RTA_OIF, index)
+    body += attr(RTA_PREFSRC, address.packed)
+    return Request(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_EXCL, body, f"add route to {address.network}", tolerated)
+
+
+def add_route(gateway: IPv4Address, mtu: int = 0) -> Request:
+    """Add the default route through ``gateway``, for packets up to ``mtu`` bytes; 0 is the device's MTU."""
+    body = _rtmsg(0, RTPROT_STATIC, RT_SCOPE_UNIVERSE) + attr(RTA_GATEWAY, gateway.packed)
+    body += nested(RTA_METRICS, attr(RTAX_MTU, mtu)) if mtu else b""
     return Request(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_EXCL, body, f"add route via {gateway}")
+
+
+def _rtmsg(prefix_length: int, protocol: int, scope: int) -> bytes:
+    return struct.pack(
+        "=BBBBBBBBI", socket.AF_INET, prefix_length, 0, 0, RT_TABLE_MAIN, protocol, scope, RTN_UNICAST, 0
+    )
 
 
 @dataclass(frozen=True)

@@ -12,6 +12,7 @@ import os
 import zlib
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from pathlib import Path
 from typing import TypeVar
@@ -35,8 +36,8 @@ INTERFACE = "eth0"
 CLUSTER_CIDRS = ("10.244.0.0/16", "10.96.0.0/16", "10.98.0.0/24")
 """The ranges of all nodes' pods, of services and of load balancers. Pods reach them without masquerade."""
 
-DEFAULT_MTU = 1500
-"""The MTU on a node without an uplink."""
+LOOK_S = 3.0
+"""How often to look at the bridge and the sysctls, seconds. The kernel does not report all their changes."""
 
 GONE = frozenset({errno.ENODEV})
 EXISTS = frozenset({errno.EEXIST})
@@ -130,9 +131,15 @@ class BridgeNetwork:
         return self._state
 
     async def keep(self) -> None:
-        """Make the node's other packet filters let pods through, whenever they change, and restore our table when
-        somebody has flushed it. Runs until cancelled."""
-        await firewall.follow([ruleset.table_of(self._bridge)], self._keep)
+        """Repair what other programs do to the packet filter, the bridge and forwarding. Runs until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(firewall.follow([ruleset.table_of(self._bridge)], self._keep), name="packet filters")
+            while True:
+                await asyncio.sleep(LOOK_S)
+                try:
+                    await self._run(self._repair)
+                except NetworkError as err:
+                    log.warning("cannot repair the network of the pods", extra={"cause": str(err)})
 
     async def _keep(self) -> None:
         if self._state[0]:  # not by _run: follow() logs an OSError, while a NetworkError would end the daemon
@@ -164,12 +171,22 @@ class BridgeNetwork:
             self._sockets = Netlink(), Netlink(NETLINK_NETFILTER)
             self._firewall = firewall.Firewall(f"pods of {self._bridge}", self._tables)
         self._pool.load()
-        self._mtu = self._mtu or self._uplink_mtu()
-        self._index = self._adopt_bridge().index
+        self._ports.load()
+        self._mtu = self._mtu or firewall.uplink_mtu()
+        self._adopt_bridge()
         self._write_table()
         self._owes_forwarding = table_exists(self._tables, WITNESS)
         self._pass_filters()
         self._routes.request(links.delete_group(self._deleted, tolerated=GONE))
+
+    def _repair(self) -> None:
+        """Restore the bridge with its ports, address and route, and forwarding."""
+        if not (self._state[0] and self._index):
+            return
+        self._adopt_bridge()
+        if forward_packets(self._bridge, self._tables):
+            self._owes_forwarding = True
+            log.warning("another program turned net.ipv4.ip_forward off: it is on again, since pods need it")
 
     def _write_table(self) -> None:
         entries = self._ports.load()
@@ -195,7 +212,7 @@ class BridgeNetwork:
         assert self._sockets is not None, "setup comes first"
         return self._sockets[1]
 
-    def _adopt_bridge(self) -> Link:
+    def _adopt_bridge(self) -> None:
         gateway = self._pool.gateway
         try:
             self._routes.request(links.add_bridge(self._bridge, self._mtu, mac_of(gateway)))
@@ -205,12 +222,18 @@ class BridgeNetwork:
         link = self._find(self._routes, self._bridge)
         if link.kind != "bridge":
             raise DeviceConflict(f"device {self._bridge} is no bridge: remove it or choose another name for the bridge")
-        self._routes.request(links.set_link_up(link.index), links.add_address(link.index, gateway, EXISTS))
-        return link
-
-    def _uplink_mtu(self) -> int:
-        device = firewall.uplink()
-        return self._find(self._routes, device).mtu if device else DEFAULT_MTU
+        self._routes.request(
+            links.set_link_up(link.index),
+            links.add_address(link.index, gateway, EXISTS),
+            links.add_network_route(link.index, gateway, EXISTS),
+        )
+        if link.index != self._index:  # the bridge may be new, and the pods older
+            for sandbox_id in self._pool.owners().values():
+                with suppress(NetlinkError):  # the pod is gone
+                    self._routes.request(links.set_master(device_of(sandbox_id), link.index))
+                    if sandbox_id in self._ports.owners():
+                        self._routes.request(links.set_hairpin(device_of(sandbox_id)))
+        self._index = link.index
 
     def _attach(self, sandbox_id: str, netns: Path, mappings: list[PortMapping]) -> Attachment:
         try:
@@ -253,7 +276,8 @@ class BridgeNetwork:
             links.without_link_local(INTERFACE),
             links.set_link_up(index),
             links.add_address(index, address),
-            links.add_route(self._pool.gateway.ip),
+            # Pods on other machines may be behind a tunnel, now or later. Larger datagrams would be lost there.
+            links.add_route(self._pool.gateway.ip, self._mtu - firewall.TUNNEL_BYTES),
         )
 
     def _open_ports(self, sandbox_id: str, ports: list[HostPort]) -> None:
@@ -299,6 +323,7 @@ class BridgeNetwork:
     def _teardown(self) -> None:
         missing = frozenset({errno.ENOENT})
         self._reconcile(set())
+        self._index = 0
         self._routes.request(links.delete_link(self._bridge, GONE))
         try:
             self._tables.request(*nft.transaction([nft.delete_table(ruleset.table_of(self._bridge), missing)]))

@@ -89,6 +89,10 @@ class HostPorts:
         self._held = {path.stem: [HostPort(**port) for port in json.loads(path.read_bytes())] for path in records}
         return [request for ports in self._held.values() for request in self._additions(ports)]
 
+    def owners(self) -> set[str]:
+        """The sandboxes that have host ports."""
+        return set(self._held)
+
     def claim(self, owner: str, ports: list[HostPort], kernel: Netlink) -> None:
         """Record and open ``ports`` for ``owner``. Raises HostPortTaken, having changed nothing."""
         self._refuse_taken(ports)

@@ -33,15 +33,21 @@ def _lock() -> Iterator[None]:
         yield
 
 
-def forward_packets(bridge: str, tables: Netlink) -> None:
-    """Let the node route between the bridge and its other devices, and let its own localhost reach host ports."""
+def forward_packets(bridge: str, tables: Netlink) -> bool:
+    """Let the node route between the bridge and its other devices, and let its own localhost reach host ports.
+
+    Returns whether forwarding was off.
+    """
     with _lock():
-        if FORWARDING.read_text().strip() == "0":
+        if was_off := FORWARDING.read_text().strip() == "0":
             # Before the change, so that a crash in between loses nothing.
             tables.request(*nft.transaction([nft.add_table(WITNESS)]))
             FORWARDING.write_text("1")
-        # This is harmless only together with the table's guard chain, which keeps pods away from 127.0.0.0/8.
-        (DEVICES / bridge / "route_localnet").write_text("1")
+        # route_localnet is harmless only together with the table's guard chain, which keeps pods from 127.0.0.0/8.
+        for setting in (DEVICES / bridge / "forwarding", DEVICES / bridge / "route_localnet"):
+            if setting.read_text().strip() == "0":
+                setting.write_text("1")
+    return was_off
 
 
 def stop_forwarding(tables: Netlink) -> None:

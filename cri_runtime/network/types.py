@@ -75,7 +75,7 @@ class Network(Protocol):
         """CRI's NetworkReady condition: status, reason, message."""
 
     async def keep(self) -> None:
-        """Keep the node's other packet filters from dropping the packets of pods, until cancelled."""
+        """Repair what other programs do to the network of the pods, until cancelled."""
 
     async def teardown(self) -> None:
         """Remove what :meth:`setup` made. Only when no pods remain."""

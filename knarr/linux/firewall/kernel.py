@@ -2,9 +2,11 @@
 
 import asyncio
 import errno
+import fcntl
 import logging
 import shutil
 import socket
+import struct
 import subprocess
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
@@ -53,8 +55,11 @@ DEVICES = Path("/proc/sys/net/ipv4/conf")
 COMMAND_TIMEOUT_S = 20.0
 SETTLED_S = 0.05
 """How long to wait after a change before reading the rules: a firewall that loads its rules makes many changes."""
-RECHECK_S, RECHECK_LEGACY_S = 60.0, 10.0
+RECHECK_S, RECHECK_LEGACY_S = 60.0, 5.0
 """How often to check the rules without a notification. iptables-legacy sends none."""
+SIOCGIFMTU, DEFAULT_MTU = 0x8921, 1500
+TUNNEL_BYTES = 80
+"""The most that a tunnel between machines adds to a pod's packet: WireGuard over IPv6."""
 
 
 class Firewall:
@@ -119,6 +124,14 @@ def uplink() -> str:
         if destination == "00000000":
             return device
     return ""
+
+
+def uplink_mtu() -> int:
+    """Return the MTU of the default route's device, or that of Ethernet if there is none."""
+    with suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        answer = fcntl.ioctl(sock, SIOCGIFMTU, struct.pack("16s24x", uplink().encode()))
+        return int(struct.unpack_from("i", answer, 16)[0])
+    return DEFAULT_MTU
 
 
 def pod_bridges() -> list[str]:
@@ -232,12 +245,16 @@ async def follow(own: Iterable[str], check: Callable[[], Awaitable[object]]) -> 
     with _listening() as sock:
         loop = asyncio.get_running_loop()
         loop.add_reader(sock.fileno(), lambda: changed.set() if _has_news(sock, mine) else None)
+        checked_at = loop.time()
         try:
             while True:
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(RECHECK_LEGACY_S if has_legacy() else RECHECK_S):
+                    async with asyncio.timeout(RECHECK_LEGACY_S):
                         await changed.wait()
                         await asyncio.sleep(SETTLED_S)
+                if not (changed.is_set() or has_legacy() or loop.time() - checked_at > RECHECK_S):
+                    continue
+                checked_at = loop.time()
                 changed.clear()
                 try:
                     await check()

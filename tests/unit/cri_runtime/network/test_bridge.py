@@ -86,7 +86,8 @@ async def test_the_attachment_tells_what_the_pod_has(network: BridgeNetwork, mak
     # None of IPv6's: who announces one is heard by all pods of the bridge.
     assert [a["local"] for a in links["eth0"]["addr_info"]] == attachment.ips
     assert "UP" in links["lo"]["flags"]
-    assert json.loads(pod.run("ip", "-j", "route", "show", "default"))[0]["gateway"] == "10.250.1.1"
+    (route,) = json.loads(pod.run("ip", "-j", "route", "show", "default"))
+    assert (route["gateway"], route["metrics"]) == ("10.250.1.1", [{"mtu": 1420}]), "packets fit through any tunnel"
 
 
 async def test_a_pod_leaves_the_node_under_the_nodes_address(

@@ -80,7 +80,7 @@ def listening(*ends: Any) -> Iterator[None]:
     socks = [end.socket() for end in ends]
     for sock in socks:
         sock.bind(("", 80))
-        sock.listen(64)
+        sock.listen(4096)
     yield
     for sock in socks:
         sock.close()
@@ -132,6 +132,36 @@ async def test_pods_reach_what_they_should(
         await network.teardown()
         await network.aclose()
     assert (saved(), FORWARDING.read_text()) == before
+
+
+DAMAGES = {
+    "the bridge is down": "ip link set ktest0 down",
+    "its address is flushed": "ip address flush ktest0",
+    "its route is deleted": "ip route del 10.250.1.0/24",
+    "the bridge is deleted": "ip link del ktest0",
+    "hardening": "cd /proc/sys/net/ipv4; echo 0 | tee ip_forward conf/*/route_localnet; "
+    "echo 1 | tee conf/*/rp_filter conf/*/arp_ignore",
+    "a container engine has stopped": "iptables -F; iptables -P FORWARD DROP; sysctl net.ipv4.ip_forward=0",
+}
+
+
+async def test_what_other_software_does_to_the_network_is_repaired(
+    place: Place, network: BridgeNetwork, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("cri_runtime.network.bridge.LOOK_S", 0.1)
+    await attach(network, place)
+    for name, damage in DAMAGES.items():
+        run("sh", "-ec", damage)
+        assert place.silent(0.02), f"{name}: no harm is done"
+        keeping = asyncio.create_task(network.keep())
+        try:
+            async with asyncio.timeout(10):
+                while await asyncio.to_thread(place.silent, 0.1):
+                    pass
+        finally:
+            keeping.cancel()
+            await asyncio.wait([keeping])
+    run("sh", "-c", "bridge -d link | grep 'hairpin on'")
 
 
 @pytest.mark.parametrize("name", ["docker", "ufw", "nftables"])
