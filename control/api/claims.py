@@ -23,6 +23,10 @@ PROVISIONER = PROVISIONERS[0]
 PROVISIONED_BY = "pv.kubernetes.io/provisioned-by"
 BOUND = "pv.kubernetes.io/bind-completed"
 
+NODE_FIELD = "nodeName"
+"""The field by which a kubelet selects the claims and volumes that it provisions. Only knarr's API server has it."""
+HOSTNAME = "kubernetes.io/hostname"
+
 CLAIM_PROTECTION, VOLUME_PROTECTION = "kubernetes.io/pvc-protection", "kubernetes.io/pv-protection"
 """Finalizers: they keep a claim while a pod uses it, and a volume while a claim uses it."""
 
@@ -34,6 +38,23 @@ def used_by(pod: core.Pod) -> list[str]:
         for volume in pod.spec.volumes
         if volume.volumeSource.HasField("persistentVolumeClaim")
     ]
+
+
+def selected_node(claim: core.PersistentVolumeClaim) -> str:
+    """The node that the scheduler has chosen for the claim's volume; "" if none."""
+    return claim.metadata.annotations.get(SELECTED_NODE, "")
+
+
+def node_of(volume: core.PersistentVolume) -> str:
+    """The node on whose disk ``NODE_DISK`` has made the volume; "" for other volumes."""
+    is_local = volume.spec.persistentVolumeSource.HasField("local")
+    if not is_local or volume.metadata.annotations.get(PROVISIONED_BY) != NODE_DISK:
+        return ""
+    terms = volume.spec.nodeAffinity.required.nodeSelectorTerms
+    match [[(each.key, each.operator, *each.values) for each in term.matchExpressions] for term in terms]:
+        case [[(key, "In", str(node))]] if key == HOSTNAME:
+            return node
+    return ""
 
 
 def is_bound(claim: core.PersistentVolumeClaim) -> bool:

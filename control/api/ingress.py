@@ -13,6 +13,9 @@ DEFAULT_CLASS = "ingressclass.kubernetes.io/is-default-class"
 LEGACY_CLASS = "kubernetes.io/ingress.class"
 """Annotation of an ingress: its class. It is older than the field ``spec.ingressClassName``."""
 
+TLS_SECRET = "kubernetes.io/tls"
+"""The type of the secrets that hold certificates of ingresses."""
+
 NAMESPACE, NAME = "kube-system", "ingress"
 """The service whose addresses lead to all ingresses. It has no selector: the proxy on each node answers by itself."""
 

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from control.api import claims
 from control.api.encode import to_json
 from control.api.kind import Kind, load
 from control.api.selectors import FieldSelector, SelectorError, parse_fields
@@ -55,6 +56,8 @@ SERVICE: Fields = {
 }
 REPLICATION_CONTROLLER: Fields = {"status.replicas": lambda rc: str(rc.status.replicas)}
 REPLICA_SET: Fields = {"status.replicas": lambda rs: str(rs.status.replicas)}
+CLAIM: Fields = {claims.NODE_FIELD: claims.selected_node}
+VOLUME: Fields = {claims.NODE_FIELD: claims.node_of}
 ATTACHMENT: Fields = {"spec.nodeName": lambda attachment: attachment.spec.nodeName}
 CERTIFICATE_REQUEST: Fields = {"spec.signerName": lambda request: request.spec.signerName}
 RESOURCE_SLICE: Fields = {
@@ -98,7 +101,8 @@ def _unknown(kind: Kind, name: str) -> str:
     """What Kubernetes says, which differs for kinds with fields of their own."""
     if kind.native == "Job":
         return f'field label "{name}" not supported for Job'
-    if kind.custom or (kind.fields and kind.native not in ("ReplicaSet", "VolumeAttachment")):
+    plain = ("ReplicaSet", "VolumeAttachment", "PersistentVolume", "PersistentVolumeClaim")
+    if kind.custom or (kind.fields and kind.native not in plain):
         return f"field label not supported: {name}"
     return f'"{name}" is not a known field selector: only "metadata.name", "metadata.namespace"'
 

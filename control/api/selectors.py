@@ -166,10 +166,10 @@ def parse_fields(text: str) -> FieldSelector:
     return FieldSelector(tuple(field_terms(text)))
 
 
-def only_name(field_selector: str) -> str:
-    """The one name that a field selector allows; "" if there are others. Rights on named objects cover such a list."""
+def required_value(field_selector: str, field: str) -> str:
+    """The one value that a field selector allows for a field; "" if it allows others, or cannot be read."""
     try:
-        return parse_fields(field_selector).required("metadata.name") or ""
+        return parse_fields(field_selector).required(field) or ""
     except SelectorError:
         return ""
 
@@ -185,8 +185,8 @@ __all__ = [
     "from_message",
     "node_selector_matches",
     "number",
-    "only_name",
     "parse_fields",
     "parse_labels",
+    "required_value",
     "selector_of",
 ]

@@ -3,15 +3,18 @@
 from collections.abc import Iterator
 
 from control.apiserver import rbac
-from control.apiserver.authorization import TABLE, Attributes, is_allowed
+from control.apiserver.authorization import Attributes, is_allowed, is_needed
 from control.apiserver.feed import Feed
-from control.apiserver.identity import MASTERS, User
+from control.apiserver.identity import AUTHENTICATED, MASTERS, User
+from control.apiserver.roles import GROUPS
 from control.apiserver.storage import prefix_of
 from control.insight.words import because, listed
 from protos.k8s import rbac_v1_pb2
 from protos.knarr import insight_pb2 as pb
 
 ACCOUNT = "system:serviceaccount:"
+OF_COMPONENTS = ("system:kube-", "system:volume-", "knarr:")
+"""Prefixes of roles that are never proposed for users."""
 
 
 def why_access(user: User, request: Attributes, feed: Feed, sees_roles: bool) -> pb.WhyResponse:
@@ -26,7 +29,8 @@ def why_access(user: User, request: Attributes, feed: Feed, sees_roles: bool) ->
     if not sees_roles:
         found.reasons.append(because("Ask an administrator: you may not read the roles."))
         return found
-    held = [f"{binding.roleRef.kind} {binding.roleRef.name}" for binding, _ in _bindings(user, request, feed)]
+    roles = (binding.roleRef for binding, _ in _bindings(user, request, feed))
+    held = [f"{role.kind} {role.name}" for role in roles if AUTHENTICATED not in GROUPS.get(role.name, ())]
     found.reasons.append(because(f"The roles of {user.name} there: {listed(sorted(set(held)))}."))
     missing = list(dict.fromkeys(_missing(request, feed)))
     if missing:
@@ -58,9 +62,8 @@ def _allowing(user: User, request: Attributes, feed: Feed) -> Iterator[pb.Reason
     if MASTERS in user.groups:
         yield because(f"Members of the group {MASTERS} may do everything.")
         return
-    for identity in (user.name, *user.groups):
-        if any(rule.allows(request) for rule in TABLE.get(identity, ())):
-            yield because(f"{identity} is a part of the cluster, or everybody, and needs it.")
+    if is_needed(user, request, feed):
+        yield because(f"{user.name} is a part of the cluster, and needs it for the objects that it serves.")
     asked = (request.verb, request.group, request.resource, request.name)
     for binding, namespace in _bindings(user, request, feed):
         if any(rbac.allows(rule, *asked) for rule in rbac.rules_of(binding.roleRef, namespace, feed)):
@@ -78,6 +81,8 @@ def _missing(request: Attributes, feed: Feed) -> Iterator[tuple[str, str]]:
         entries = feed.cache(kind).items(prefix_of(kind, request.namespace if kind is rbac.ROLES else ""))
         sized = []
         for entry in entries:
+            if entry.obj.metadata.name.startswith(OF_COMPONENTS):
+                continue
             ref = rbac_v1_pb2.RoleRef(kind=kind.kind, name=entry.obj.metadata.name)
             rules = list(rbac.rules_of(ref, request.namespace if kind is rbac.ROLES else "", feed))
             if any(rbac.allows(rule, *asked) for rule in rules):

@@ -11,9 +11,11 @@ from typing import Any
 
 from control.api import errors, jointokens, meta
 from control.api.kinds import Kind, by_name
-from control.apiserver.authorization import NODE_PREFIX
+from control.api.staticpods import is_mirror
+from control.apiserver.authorization import Attributes, is_allowed
 from control.apiserver.identity import AUTHENTICATED, User, account_groups
 from control.apiserver.issuer import ISSUER
+from control.apiserver.noderestriction import audiences_for
 from control.apiserver.rbac import ACCOUNT
 from control.apiserver.registry import Registry
 from control.apiserver.storage import key_of
@@ -49,8 +51,8 @@ async def create_token(registry: Registry, namespace: str, name: str, asked: Tok
         node = registry.feed.cache(NODES).get(key_of(NODES, "", pod.spec.nodeName))
         if node is not None:
             bound["node"] = _reference(node)
-    if user.name.startswith(NODE_PREFIX) and (pod is None or pod.spec.nodeName != user.name.removeprefix(NODE_PREFIX)):
-        raise errors.forbidden(ACCOUNTS, name, "a node may only ask for tokens of pods that run on it")
+    if user.node:
+        _check_node(registry, user, account, pod, asked)
     now = int(time.time())
     claims = {
         "aud": list(spec.audiences),
@@ -66,6 +68,19 @@ async def create_token(registry: Registry, namespace: str, name: str, asked: Tok
     answer.status.token = jwt.encode(claims, registry.signer)
     answer.status.expirationTimestamp.seconds = now + spec.expirationSeconds
     return answer
+
+
+def _check_node(
+    registry: Registry, user: User, account: core.ServiceAccount, pod: core.Pod | None, asked: TokenRequest
+) -> None:
+    """Raise Forbidden unless a pod of the node needs the token, or a role lets the node request the audience."""
+    about = account.metadata
+    if pod is None or pod.spec.nodeName != user.node or is_mirror(pod):
+        raise errors.forbidden(ACCOUNTS, about.name, "a node may only ask for tokens of pods that run on it")
+    for audience in set(asked.spec.audiences or [""]) - audiences_for(pod, registry.feed):
+        wish = Attributes("request-serviceaccounts-token-audience", audience, "", about.namespace, about.name)
+        if not is_allowed(user, wish, registry.feed):
+            raise errors.forbidden(ACCOUNTS, about.name, f'the pod mounts no token for the audience "{audience}"')
 
 
 def _reference(obj: Any) -> dict[str, str]:

@@ -6,7 +6,7 @@ The hooks run in order; a refusal is an ApiError. To add a hook, write a functio
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from control.api import claims, devices, ingress, limits, priorities, quotas
+from control.api import claims, devices, ingress, limits, meta, priorities, quotas
 from control.api.errors import NAMESPACE_TERMINATING, Cause, MethodNotAllowed, about, forbidden, not_found
 from control.api.kind import Kind
 from control.api.kinds import by_name
@@ -16,7 +16,9 @@ from control.apiserver.cache import Cache
 from control.apiserver.certificates import admit_certificate_request
 from control.apiserver.feed import DEFINITIONS, Feed
 from control.apiserver.identity import MASTERS
+from control.apiserver.noderestriction import restrict_node
 from control.apiserver.request import Request
+from control.apiserver.roles import ROLES
 from control.apiserver.storage import prefix_of
 from control.apiserver.strategy import classify
 from protos.k8s.core_v1_pb2 import ResourceQuota
@@ -230,40 +232,50 @@ def _admin_access(request: Request, feed: Feed) -> None:
             raise forbidden(request.kind, request.name, why)
 
 
-def _node_restriction(request: Request, feed: Feed) -> None:
-    """Refuse a kubelet that writes pods of another node."""
-    prefix = "system:node:"
-    if request.kind.native != "Pod" or not request.user.name.startswith(prefix):
-        return
-    node, pod = request.user.name.removeprefix(prefix), request.old or request.obj
-    if pod is not None and pod.spec.nodeName != node:
-        raise forbidden(request.kind, request.name, f"node {node!r} may only write pods that run on it")
-
-
 def _no_escalation(request: Request, feed: Feed) -> None:
     """Refuse to grant permissions that the user does not have.
 
-    Writing a role takes all its rules or the verb "escalate"; binding a role takes its rules or the verb "bind".
+    A role takes all its rules or the verb "escalate". An ``aggregationRule`` can gather any rule, so it takes all
+    rights. A binding takes the verb "bind", or the rules of its role, which must exist.
     """
-    verb = {"Role": "escalate", "ClusterRole": "escalate", "RoleBinding": "bind", "ClusterRoleBinding": "bind"}
-    needed = verb.get(request.kind.native)
-    if needed is None or request.obj is None or MASTERS in request.user.groups:
+    new, old, user = request.obj, request.old, request.user
+    if request.kind not in rbac.KINDS or new is None or MASTERS in user.groups or _grants_the_same(new, old):
         return
-    held = list(rbac.rules_for(request.user, request.namespace, feed))
-    if needed == "escalate":
-        kind, name, wanted = request.kind, request.name, list(request.obj.rules)
+    held = list(rbac.rules_for(user, request.namespace, feed))
+    if request.kind in (rbac.ROLES, rbac.CLUSTER_ROLES):
+        if any(rbac.allows(rule, "escalate", request.kind.group, request.kind.plural, request.name) for rule in held):
+            return
+        wanted = [*new.rules]
+        gathers = request.kind is rbac.CLUSTER_ROLES and any(r.HasField("aggregationRule") for r in (new, old or new))
+        if gathers and not all(rbac.covers(held, rule) for rule in ROLES["cluster-admin"]):
+            why = "must have cluster-admin privileges to use the aggregationRule"
+            raise forbidden(request.kind, request.name, why)
     else:
-        reference = request.obj.roleRef
-        kind = rbac.ROLES if reference.kind == "Role" else rbac.CLUSTER_ROLES
-        name, wanted = reference.name, list(rbac.rules_of(reference, request.namespace, feed))
-    may = any(rbac.allows(rule, needed, kind.group, kind.plural, name) for rule in held)
-    if not may and not all(rbac.covers(held, rule) for rule in wanted):
-        why = f'user "{request.user.name}" is attempting to grant RBAC permissions not currently held'
+        kind, role = rbac.role_of(new.roleRef, request.namespace, feed)
+        if any(rbac.allows(rule, "bind", kind.group, kind.plural, new.roleRef.name) for rule in held):
+            return
+        if role is None:
+            raise not_found(kind, new.roleRef.name)
+        wanted = [*rbac.rules_of(new.roleRef, request.namespace, feed)]
+    if not all(rbac.covers(held, rule) for rule in wanted):
+        why = f'user "{user.name}" is attempting to grant RBAC permissions not currently held'
         raise forbidden(request.kind, request.name, why)
+
+
+def _grants_the_same(new: Any, old: Any | None) -> bool:
+    """Whether an update of a role or binding changes only what the garbage collector changes."""
+    if old is None:
+        return False
+    both = meta.copy_of(new), meta.copy_of(old)
+    for each in both:
+        for field in ("finalizers", "ownerReferences", "managedFields"):
+            each.metadata.ClearField(field)
+    return meta.equal(*both)
 
 
 HOOKS: tuple[Hook, ...] = (
     _namespace_lifecycle,
+    restrict_node,
     _definition_lifecycle,
     _default_tolerations,
     _priority,
@@ -273,7 +285,6 @@ HOOKS: tuple[Hook, ...] = (
     _storage_protection,
     _claim_growth,
     _admin_access,
-    _node_restriction,
     _no_escalation,
     admit_certificate_request,
 )

@@ -1,96 +1,23 @@
 """Authorization: which user may make which request.
 
-Members of system:masters may do everything. ``TABLE`` says what the cluster's own components may do; RBAC roles grant
-the rest. A rule of the table lists verbs and resources, where ``*`` is every resource; a subresource is written
-``pods/status``.
+Members of system:masters may do everything. Nodes have the rights of ``noderights.py``. Roles grant the rest, also to
+the cluster's own components (``roles.py``).
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from contextvars import ContextVar
-from dataclasses import dataclass
+from urllib.parse import unquote
 
 from control.api.errors import BadRequest, Forbidden
 from control.apiserver import audit, rbac
 from control.apiserver.feed import Feed
-from control.apiserver.identity import AUTHENTICATED, MASTERS, User, account_groups
+from control.apiserver.identity import ANONYMOUS, AUTHENTICATED, MASTERS, PROXY, UNAUTHENTICATED, User, account_groups
+from control.apiserver.noderights import node_may, proxy_may
 from control.apiserver.request import Attributes
 
-READ = frozenset({"get", "list", "watch"})
-WRITE = frozenset({"create", "update", "patch", "delete"})
-ALL = READ | WRITE | {"deletecollection"}
-NODE_PREFIX, ACCOUNT_PREFIX = "system:node:", "system:serviceaccount:"
-
-
-@dataclass(frozen=True)
-class Rule:
-    """Allows ``verbs`` on ``resources``, or on everything in an API ``group``."""
-
-    verbs: frozenset[str]
-    resources: frozenset[str] = frozenset()
-    group: str = ""
-
-    def allows(self, request: Attributes) -> bool:
-        """Whether the rule covers the request: ``*`` covers every kind, ``*/status`` the status of every kind."""
-        if self.group:
-            return request.verb in self.verbs and request.group == self.group
-        _, slash, subresource = request.resource.partition("/")
-        wildcard = f"*{slash}{subresource}"
-        return request.verb in self.verbs and bool({request.resource, wildcard} & self.resources)
-
-
-def _rule(verbs: Iterable[str], resources: str) -> Rule:
-    return Rule(frozenset(verbs), frozenset(resources.split()))
-
-
-EVENTS = _rule({"create", "patch", "update"}, "events")
-ELECTION = _rule({"get", "create", "update"}, "leases")
-
-# The rules of each user or group.
-TABLE: dict[str, tuple[Rule, ...]] = {
-    AUTHENTICATED: (_rule({"create"}, "selfsubjectaccessreviews selfsubjectrulesreviews selfsubjectreviews"),),
-    "system:kube-scheduler": (
-        _rule(READ, "*"),
-        _rule({"create"}, "pods/binding"),
-        _rule({"patch", "update"}, "pods/status"),
-        _rule({"patch"}, "persistentvolumeclaims"),
-        _rule({"update"}, "resourceclaims resourceclaims/status"),
-        _rule({"delete"}, "pods"),
-        EVENTS,
-        ELECTION,
-    ),
-    "system:kube-controller-manager": (
-        _rule(ALL, "*"),
-        _rule({"get", "update", "patch"}, "*/status */scale */approval namespaces/finalize"),
-        _rule({"create"}, "pods/eviction"),
-        _rule({"approve", "sign"}, "signers"),
-        Rule(frozenset(READ), group="custom.metrics.k8s.io"),  # a metric is a subresource of what it is measured on
-    ),
-    "system:nodes": (
-        _rule(
-            READ,
-            "pods nodes services endpoints endpointslices configmaps secrets serviceaccounts leases namespaces "
-            "persistentvolumes persistentvolumeclaims storageclasses runtimeclasses certificatesigningrequests",
-        ),
-        _rule(READ, "csidrivers csinodes volumeattachments resourceclaims resourceslices"),
-        _rule(READ, "networkpolicies ingresses ingressclasses"),  # for the proxy of a machine that has joined
-        _rule({"create"}, "certificatesigningrequests pods/eviction"),
-        _rule({"create"}, "tokenreviews subjectaccessreviews localsubjectaccessreviews"),
-        _rule(WRITE, "nodes leases csinodes resourceslices"),
-        _rule({"deletecollection"}, "resourceslices"),
-        _rule({"get", "update", "patch"}, "nodes/status pods/status persistentvolumeclaims/status"),
-        _rule({"create", "delete"}, "pods persistentvolumes"),
-        _rule({"create"}, "serviceaccounts/token"),
-        EVENTS,
-    ),
-    "system:kube-proxy": (
-        _rule(
-            READ,
-            "nodes services endpoints endpointslices namespaces pods networkpolicies ingresses ingressclasses secrets",
-        ),
-        EVENTS,
-    ),
-}
-
+IMPERSONATE = "impersonate-"
+"""Prefix of the headers with which a user acts as another, over HTTP and gRPC."""
+AUTHENTICATION = "authentication.k8s.io"
 
 _authorized: ContextVar[tuple[User, Attributes] | None] = ContextVar("authorized", default=None)
 """The last check of the current request."""
@@ -108,45 +35,62 @@ def authorize(user: User, request: Attributes, feed: Feed) -> None:
     _authorized.set((user, request))
     if not is_allowed(user, request, feed):
         raise Forbidden(denial(user, request))
-    if request.resource in ("nodes", "nodes/status", "csinodes") and request.verb in WRITE:
-        _authorize_own_node(user, request)
 
 
 def is_allowed(user: User, request: Attributes, feed: Feed) -> bool:
-    """Whether the table or a role allows ``request`` to ``user``."""
-    if MASTERS in user.groups:
-        return True
-    built_in = (rule for identity in (user.name, *user.groups) for rule in TABLE.get(identity, ()))
-    if any(rule.allows(request) for rule in built_in):
+    """Whether ``user`` may make ``request``."""
+    if MASTERS in user.groups or is_needed(user, request, feed):
         return True
     asked = (request.verb, request.group, request.resource, request.name)
     return any(rbac.allows(rule, *asked) for rule in rbac.rules_for(user, request.namespace, feed))
 
 
-def impersonated(user: User, name: str, groups: Sequence[str], feed: Feed) -> User:
-    """The user whom ``user`` impersonates. Raises Forbidden unless ``user`` may "impersonate" the name and each group.
+def is_needed(user: User, request: Attributes, feed: Feed) -> bool:
+    """Whether ``user`` is a node or a proxy that needs ``request`` for the objects that it serves now."""
+    if node := user.node:
+        return node_may(node, request, feed)
+    return user.name == PROXY and proxy_may(request, feed)
 
+
+def authorize_path(user: User, verb: str, path: str, feed: Feed) -> None:
+    """Raise Forbidden unless ``user`` may open a path that leads to no object, such as /metrics."""
+    if not may_open(user, verb, path, feed):
+        raise Forbidden(f'forbidden: User "{user.name}" cannot {verb} path "{path}"')
+
+
+def may_open(user: User, verb: str, path: str, feed: Feed) -> bool:
+    """Whether a role allows a path that leads to no object."""
+    return MASTERS in user.groups or any(rbac.allows_path(rule, verb, path) for rule in rbac.rules_for(user, "", feed))
+
+
+def impersonated(user: User, headers: Iterable[tuple[str, str]], feed: Feed) -> User:
+    """The user whom the headers of a request name, or else ``user``.
+
+    Raises Forbidden unless ``user`` may "impersonate" the name, the uid, each group and each extra value.
     Source: Kubernetes' reference "Authenticating", user impersonation.
     """
+    wanted: dict[str, list[str]] = {}
+    for header, value in headers:
+        if header.lower().startswith(IMPERSONATE):
+            wanted.setdefault(header.lower().removeprefix(IMPERSONATE), []).append(value)
+    name, uid, groups = wanted.get("user", [""])[0], wanted.get("uid", [""])[0], wanted.get("group", [])
+    extra = {unquote(key.removeprefix("extra-")): values for key, values in wanted.items() if key.startswith("extra-")}
+    if not (name or uid or groups or extra):
+        return user
     audit.impersonates(user)
     if not name:
-        raise BadRequest("requested groups without impersonating a user")
-    prefix, _, account = name.rpartition(":")
-    namespace = prefix.removeprefix(ACCOUNT_PREFIX)
-    if name.startswith(ACCOUNT_PREFIX):
-        authorize(user, Attributes("impersonate", "serviceaccounts", "", namespace, account), feed)
-        groups = groups or account_groups(namespace)
-    else:
-        authorize(user, Attributes("impersonate", "users", "", "", name), feed)
-    for group in groups:
-        authorize(user, Attributes("impersonate", "groups", "", "", group), feed)
-    return User(name, tuple(dict.fromkeys((*groups, AUTHENTICATED))), asker=user)
-
-
-def _authorize_own_node(user: User, request: Attributes) -> None:
-    """Refuse a kubelet that writes another Node or CSINode than its own."""
-    if user.name.startswith(NODE_PREFIX) and request.name not in ("", user.name.removeprefix(NODE_PREFIX)):
-        raise Forbidden(denial(user, request) + ": a node may only write its own Node and CSINode")
+        raise BadRequest("requested groups, a uid or extra fields without impersonating a user")
+    namespace, account = rbac.account_of(name)
+    parts = [("serviceaccounts", "", namespace, account) if account else ("users", "", "", name)]
+    parts += [("groups", "", "", group) for group in groups]
+    parts += [(f"userextras/{key}", AUTHENTICATION, "", value) for key, values in extra.items() for value in values]
+    parts += [("uids", AUTHENTICATION, "", uid)] if uid else []
+    for part in parts:
+        authorize(user, Attributes("impersonate", *part), feed)
+    if account and not groups:
+        groups = [*account_groups(namespace)]
+    groups.append(UNAUTHENTICATED if name == ANONYMOUS.name or UNAUTHENTICATED in groups else AUTHENTICATED)
+    return User(name, tuple(dict.fromkeys(groups)), uid=uid, extra=extra, asker=user)
 
 
 def denial(user: User, request: Attributes) -> str:
@@ -158,4 +102,5 @@ def denial(user: User, request: Attributes) -> str:
     return (
         f'{full}{name} is forbidden: User "{user.name}" cannot {request.verb} resource "{request.resource}" '
         f'in API group "{request.group}"{where}'
+        + (": a node has rights only on its own objects, and on those that its pods use" if user.node else "")
     )

@@ -8,8 +8,10 @@ from control.api import errors, ingress, priorities
 from control.api.claims import DEFAULT_CLASS, NODE_DISK
 from control.apiserver import flows, roles
 from control.apiserver.admission import PERMANENT
+from control.apiserver.rbac import CLUSTER_ROLES
 from control.apiserver.registry import Registry
 from control.apiserver.settlement import SERVICES
+from control.apiserver.writing import WriteOptions
 from protos.k8s.core_v1_pb2 import Namespace, Service
 from protos.k8s.flowcontrol_v1_pb2 import FlowSchema, PriorityLevelConfiguration
 from protos.k8s.meta_v1_pb2 import ObjectMeta
@@ -35,8 +37,9 @@ async def bootstrap(registry: Registry, port: int, for_pods: tuple[str, int] | N
         await _ensure(registry, namespace)
     await _ensure(registry, _standard())
     await _ensure(registry, _ingress_class())
-    for role in roles.built_in():
-        await _ensure(registry, role)
+    await asyncio.gather(*(_ensure(registry, role) for role in roles.built_in()))
+    for name in roles.ROLES:
+        await registry.change(CLUSTER_ROLES, "", name, roles.restored, WriteOptions())
     for kind in (PriorityLevelConfiguration, FlowSchema):  # the status of a schema says whether its level exists
         await asyncio.gather(*(_ensure(registry, flow) for flow in flows.built_in() if isinstance(flow, kind)))
     for name, value in priorities.SYSTEM.items():

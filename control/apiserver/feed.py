@@ -18,6 +18,7 @@ from control.api.errors import ApiError, NotFound, Unavailable
 from control.api.kind import Kind
 from control.api.kinds import KINDS, Kinds, by_name
 from control.apiserver.cache import Cache
+from control.apiserver.nodegraph import PODS, NodeGraph
 from control.apiserver.sealing import Sealer
 from control.apiserver.storage import PAGE, ROOT, UNSEALED, Stored, decode
 from protos.etcd import kv_pb2, rpc_pb2
@@ -44,6 +45,7 @@ class Feed:
     def __init__(self, etcd: Client, sealer: Sealer = UNSEALED) -> None:
         self._etcd, self._sealer, self.kinds = etcd, sealer, Kinds()
         self._caches = {kind: Cache() for kind in KINDS}
+        self.nodes = NodeGraph(self._caches[PODS])
         self._at = {kind.registry_prefix: [kind] for kind in KINDS}
         self._defined: dict[str, Sequence[Kind]] = {}
         self._waiters: list[tuple[int, asyncio.Future[None]]] = []

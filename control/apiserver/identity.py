@@ -8,10 +8,12 @@ from typing import Any
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
+from control.api import nodecertificates
 from control.api.errors import Unauthorized
 from protos.k8s.authentication_v1_pb2 import ExtraValue, UserInfo
 
-MASTERS, AUTHENTICATED = "system:masters", "system:authenticated"
+MASTERS, AUTHENTICATED, UNAUTHENTICATED = "system:masters", "system:authenticated", "system:unauthenticated"
+PROXY = "system:kube-proxy"
 
 
 @dataclass(frozen=True)
@@ -28,6 +30,12 @@ class User:
     extra: Mapping[str, Sequence[str]] = field(default_factory=dict, compare=False)
     asker: "User | None" = field(default=None, compare=False)
     """Who impersonates this user."""
+
+    @property
+    def node(self) -> str:
+        """The name of the node whose kubelet the user is; "" for other users."""
+        is_node = self.name.startswith(nodecertificates.PREFIX) and nodecertificates.GROUP in self.groups
+        return self.name.removeprefix(nodecertificates.PREFIX) if is_node else ""
 
     def using(self, program: str) -> "User":
         """The same user, writing with ``program``."""
@@ -48,7 +56,7 @@ LOCAL = User("system:local", (MASTERS, AUTHENTICATED))
 """The user of every request on a plaintext listener, which cannot authenticate anybody: keep it on loopback."""
 
 
-ANONYMOUS = User("system:anonymous", ("system:unauthenticated",))
+ANONYMOUS = User("system:anonymous", (UNAUTHENTICATED,))
 """The user of requests over HTTPS without any credentials. Only roles give it rights."""
 
 

@@ -35,7 +35,7 @@ async def writes(registry: Registry, user: User, request: pb.ChangesRequest) -> 
     """The last writes of all objects."""
 
     def sees(kind: Kind, namespace: str) -> bool:
-        return is_allowed(user, Attributes("list", kind.plural, kind.group, namespace), registry.feed)
+        return is_allowed(user, Attributes.of("list", kind, namespace), registry.feed)
 
     return await history.writes(registry, request, sees)
 
@@ -80,8 +80,7 @@ def _access(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyRes
         authorize(user, Attributes("create", "subjectaccessreviews", "authorization.k8s.io", "", ""), feed)
         user = User(request.user, (*request.groups, AUTHENTICATED))
     kind = _kind(registry, wanted)
-    resource = f"{kind.plural}/{request.subresource}" if request.subresource else kind.plural
-    asked = Attributes(request.verb, resource, kind.group, wanted.namespace, wanted.name)
+    asked = Attributes.of(request.verb, kind, wanted.namespace, wanted.name, request.subresource)
     sees = is_allowed(asker, Attributes("list", "clusterroles", "rbac.authorization.k8s.io", ""), feed)
     return why_access(user, asked, feed, sees)
 
@@ -121,5 +120,5 @@ def _kind(registry: Registry, wanted: pb.ObjectRef) -> Kind:
 def _readable(registry: Registry, user: User, wanted: pb.ObjectRef) -> Kind:
     """The kind of an object that the caller may read."""
     kind = _kind(registry, wanted)
-    authorize(user, Attributes("get", kind.plural, kind.group, wanted.namespace, wanted.name), registry.feed)
+    authorize(user, Attributes.of("get", kind, wanted.namespace, wanted.name), registry.feed)
     return kind

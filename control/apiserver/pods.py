@@ -10,8 +10,10 @@ from control.apiserver import strategy
 from control.apiserver.basis import NOTHING, Basis, Companion
 from control.apiserver.decisions import is_judged
 from control.apiserver.identity import LOCAL, User
+from control.apiserver.noderestriction import restrict_node
 from control.apiserver.reading import select
 from control.apiserver.registry import NOW, DeleteOptions, Registry
+from control.apiserver.request import Request
 from control.apiserver.storage import key_of
 from control.apiserver.writing import WriteOptions
 from protos.k8s import core_v1_pb2 as core
@@ -71,6 +73,7 @@ async def bind(
 async def evict(registry: Registry, namespace: str, pod: str, options: DeleteOptions = NOW, user: User = LOCAL) -> None:
     """Delete a pod if its disruption budget allows that now. Raises TooManyRequests if not."""
     obj = await registry.get(PODS, namespace, pod)
+    restrict_node(Request("delete", PODS, namespace, pod, user, old=obj), registry.feed)  # before it costs the budget
     if obj.status.phase not in SERVES_NOBODY and not meta.is_deleting(obj):
         await _spend_budget(registry, obj, options.dry_run)
     if not options.dry_run:

@@ -3,10 +3,11 @@
 Source: Kubernetes' reference "Using RBAC Authorization".
 """
 
-from collections.abc import Iterator, Sequence
-from itertools import product
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import reduce
+from typing import Any
 
-from control.api.kinds import by_name
+from control.api.kinds import Kind, by_name
 from control.api.selectors import from_message
 from control.apiserver.feed import Feed
 from control.apiserver.identity import User
@@ -44,17 +45,20 @@ def _names(subjects: Sequence[rbac.Subject], user: User, namespace: str) -> bool
             return True
         if subject.kind == "User" and subject.name == user.name:
             return True
-        if subject.kind == "ServiceAccount":
-            account = rbac.Subject(namespace=subject.namespace or namespace, name=subject.name)
-            if ACCOUNT.format(account) == user.name:
-                return True
+        if subject.kind == "ServiceAccount" and (subject.namespace or namespace, subject.name) == account_of(user.name):
+            return True
     return False
+
+
+def role_of(reference: rbac.RoleRef, namespace: str, feed: Feed) -> tuple[Kind, Any | None]:
+    """The kind of the role that a binding names, and the role if it exists."""
+    kind = ROLES if reference.kind == "Role" else CLUSTER_ROLES
+    return kind, feed.cache(kind).get(key_of(kind, namespace, reference.name))
 
 
 def rules_of(reference: rbac.RoleRef, namespace: str, feed: Feed) -> Iterator[rbac.PolicyRule]:
     """The rules of a role; none when it does not exist."""
-    kind = ROLES if reference.kind == "Role" else CLUSTER_ROLES
-    role = feed.cache(kind).get(key_of(kind, namespace, reference.name))
+    kind, role = role_of(reference, namespace, feed)
     if role is None:
         return
     yield from role.rules
@@ -74,25 +78,60 @@ def _aggregated(role: rbac.ClusterRole, feed: Feed) -> Iterator[rbac.PolicyRule]
 
 def allows(rule: rbac.PolicyRule, verb: str, group: str, resource: str, name: str = "") -> bool:
     """Whether a rule covers one request; ``resource`` is the plural, with ``/subresource`` if there is one. Pure."""
-    _, slash, subresource = resource.partition("/")
-    resources = {"*", resource, f"*/{subresource}" if slash else resource}
     return (
-        not {"*", verb}.isdisjoint(rule.verbs)
-        and not {"*", group}.isdisjoint(rule.apiGroups)
-        and not resources.isdisjoint(rule.resources)
-        and (not rule.resourceNames or name in rule.resourceNames)
+        _has(rule.verbs, verb)
+        and _has(rule.apiGroups, group)
+        and _has_resource(rule, resource)
+        and _has_name(rule, name)
     )
 
 
+def allows_path(rule: rbac.PolicyRule, verb: str, path: str) -> bool:
+    """Whether a rule covers a path that leads to no object. Its URLs may end in ``*``. Pure."""
+    return _has(rule.verbs, verb) and _has_path(rule, path)
+
+
+def _has(words: Sequence[str], word: str) -> bool:
+    return word in words or "*" in words
+
+
+def _has_resource(rule: rbac.PolicyRule, resource: str) -> bool:
+    _, slash, subresource = resource.partition("/")
+    return _has(rule.resources, resource) or (bool(slash) and f"*/{subresource}" in rule.resources)
+
+
+def _has_name(rule: rbac.PolicyRule, name: str) -> bool:
+    return not rule.resourceNames or name in rule.resourceNames
+
+
+def _has_path(rule: rbac.PolicyRule, path: str) -> bool:
+    return any(path.startswith(url[:-1]) if url.endswith("*") else url == path for url in rule.nonResourceURLs)
+
+
 def covers(held: Sequence[rbac.PolicyRule], wanted: rbac.PolicyRule) -> bool:
-    """Whether the rules ``held`` allow everything that ``wanted`` allows. Pure."""
-    if wanted.nonResourceURLs:
-        return all(
-            any(
-                not {"*", verb}.isdisjoint(rule.verbs) and not {"*", url}.isdisjoint(rule.nonResourceURLs)
-                for rule in held
-            )
-            for verb, url in product(wanted.verbs, wanted.nonResourceURLs)
-        )
-    each = product(wanted.verbs, wanted.apiGroups, wanted.resources, wanted.resourceNames or [""])
-    return all(any(allows(rule, *request) for rule in held) for request in each)
+    """Whether the rules ``held`` allow everything that ``wanted`` allows. Pure.
+
+    A rule with a hundred verbs, groups, resources and names allows 10^8 requests. So each value becomes the set of held
+    rules that have it, and only the few different sets are combined.
+    """
+
+    def holders(values: Iterable[str], has: Callable[[rbac.PolicyRule, str], bool]) -> set[frozenset[int]]:
+        return {frozenset(at for at, rule in enumerate(held) if has(rule, value)) for value in set(values)}
+
+    verbs = holders(wanted.verbs, lambda rule, verb: _has(rule.verbs, verb))
+    groups = holders(wanted.apiGroups, lambda rule, group: _has(rule.apiGroups, group))
+    names = holders(wanted.resourceNames, _has_name) or holders([""], lambda rule, _: not rule.resourceNames)
+    objects = reduce(_combined, (verbs, groups, holders(wanted.resources, _has_resource), names))
+    return all(objects) and all(_combined(verbs, holders(wanted.nonResourceURLs, _has_path)))
+
+
+def _combined(some: set[frozenset[int]], others: set[frozenset[int]]) -> set[frozenset[int]]:
+    return {one & other for one in some for other in others}
+
+
+def account_of(user: str) -> tuple[str, str]:
+    """Namespace and name of the service account that has this user name; empty for other users. Pure."""
+    match user.split(":"):
+        case ["system", "serviceaccount", namespace, name] if namespace and name:
+            return namespace, name
+    return "", ""

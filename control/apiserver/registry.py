@@ -129,7 +129,7 @@ class Registry(Writer):
             except errors.NotFound:
                 if subresource:
                     raise
-            authorize(user, Attributes("create", kind.plural, kind.group, namespace, name), self.feed)
+            authorize(user, Attributes.of("create", kind, namespace, name), self.feed)
             try:
                 return await self.create(applied(None), namespace, user, dry_run), True
             except errors.AlreadyExists:

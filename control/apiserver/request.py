@@ -5,6 +5,7 @@ from typing import Any
 
 from control.api.kind import Kind
 from control.api.scalars import JSON
+from control.api.selectors import required_value
 from control.apiserver.identity import User
 
 
@@ -42,3 +43,22 @@ class Attributes:
     group: str = ""
     namespace: str = ""
     name: str = ""
+    field_selector: str = ""
+
+    @classmethod
+    def of(
+        cls, verb: str, kind: Kind, namespace: str, name: str = "", subresource: str = "", field_selector: str = ""
+    ) -> "Attributes":
+        """The request for objects of a kind, whichever way it came.
+
+        Roles of a namespace count for its objects and for the Namespace itself, not for other cluster-scoped objects.
+        A list whose selector allows one name is a request for that name.
+        """
+        if not kind.namespaced:
+            namespace = name if kind.native == "Namespace" and verb != "create" else ""
+        if verb in ("list", "watch"):
+            name = name or required_value(field_selector, "metadata.name")
+        elif verb != "deletecollection":
+            field_selector = ""  # other verbs ignore it, so it must not give rights
+        resource = f"{kind.plural}/{subresource}" if subresource else kind.plural
+        return cls(verb, resource, kind.group, namespace, name, field_selector)

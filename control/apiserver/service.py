@@ -20,7 +20,6 @@ from control.api.custom.definitions import is_named
 from control.api.kind import Kind
 from control.api.kinds import UnknownKind, by_name
 from control.api.scalars import JSON
-from control.api.selectors import only_name
 from control.api.warnings import deprecations
 from control.apiserver import accounts, insight, pods, tables
 from control.apiserver.answers import Answers
@@ -98,7 +97,7 @@ class Cluster(Answers):
     async def List(self, request: pb.ListRequest, context: grpc.aio.ServicerContext) -> pb.ListResponse:
         """List the objects of a kind."""
         kind = self._kind(request.type)
-        self._authorized(context, "list", kind, request.namespace, only_name(request.field_selector))
+        self._authorized(context, "list", kind, request.namespace, fields=request.field_selector)
         if request.limit < 0:
             raise errors.BadRequest(f"limit must not be negative, got {request.limit}")
         chosen = select(kind, request.namespace, request.label_selector, request.field_selector)
@@ -126,7 +125,7 @@ class Cluster(Answers):
     ) -> AsyncGenerator[pb.WatchEvent, None]:
         """Stream the changes of a kind until the timeout."""
         kind = self._kind(request.type)
-        self._authorized(context, "watch", kind, request.namespace, only_name(request.field_selector))
+        self._authorized(context, "watch", kind, request.namespace, fields=request.field_selector)
         chosen = select(kind, request.namespace, request.label_selector, request.field_selector)
         limit_s = float(request.timeout_seconds) or random.uniform(WATCH_S_MIN, WATCH_S_MAX)
         events = self._registry.watch(
@@ -144,7 +143,7 @@ class Cluster(Answers):
         """Create an object."""
         obj, kind = self._unpacked(request.object)
         namespace = request.namespace or obj.metadata.namespace
-        user = self._authorized(context, "create", kind, namespace, obj.metadata.name)
+        user = self._authorized(context, "create", kind, namespace)
         with collecting(kind) as warnings:
             return _object(await self._registry.create(obj, request.namespace, user, request.dry_run), warnings)
 
@@ -206,7 +205,7 @@ class Cluster(Answers):
     ) -> pb.ListResponse:
         """Delete every object that the selectors choose."""
         kind = self._kind(request.type)
-        user = self._authorized(context, "deletecollection", kind, request.namespace)
+        user = self._authorized(context, "deletecollection", kind, request.namespace, fields=request.field_selector)
         chosen = select(kind, request.namespace, request.label_selector, request.field_selector)
         return _listing(await self._registry.delete_collection(chosen, _options(request.options), user), kind)
 
@@ -361,10 +360,7 @@ class Cluster(Answers):
 
     def _caller(self, context: grpc.aio.ServicerContext) -> User:
         """The caller, or the user whom they impersonate. Raises Unauthorized, Forbidden."""
-        user, metadata = user_of(context.auth_context()), context.invocation_metadata() or ()
-        name = next((value for key, value in metadata if key == "impersonate-user"), "")
-        groups = [value for key, value in metadata if key == "impersonate-group"]
-        return impersonated(user, str(name), groups, self._registry.feed) if name or groups else user
+        return impersonated(user_of(context.auth_context()), context.invocation_metadata() or (), self._registry.feed)
 
     def _authorized(
         self,
@@ -374,12 +370,11 @@ class Cluster(Answers):
         namespace: str,
         name: str = "",
         subresource: str = "",
+        fields: str = "",
     ) -> User:
         """The caller, if they may do this. Raises Unauthorized, Forbidden."""
         user = self._caller(context)
-        resource = f"{kind.plural}/{subresource}" if subresource else kind.plural
-        asked = Attributes(verb, resource, kind.group, namespace if kind.namespaced else "", name)
-        authorize(user, asked, self._registry.feed)
+        authorize(user, Attributes.of(verb, kind, namespace, name, subresource, fields), self._registry.feed)
         return user
 
     async def _opening(self, user: User, subresource: str, target: stream.ContainerRef, **options: JSON) -> None:

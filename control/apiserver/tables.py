@@ -60,9 +60,9 @@ async def watched(registry: Registry, user: User, request: pb.TablesRequest) -> 
         raise errors.BadRequest("watch one kind, or one object of it")
     [kind], name = kinds, names[0] if names else ""
     namespace = request.namespace if kind.namespaced else ""
-    for verb in ("watch", "list"):  # the first says what the request is, and a watch needs no seat
-        authorize(user, Attributes(verb, kind.plural, kind.group, namespace), registry.feed)
     fields = f"metadata.name={name}" if name else request.field_selector
+    for verb in ("watch", "list"):  # the first says what the request is, and a watch needs no seat
+        authorize(user, Attributes.of(verb, kind, namespace, field_selector=fields), registry.feed)
     chosen, columns = select(kind, namespace, request.label_selector, fields), _columns(kind, request)
     version, only_changes = request.resource_version, request.only_changes
     while True:
@@ -96,7 +96,8 @@ def kinds_named(registry: Registry, name: str) -> list[Kind]:
 async def _objects(registry: Registry, user: User, kind: Kind, names: Any, request: pb.TablesRequest) -> list[Any]:
     namespace = request.namespace if kind.namespaced else ""
     for name in names or [""]:
-        authorize(user, Attributes("get" if name else "list", kind.plural, kind.group, namespace, name), registry.feed)
+        asked = Attributes.of("get" if name else "list", kind, namespace, name, "", request.field_selector)
+        authorize(user, asked, registry.feed)
     if names:
         return [await registry.get(kind, namespace, name) for name in names]
     return (await registry.list(select(kind, namespace, request.label_selector, request.field_selector))).items

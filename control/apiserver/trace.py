@@ -90,7 +90,7 @@ async def _causes(registry: Registry, user: User, obj: Any, time_s: float) -> li
         return []
     kind = registry.feed.kinds.by_kind(owner.apiVersion, owner.kind)
     namespace = obj.metadata.namespace
-    if not is_allowed(user, Attributes("get", kind.plural, kind.group, namespace, owner.name), registry.feed):
+    if not is_allowed(user, Attributes.of("get", kind, namespace, owner.name), registry.feed):
         return []
     ref = pb.ObjectRef(api_version=owner.apiVersion, kind=owner.kind, namespace=namespace, name=owner.name)
     try:

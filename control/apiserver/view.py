@@ -19,7 +19,7 @@ PLACING = ("nodes", "pods", "namespaces", "persistentvolumeclaims", "persistentv
 
 
 def _sees(registry: Registry, user: User, kind: Kind, namespace: str) -> bool:
-    return is_allowed(user, Attributes("list", kind.plural, kind.group, namespace), registry.feed)
+    return is_allowed(user, Attributes.of("list", kind, namespace), registry.feed)
 
 
 def present(registry: Registry, user: User) -> World:

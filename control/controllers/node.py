@@ -7,9 +7,11 @@ without a toleration of their own are evicted after 5 min.
 
 import logging
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from control.api import meta, times
+from control.api.nodes import LEASE_NAMESPACE, LEFT, administered_taints
 from control.client import errors
 from control.controllers.controller import Controller, Environment
 from control.scheduler.taints import (
@@ -27,7 +29,6 @@ log = logging.getLogger(__name__)
 
 GRACE_S = 40.0
 EVICTION_TIMEOUT_S = 300.0
-LEASE_NAMESPACE = "kube-node-lease"
 PRESSURES = {"MemoryPressure": MEMORY_PRESSURE, "DiskPressure": DISK_PRESSURE, "PIDPressure": PID_PRESSURE}
 """The conditions that keep new pods away, each with its taint."""
 OURS = (NOT_READY, UNREACHABLE, *PRESSURES.values())
@@ -176,6 +177,10 @@ class NodeController(Controller):
         """Assess node ``key`` and act on the result."""
         node = self.nodes.get(key)
         if node is None:
+            return
+        if LEFT in node.metadata.annotations and not administered_taints(node):
+            with suppress(errors.NotFound):
+                await self.client.delete(core.Node, key, uid=node.metadata.uid)
             return
         now = self.env.now()
         assessment = assess(node, self._last_heartbeat(node, now), now, self.grace_s)

@@ -17,8 +17,6 @@ from protos.k8s.storage_v1_pb2 import StorageClass
 
 log = logging.getLogger(__name__)
 
-HOSTNAME = "kubernetes.io/hostname"
-
 
 class Provisioner:
     """Creates and removes the volumes below ``root`` on node ``node``."""
@@ -26,8 +24,9 @@ class Provisioner:
     def __init__(self, client: Client, recorder: EventRecorder, node: str, root: Path) -> None:
         self.client, self.recorder, self.node, self.root = client, recorder, node, root
         self.queue = WorkQueue()
-        self.claims: Informer[core.PersistentVolumeClaim] = Informer(client, core.PersistentVolumeClaim)
-        self.volumes: Informer[core.PersistentVolume] = Informer(client, core.PersistentVolume)
+        own = f"{claims.NODE_FIELD}={node}"
+        self.claims = Informer(client, core.PersistentVolumeClaim, field_selector=own)
+        self.volumes = Informer(client, core.PersistentVolume, field_selector=own)
         self.claims.add_handler(self._claim_changed)
         self.volumes.add_handler(self._volume_changed)
 
@@ -46,8 +45,7 @@ class Provisioner:
             self.queue.add(f"make {meta.key(new)}")
 
     def _wants_volume(self, claim: core.PersistentVolumeClaim) -> bool:
-        selected = claim.metadata.annotations.get(claims.SELECTED_NODE) == self.node
-        return selected and not claim.spec.volumeName and not meta.is_deleting(claim)
+        return claims.selected_node(claim) == self.node and not claim.spec.volumeName and not meta.is_deleting(claim)
 
     def _volume_changed(self, old: core.PersistentVolume | None, new: core.PersistentVolume | None) -> None:
         if new is not None and self._is_refuse(new):
@@ -55,9 +53,8 @@ class Provisioner:
 
     def _is_refuse(self, volume: core.PersistentVolume) -> bool:
         ours = volume.spec.persistentVolumeSource.local.path == str(self.root / volume.metadata.name)
-        made = volume.metadata.annotations.get(claims.PROVISIONED_BY) == claims.NODE_DISK
         released = volume.status.phase == "Released" and volume.spec.persistentVolumeReclaimPolicy == "Delete"
-        return made and ours and released and claims.reachable(volume, {HOSTNAME: self.node}, self.node)
+        return ours and released and claims.node_of(volume) == self.node
 
     async def _next(self) -> None:
         key = await self.queue.get()
@@ -117,5 +114,5 @@ def volume_for(
     spec.persistentVolumeReclaimPolicy = storage_class.reclaimPolicy or "Delete"
     spec.claimRef.CopyFrom(reference_to(claim))
     term = spec.nodeAffinity.required.nodeSelectorTerms.add()
-    term.matchExpressions.add(key=HOSTNAME, operator="In", values=[node])
+    term.matchExpressions.add(key=claims.HOSTNAME, operator="In", values=[node])
     return volume

@@ -78,10 +78,9 @@ class Mirror:
 
     async def _write(self) -> None:
         about = self.pod.metadata
-        try:
-            found: core.Pod | None = await self._client.get(core.Pod, about.name, namespace=about.namespace)
-        except errors.NotFound:
-            found = None
+        # A node may not get a pod that does not exist, or is on another node.
+        own = f"metadata.name={about.name},spec.nodeName={self.pod.spec.nodeName}"
+        found = next(iter((await self._client.list(core.Pod, about.namespace, field_selector=own)).items), None)
         if found is not None and not is_mirror(found):
             raise errors.Conflict(f"another pod has the name of the static pod {meta.key(found)}: delete it")
         is_stale = found is not None and found.metadata.annotations[MIRROR] != about.uid

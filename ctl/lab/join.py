@@ -7,6 +7,7 @@ import ssl
 import time
 from contextlib import suppress
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
 from cryptography.hazmat.primitives.asymmetric import ec
 
@@ -35,6 +36,12 @@ from ctl.lab.settings import (
     write_settings,
 )
 from ctl.lab.up import bring_up
+
+if TYPE_CHECKING:
+    from control.client import Client
+
+DELETION_S = 25.0
+"""How long a machine that leaves waits for the controller that deletes its node, seconds."""
 
 
 @cli.command()
@@ -225,8 +232,9 @@ def leave(context: Context, force: bool) -> None:
         raise LabError("this machine has joined no cluster: 'ctl down --purge' removes its own")
     if settings.members:
         controlplane.check_departure(layout, settings, force)
+    is_deleted = False
     try:
-        asyncio.run(_depart(context, settings))
+        is_deleted = asyncio.run(_depart(context, settings))
         if settings.members:
             controlplane.depart(layout, settings, settings.node_name)
     except Exception as err:
@@ -240,25 +248,48 @@ def leave(context: Context, force: bool) -> None:
             cli.echo(f"warning: {trouble}", err=True)
         purge_state(layout)
     cli.echo(f"left; nothing of node {settings.node_name} stays here")
-    if settings.is_guest:
-        cli.echo(f"its object is left in the cluster: run 'kubectl delete node {settings.node_name}' there")
+    if not is_deleted:
+        program = "kubectl" if settings.is_guest else "ctl"
+        cli.echo(f"its object is left in the cluster: run '{program} delete node {settings.node_name}' there")
 
 
-async def _depart(context: Context, settings: Settings) -> None:
-    """Keep new pods off this machine's node, evict its pods, and delete the node."""
+async def _depart(context: Context, settings: Settings) -> bool:
+    """Keep new pods off this machine's node, evict its pods, and delete the node. Returns whether it is deleted."""
     from control.client import errors
     from ctl.verbs.drain import empty
-    from protos.k8s import core_v1_pb2 as core
 
+    is_deleted = True
     async with context.client() as client:
         for node in nodes(settings):
-            try:
+            with suppress(errors.NotFound):
                 await empty(client, node.name)
                 await _end_kubelet(context.layout, settings, node)
-                if not settings.is_guest:  # Kubernetes allows no node to delete itself
-                    await client.delete(core.Node, node.name)
-            except errors.NotFound:
-                continue
+                is_deleted &= not settings.is_guest and await _delete_node(client, node.name)
+    return is_deleted
+
+
+async def _delete_node(client: "Client", name: str) -> bool:
+    """Delete a node, or ask the node controller to, since a node may not delete itself. Returns whether it is gone."""
+    from control.api.kinds import by_message
+    from control.api.nodes import LEFT, administered_taints
+    from control.client import errors
+    from ctl.verbs.delete import wait_until_gone
+    from ctl.verbs.targets import Target
+    from protos.k8s import core_v1_pb2 as core
+
+    with suppress(errors.Forbidden):
+        await client.delete(core.Node, name)
+        return True
+    node = await client.patch(core.Node, name, {"metadata": {"annotations": {LEFT: "true"}}})
+    if administered_taints(node):
+        return False
+    try:
+        await wait_until_gone(
+            client, Target(by_message(node), name, ""), node.metadata.uid, time.monotonic() + DELETION_S
+        )
+    except TimeoutError:
+        return False
+    return True
 
 
 async def _end_kubelet(layout: Layout, settings: Settings, node: Node) -> None:

@@ -137,9 +137,12 @@ async def _wait(client: Client, done: Sequence[tuple[Target, Any]], timeout_s: f
             raise CtlError(f"timed out waiting for the deletion after {timeout_s:g} s; it goes on") from None
 
 
-async def wait_until_gone(client: Client, target: Target, uid: str, ends_at: float = math.inf) -> None:
-    """Return when the object with ``uid`` no longer exists. Raises TimeoutError at the monotonic time ``ends_at``."""
-    fields = f"metadata.name={target.name}"
+async def wait_until_gone(client: Client, target: Target, uid: str, ends_at: float = math.inf, node: str = "") -> None:
+    """Return when the object with ``uid`` no longer exists. Raises TimeoutError at the monotonic time ``ends_at``.
+
+    ``node``: the node of a pod. A node's own certificate may watch only the pods that it selects so.
+    """
+    fields = f"metadata.name={target.name}" + (f",spec.nodeName={node}" if node else "")
     while True:
         try:
             page = await client.list(target.kind.message, target.namespace or None, field_selector=fields)

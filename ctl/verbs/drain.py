@@ -185,7 +185,8 @@ class _Removal:
             await self._ask(namespace, name)
         except errors.NotFound:
             return
-        await wait_until_gone(self.client, Target(by_message(pod), name, namespace), pod.metadata.uid)
+        target = Target(by_message(pod), name, namespace)
+        await wait_until_gone(self.client, target, pod.metadata.uid, node=pod.spec.nodeName)
         cli.echo(f"pod/{name} {'deleted' if self.disable_eviction else 'evicted'}")
 
     async def _ask(self, namespace: str, name: str) -> None:

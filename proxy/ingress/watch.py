@@ -3,9 +3,10 @@
 import asyncio
 import logging
 from collections.abc import Callable
-from typing import Any
+from contextlib import suppress
 
 from control.api import meta
+from control.api.ingress import TLS_SECRET, is_served
 from control.client import Client, Informer
 from protos.k8s.core_v1_pb2 import Secret
 from protos.k8s.networking_v1_pb2 import Ingress, IngressClass
@@ -16,6 +17,8 @@ log = logging.getLogger(__name__)
 
 RESTART_S = 0.5
 """Pause before a server that died is replaced, seconds."""
+SECRET_S = 5.0
+"""How long a plan waits for a new secret, seconds. One that cannot be read must not hold up the other ingresses."""
 
 
 class IngressWatch:
@@ -27,7 +30,8 @@ class IngressWatch:
         """``on_first`` is called with the address of a backend that has got its first connection."""
         self._directory, self._on_first = directory, on_first
         self._ingresses, self._classes = Informer(client, Ingress), Informer(client, IngressClass)
-        self._secrets = Informer(client, Secret, field_selector="type=kubernetes.io/tls")
+        self._client = client
+        self._secrets: dict[tuple[str, str], tuple[Informer[Secret], asyncio.Task[None]]] = {}
         self._wake = asyncio.Event()
 
     def wake(self) -> None:
@@ -36,37 +40,56 @@ class IngressWatch:
 
     async def run(self) -> None:
         """Run until cancelled."""
-        note: Callable[[Any, Any], None] = lambda old, new: self.wake()  # noqa: E731
-        for informer in (self._ingresses, self._classes, self._secrets):
-            informer.add_handler(note)
+        for informer in (self._ingresses, self._classes):
+            informer.add_handler(lambda old, new: self.wake())
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._ingresses.run(), name="ingresses")
             await self._ingresses.synced()
             while not self._ingresses.list():
                 await self._changed()
-            for informer in (self._classes, self._secrets):
-                tasks.create_task(informer.run(), name="ingresses' objects")
-                await informer.synced()
+            tasks.create_task(self._classes.run(), name="ingress classes")
+            await self._classes.synced()
             while True:
-                if self._plan():
-                    await self._serve()
+                if await self._plan(tasks):
+                    await self._serve(tasks)
                 await self._changed()
 
-    def _plan(self) -> Plan:
-        classes = {each.metadata.name: each for each in self._classes.list()}
-        secrets = {meta.key(each): each for each in self._secrets.list()}
-        return plan(self._ingresses.list(), classes, secrets, self._directory)
+    async def _plan(self, tasks: asyncio.TaskGroup) -> Plan:
+        ingresses, classes = self._ingresses.list(), {each.metadata.name: each for each in self._classes.list()}
+        served = (each for each in ingresses if is_served(each, classes))
+        named = {
+            (each.metadata.namespace, tls.secretName) for each in served for tls in each.spec.tls if tls.secretName
+        }
+        return plan(ingresses, classes, await self._certificates(named, tasks), self._directory)
+
+    async def _certificates(self, named: set[tuple[str, str]], tasks: asyncio.TaskGroup) -> dict[str, Secret]:
+        """The secrets with these namespaces and names. Each has its own watch, since a node may read no others."""
+        for key in self._secrets.keys() - named:
+            self._secrets.pop(key)[1].cancel()
+        fresh = []
+        for namespace, name in named - self._secrets.keys():
+            informer = Informer(
+                self._client, Secret, namespace, field_selector=f"metadata.name={name},type={TLS_SECRET}"
+            )
+            informer.add_handler(lambda old, new: self.wake())
+            self._secrets[namespace, name] = informer, tasks.create_task(informer.run(), name="certificate")
+            fresh.append(informer)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SECRET_S):
+                for informer in fresh:
+                    await informer.synced()
+        return {meta.key(each): each for informer, _ in self._secrets.values() for each in informer.list()}
 
     async def _changed(self) -> None:
         await self._wake.wait()
         self._wake.clear()
 
-    async def _serve(self) -> None:
+    async def _serve(self, tasks: asyncio.TaskGroup) -> None:
         """Run server processes for as long as there is something to serve."""
         workers = Workers(self._on_first, self.wake)
         first = workers.all[0]
         try:
-            while (wanted := self._plan()) and not first.ending.done():
+            while (wanted := await self._plan(tasks)) and not first.ending.done():
                 workers.tell(wanted)
                 changing = asyncio.create_task(self._changed())
                 await asyncio.wait((changing, first.ending), return_when=asyncio.FIRST_COMPLETED)

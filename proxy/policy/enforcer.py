@@ -35,8 +35,8 @@ class Enforcer:
         self._filter = PacketFilter(table_of(services, "policy"))
         # The source addresses of a node's connections to its own services.
         self._own = ranges.union(each for cidr in (*services, OWN) for each in ranges.network(cidr))
-        self._policies = Informer(client, NetworkPolicy)
-        self._others: tuple[Informer[Any], ...] = tuple(Informer(client, kind) for kind in (Pod, Namespace, Node))
+        self._client, self._policies = client, Informer(client, NetworkPolicy)
+        self._others: Sequence[Informer[Any]] = ()
         self._isolation: Isolation | None = None
         self._closed: dict[str, list[Closed]] = {}
         self._is_stale = False
@@ -55,25 +55,40 @@ class Enforcer:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._policies.run(), name="policies")
             await self._policies.synced()
-            if not self._policies.list():
-                ready.set()
+            following: asyncio.Task[None] | None = None
+            while True:
+                if not self._policies.list():
+                    ready.set()
+                    if following is not None:  # a node may read all pods only while there are policies
+                        following.cancel()
+                    following, self._others = None, ()
+                elif following is None:
+                    following = tasks.create_task(self._follow_others(ready, note), name="policies' objects")
                 await changed.wait()
-            for informer in self._others:
+                changed.clear()
+
+    async def _follow_others(self, ready: asyncio.Event, note: Callable[[Any, Any], None]) -> None:
+        """Watch the pods, namespaces and nodes that policies select, until cancelled."""
+        others: list[Informer[Any]] = [Informer(self._client, kind) for kind in (Pod, Namespace, Node)]
+        async with asyncio.TaskGroup() as tasks:
+            for informer in others:
                 tasks.create_task(informer.run(), name="policies' objects")
-            for informer in self._others:
+            for informer in others:
                 await informer.synced()
                 informer.add_handler(note)
+            self._others = others
             note(None, None)
             ready.set()
 
     def refresh(self) -> bool:
         """Evaluate the policies again if objects have changed. Return whether the result is different."""
-        if not self._is_stale or not all(informer.has_synced for informer in self._others):
+        if not self._is_stale or ((policies := self._policies.list()) and not self._others):
             return False
         self._is_stale = False
-        before, policies = self._isolation, self._policies.list()
-        pods, namespaces, nodes = (informer.list() for informer in self._others)
-        self._isolation = isolate(policies, pods, namespaces, nodes, self._own) if policies else None
+        before, self._isolation = self._isolation, None
+        if policies:
+            pods, namespaces, nodes = (informer.list() for informer in self._others)
+            self._isolation = isolate(policies, pods, namespaces, nodes, self._own)
         return self._isolation != before
 
     def close(self, service: str, listeners: list[Listener]) -> list[Listener]:

@@ -22,13 +22,13 @@ from control.api import errors, meta
 from control.api.codec import from_json
 from control.api.kind import Kind
 from control.api.kinds import by_name
-from control.api.selectors import only_name
-from control.apiserver.authorization import Attributes, authorize
+from control.api.selectors import required_value
+from control.apiserver.authorization import Attributes, authorize, authorize_path
 from control.apiserver.backends import SERVICE_LABEL, SERVICES, SLICES, ready_endpoint
 from control.apiserver.identity import MASTERS, User
 from control.apiserver.registry import Registry
 from control.apiserver.rest import others
-from control.apiserver.rest.proxying import ADDED, CONNECT_S, OF_ONE_CONNECTION, SECRET
+from control.apiserver.rest.proxying import ADDED, CONNECT_S, OF_ONE_CONNECTION, passed_on
 from control.apiserver.storage import key_of, prefix_of
 from control.client.http.messages import JSON, Reply
 from control.tunnel import Unreachable, tunnel, wants_upgrade
@@ -85,17 +85,11 @@ class Aggregator:
 
         The first request waits for the first check: who gets an answer finds the kinds in discovery, too.
         """
-        if (asked := attributes(request.method, request.rel_url)) is not None:
-            authorize(user, asked, self._registry.feed)
+        self._authorize(user, request.method, request.rel_url)
         name = service.metadata.name
         if not (name in self._resources and service.status.conditions) and (why := await self._check(service)):
             raise errors.Unavailable(f"the server for {name} does not answer: {why}")
-        dropped = OF_ONE_CONNECTION | SECRET | {"host"}
-        headers = [
-            (name, value)
-            for name, value in request.headers.items()
-            if name.lower() not in dropped and not name.lower().startswith(REMOTE)
-        ]
+        headers = [(name, value) for name, value in passed_on(request) if not name.lower().startswith(REMOTE)]
         headers += identity(user)
         path = request.rel_url.raw_path_qs
         try:
@@ -105,6 +99,12 @@ class Aggregator:
             return await self._pass(request, service, path, headers)
         except (aiohttp.ClientConnectionError, TimeoutError, ValueError, Unreachable) as err:
             raise errors.Unavailable(f"the server for {name} does not answer: {err}") from err
+
+    def _authorize(self, user: User, method: str, url: URL) -> None:
+        if (asked := attributes(method, url)) is not None:
+            authorize(user, asked, self._registry.feed)
+        else:
+            authorize_path(user, method.lower(), url.path, self._registry.feed)
 
     async def _pass(self, request: web.Request, service: APIService, path: str, headers: Any) -> web.StreamResponse:
         body = request.content if request.can_read_body else None
@@ -150,8 +150,7 @@ class Aggregator:
         service = self.find(url.path)
         if service is None:
             raise errors.NotFound(f"no API service serves {url.path}")
-        if (asked := attributes("GET", url)) is not None:
-            authorize(user, asked, self._registry.feed)
+        self._authorize(user, "GET", url)
         headers = [("Accept", JSON), *identity(user)]
         try:
             async with asyncio.timeout(ANSWER_S), self._call(service, "GET", str(url), headers) as answer:
@@ -303,7 +302,7 @@ def identity(user: User) -> list[tuple[str, str]]:
 
 
 def attributes(method: str, url: URL) -> Attributes | None:
-    """What a request for another server's objects needs permission for; None for discovery, which all may read."""
+    """What a request for another server's objects needs permission for; None for discovery."""
     parts = url.path.strip("/").split("/")
     group, rest = parts[1], parts[3:]
     if parts[0] != "apis" or not rest:
@@ -315,7 +314,7 @@ def attributes(method: str, url: URL) -> Attributes | None:
     verb = VERBS.get(method, method.lower())
     if verb == "get" and plural and not name:
         verb = "watch" if url.query.get("watch") in ("true", "1") else "list"
-        name = only_name(url.query.get("fieldSelector", ""))
+        name = required_value(url.query.get("fieldSelector", ""), "metadata.name")
     elif verb == "delete" and not name:
         verb = "deletecollection"
     return Attributes(verb, f"{plural}/{subresource}" if subresource else plural, group, namespace, name)

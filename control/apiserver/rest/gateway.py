@@ -11,9 +11,8 @@ from aiohttp import web
 from control.api import errors
 from control.api.custom.status import warnings_of
 from control.api.kind import ANSWERED, Kind
-from control.api.selectors import only_name
 from control.apiserver import accounts, pods
-from control.apiserver.authorization import Attributes, authorize, impersonated
+from control.apiserver.authorization import Attributes, authorize, authorize_path, impersonated
 from control.apiserver.feed import DEFINITIONS
 from control.apiserver.identity import ANONYMOUS, LOCAL, User, user_of_der
 from control.apiserver.journal import trace_id, trace_of
@@ -44,7 +43,6 @@ from control.apiserver.rest.streams import stream_channels, stream_log
 from control.apiserver.rest.texts import Texts
 from control.apiserver.rest.watching import Renderer, stream_events
 from control.apiserver.rest.websocket import token_of
-from control.apiserver.reviews import authorize_path
 from knarr.rpc.measured import TEXT_FORMAT
 from knarr.rpc.tls import TLS
 from protos.k8s import core_v1_pb2 as core
@@ -213,38 +211,22 @@ class Gateway:
             )
 
     async def _answer(self, request: web.Request, path: str) -> web.StreamResponse:
-        user, target = await self._user(request), paths.parse(self._kinds, path)
-        if user == ANONYMOUS:
-            return await self._anonymous(request, target)
-        if path.startswith(insight.ROOT):
-            return await insight.answer(self._registry, user, request, path.removeprefix(insight.ROOT))
+        feed = self._registry.feed
+        user = impersonated(await self._caller(request), request.headers.items(), feed)
         if (service := self._others.find(path)) is not None:
             return await self._others.serve(request, service, user)
+        if (target := paths.parse(self._kinds, path)) is not None:
+            return await self._resource(request, target, user)
+        # A path below /api and /apis that leads nowhere is not found, whatever the method.
+        is_read = request.method == "HEAD" or path.startswith(("/api/", "/apis/", insight.ROOT))
+        authorize_path(user, "get" if is_read else request.method.lower(), path, feed)
+        if path.startswith(insight.ROOT):
+            return await insight.answer(self._registry, user, request, path.removeprefix(insight.ROOT))
         if path == "/metrics" and request.method == "GET":
-            authorize_path(user, "get", path, self._registry.feed)
             return web.Response(text=await self._registry.metrics(), headers=TEXT_FORMAT)
-        if request.method in ("GET", "HEAD"):
-            fixed = self._documents.find(path, request)
-            if fixed is not None:
-                return fixed
-        if target is None:
-            raise errors.NotFound("the server could not find the requested resource")
-        return await self._resource(request, target, user)
-
-    async def _anonymous(self, request: web.Request, target: Target | None) -> web.StreamResponse:
-        """Answer what a role lets everybody see. Raises Unauthorized for all else."""
-        try:
-            if target is not None:
-                return await self._resource(request, target, ANONYMOUS)
-        except errors.Forbidden as err:
-            raise errors.Unauthorized("Unauthorized") from err
-        raise errors.Unauthorized("Unauthorized")
-
-    async def _user(self, request: web.Request) -> User:
-        """The caller, or the user whom they impersonate (``kubectl --as``). Raises Unauthorized, Forbidden."""
-        user, name = await self._caller(request), request.headers.get("Impersonate-User", "")
-        groups = request.headers.getall("Impersonate-Group", [])
-        return impersonated(user, name, groups, self._registry.feed) if name or groups else user
+        if request.method in ("GET", "HEAD") and (fixed := self._documents.find(path, request)) is not None:
+            return fixed
+        raise errors.NotFound("the server could not find the requested resource")
 
     async def _caller(self, request: web.Request) -> User:
         """The user of the client certificate or else of the token. Raises Unauthorized for a wrong one.
@@ -266,10 +248,9 @@ class Gateway:
 
     async def _resource(self, request: web.Request, target: Target, user: User) -> web.StreamResponse:
         verb, handler = self._route(request, target)
-        kind = target.kind
-        resource = f"{kind.plural}/{target.subresource}" if target.subresource else kind.plural
-        name = only_name(request.query.get("fieldSelector", "")) if verb in ("list", "watch") else target.name
-        authorize(user, Attributes(verb, resource, kind.group, target.namespace, name), self._registry.feed)
+        kind, fields = target.kind, request.query.get("fieldSelector", "")
+        asked = Attributes.of(verb, kind, target.namespace, target.name, target.subresource, fields)
+        authorize(user, asked, self._registry.feed)
         with collecting(kind) as warnings:
             response: web.StreamResponse = await handler(request, target, user.using(program_of(request)))
         if not response.prepared:

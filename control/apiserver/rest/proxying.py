@@ -29,7 +29,7 @@ OF_ONE_CONNECTION = frozenset(
         *("te", "trailer", "transfer-encoding", "upgrade"),
     ]
 )
-SECRET = frozenset({"authorization", "impersonate-user", "impersonate-group", "impersonate-uid"})
+SECRET = ("authorization", "impersonate-")
 """Headers that are for the apiserver only."""
 ADDED = ("Content-Type", "User-Agent", "Accept", "Accept-Encoding")
 """Headers that aiohttp would add. A body without a type is JSON for API servers, unless we say something else."""
@@ -183,12 +183,17 @@ def _below(request: web.Request, target: Target) -> tuple[str, str]:
     return ("/" + "/".join(rest) if rest else ""), "/".join(parts[:count])
 
 
+def passed_on(request: web.Request) -> list[tuple[str, str]]:
+    """The headers of a request that another server may get."""
+    dropped = OF_ONE_CONNECTION | {"host"}
+    kept = ((name, value) for name, value in request.headers.items() if name.lower() not in dropped)
+    return [(name, value) for name, value in kept if not name.lower().startswith(SECRET)]
+
+
 def _forwarded(request: web.Request, prefix: str) -> list[tuple[str, str]]:
     """The headers for the backend."""
-    dropped = OF_ONE_CONNECTION | SECRET | {"host"}
-    headers = [(name, value) for name, value in request.headers.items() if name.lower() not in dropped]
     return [
-        *headers,
+        *passed_on(request),
         ("X-Forwarded-For", request.remote or ""),
         ("X-Forwarded-Host", request.host),
         ("X-Forwarded-Proto", request.scheme),

@@ -7,8 +7,6 @@ from typing import Any
 import pytest
 
 from control.api.codec import from_json
-from control.apiserver.authorization import TABLE
-from control.apiserver.request import Attributes
 from control.client import Client, errors
 from knarr.rpc.serving import TLS
 from protos.k8s import core_v1_pb2 as core
@@ -65,7 +63,7 @@ async def test_a_certificate_of_another_ca_does_not_connect(secure: Any, authori
 async def test_a_kubelet_writes_only_its_own_node(secure: Any, authority: Any) -> None:
     async with Client(secure.address, authority.issue("system:node:n1", "system:nodes")) as kubelet:
         assert (await kubelet.create(node("n1"))).metadata.uid
-        with pytest.raises(errors.Forbidden, match="only write its own Node"):
+        with pytest.raises(errors.Forbidden, match="only the Node of its own name"):
             await kubelet.create(node("n2"))
         with pytest.raises(errors.Forbidden):
             await kubelet.create(config_map("a"))
@@ -92,22 +90,6 @@ async def test_the_controller_manager_writes_every_status_and_the_scheduler_bind
         assert await scheduler.update_status(await scheduler.update(claim))
         with pytest.raises(errors.Forbidden):
             await scheduler.create(pod)
-
-
-@pytest.mark.parametrize(
-    ("verb", "resource", "group", "allowed"),
-    [
-        ("get", "pods/length", "custom.metrics.k8s.io", True),
-        ("list", "length", "external.metrics.k8s.io", True),
-        ("delete", "pods/length", "custom.metrics.k8s.io", False),
-        ("get", "pods/exec", "", False),
-    ],
-)
-def test_the_controller_manager_reads_the_metrics_for_autoscalers(
-    verb: str, resource: str, group: str, allowed: bool
-) -> None:
-    asked = Attributes(verb, resource, group, "default")
-    assert any(rule.allows(asked) for rule in TABLE["system:kube-controller-manager"]) == allowed
 
 
 def bound(role: str, user: str, namespace: str) -> rbac.RoleBinding:
