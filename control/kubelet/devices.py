@@ -5,7 +5,6 @@ So a restarted kubelet releases what its predecessor prepared. Source: Kubernete
 """
 
 import asyncio
-import json
 import logging
 from collections import defaultdict
 from collections.abc import Mapping
@@ -19,6 +18,7 @@ from control.client import Client, errors
 from control.kubelet.csi.mounter import DriverFailed
 from control.kubelet.csi.plugins import Plugins
 from control.kubelet.env import ConfigError
+from control.kubelet.records import read_record, write_record
 from knarr.rpc.serving import open_channel
 from protos.k8s import core_v1_pb2 as core
 
@@ -61,8 +61,7 @@ class Devices:
             | {"drivers": sorted({each.driver for each in claim.status.allocation.devices.results}), "devices": []}
             for name, claim in claims.items()
         }
-        record.parent.mkdir(parents=True, exist_ok=True)
-        _write(record, made)
+        write_record(record, made)
         try:
             for driver, names in _by_driver(made).items():
                 for name, prepared in (await self._prepare(driver, {name: made[name] for name in names})).items():
@@ -114,9 +113,9 @@ class Devices:
         if not record.exists():
             return
         async with self._busy:
-            others = [json.loads(path.read_text()) for path in self._pods.glob(f"*/{RECORD}") if path != record]
+            others = [read_record(path) for path in self._pods.glob(f"*/{RECORD}") if path != record]
             used = {claim["uid"] for other in others for claim in other.values()}
-            claims = json.loads(record.read_text())
+            claims = read_record(record)
             left = {name: claim for name, claim in claims.items() if claim["uid"] not in used}
             for driver, names in _by_driver(left).items():
                 await self._unprepare(driver, [left[name] for name in names])
@@ -163,9 +162,3 @@ def _message(claim: Mapping[str, str]) -> "dra.Claim":
     from protos.dra import dra_pb2 as dra
 
     return dra.Claim(namespace=claim["namespace"], uid=claim["uid"], name=claim["name"])
-
-
-def _write(record: Path, known: Mapping[str, Any]) -> None:
-    fresh = record.with_suffix(".new")
-    fresh.write_text(json.dumps(known))
-    fresh.replace(record)

@@ -157,6 +157,8 @@ class Executor:
         inputs = await asyncio.to_thread(self._inputs, pod, spec, action.attempt, image, sources, images, node)
         if self.services.devices is not None:
             inputs = replace(inputs, devices=await self.services.devices.of(pod, spec))
+        if self.services.device_plugins is not None:
+            inputs = replace(inputs, plugged=await self.services.device_plugins.of(pod, spec))
         if self.subject.is_resize_refused:
             spec = allotted(pod, spec)
         config = container_config(pod, spec, action.attempt, action.backoff_s, node, inputs)

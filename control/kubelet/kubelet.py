@@ -45,6 +45,8 @@ class Kubelet:
         self.workers: dict[str, PodWorker] = {}
         self.housekeeper = Housekeeper(services, settings, self.workers, reporter.poke)
         reporter.pressures = lambda: self.housekeeper.pressures
+        if services.device_plugins is not None:
+            reporter.devices = services.device_plugins.counts
         place = Path(settings.static_pods) if settings.static_pods else None
         self.statics = StaticPods(services.client, place, node, self._start_static)
         self._early: list[core.Pod] = []
@@ -62,6 +64,8 @@ class Kubelet:
             if self.services.mounter is not None:
                 tasks.create_task(self.services.mounter.plugins.run(), name="storage-drivers")
                 tasks.create_task(self.services.mounter.in_use.run(), name="volumes-in-use")
+            if self.services.device_plugins is not None:
+                tasks.create_task(self.services.device_plugins.run(self.reporter.poke), name="device-plugins")
             tasks.create_task(self.provisioner.run(), name="provisioner")
             tasks.create_task(service_informer.run(), name="informer-services")
             # Before pods start: a container gets environment variables for the services that exist at its start.
@@ -113,6 +117,8 @@ class Kubelet:
     def _admit(self, pod: core.Pod) -> None:
         """Start a new pod, or reject it if the node cannot run it beside the others."""
         others, allocatable = self._others(pod), offer(self.reporter.identity, self.reporter.machine)
+        # A plugin without devices may be about to register again: its pods wait for it.
+        allocatable |= {name: str(healthy) for name, (count, healthy) in self.reporter.devices().items() if count}
         worker = self._worker(pod.metadata.uid)
         worker.update(pod)
         if not worker.is_active:

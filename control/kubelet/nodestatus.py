@@ -7,7 +7,7 @@ changed or every 5 minutes.
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
@@ -91,17 +91,21 @@ def node_status(
     pressures: Collection[str],
     runtime: RuntimeHealth,
     now: float,
+    devices: Mapping[str, tuple[int, int]] | None = None,
 ) -> core.NodeStatus:
     """The status to report. ``pressures``: the pressure conditions that are true. ``old``: the last reported status,
-    for the transition times of conditions that have not changed, and for what others write into it."""
+    for the transition times of conditions that have not changed, and for what others write into it. ``devices``:
+    (all, healthy) devices by the resource of their plugin."""
     status = core.NodeStatus()
-    # Users and device plugins offer further resources by adding them to the capacity.
+    # Users offer further resources by adding them to the capacity.
     for name, text in {
         **{name: old.capacity[name].string for name in old.capacity},
         **offer(identity, machine),
     }.items():
         status.capacity[name].string = status.allocatable[name].string = text
     status.capacity["memory"].string = _kibibytes(machine.memory_bytes)
+    for name, counts in (devices or {}).items():
+        status.capacity[name].string, status.allocatable[name].string = (quantity.canonical(str(n)) for n in counts)
     if identity.ip:
         status.addresses.add(type="InternalIP", address=identity.ip)
     status.addresses.add(type="Hostname", address=identity.name)
@@ -208,6 +212,8 @@ class NodeReporter:
         self.now = now
         self.pressures: Callable[[], Collection[str]] = frozenset
         """Returns the pressure conditions that are true. ``Kubelet`` sets it."""
+        self.devices: Callable[[], Mapping[str, tuple[int, int]]] = dict
+        """Returns the numbers of devices that plugins offer. ``Kubelet`` sets it."""
         self.node: core.Node | None = None
         self._reported_at = 0.0
         self._lease: Lease | None = None
@@ -264,7 +270,8 @@ class NodeReporter:
 
     def _changed_node(self, node: core.Node, health: RuntimeHealth, now: float) -> core.Node:
         changed: core.Node = meta.copy_of(node)
-        changed.status.CopyFrom(node_status(node.status, self.identity, self.machine, self.pressures(), health, now))
+        status = node_status(node.status, self.identity, self.machine, self.pressures(), health, now, self.devices())
+        changed.status.CopyFrom(status)
         return changed
 
     async def _register(self) -> core.Node:

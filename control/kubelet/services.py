@@ -9,6 +9,7 @@ from control.client import Client
 from control.client.events import EventRecorder
 from control.kubelet.config import DNS, Node
 from control.kubelet.csi.mounter import Mounter
+from control.kubelet.deviceplugins import DevicePlugins
 from control.kubelet.devices import Devices
 from control.kubelet.housekeeping.settings import DEFAULTS, DeadPolicy
 from control.kubelet.http import Http
@@ -40,6 +41,7 @@ class Services:
     """Mounts volumes of storage drivers."""
     devices: Devices | None = None
     """Has drivers prepare devices."""
+    device_plugins: DevicePlugins | None = None
     read_dns: Callable[[], DNS] | None = None
     """Reads the node's resolver settings, which change with its networks. None: those in ``node`` stay valid."""
 

@@ -27,6 +27,8 @@ from protos.k8s import core_v1_pb2 as core
 log = logging.getLogger(__name__)
 
 DEFAULT_MODE = 0o644
+USUAL_DEVICE_PLUGINS = Path("/var/lib/kubelet/device-plugins")
+"""The manifests of device plugins mount this directory to reach the kubelet. They get this kubelet's in its place."""
 NODE_HOSTS = Path("/etc/hosts")
 SUBPATHS = "volume-subpaths"
 """Subdirectory of a pod's directory with the bind mounts of ``Volumes.subpath``."""
@@ -200,6 +202,8 @@ class Volumes:
         source = volume.volumeSource
         if volume.name in sources.mounted:
             return Path(sources.mounted[volume.name])
+        if source.HasField("hostPath") and Path(source.hostPath.path) == USUAL_DEVICE_PLUGINS:
+            return self.root.parent / USUAL_DEVICE_PLUGINS.name
         if source.HasField("hostPath"):
             return _host_path(source.hostPath, volume.name)
         if source.HasField("persistentVolumeClaim"):

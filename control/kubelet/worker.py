@@ -396,7 +396,7 @@ class PodWorker:
     async def _release(self) -> bool:
         """Have drivers unmount the pod's volumes and release its devices. False if one cannot do so now."""
         is_free = True
-        for part in (self.services.mounter, self.services.devices):
+        for part in (self.services.mounter, self.services.devices, self.services.device_plugins):
             try:
                 if part is not None:
                     await part.release(self.uid)

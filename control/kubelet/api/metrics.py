@@ -5,11 +5,21 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from control.api.times import parse_rfc3339
+from control.kubelet.api.summary import disk_fields
+from control.kubelet.api.volumestats import VolumeUsage
 from control.kubelet.worker import PodWorker
 from knarr.metrics import Text
 from protos.cri import runtime_pb2 as cri
 
 KINDS = {cri.COUNTER: "counter", cri.GAUGE: "gauge"}
+VOLUME_GAUGES = {
+    "capacityBytes": ("capacity_bytes", "Size of the volume."),
+    "availableBytes": ("available_bytes", "Free space of the volume."),
+    "usedBytes": ("used_bytes", "Used space of the volume."),
+    "inodes": ("inodes", "Inodes of the volume."),
+    "inodesFree": ("inodes_free", "Free inodes of the volume."),
+    "inodesUsed": ("inodes_used", "Used inodes of the volume."),
+}
 
 
 def resources(summary: Mapping[str, Any]) -> str:
@@ -74,8 +84,8 @@ def probes(workers: Iterable[PodWorker]) -> str:
     return text.render()
 
 
-def own(node: str, workers: Iterable[PodWorker]) -> str:
-    """``/metrics``: the kubelet itself."""
+def own(node: str, workers: Iterable[PodWorker], volumes: Iterable[VolumeUsage] = ()) -> str:
+    """``/metrics``: the kubelet itself, and the volumes of claims."""
     text, states, pods = Text(), Counter[str](), 0
     for worker in workers:
         if (runtime := worker.subject.runtime) is not None:
@@ -85,5 +95,10 @@ def own(node: str, workers: Iterable[PodWorker]) -> str:
     text.gauge("kubelet_running_pods", "Pods with a running sandbox.", pods)
     for state, count in sorted(states.items()):
         text.gauge("kubelet_running_containers", "Containers, by state.", count, container_state=state)
+    claims = {(usage.namespace, usage.claim): disk_fields(usage.disk) for usage in volumes}  # pods may share a claim
+    for (namespace, claim), fields in sorted(claims.items()):
+        labels = {"namespace": namespace, "persistentvolumeclaim": claim}
+        for key, (name, meaning) in VOLUME_GAUGES.items():
+            text.add("gauge", f"kubelet_volume_stats_{name}", meaning, fields[key], labels)
     text.process()
     return text.render()

@@ -194,7 +194,7 @@ class NodeApi:
     async def _metrics(self, request: web.BaseRequest, rest: list[str]) -> web.StreamResponse:
         page, workers = "/".join(rest), list(self._kubelet.workers.values())
         if page == "":
-            text = metrics.own(self._kubelet.services.node.name, workers)
+            text = metrics.own(self._kubelet.services.node.name, workers, await self._summaries.volumes.read(workers))
         elif page == "resource":
             text = metrics.resources(await self._summaries.read())
         elif page == "probes":

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from control.api import times
+from control.kubelet.api.volumestats import VolumeStats, VolumeUsage
 from control.kubelet.kubelet import Kubelet
 from control.kubelet.machine import read_cpu, read_memory, read_processes
 from control.kubelet.runtime import Runtime, RuntimeFailed
@@ -48,6 +49,7 @@ class Measured:
     pods: Iterable[cri.PodSandboxStats] = ()
     started: Mapping[str, float] = field(default_factory=dict)
     """When pods (by uid) and containers (by id) started, in seconds since 1970."""
+    volumes: Iterable[VolumeUsage] = ()
 
 
 class Summaries:
@@ -57,6 +59,7 @@ class Summaries:
         self._kubelet = kubelet
         self._runtime: Runtime = kubelet.services.runtime
         self._before: dict[str, Sample] = {}
+        self.volumes = VolumeStats()
 
     async def read(self) -> Fields:
         """The summary now. Raises RuntimeFailed."""
@@ -65,7 +68,8 @@ class Summaries:
             pods = (await self._runtime.call("ListPodSandboxStats", cri.ListPodSandboxStatsRequest())).stats
         except RuntimeFailed:  # containerd 1.6 has no statistics of pods
             pods = ()
-        measured = Measured(self._machine(), containers, pods, self._started())
+        volumes = await self.volumes.read(self._kubelet.workers.values())
+        measured = Measured(self._machine(), containers, pods, self._started(), volumes)
         samples = samples_of(measured)
         built = build(measured, {key: rate_nano_cores(self._before.get(key), now) for key, now in samples.items()})
         self._before = samples
@@ -109,6 +113,11 @@ def build(measured: Measured, rates: Mapping[str, int]) -> Fields:
         for sandbox in measured.pods:
             if sandbox.attributes.labels.get(POD_UID) == uid:
                 pod |= _sandbox(sandbox)
+    for usage in measured.volumes:
+        if usage.pod_uid in pods:
+            named = {"name": usage.volume, "pvcRef": {"name": usage.claim, "namespace": usage.namespace}}
+            entry = {"time": _time(measured.machine.at_ns), **disk_fields(usage.disk), **named}
+            pods[usage.pod_uid].setdefault("volume", []).append(entry)
     ordered = sorted(pods.values(), key=lambda pod: (pod["podRef"]["namespace"], pod["podRef"]["name"]))
     return {"node": _node(measured.machine, rates), "pods": ordered}
 
@@ -132,14 +141,15 @@ def _node(machine: Machine, rates: Mapping[str, int]) -> Fields:
         "rlimit": {"time": at, "maxpid": pids_max, "curproc": pids_max - pids},
     }  # fmt: skip
     if machine.disk is not None:
-        node["fs"] = {"time": at, **_disk(machine.disk)}
+        node["fs"] = {"time": at, **disk_fields(machine.disk)}
     if machine.devices:
         interfaces = [_device(*each) for each in machine.devices]
         node["network"] = {"time": at, **interfaces[0], "interfaces": interfaces}
     return node
 
 
-def _disk(disk: os.statvfs_result) -> Fields:
+def disk_fields(disk: os.statvfs_result) -> Fields:
+    """The usage of a file system. A full one has all fields, too: alerts wait for the 0."""
     return {
         "availableBytes": disk.f_bavail * disk.f_frsize,
         "capacityBytes": disk.f_blocks * disk.f_frsize,

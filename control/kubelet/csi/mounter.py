@@ -27,6 +27,7 @@ from control.kubelet.csi.plugins import Driver, Plugins
 from control.kubelet.csi.requests import Wanted, capability, context, grown_claim, wanted_volumes
 from control.kubelet.env import ConfigError
 from control.kubelet.mounts import is_mounted
+from control.kubelet.records import read_record, write_record
 from knarr.rpc.serving import open_channel
 from protos.csi import csi_pb2 as csi
 from protos.csi.csi_pb2_grpc import NodeStub
@@ -83,7 +84,7 @@ class Mounter:
     async def _mount(self, pod: core.Pod, wanted: Wanted) -> Path:
         place = self._pods / pod.metadata.uid / "volumes" / FOLDER / wanted.name
         target, record = place / MOUNT, place / RECORD
-        known = json.loads(record.read_text()) if record.exists() else {}
+        known = read_record(record)
         driver = self.plugins.drivers.get(wanted.driver)
         if known.get("mounted") and is_mounted(target):  # a reboot has removed the mount, but not the record
             if driver is not None and known.get("republish"):
@@ -100,7 +101,7 @@ class Mounter:
         is_attached = needs_attachment(told) and not wanted.is_ephemeral
         known = {"driverName": wanted.driver, "volumeHandle": wanted.handle, "nodeName": self._node}
         known |= {"attached": is_attached, "republish": told.spec.requiresRepublish}
-        _write(record, known)
+        write_record(record, known)
         if is_attached:
             await self.in_use.tell()  # before the mount: from now on, the volume must not be detached
         attached = await self._attached(wanted) if is_attached else {}
@@ -126,7 +127,7 @@ class Mounter:
             only_if_needed = pod.spec.securityContext.fsGroupChangePolicy == "OnRootMismatch"
             await asyncio.to_thread(give, target, group, only_if_needed)
         known["mounted"] = True
-        _write(record, known)
+        write_record(record, known)
         await self._grow(wanted, driver, target, record, known)
         return target
 
@@ -175,7 +176,7 @@ class Mounter:
                 if driver.grows:
                     await self._expand(wanted, driver, target)
                 await self._client.update_status(grown)
-            _write(record, {**known, "size": wanted.capacity})
+            write_record(record, {**known, "size": wanted.capacity})
         except (DriverFailed, ConfigError, errors.ApiError) as err:
             log.warning("cannot grow a volume, will retry", extra={"volume": wanted.handle, "cause": str(err)})
 
@@ -244,12 +245,6 @@ class Mounter:
                 )
                 raise ConfigError(f"volume {wanted.name} is not attached to node {self._node}: {why}")
             await asyncio.sleep(LOOK_S)
-
-
-def _write(record: Path, known: Mapping[str, Any]) -> None:
-    fresh = record.with_suffix(".new")
-    fresh.write_text(json.dumps(known))
-    fresh.replace(record)
 
 
 @asynccontextmanager

@@ -134,7 +134,16 @@ def test_every_package_of_others_has_a_table(ours: descriptor_pb2.FileDescriptor
 
 
 @pytest.mark.parametrize(
-    "table", ["etcd-v3.tsv", "cri-v1.tsv", "csi-v1.tsv", "dra-v1.tsv", "kubernetes.tsv", "openapi-v2.tsv"]
+    "table",
+    [
+        "etcd-v3.tsv",
+        "cri-v1.tsv",
+        "csi-v1.tsv",
+        "dra-v1.tsv",
+        "deviceplugin-v1beta1.tsv",
+        "kubernetes.tsv",
+        "openapi-v2.tsv",
+    ],
 )
 def test_protos_agree_with_the_wire_facts(table: str, ours: descriptor_pb2.FileDescriptorSet) -> None:
     packages, facts = read_table(TABLES / table)

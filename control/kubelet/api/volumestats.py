@@ -1,0 +1,65 @@
+"""How full the volumes of pods' claims are, for ``/stats/summary`` and ``/metrics``."""
+
+import asyncio
+import os
+import threading
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+
+from control.kubelet.worker import PodWorker
+
+WAIT_S = 2.0
+"""How long a file system may take to answer, seconds. NFS does not answer at all while its server is down."""
+
+
+@dataclass(frozen=True)
+class VolumeUsage:
+    """The file system of one volume of a pod."""
+
+    pod_uid: str
+    volume: str
+    namespace: str
+    claim: str
+    disk: os.statvfs_result
+
+
+class VolumeStats:
+    """Measures each volume in a thread of its own, and leaves out those that do not answer."""
+
+    def __init__(self) -> None:
+        self._silent: dict[str, threading.Thread] = {}
+        """The threads that still wait for a file system, by path. Such a path gets no further one."""
+
+    async def read(self, workers: Iterable[PodWorker]) -> list[VolumeUsage]:
+        """The usage of the claims of all active pods."""
+        claims = [claim for worker in workers if worker.is_active for claim in _claims(worker)]
+        disks = await asyncio.to_thread(self._measure, {path for path, _ in claims})
+        return [VolumeUsage(*names, disks[path]) for path, names in claims if path in disks]
+
+    def _measure(self, paths: set[str]) -> dict[str, os.statvfs_result]:
+        disks: dict[str, os.statvfs_result] = {}
+
+        def measure(path: str) -> None:
+            with suppress(OSError):
+                disks[path] = os.statvfs(path)
+
+        silent = {path: thread for path, thread in self._silent.items() if thread.is_alive()}
+        threads = {path: threading.Thread(target=measure, args=(path,), daemon=True) for path in paths - silent.keys()}
+        for thread in threads.values():
+            thread.start()
+        deadline = time.monotonic() + WAIT_S
+        for thread in threads.values():
+            thread.join(max(deadline - time.monotonic(), 0))
+        self._silent = silent | {path: thread for path, thread in threads.items() if thread.is_alive()}
+        return dict(disks)
+
+
+def _claims(worker: PodWorker) -> Iterator[tuple[str, tuple[str, str, str, str]]]:
+    """The path of each mounted claim of a pod, with the names of a ``VolumeUsage``."""
+    pod, paths = worker.subject.pod, worker.subject.volume_paths
+    assert pod is not None
+    for volume in pod.spec.volumes:
+        if (claim := volume.volumeSource.persistentVolumeClaim.claimName) and volume.name in paths:
+            yield paths[volume.name], (worker.uid, volume.name, pod.metadata.namespace, claim)

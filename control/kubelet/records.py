@@ -1,0 +1,21 @@
+"""The small JSON files in which the kubelet records what it has given to pods: volumes and devices."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+
+def write_record(record: Path, content: Any) -> None:
+    """Replace a record atomically, creating its directory. Raises OSError."""
+    record.parent.mkdir(parents=True, exist_ok=True)
+    fresh = record.with_suffix(".new")
+    fresh.write_text(json.dumps(content))
+    fresh.replace(record)
+
+
+def read_record(record: Path) -> Any:
+    """The content of a record; {} if it is missing, or a power failure left it empty. Raises OSError."""
+    try:
+        return json.loads(record.read_text())
+    except (FileNotFoundError, ValueError):
+        return {}
