@@ -80,6 +80,14 @@ def host_name(text: str) -> "x509.GeneralName":
         return x509.DNSName(text)
 
 
+def is_for(certificate: "x509.Certificate", host: str) -> bool:
+    """Whether a server may answer at ``host`` with the certificate."""
+    from cryptography import x509
+
+    names = (each.value for each in certificate.extensions if isinstance(each.value, x509.SubjectAlternativeName))
+    return any(host_name(host) in each for each in names)
+
+
 def refusal(request: CertificateSigningRequest) -> str:
     """Why a request was denied or has failed. Empty if it was not."""
     ends = (each for each in request.status.conditions if each.type in ("Denied", "Failed"))

@@ -1,9 +1,10 @@
 """Keep the list of the cluster's API servers in a file, where all programs of this machine look when one fails."""
 
 import logging
+from collections.abc import Collection
 from pathlib import Path
 
-from control.api.apiservers import KEY, NAME, NAMESPACE
+from control.api.apiservers import KEY, LAN, NAME, NAMESPACE
 from control.client import Client, Informer
 from protos.k8s import core_v1_pb2 as core
 
@@ -11,16 +12,32 @@ log = logging.getLogger(__name__)
 
 
 async def follow(client: Client, file: Path) -> None:
-    """Write the list after each change, until cancelled. A cluster with one API server may have none."""
+    """Write the list after each change, until cancelled. A cluster with one API server may have none.
+
+    The range for load balancers goes to a file beside it, where the machine's supervisor looks.
+    """
 
     def changed(old: core.ConfigMap | None, new: core.ConfigMap | None) -> None:
-        text = new.data.get(KEY, "") if new is not None else ""
-        if text and (not file.exists() or file.read_text() != text):
-            fresh = file.with_suffix(".new")
-            fresh.write_text(text)
-            fresh.replace(file)
-            log.info("the API servers have changed", extra={"servers": ",".join(text.split())})
+        if new is not None and new.data.get(KEY):
+            _write(file, new.data[KEY])
+        if new is not None and LAN in new.data:
+            _write(file.with_name(LAN), new.data[LAN])
 
     lists = Informer(client, core.ConfigMap, NAMESPACE, field_selector=f"metadata.name={NAME}")
     lists.add_handler(changed)
     await lists.run()
+
+
+def move(file: Path, before: Collection[str], now: str) -> None:
+    """Replace the former addresses of one server in the list. Raises OSError."""
+    known = file.read_text().split()
+    if now not in known:  # else the list is newer, and another server may have a former address
+        _write(file, "".join(f"{now if server in before else server}\n" for server in known))
+
+
+def _write(file: Path, text: str) -> None:
+    if not file.exists() or file.read_text() != text:
+        fresh = file.with_suffix(".new")
+        fresh.write_text(text)
+        fresh.replace(file)
+        log.info("a setting of the cluster has changed", extra={"name": file.name, "value": ",".join(text.split())})

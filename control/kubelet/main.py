@@ -129,7 +129,7 @@ async def serve(args: argparse.Namespace) -> None:
         kubelet = Kubelet(shared, reporter, provisioner, settings)
         tls = _server_tls(args)
         server = shared_server(_http_loader(args, kubelet, secure=tls is not None))
-        add_NodeServicer_to_server(NodeService(kubelet, shared.http, secure=tls is not None), server)
+        add_NodeServicer_to_server(NodeService(kubelet, shared.http, tls is not None, args.apiservers_file), server)
         async with running(server, [args.listen], tls, services=[SERVICE]):
             log.info("kubelet started", extra={"node": args.node_name, "runtime": args.runtime_endpoint})
             async with asyncio.TaskGroup() as tasks:
@@ -167,7 +167,7 @@ def _renewed(args: argparse.Namespace) -> list[Own]:
     hosts = (args.node_name, args.node_ip, "localhost", "127.0.0.1")
     return [
         Own(mine.cert, mine.key, nodecertificates.CLIENT),
-        Own(args.tls_cert_file, args.tls_private_key_file, nodecertificates.SERVING, hosts),
+        Own(args.tls_cert_file, args.tls_private_key_file, nodecertificates.SERVING, hosts, args.node_ip),
     ]
 
 

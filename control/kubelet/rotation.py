@@ -1,7 +1,7 @@
 """Renew the certificates of a node before they expire, without a restart.
 
-The kubelet asks the API for a new certificate when four fifths of the old one's life are over. Servers and clients use
-the new files for their next connections.
+The kubelet asks the API for a new certificate when four fifths of the old one's life are over, or when the machine has
+a new address. Servers and clients use the new files for their next connections.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 log = logging.getLogger(__name__)
 
 SHARE = 0.8
-RETRY_S = 60.0
+RETRY_S_MIN, RETRY_S_MAX = 1.0, 60.0
 SIGNING_S = 300.0
 """How long a request may wait for its signature, seconds."""
 
@@ -33,18 +33,22 @@ class Own:
     key: Path
     signer: str
     hosts: Sequence[str] = ()
+    address: str = ""
+    """The one of ``hosts`` without which the certificate is of no use."""
 
     def renew_at(self) -> float:
         """When it should be renewed, in seconds since 1970. Raises OSError, ValueError."""
         found = x509.load_pem_x509_certificate(self.cert.read_bytes())
+        if self.address and not nodecertificates.is_for(found, self.address):
+            return 0.0
         begin, end = found.not_valid_before_utc.timestamp(), found.not_valid_after_utc.timestamp()
         return begin + SHARE * (end - begin)
 
 
 async def run_rotation(client: Client, node: str, own: Own) -> None:
     """Keep a certificate valid until cancelled."""
+    retry_s = RETRY_S_MIN
     while True:
-        wait_s = RETRY_S
         try:
             wait_s = own.renew_at() - time.time()
             if wait_s <= 0:
@@ -53,7 +57,7 @@ async def run_rotation(client: Client, node: str, own: Own) -> None:
         except (errors.ApiError, OSError, ValueError, TimeoutError) as err:
             facts = {"file": str(own.cert), "cause": str(err) or type(err).__name__}
             log.warning("cannot renew a certificate of this node, will retry", extra=facts)
-            wait_s = RETRY_S
+            wait_s, retry_s = retry_s, min(2 * retry_s, RETRY_S_MAX)
         await asyncio.sleep(wait_s)
 
 

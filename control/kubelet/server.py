@@ -6,12 +6,13 @@ Only this module maps exceptions to gRPC status codes.
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing
+from pathlib import Path
 from typing import Any
 
 import grpc
 
 from control.api.nodecertificates import GROUP as NODES
-from control.kubelet import targets
+from control.kubelet import apiservers, targets
 from control.kubelet.http import Http
 from control.kubelet.kubelet import Kubelet
 from control.kubelet.logformat import Place
@@ -44,8 +45,9 @@ CAUGHT: tuple[type[Exception], ...] = tuple(WIRE)
 class NodeService(node_pb2_grpc.NodeServicer):
     """See the proto. ``secure``: only clients with a certificate of system:masters (the apiserver) may call."""
 
-    def __init__(self, kubelet: Kubelet, http: Http, secure: bool) -> None:
-        self.kubelet, self.http, self.secure = kubelet, http, secure
+    def __init__(self, kubelet: Kubelet, http: Http, secure: bool, servers: Path | None = None) -> None:
+        """``servers``: the file with the API servers."""
+        self.kubelet, self.http, self.secure, self.servers = kubelet, http, secure, servers
         self.runtime: Runtime = kubelet.services.runtime
         self.stats = Stats(self.runtime)
 
@@ -129,6 +131,13 @@ class NodeService(node_pb2_grpc.NodeServicer):
                 yield node_pb2.ImageChunk(data=data)
         except CAUGHT as err:
             await _abort(context, err)
+
+    async def Moved(self, request: node_pb2.MovedRequest, context: grpc.aio.ServicerContext) -> node_pb2.MovedResponse:
+        """Note the new address of an API server."""
+        await self._authorise(context)
+        if self.servers is not None and self.servers.exists():
+            apiservers.move(self.servers, request.before, request.now)
+        return node_pb2.MovedResponse()
 
     async def _authorise(self, context: grpc.aio.ServicerContext, *groups: str) -> None:
         """Abort the call unless the client is in one of ``groups``, by default that of the apiserver."""
