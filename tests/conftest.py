@@ -1,6 +1,5 @@
 """What holds for all tests, however they are started."""
 
-import os
 import signal
 import sys
 from pathlib import Path
@@ -9,7 +8,9 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).parent))  # the tests are no package: lets them import ``claims`` or ``chaos``
 
-os.environ["KNARR_KUBECONFIG"] = "no"  # kubectl's config is the tester's own
+import surroundings
+
+surroundings.enter()
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # a shell's background job; the programs that tests interrupt
     signal.signal(signal.SIGINT, signal.default_int_handler)  # would inherit that

@@ -12,6 +12,8 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
+from surroundings import with_proxies
+
 CACHE = Path(__file__).parents[2] / ".cache" / "guest"
 KERNEL = "linux-image-cloud-amd64"
 PROGRAMS = ("busybox-static", "apparmor")
@@ -159,7 +161,7 @@ def _depmod(tree: Path, version: str) -> None:
 
 
 def _run(*command: str, cwd: Path | None = None) -> str:
-    environment = {**os.environ, "LC_ALL": "C"}
+    environment = {**with_proxies(), "LC_ALL": "C"}
     done = subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True, check=False)
     if done.returncode != 0:
         raise NoGuest(f"{' '.join(command[:3])} failed: {(done.stderr or done.stdout).strip()[-400:]}")

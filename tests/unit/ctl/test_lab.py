@@ -179,10 +179,12 @@ def test_two_clusters_that_start_at_once_get_ports_each(tmp_path: Path) -> None:
 
 
 def test_a_port_that_only_the_http_api_would_need_is_left_alone_too(tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 6443 + 11_000)):
-        found = free_offset(Layout(tmp_path), OFFSETS)
+    first = free_offset(Layout(tmp_path), OFFSETS)
+    with socket.create_server(("127.0.0.1", 6443 + first)):
+        give_back(first)
+        found = free_offset(Layout(tmp_path), [first, *OFFSETS])
     give_back(found)
-    assert found != 11_000
+    assert found != first
 
 
 def test_nodes_go_only_with_the_whole_cluster(tmp_path: Path) -> None:
