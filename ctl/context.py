@@ -140,21 +140,39 @@ class Context(GlobalFlags):
         given = self._given_runtime
         return "" if not self.runtime_flag and given == self._foreign_runtime else given
 
-    def ensure_runtime(self) -> str:
+    def ensure_runtime(self, is_listing: bool = False) -> str:
         """The endpoint of a runtime of ours, for images and for containers without a pod. If none answers on the socket
         of the state directory, start it first.
 
         A runtime that was named by flag or variable is never started. Raises ``ctl.lab.errors.LabError`` if the runtime
-        does not start.
+        does not start. A listing starts none if none has ever run there, or if the current context belongs to another
+        cluster: that raises Failure, after a message.
         """
         if named := self._named_runtime:
             return named
         path = os.fspath(self.layout.runtime_socket) if self.state_dir else RUNTIME_SOCKET
         if listens(path):  # avoids importing gRPC's health service and most of ctl.lab
             return f"unix://{path}"
+        is_elsewhere, is_used = self.note_other_state_dir(), self.layout.settings.exists()
+        if is_listing and (is_elsewhere or not is_used):
+            from ctl import cli
+            from ctl.errors import Failure
+
+            why = "is stopped" if is_used else "has never run, so it has no images, containers or volumes"
+            cli.echo(f"The node runtime of {self.layout.state_dir} {why}.", err=True)
+            raise Failure(int(is_used))
         from ctl.lab.runtime import ensure_runtime
 
         return ensure_runtime(self.layout)
+
+    def note_other_state_dir(self) -> bool:
+        """Tell the user if the current context belongs to a cluster in another state directory. Returns whether."""
+        from ctl import cli
+        from ctl.contexts import other_state_dir
+
+        if note := other_state_dir(self):
+            cli.echo(note, err=True)
+        return bool(note)
 
     def neighbours(self) -> list[str]:
         """The CRI endpoints that get the images of our runtime: those of the cluster's other nodes, and the node's own

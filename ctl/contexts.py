@@ -47,7 +47,9 @@ def source_of(context: "GlobalFlags") -> Source:
     if context.config is not None:
         return _source(context.config, name)
     others = _Others(name)
-    named = [path for path in _named() if path != context.layout.kubeconfig]  # ctl has its own config of this cluster
+    named = [
+        path for path in named_files() if path != context.layout.kubeconfig
+    ]  # ctl has its own config of this cluster
     if context.state_dir is None and (found := others.current(named)):
         return found
     try:
@@ -68,12 +70,33 @@ def source_of(context: "GlobalFlags") -> Source:
     return source
 
 
+def other_state_dir(context: "GlobalFlags") -> str:
+    """A note for a command about the default state directory, if 'ctl get' would use a cluster in another one."""
+    import shlex
+
+    if context.state_dir is not None:
+        return ""
+    try:
+        source = source_of(context)
+    except (CtlError, OSError, ValueError):
+        return ""
+    cluster = entries(source.config, "contexts").get(source.name, {}).get("cluster")
+    state_dir = mark_of(entries(source.config, "clusters").get(str(cluster), {})).get("state-dir", "")
+    if Path(state_dir) == context.layout.state_dir or not os.path.isdir(state_dir):  # noqa: PTH112 - it never raises
+        return ""
+    return (
+        f"note: the context {source.name} belongs to the cluster in {state_dir}, but this command is about "
+        f"{context.layout.state_dir}. For that cluster, run: export KNARR_STATE_DIR={shlex.quote(state_dir)}"
+    )
+
+
 def _source(path: Path, name: str) -> Source:
     config = read_config(path)
     return Source((path,), config, name or str(config.get("current-context") or ""))
 
 
-def _named() -> list[Path]:
+def named_files() -> list[Path]:
+    """The files of $KUBECONFIG."""
     return [Path(name) for name in os.environ.get("KUBECONFIG", "").split(":") if name]
 
 
@@ -104,7 +127,7 @@ class _Others:
 
     def of_cluster(self, state_dir: Path) -> Source | None:
         """The context that ``ctl up`` added for a cluster whose own config this user may not read."""
-        files = [*_named(), _home()]
+        files = [*named_files(), _home()]
         config = self._read(files)
         mine = [
             name

@@ -6,7 +6,6 @@ import logging
 import random
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing
-from importlib.metadata import PackageNotFoundError, version
 from socket import gethostname
 from typing import Any
 
@@ -35,6 +34,7 @@ from control.apiserver.remarks import collecting
 from control.apiserver.ui.serving import Page
 from control.client.http.resources import resources_in
 from knarr.process import boot_id
+from knarr.release import VERSION
 from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 from protos.k8s.authentication_v1_pb2 import TokenRequest
 from protos.k8s.autoscaling_v1_pb2 import Scale
@@ -66,14 +66,6 @@ PROPAGATION = {
 EVENT_TYPES: dict[str, Any] = {
     name: pb.WatchEvent.Type.Value(name) for name in ("ADDED", "MODIFIED", "DELETED", "BOOKMARK")
 }
-
-
-def knarr_version() -> str:
-    """The version of the installed package."""
-    try:
-        return version("knarr")
-    except PackageNotFoundError:
-        return "0"
 
 
 class Cluster(Answers):
@@ -347,7 +339,7 @@ class Cluster(Answers):
     async def Version(self, request: pb.VersionRequest, context: grpc.aio.ServicerContext) -> pb.VersionResponse:
         """The versions of knarr and of the Kubernetes API."""
         user_of(context.auth_context())
-        return pb.VersionResponse(version=knarr_version(), kubernetes=KUBERNETES)
+        return pb.VersionResponse(version=VERSION, kubernetes=KUBERNETES)
 
     @answering
     async def OpenPage(self, request: pb.OpenPageRequest, context: grpc.aio.ServicerContext) -> pb.OpenPageResponse:

@@ -18,6 +18,7 @@ from cri_runtime.network.types import PortMapping
 from knarr.linux import nft
 from knarr.linux.conntrack import UDP, forget_pod, forget_port
 from knarr.linux.netlink import Netlink, NetlinkError, Request
+from knarr.stored import from_stored
 
 PROTOCOLS = {0: 6, 1: 17, 2: 132}
 """CRI's numbers of protocols, and IP's: TCP, UDP, SCTP."""
@@ -86,7 +87,9 @@ class HostPorts:
         for draft in self._directory.glob("*.tmp"):  # a crash between writing and renaming
             draft.unlink()
         records = list(self._directory.glob("*.json"))
-        self._held = {path.stem: [HostPort(**port) for port in json.loads(path.read_bytes())] for path in records}
+        self._held = {
+            path.stem: [from_stored(HostPort, port) for port in json.loads(path.read_bytes())] for path in records
+        }
         return [request for ports in self._held.values() for request in self._additions(ports)]
 
     def owners(self) -> set[str]:

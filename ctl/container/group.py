@@ -52,9 +52,9 @@ container = cli.Group(
 
 
 def container_command(
-    name: str, fails_with: int = 1, **attributes: Any
+    name: str, fails_with: int = 1, is_listing: bool = False, **attributes: Any
 ) -> Callable[[Callable[..., Coroutine[Any, Any, None]]], cli.Command]:
-    """Make ``async def f(node, ...)`` a command. The node's runtime is started unless it runs.
+    """Make ``async def f(node, ...)`` a command. The node's runtime is started (see ``Context.ensure_runtime``).
 
     An error of the runtime is printed as docker does. The command then exits with the error's own code, if it has one,
     else with ``fails_with``, as it does after a wrong command line. There is no event loop, so that the command starts
@@ -63,7 +63,7 @@ def container_command(
 
     def decorate(function: Callable[..., Coroutine[Any, Any, None]]) -> cli.Command:
         def command(context: Any, /, **values: Any) -> None:
-            endpoint = context.ensure_runtime()
+            endpoint = context.ensure_runtime(is_listing)
             try:
                 finish(_run(function, endpoint, context.layout, values))
             except DaemonError as err:

@@ -51,7 +51,7 @@ FILTERS = (
 STATES = ("created", "running", "paused", "restarting", "removing", "exited", "dead")
 
 
-@container_command("ps")
+@container_command("ps", is_listing=True)
 @cli.option("-a", "--all", "every", is_flag=True, help="Show all containers, not only running ones.")
 @cli.option("-q", "--quiet", is_flag=True, help="Show only IDs.")
 @cli.option("-f", "--filter", "filters", multiple=True, metavar="KEY=VALUE", help=f"{', '.join(FILTERS)}; repeatable.")

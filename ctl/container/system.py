@@ -30,7 +30,7 @@ system = cli.Group(
 )
 
 
-@container_command("df")
+@container_command("df", is_listing=True)
 @cli.option("--format", "form", default="", metavar="TEMPLATE", help="table, json, or a Go template.")
 async def df(node: Node, form: str) -> None:
     """Show how much room images, containers and volumes take, and how much of it is of no use now."""

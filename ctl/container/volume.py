@@ -43,7 +43,7 @@ async def create(node: Node, name: str, labels: tuple[str, ...], driver: str, op
     cli.echo(Volumes(node.volumes).create(name, parse_pairs(labels, "--label")).name)
 
 
-@container_command("ls")
+@container_command("ls", is_listing=True)
 @cli.option("-q", "--quiet", is_flag=True, help="Show only names.")
 @cli.option("-f", "--filter", "filters", multiple=True, metavar="KEY=VALUE", help=f"{', '.join(FILTERS)}; repeatable.")
 @cli.option("--format", "form", default="", metavar="TEMPLATE", help="table, json, or a Go template.")

@@ -46,16 +46,19 @@ def filter_option(*names: str) -> cli.Parameter:
     return cli.option(*names, "filters", multiple=True, metavar="KEY=VALUE", help=help_text)
 
 
-def image_command(name: str, **attributes: Any) -> Callable[[Callable[..., Coroutine[Any, Any, Names]]], cli.Command]:
+def image_command(
+    name: str, is_listing: bool = False, **attributes: Any
+) -> Callable[[Callable[..., Coroutine[Any, Any, Names]]], cli.Command]:
     """Make ``async def f(images, ...)`` a command; ``images`` is a client of a running runtime.
 
-    If no runtime answers, start that of the state directory. The command runs without an event loop, so that it starts
-    faster (see ``knarr.rpc.calls``). Copy the images whose names ``f`` returns to the cluster's other nodes.
+    If no runtime answers, start that of the state directory (see ``Context.ensure_runtime``). The command runs without
+    an event loop, so that it starts faster (see ``knarr.rpc.calls``). Copy the images whose names ``f`` returns to the
+    cluster's other nodes.
     """
 
     def decorate(function: Callable[..., Coroutine[Any, Any, Names]]) -> cli.Command:
         def command(context: Any, /, **values: Any) -> None:
-            endpoint = context.ensure_runtime()
+            endpoint = context.ensure_runtime(is_listing)
             names = finish(_run(function, endpoint, values))
             if names and (others := context.neighbours()):
                 finish(spread(endpoint, others, names))

@@ -37,7 +37,7 @@ def short(digest: str, full: bool = False) -> str:
     return digest if full else digest.partition(":")[2][:12]
 
 
-@image_command("ls", short_help="List images.")
+@image_command("ls", is_listing=True, short_help="List images.")
 @cli.argument("reference", default="", metavar="[REPOSITORY[:TAG]]")
 @cli.option("-q", "--quiet", is_flag=True, help="Show only IDs.")
 @cli.option("--digests", is_flag=True, help="Show digests.")

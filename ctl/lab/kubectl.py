@@ -1,28 +1,33 @@
 """Adds the cluster to kubectl's own config at ``ctl up``, and removes it at ``ctl down --purge``.
 
-Like minikube's, the cluster becomes the current context. ``down`` keeps the entries, but unsets the current context if
-it is this one. X/kubectl.json lists the files that were changed. Each file is changed with the rights of the user who
-typed the command, so that ``sudo ctl up`` does not leave files of root in a user's home.
+Like minikube's, the cluster becomes the current context. ``down`` keeps the entries, but goes back to the context that
+was current before. X/kubectl.json lists the files that were changed. Each file is changed with the rights of the user
+who typed the command, so that ``sudo ctl up`` does not leave files of root in a user's home.
 """
 
 import base64
 import json
 import os
 import pwd
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field, replace
+from itertools import chain, count
 from pathlib import Path
 from typing import Any
 
-from control.client.kubeconfig import SECTIONS, entries, extension, mark_of
+from control.client.config import read_config
+from control.client.kubeconfig import EXTENSION, SECTIONS, entries, extension, mark_of, merge
 from ctl import cli
 from ctl.context import KUBECONFIG_VARIABLE
+from ctl.contexts import named_files
 from ctl.errors import CtlError
 from ctl.kubeconfig import Config, change, put
 from ctl.lab.layout import Layout
-from ctl.lab.settings import Settings
+from ctl.lab.settings import Settings, read_settings
 from ctl.sudo import caller
+from knarr.rpc.tls import TLS
+from knarr.stored import from_stored
 
 
 @dataclass(frozen=True)
@@ -61,9 +66,17 @@ def options(function: Callable[..., Any]) -> Callable[..., Any]:
 # --- the rules, pure -----------------------------------------------------------------------------------------------
 
 
-def name_of(layout: Layout) -> str:
-    """The cluster's name in kubectl's config: ``knarr`` for the default one, else made from its directory."""
-    return "knarr" if layout.is_default else f"knarr-{layout.state_dir.absolute().name}"
+def names_of(layout: Layout) -> list[str]:
+    """The names that the cluster may get in kubectl's config, the best first: ``knarr`` for the default one, else made
+    from more and more of its directory."""
+    parts = layout.state_dir.absolute().parts[1:]
+    return ["knarr"] if layout.is_default else ["-".join(("knarr", *parts[-length:])) for length in (1, 2)]
+
+
+def free_name(names: Sequence[str], *configs: Config) -> str:
+    """The first of ``names`` that no entry of ``configs`` has; else the last one with a number."""
+    taken = {name for config in configs for section in SECTIONS for name in entries(config, section)}
+    return next(name for name in chain(names, (f"{names[-1]}-{number}" for number in count(2))) if name not in taken)
 
 
 def is_of(entry: Config, state_dir: str) -> bool:
@@ -71,44 +84,56 @@ def is_of(entry: Config, state_dir: str) -> bool:
     return mark_of(entry).get("state-dir") == state_dir
 
 
-def add(config: Config, name: str, state_dir: str, said: dict[str, Config], is_current: bool) -> str:
+def own_name(config: Config, section: str, state_dir: str, user: str | None = None) -> str:
+    """The name of the cluster's entry for one of its users, by default the admin; empty if there is none."""
+    own = ((name, entry) for name, entry in entries(config, section).items() if is_of(entry, state_dir))
+    return next((name for name, entry in own if mark_of(entry).get("user") == user), "")
+
+
+def add(config: Config, others: Config, layout: Layout, said: dict[str, Config], is_current: bool) -> str:
     """Put our cluster, user and context into ``config``, replacing those of an earlier ``ctl up``. Returns the
     context's name.
 
-    ``said`` has the entry for each section. Names that other entries use are not taken. If the user has renamed the
-    context or changed its namespace, keep that.
+    ``said`` has the entry for each section. ``others`` are the further files that kubectl merges with this one. Names
+    that other entries use are not taken. If the user has renamed the context or changed its namespace, keep that.
     """
-    mine = {
-        section: next((key for key, entry in entries(config, section).items() if is_of(entry, state_dir)), "")
-        for section in SECTIONS
-    }
-    taken = {key for section in SECTIONS for key in entries(config, section)} - {*mine.values()}
-    free = next(each for each in (name, *(f"{name}-{number}" for number in range(2, 1000))) if each not in taken)
+    state_dir = str(layout.state_dir.absolute())
+    mine = {section: own_name(config, section, state_dir) for section in SECTIONS}
+    free = mine["clusters"] if not mine["contexts"] and mine["clusters"] not in entries(config, "contexts") else ""
+    free = free or free_name(names_of(layout), config, others)
     mine = {section: key or free for section, key in mine.items()}
+    old, current = entries(config, "contexts").get(mine["contexts"], {}), str(config.get("current-context") or "")
+    context = {**old, **said["contexts"], "cluster": mine["clusters"], "user": mine["users"]}
+    context["namespace"] = old.get("namespace") or context["namespace"]
     for key, value in (("apiVersion", "v1"), ("kind", "Config")):
         config.setdefault(key, value)
-    for section in SECTIONS:
-        entry = said[section]
-        if section == "contexts":
-            old = entries(config, section).get(mine[section], {})
-            entry = {**old, **entry, "cluster": mine["clusters"], "user": mine["users"]}
-            entry["namespace"] = old.get("namespace") or entry["namespace"]
-        put(config, section, mine[section], entry)
-    if is_current or not config.get("current-context"):
+    if is_current or not (current or others.get("current-context")):
         config["current-context"] = mine["contexts"]
+        was_ours = is_of(entries(config, "contexts").get(current, {}), state_dir)
+        if before := mark_of(old).get("before") if was_ours else current:
+            context = _marked(context, before=before)
+    for section, entry in {**said, "contexts": context}.items():
+        put(config, section, mine[section], entry)
     return mine["contexts"]
 
 
-def unset(config: Config, state_dir: str) -> None:
-    """Unset the current context if it is the cluster's."""
-    current = str(config.get("current-context") or "")
-    if is_of(entries(config, "contexts").get(current, {}), state_dir):
-        config["current-context"] = ""
+def _marked(entry: Config, **fields: str) -> Config:
+    """One of our entries, with further fields in its extension."""
+    return {**entry, "extensions": [{"name": EXTENSION, "extension": {**mark_of(entry), **fields}}]}
+
+
+def unset(config: Config, others: Config, state_dir: str) -> str:
+    """If the current context is one of the cluster's, go back to the one before it. Returns that one's name, or ""."""
+    contexts = entries(others, "contexts") | entries(config, "contexts")
+    if not is_of(contexts.get(str(config.get("current-context") or ""), {}), state_dir):
+        return ""
+    before = mark_of(contexts.get(own_name(config, "contexts", state_dir), {})).get("before")
+    config["current-context"] = str(before) if before in contexts and not is_of(contexts[before], state_dir) else ""
+    return str(config["current-context"])
 
 
 def remove(config: Config, state_dir: str) -> None:
     """Remove all entries of the cluster."""
-    unset(config, state_dir)
     for section, member in SECTIONS.items():
         if config.get(section):
             config[section] = [each for each in config[section] if not is_of(each.get(member) or {}, state_dir)]
@@ -131,15 +156,15 @@ def tell(
     record = replace(record, is_current=record.is_current if keep_context is None else not keep_context)
     if settings.rest and record.is_told:
         file = _file()
-        before: list[str] = []
+        messages: list[str] = []
 
         def edit(config: Config) -> None:
-            before.append(str(config.get("current-context") or ""))
-            is_current = record.is_current and layout.is_default
-            name = add(config, name_of(layout), state_dir, said, is_current)
-            before.extend((name, str(config["current-context"])))
+            others = _others(file)
+            before = str(config.get("current-context") or others["current-context"])
+            mine = add(config, others, layout, said, record.is_current and layout.is_default)
+            messages.append(_told(merge([(Path(), config), (Path(), others)]), before, mine, file.path))
 
-        state_dir, said = str(layout.state_dir.absolute()), _said(layout, settings)
+        said = _said(layout, settings, layout.admin_tls())
         try:
             with _as(file.uid):
                 change(Path(file.path), edit)
@@ -147,8 +172,7 @@ def tell(
             yield f"kubectl {_by_file(layout)} get pods ({file.path} was left alone: {err})"
         else:
             record = replace(record, files=tuple(dict.fromkeys((*record.files, file))))
-            was, mine, now = before
-            yield _told(was, mine, now, file.path)
+            yield from messages
     elif settings.rest and is_new:
         yield f"kubectl {_by_file(layout)} get pods"
     elif is_new and not settings.joined:  # a node's machine has no HTTP API to turn on
@@ -156,9 +180,11 @@ def tell(
     _write(layout, record)
 
 
-def _told(before: str, mine: str, now: str, path: str) -> str:
-    if now != mine:
-        return f"kubectl --context={mine} get pods (its current context stays {now})"
+def _told(config: Config, before: str, mine: str, path: str) -> str:
+    if (now := config["current-context"]) != mine:
+        state_dir = mark_of(entries(config, "contexts").get(now, {})).get("state-dir")
+        whose = f", the cluster in {state_dir}" if state_dir else ""
+        return f"kubectl --context={mine} get pods (its current context stays {now}{whose})"
     was = f"; before it was {before}" if before not in ("", mine) else ""
     return f"kubectl get pods (context {mine} in {path}{was})"
 
@@ -168,20 +194,65 @@ def _by_file(layout: Layout) -> str:
 
 
 def take_back(layout: Layout, is_purged: bool) -> Iterator[str]:
-    """Unset the cluster's context where it is the current one, or remove all its entries. Yields error messages."""
-    state_dir, edit = str(layout.state_dir.absolute()), remove if is_purged else unset
+    """Leave the cluster's context where it is the current one; if ``is_purged``, remove all its entries. Yields
+    warnings, and tells the user which context is current again."""
+    state_dir = str(layout.state_dir.absolute())
+
+    def edit(config: Config, others: Config) -> str:
+        before = unset(config, others, state_dir)
+        if is_purged:
+            remove(config, state_dir)
+        return before and f"kubectl's current context is {before} again"
+
+    return _change_all(layout, edit, "still names the cluster")
+
+
+def add_user(layout: Layout, user: str, tls: TLS) -> Iterator[str]:
+    """Give a user of the cluster a context in each file that has the cluster. Yields warnings, and tells the user the
+    contexts' names."""
+    state_dir = str(layout.state_dir.absolute())
+
+    def edit(config: Config, others: Config) -> str:
+        if not (cluster := own_name(config, "clusters", state_dir)):
+            return ""
+        name = own_name(config, "contexts", state_dir, user) or free_name((user, f"{cluster}-{user}"), config, others)
+        said["contexts"].update(cluster=cluster, user=own_name(config, "users", state_dir, user) or name)
+        put(config, "users", said["contexts"]["user"], _marked(said["users"], user=user))
+        put(config, "contexts", name, _marked(said["contexts"], user=user))
+        return f"kubectl --context={name} get pods"
+
+    said = _said(layout, read_settings(layout), tls)
+    return _change_all(layout, edit, "lacks the user")
+
+
+def _change_all(layout: Layout, edit: Callable[[Config, Config], str], otherwise: str) -> Iterator[str]:
+    """Edit the files that ``ctl up`` has changed. ``edit`` also gets the other files, and returns a message or ""."""
     for file in _read(layout).files:
+        messages: list[str] = []
         try:
             with _as(file.uid):
                 if Path(file.path).exists():
-                    change(Path(file.path), lambda config: edit(config, state_dir))
+                    others = _others(file)
+                    change(Path(file.path), lambda config: messages.append(edit(config, others)))  # noqa: B023
         except (CtlError, OSError) as err:
-            yield f"kubectl's config {file.path} still names the cluster: {err}"
+            yield f"kubectl's config {file.path} {otherwise}: {err}"
+        else:
+            for message in filter(None, messages):
+                cli.echo(message)
 
 
-def _said(layout: Layout, settings: Settings) -> dict[str, Config]:
+def _others(file: File) -> Config:
+    """The other files of $KUBECONFIG, merged. kubectl itself reports those that cannot be read."""
+    configs = []
+    for path in named_files():
+        if path.absolute() != Path(file.path):
+            with suppress(OSError, ValueError):
+                configs.append((path, read_config(path)))
+    return merge(configs)
+
+
+def _said(layout: Layout, settings: Settings, tls: TLS) -> dict[str, Config]:
     """The entries for cluster, user and context. They contain the keys, since only root can read the key files."""
-    tls = layout.admin_tls()
     ca, cert, key = (base64.b64encode(path.read_bytes()).decode() for path in (tls.ca, tls.cert, tls.key))
     mark = {"extensions": extension(settings.address("apiserver"), layout.state_dir)}
     server = f"https://{settings.address('rest')}"
@@ -205,7 +276,7 @@ def _file() -> File:
 def default_file(home: str) -> Path:
     """The file that kubectl changes: the first in $KUBECONFIG that exists, else the last one there, else
     ~/.kube/config."""
-    named = [Path(name).absolute() for name in os.environ.get("KUBECONFIG", "").split(":") if name]
+    named = [path.absolute() for path in named_files()]
     return next((path for path in named if path.exists()), named[-1] if named else Path(home, ".kube/config"))
 
 
@@ -233,7 +304,7 @@ def _as(uid: int) -> Iterator[None]:
 def _read(layout: Layout) -> Record:
     try:
         found = json.loads(_record(layout).read_text())
-        return Record(**{**found, "files": tuple(File(**each) for each in found["files"])})
+        return from_stored(Record, {**found, "files": tuple(from_stored(File, each) for each in found["files"])})
     except (OSError, ValueError, TypeError, KeyError):
         return Record()
 

@@ -39,6 +39,7 @@ def status(context: Context) -> None:
     ended last. The supervisor does this: when it is itself stopped, 'ctl up' starts it.
     """
     layout = context.layout
+    context.note_other_state_dir()
     if not layout.settings.exists():
         cli.echo(f"nothing is running ({layout.state_dir}); 'ctl up' starts a cluster")
         raise Failure(1)

@@ -181,29 +181,33 @@ def delete_context(context: Context, name: str) -> None:
 
 @cli.command()
 @cli.argument("name")
-@cli.option("--group", default="", metavar="NAME", help="Group of the user; repeatable.")
+@cli.option("--group", default="", metavar="NAME", help="Group of the user.")
 def add_user(context: Context, name: str, group: str) -> None:
     """Give a new user a certificate, and a context of the same name: 'ctl config add-user ann --group=staff'.
 
-    The user may do what roles allow: 'ctl create rolebinding ann --clusterrole=view --user=ann'.
+    The user may do what roles allow: 'ctl create rolebinding ann --clusterrole=view --user=ann'. kubectl gets the
+    context, too: in the cluster's file kubeconfig, and in the files to which 'ctl up' has added the cluster.
     """
+    from ctl.kubeconfig import change_merged, put
+    from ctl.lab import kubectl
     from ctl.lab.pki import issue_user
 
-    tls = context.layout.tls(f"user-{name}")
-    issue_user(context.layout.pki, f"user-{name}", name, group)
+    layout = context.layout
+    tls = layout.tls(f"user-{name}")
+    issue_user(layout.pki, f"user-{name}", name, group)
 
     def change(config: dict[str, Any]) -> None:
         cluster = _require(config, config["current-context"])["cluster"]
-        user = {"client-certificate": str(tls.cert), "client-key": str(tls.key)}
-        for section, member, entry in (
-            ("users", "user", user),
-            ("contexts", "context", {"cluster": cluster, "user": name, "namespace": "default"}),
-        ):
-            others = [each for each in config[section] if each["name"] != name]
-            config[section] = [*others, {"name": name, member: entry}]
+        put(config, "users", name, {"client-certificate": str(tls.cert), "client-key": str(tls.key)})
+        put(config, "contexts", name, {"cluster": cluster, "user": name, "namespace": "default"})
 
     change_config(context, change)
     cli.echo(f"user {name} created: use --context={name}, or 'ctl config use-context {name}'")
+    if layout.kubeconfig.exists():
+        change_merged([layout.kubeconfig], change)
+        cli.echo(f"kubectl --kubeconfig={layout.kubeconfig} --context={name} get pods")
+    for trouble in kubectl.add_user(layout, name, tls):
+        cli.echo(f"warning: {trouble}", err=True)
 
 
 config = cli.Group(

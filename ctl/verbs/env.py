@@ -14,6 +14,7 @@ from ctl.lab.settings import read_settings
 def env(context: Context) -> None:
     """Print endpoints and credentials as shell variables: eval "$(ctl env)"; etcdctl get --prefix /registry."""
     layout = context.layout
+    context.note_other_state_dir()
     settings, tls = read_settings(layout), layout.admin_tls()
     store, access = store_access(layout, settings)
     variables = {

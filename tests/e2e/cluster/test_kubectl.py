@@ -323,6 +323,11 @@ def test_events_are_the_same_in_the_order_of_their_seconds(populated: Any, kubec
     assert sorted(map(ageless, ours)) == sorted(map(ageless, theirs))
 
 
+def test_a_new_user_works_with_kubectl(populated: Any, kubectl: Callable[..., Any]) -> None:
+    populated.ctl("config", "add-user", "eve", "--group=guests")
+    assert "[guests system:authenticated]" in kubectl("--context=eve", "auth", "whoami").stdout
+
+
 def test_exec_ends_as_with_kubectl(populated: Any, kubectl: Callable[..., Any]) -> None:
     words = ("exec", "rc/web", "--", "python3", "-c", "print('x'); raise SystemExit(3)")
     ours, theirs = populated.run(*words), kubectl(*words)

@@ -9,22 +9,24 @@ import subprocess
 import sys
 import tempfile
 import threading
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
+from claims import free_port
 
 from control.client.config import read_config
 from control.client.kubeconfig import entries, extension
 from ctl import sudo
 from ctl.config import NoCluster, render_config
 from ctl.context import Context
-from ctl.errors import CtlError
+from ctl.errors import CtlError, Failure
 from ctl.kubeconfig import change, parse, render
 from ctl.lab import kubectl
 from ctl.lab.gateway import decide
 from ctl.lab.layout import Layout
-from ctl.lab.settings import Settings
+from ctl.lab.settings import Settings, write_settings
 from ctl.main import run
 
 KUBECTL = shutil.which("kubectl", path=f"{Path(sys.executable).parent}:{os.environ.get('PATH', '')}")
@@ -93,9 +95,9 @@ def test_up_adds_to_what_others_have_and_purge_takes_back_only_that(home: Path) 
     assert tell(home.parent / "state").endswith(f"(context knarr-2 in {file})")
     assert file.read_text() == text, "twice is once"
     assert list(kubectl.take_back(Layout(home.parent / "state"), is_purged=False)) == []
-    assert file.read_text() == text.replace("current-context: knarr-2", "current-context: ''")
+    assert file.read_text() == text.replace("current-context: knarr-2", "current-context: prod")
     assert list(kubectl.take_back(Layout(home.parent / "state"), is_purged=True)) == []
-    assert file.read_text() == render(parse(THEIRS)).replace("current-context: prod", "current-context: ''")
+    assert file.read_text() == render(parse(THEIRS))
 
 
 def test_a_context_that_its_user_has_changed_stays_so(home: Path) -> None:
@@ -138,6 +140,70 @@ def test_another_cluster_takes_no_ones_place_and_flags_are_remembered(home: Path
     assert "HTTP API is off" in tell(tmp_path / "state", rest=False) and not file.exists()
     file.write_text(THEIRS)
     assert "stays prod" in tell(tmp_path / "state", keep_context=True)
+
+
+def test_clusters_with_the_same_last_name_keep_apart_in_all_files_that_kubectl_merges(
+    home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second, third = (shutil.copytree(tmp_path / "state", tmp_path / name / "k") for name in ("a", "b", "c/b"))
+    tell(first)
+    assert (
+        tell(second)
+        == f"kubectl --context=knarr-b-k get pods (its current context stays knarr-k, the cluster in {first})"
+    )
+    (tmp_path / "front").touch()
+    monkeypatch.setenv("KUBECONFIG", f"{tmp_path}/front:{home}/.kube/config")
+    assert "--context=knarr-b-k-2 get pods (its current context stays knarr-k," in tell(third)
+    assert "current-context" not in read_config(tmp_path / "front")
+
+
+def test_down_goes_back_only_to_a_context_that_up_has_replaced(
+    home: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file, state = home / ".kube/config", tmp_path / "state"
+    file.parent.mkdir(parents=True)
+
+    def current_after_down(edit: Any) -> str:
+        file.write_text(THEIRS)
+        tell(state)
+        tell(state)
+        change(file, edit)
+        assert list(kubectl.take_back(Layout(state), is_purged=True)) == []
+        return str(read_config(file)["current-context"])
+
+    assert current_after_down(lambda config: None) == "prod"
+    assert capsys.readouterr().out == "kubectl's current context is prod again\n"
+    assert current_after_down(lambda config: config.update({"current-context": "chosen"})) == "chosen"
+    assert current_after_down(lambda config: config["contexts"].pop(0)) == ""
+
+
+def test_a_new_user_gets_a_context_that_takes_nobodys_name(home: Path, tmp_path: Path) -> None:
+    file, layout = home / ".kube/config", Layout(tmp_path / "state")
+    file.parent.mkdir(parents=True)
+    file.write_text(THEIRS)
+    write_settings(layout, Settings("node", "127.0.0.1", rest=True))
+    tell(layout.state_dir)
+    for user in ("ann", "prod", "ann"):
+        assert list(kubectl.add_user(layout, user, layout.admin_tls())) == []
+    tell(layout.state_dir)
+    users = {name: said["user"] for name, said in entries(read_config(file), "contexts").items()}
+    assert users == {name: name for name in ("prod", "knarr-2", "ann", "knarr-2-prod")}
+    change(file, lambda config: config.update({"current-context": "ann"}))
+    list(kubectl.take_back(layout, is_purged=True))
+    assert file.read_text() == render(parse(THEIRS))
+
+
+@pytest.mark.parametrize("line", ["status", "down", "image ls", "container ps", "container volume ls"])
+def test_a_second_terminal_learns_whose_the_context_is_and_starts_nothing(
+    home: Path, tmp_path: Path, line: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("ctl.context.RUNTIME_SOCKET", str(tmp_path / "none.sock"))
+    monkeypatch.setattr("ctl.lab.layout.DEFAULT_RUN_DIR", tmp_path / "run")
+    tell(other := (tmp_path / "state").rename(tmp_path / "other"))
+    with suppress(Failure):
+        run(line.split())
+    assert f"the context knarr-other belongs to the cluster in {other}" in capsys.readouterr().err
+    assert not (tmp_path / "state").exists()
 
 
 def test_what_cannot_be_changed_is_left_alone_and_told(home: Path) -> None:
@@ -319,7 +385,7 @@ def test_without_a_local_cluster_the_users_own_config_counts(files: Path) -> Non
 
 
 def test_a_new_cluster_serves_the_http_api_and_an_older_one_stays_as_it_is(tmp_path: Path) -> None:
-    layout, settings = Layout(tmp_path), Settings("node", "127.0.0.1", port_offset=24_100)
+    layout, settings = Layout(tmp_path), Settings("node", "127.0.0.1", port_offset=free_port() - 6443)
     served, why = decide(layout, settings, None)
     assert (served.rest, served.tokens, why) == (True, True, "")
     assert decide(layout, settings, False) == (settings, "")
