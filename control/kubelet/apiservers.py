@@ -40,4 +40,4 @@ def _write(file: Path, text: str) -> None:
         fresh = file.with_suffix(".new")
         fresh.write_text(text)
         fresh.replace(file)
-        log.info("a setting of the cluster has changed", extra={"name": file.name, "value": ",".join(text.split())})
+        log.info("a setting of the cluster has changed", extra={"file": file.name, "value": ",".join(text.split())})
