@@ -12,6 +12,9 @@ from raftstore import limits, membership
 from raftstore.auth.tokens import SIMPLE_TTL_S, SimpleTokens, Tokens
 from raftstore.compactor import ByRevision, Periodic, Policy
 
+PEER_URLS = "peer-urls"
+"""Name of the metadata entry with which a probe sends its sender's peer URLs."""
+
 
 @dataclass(frozen=True)
 class Config:

@@ -44,7 +44,7 @@ class Neighbours:
         around = Surroundings(config, identity, self._unreachable, self.told_removed, self.reported, copy)
         self.peers = Peers(around)
         self._met: dict[MemberId, pb.Member] = {}
-        """Members that have contacted this one but are not in its applied membership yet."""
+        """Members that have contacted this one from peer URLs that its applied membership does not have yet."""
         self._arrived: dict[int, Path] = {}
         """Files of received snapshots by index. Each is deleted once that index is applied, whether or not it was
         installed."""
@@ -54,17 +54,24 @@ class Neighbours:
         """Connect to the members of the applied membership, and to those that were met."""
         check_name(self._config, self._id, self._machine)  # again, since names may come from the log
         members, removed = self._machine.membership.members, self._machine.membership.removed
-        met = [member for id, member in self._met.items() if id not in members and id not in removed]
-        self.peers.use([*members.values(), *met])
+        urls = {id: [*member.peerURLs] for id, member in members.items()}
+        for id, member in list(self._met.items()):
+            if id in removed or {*member.peerURLs} <= {*urls.get(id, ())}:
+                del self._met[id]
+            else:
+                urls[id] = [*dict.fromkeys([*member.peerURLs, *urls.get(id, ())])]
+        self.peers.use(pb.Member(ID=id, peerURLs=known) for id, known in urls.items())
         self._log.alone = members.keys() == {self._id}
 
     def meet(self, id: MemberId, urls: Sequence[str]) -> None:
-        """Learn the peer URLs of a member that is not in the applied membership yet.
+        """Learn the peer URLs of a member that is not in the applied membership yet, or has moved.
 
         It may be the leader, added after everything that is applied here. Without its URLs this member could not
-        answer, and an unanswered leader sends no further entries.
+        answer, and an unanswered leader sends no further entries. A member that has moved may be needed for the
+        majority that records its new URLs.
         """
-        if urls and id not in self._machine.membership.members:
+        link = self.peers.links.get(id)
+        if urls and (link is None or not {*urls} <= {*link.urls}):
             self._met[id] = pb.Member(ID=id, peerURLs=urls)
             self.use_members()
 

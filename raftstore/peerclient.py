@@ -5,7 +5,9 @@ For programs that add and remove machines: they need no access to the data, and 
 
 import asyncio
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from itertools import permutations
 from typing import Any, Self, TypeVar
 
 import grpc
@@ -14,6 +16,7 @@ from knarr.rpc.serving import TLS, open_channel
 from protos.etcd import rpc_pb2 as etcd
 from protos.knarr import raft_pb2 as pb
 from protos.knarr import raft_pb2_grpc as rpc
+from raftstore.config import PEER_URLS
 from raftstore.errors import LeaderChanged, LearnerNotReady, MemberNotFound, NoLeader, NotLeader, Unavailable
 from raftstore.server.errors import from_wire
 
@@ -77,34 +80,36 @@ class Members:
         return self._stubs[url]
 
     async def list(self) -> Sequence[etcd.Member]:
-        """The members, as the one says that has applied most. Raises Unavailable if none answers."""
+        """The members, as the one says that has applied most. Raises Unavailable if none answers.
+
+        The first URL that answers decides which cluster is meant. A member of another one may have got an address.
+        """
         asking = [asyncio.create_task(self._ask(url)) for url in self._urls]
-        known: list[tuple[int, Sequence[etcd.Member]]] = []
         try:
-            while asking:  # once one has answered, the others get a moment, since lost machines never answer
-                patience_s = GLANCE_S if known else None
-                done, _ = await asyncio.wait(asking, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
-                if not done:
+            await asking[0]
+            for answer in asyncio.as_completed(asking):
+                if await answer:
                     break
-                known += [answer for task in done if (answer := task.result()) is not None]
-                asking = [task for task in asking if task not in done]
+            await asyncio.wait(asking, timeout=GLANCE_S)  # only a moment, since lost machines never answer
+            known = [view for task in asking if task.done() and (view := task.result())]
         finally:
             for task in asking:
                 task.cancel()
         if not known:
             raise Unavailable(f"no member of the store answers at {', '.join(self._urls)}")
-        return max(known, key=lambda each: each[0])[1]
+        self._cluster_id = known[0][0].cluster_id
+        newest, _ = max((each for each in known if each[0].cluster_id == self._cluster_id), key=lambda each: each[1])
+        return [etcd.Member.FromString(data) for data in newest.members]
 
-    async def _ask(self, url: str) -> tuple[int, Sequence[etcd.Member]] | None:
-        """How much a member has applied, and the members that it knows."""
+    async def _ask(self, url: str) -> tuple[pb.MembersResponse, int] | None:
+        """The members that one knows, and how much it has applied."""
         try:
             stub = self._stub(url)
-            told = await stub.Members(pb.MembersRequest(), timeout=ANSWER_S)
-            self._cluster_id = told.cluster_id
-            probe = await stub.Probe(pb.ProbeRequest(sender=self._sender), timeout=ANSWER_S)
+            sender = pb.Identity(cluster_id=(await stub.Members(pb.MembersRequest(), timeout=ANSWER_S)).cluster_id)
+            probe = await stub.Probe(pb.ProbeRequest(sender=sender), timeout=ANSWER_S)
+            return await stub.Members(pb.MembersRequest(), timeout=ANSWER_S), probe.applied_index  # not older than that
         except grpc.aio.AioRpcError:
             return None
-        return probe.applied_index, [etcd.Member.FromString(data) for data in told.members]
 
     @property
     def _sender(self) -> pb.Identity:
@@ -116,14 +121,32 @@ class Members:
         return await asyncio.gather(*map(self._report, members))
 
     async def _report(self, member: etcd.Member) -> Report:
-        for url in dict.fromkeys([*member.peerURLs, *self._urls]):  # a member may have moved, and tell it later
-            try:
-                request = pb.ProbeRequest(sender=self._sender, to=member.ID)
-                told = await self._stub(url).Probe(request, timeout=ANSWER_S)
-            except grpc.aio.AioRpcError:
-                continue
-            return Report(member, url, told.leader, told.term, told.applied_index)
-        return Report(member)
+        urls = dict.fromkeys([*member.peerURLs, *self._urls])  # a member may have moved, and tell it later
+        asking = [asyncio.create_task(self._report_at(member, url)) for url in urls]
+        try:
+            for answer in asyncio.as_completed(asking):
+                if report := await answer:
+                    return report
+            return Report(member)
+        finally:
+            for task in asking:
+                task.cancel()
+
+    async def _report_at(self, member: etcd.Member, url: str) -> Report | None:
+        try:
+            told = await self._stub(url).Probe(pb.ProbeRequest(sender=self._sender, to=member.ID), timeout=ANSWER_S)
+        except grpc.aio.AioRpcError:
+            return None
+        return Report(member, url, told.leader, told.term, told.applied_index)
+
+    async def introduce(self, reports: Sequence[Report]) -> None:
+        """Tell the members that answer where the others answer. Two that have both moved cannot find each other."""
+        for moved, other in permutations([each for each in reports if each.url], 2):
+            if moved.url not in moved.member.peerURLs:
+                sender = pb.Identity(cluster_id=self._cluster_id, member_id=moved.member.ID)
+                request = pb.ProbeRequest(sender=sender, to=other.member.ID)
+                with suppress(grpc.aio.AioRpcError):
+                    await self._stub(other.url).Probe(request, timeout=ANSWER_S, metadata=[(PEER_URLS, moved.url)])
 
     async def add_learner(self, url: str) -> etcd.MemberAddResponse:
         """Add a learner that will answer at ``url``. Raises EtcdError."""

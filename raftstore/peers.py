@@ -22,7 +22,7 @@ from knarr.rpc.serving import open_channel
 from protos.etcd.rpc_pb2 import Member as MemberInfo
 from protos.knarr import raft_pb2 as pb
 from protos.knarr import raft_pb2_grpc as rpc
-from raftstore.config import Config
+from raftstore.config import PEER_URLS, Config
 from raftstore.limits import (
     PEER_PATIENCE_S,
     PEER_QUEUE_BYTES_MAX,
@@ -52,8 +52,6 @@ _OPTIONS = [
     ("grpc.http2.max_pings_without_data", 0),
 ]
 
-PEER_URLS = "peer-urls"
-"""Name of the metadata entry with which a probe sends its sender's peer URLs."""
 _STEP = "/knarr.raft.v1.Raft/Step"
 _PROBE_TIMEOUT_S = 5.0
 _FAREWELL_S = 2.0

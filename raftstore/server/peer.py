@@ -12,10 +12,10 @@ import grpc
 from protos.knarr import raft_pb2 as pb
 from protos.knarr import raft_pb2_grpc as rpc
 from raftstore import snapshot
-from raftstore.config import split_urls
+from raftstore.config import PEER_URLS, split_urls
 from raftstore.errors import EtcdError, InvariantBroken
 from raftstore.member import Member
-from raftstore.peers import PEER_URLS, REMOVED, Traffic
+from raftstore.peers import REMOVED, Traffic
 from raftstore.server.errors import refuse
 from raftstore.server.forward import answer, hash_of
 

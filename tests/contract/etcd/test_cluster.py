@@ -540,3 +540,24 @@ def test_a_leader_that_stops_hands_over(cluster: Cluster) -> None:
     assert leader.terminate() == 0
     assert "leads no more" in leader.log and "not taken over" not in leader.log
     assert cluster.await_leader() is not leader
+
+
+async def test_members_that_have_all_moved_go_on_once_they_are_introduced(
+    new_cluster: Callable[..., Cluster], ctl: Callable[..., str]
+) -> None:
+    cluster = new_cluster()
+    await asyncio.to_thread(cluster.start, 2)
+    cluster.stop()
+    for member in cluster.members.values():
+        member.peer_url = f"http://127.0.0.1:{cluster._free_port()}"
+    for member in cluster.members.values():
+        member.start(cluster.initial)
+        await asyncio.to_thread(eventually, member.status, "it answers")
+    urls = [member.peer_url for member in cluster.members.values()]
+    async with Members(urls, None) as members:
+        await members.introduce(await members.reports())
+        await asyncio.to_thread(cluster.await_leader)
+        for report in await members.reports():
+            await members.move(report.member.ID, report.url)
+        assert sorted(url for member in await members.list() for url in member.peerURLs) == sorted(urls)
+    ctl(cluster.endpoints, "put", "after", "1")
