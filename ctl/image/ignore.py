@@ -1,12 +1,18 @@
 """``.dockerignore``: decides which files of a directory are not in the build context. Pure.
 
 Source: the Dockerfile reference, ".dockerignore file". Patterns are those of Go's ``filepath.Match`` with ``**``. The
-last matching one decides, ``!`` includes files again, and a directory stands for all files below it.
+last matching one decides, ``!`` includes files again, and a directory stands for all files below it. As in docker,
+that holds only for a pattern that changed the directory's own verdict: after ``**/*.md``, ``!docs`` includes nothing.
 """
 
+import posixpath
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+
+_CHAR = r"(?:\\.|[^\\\]-])"
+_PART = re.compile(rf"\*\*/?|\[\^?+(?:{_CHAR}(?:-{_CHAR})?)++\]|\\.|.", re.DOTALL)
+"""One part of a pattern: ``**``, a class of characters, an escaped character, or any other."""
 
 
 class IgnoreError(ValueError):
@@ -31,11 +37,13 @@ class Ignore:
         """Whether the file or directory ``path`` (relative, with ``/``) is left out."""
         if not self._rules:
             return False
-        parents = _parents(path)
-        verdict = False
-        for rule in self._rules:
-            if rule.keeps == verdict and any(rule.regex.match(p) for p in parents):
-                verdict = not rule.keeps
+        applied: set[int] = set()  # the rules that changed the verdict of a directory above
+        for step in _parents(path):
+            verdict = False
+            for index, rule in enumerate(self._rules):
+                if index in applied or (rule.keeps == verdict and rule.regex.fullmatch(step)):
+                    applied.add(index)
+                    verdict = not rule.keeps
         return verdict
 
     def prunes(self, directory: str) -> bool:
@@ -51,23 +59,13 @@ def _rule(number: int, line: str) -> _Rule | None:
     if not text or line.startswith("#"):
         return None
     keeps = text.startswith("!")
-    names = _clean(text.removeprefix("!").strip())
-    if not names:
-        return None
+    if text == "!":
+        raise IgnoreError(f'line {number}: "!" needs a pattern after it')
+    pattern = posixpath.normpath(text.removeprefix("!").strip()).lstrip("/")
     try:
-        return _Rule(re.compile(_regex(names), re.DOTALL), tuple(names), keeps)
+        return _Rule(_compile(pattern), tuple(pattern.split("/")), keeps)
     except re.error as err:
-        raise IgnoreError(f'line {number}: "{text}" is not a pattern: {err}') from err
-
-
-def _clean(pattern: str) -> list[str]:
-    done: list[str] = []
-    for name in pattern.split("/"):
-        if name == "..":
-            del done[-1:]
-        elif name not in ("", "."):
-            done.append(name)
-    return done
+        raise IgnoreError(f'line {number}: syntax error in pattern "{text}": {err.msg}') from err
 
 
 def _parents(path: str) -> Sequence[str]:
@@ -78,40 +76,27 @@ def _parents(path: str) -> Sequence[str]:
 def _may_be_below(pattern: Sequence[str], names: Sequence[str]) -> bool:
     """Whether a pattern can match something below a directory."""
     for wanted, name in zip(pattern, names, strict=False):
-        if wanted == "**":
+        if "**" in wanted or "[" in wanted or "\\" in wanted:  # these may stand for a slash
             return True
-        if not re.fullmatch(_component(wanted), name, re.DOTALL):
+        if not _compile(wanted).fullmatch(name):
             return False
-    return len(pattern) > len(names) or "**" in pattern
+    return len(pattern) > len(names)
 
 
-def _regex(names: Sequence[str]) -> str:
-    out = ""
-    for at, name in enumerate(names):
-        last = at == len(names) - 1
-        if name == "**":
-            out += ".*" if last else "(?:.*/)?"
-        else:
-            out += _component(name) + ("" if last else "/")
-    return out + r"\Z"
+def _compile(pattern: str) -> re.Pattern[str]:
+    """Raises re.error."""
+    if re.fullmatch(r"\*\*[^/*?\[\]\\][^*?\[\]\\]*", pattern):  # such as **.md: every path with this end
+        return re.compile(".*" + re.escape(pattern[2:]), re.DOTALL)
+    return re.compile(_PART.sub(_translate, pattern), re.DOTALL)
 
 
-def _component(pattern: str) -> str:
-    out, at = "", 0
-    while at < len(pattern):
-        char = pattern[at]
-        at += 1
-        if char == "*":
-            out += ".*" if pattern[at : at + 1] == "*" else "[^/]*"
-            at += pattern[at : at + 1] == "*"
-        elif char == "?":
-            out += "[^/]"
-        elif char == "[" and (end := pattern.find("]", at + 1)) > 0:
-            body = pattern[at:end]
-            out += "[" + ("^" + body[1:] if body[0] == "^" else body) + "]"
-            at = end + 1
-        else:
-            if char == "\\" and at < len(pattern):
-                char, at = pattern[at], at + 1
-            out += re.escape(char)
-    return out
+def _translate(part: re.Match[str]) -> str:
+    """The regular expression for one part of a pattern. Raises re.error."""
+    text = part[0]
+    if text.startswith("**"):
+        return ".*" if part.end() == len(part.string) else "(?:.*/)?"
+    if text in ("[", "\\"):
+        raise re.error(f'"{text}" is not complete; write "\\{text}" for the character itself')
+    if text.startswith("["):
+        return "[" + re.sub(r"\\(.)|[\[&~|]", lambda char: re.escape(char[1] or char[0]), text[1:])
+    return {"*": "[^/]*", "?": "[^/]"}.get(text) or re.escape(text[-1])

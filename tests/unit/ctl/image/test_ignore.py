@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ctl.image.ignore import Ignore
+from ctl.image.ignore import Ignore, IgnoreError
 
 
 @pytest.mark.parametrize(
@@ -31,7 +31,13 @@ from ctl.image.ignore import Ignore
         (["a/"], "a/b", True),
         (["./a/../b"], "b", True),
         (["a/**"], "a/b/c", True),
-        (["a**b"], "axyb", True),
+        (["a**b"], "axyb", False),
+        (["a**b"], "ax/b", True),
+        (["**.md"], "a/b.md", True),
+        (["**/*.md", "!docs"], "docs/guide.md", True),
+        (["**/*.md", "!docs/**"], "docs/guide.md", False),
+        (["../shared.txt"], "shared.txt", False),
+        (["/../shared.txt"], "shared.txt", True),
         (["[a-c]x"], "bx", True),
         (["[^a]x"], "ax", False),
         (["\\*"], "*", True),
@@ -45,6 +51,12 @@ from ctl.image.ignore import Ignore
 )
 def test_patterns(lines: list[str], path: str, out: bool) -> None:
     assert Ignore(lines).excludes(path) is out
+
+
+@pytest.mark.parametrize("line", ["[a-", "[a-]", "[]", "[^]", "x[", "x\\", "!"])
+def test_a_line_that_is_no_pattern_is_refused_with_its_number(line: str) -> None:
+    with pytest.raises(IgnoreError, match="line 2: "):
+        Ignore(["fine", line])
 
 
 names = st.sampled_from(["a", "b", "ab"])
