@@ -21,6 +21,7 @@ from control.kubelet.apiservers import follow
 from control.kubelet.config import DNS, Node, parse_resolv_conf
 from control.kubelet.csi.mounter import Mounter
 from control.kubelet.csi.plugins import Plugins
+from control.kubelet.deviceplugins import DevicePlugins
 from control.kubelet.devices import Devices
 from control.kubelet.housekeeping.settings import DEFAULTS, Settings, add_housekeeping_flags, read_settings
 from control.kubelet.housekeeping.thresholds import SettingError
@@ -184,9 +185,9 @@ def _settings(args: argparse.Namespace) -> Settings:
 def prepare(root: Path) -> None:
     """Make the kubelet's directories. Only root may read ``pods``, since it holds secrets.
 
-    The manifests of storage drivers mount those of the plugins, and expect that they exist.
+    The manifests of drivers mount those of the plugins, and expect that they exist.
     """
-    for name in ("pods", "logs", "plugins", "plugins_registry"):
+    for name in ("pods", "logs", "plugins", "plugins_registry", "device-plugins"):
         (root / name).mkdir(parents=True, exist_ok=True)
     (root / "pods").chmod(0o700)
 
@@ -234,6 +235,7 @@ async def services(
                     http=http,
                     mounter=Mounter(client, args.node_name, plugins, root / "pods", stages),
                     devices=Devices(client, plugins, root / "pods"),
+                    device_plugins=DevicePlugins(root / "device-plugins", root / "pods"),
                     service_list=informer.list,
                     runtime_name=version.runtime_name,
                     dead=settings.dead,
