@@ -69,6 +69,18 @@ class Machine:
         """Start it again, with its files. Its cluster is not started."""
         self._lab.revive(self.name)
         self._here = self._lab.machines()[self.name]
+        self.address = self._here.address
+
+    def move(self, host: int) -> None:
+        """Take its address away, and give it another one of the link, as DHCP does."""
+        self.address = f"{NETWORK}.{host}"
+        self.run("sh", "-ec", f"ip address flush dev eth0; ip address add {self.address}/24 dev eth0")
+        self.run("ip", "route", "add", "default", "via", self._lab.switch.address, check=False)
+
+    def add_card(self) -> None:
+        """Give it a second card with the default route, as Vagrant does: all have one address there, and no link."""
+        card = "ip link add nat0 up type veth peer name nat1; ip link set nat1 up; ip address add 10.0.2.15/24 dev nat0"
+        self.run("sh", "-ec", f"{card}; ip route replace default via 10.0.2.2")
 
 
 class Machines:

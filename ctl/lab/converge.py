@@ -11,7 +11,7 @@ from ctl.lab.errors import ComponentFailed, LabError, NotWritable
 from ctl.lab.layout import Layout
 from ctl.lab.mirror import write_registries
 from ctl.lab.nodes import nodes
-from ctl.lab.patience import patiently
+from ctl.lab.patience import patiently, waiting_for
 from ctl.lab.ports import check_room
 from ctl.lab.reservations import reserve
 from ctl.lab.settings import Settings, read_settings, write_settings
@@ -158,7 +158,8 @@ async def _healthy_or_ended(mine: processes.Running, layout: Layout, log: Path, 
 async def _healthy(component: Component, layout: Layout, log: Path, since: int) -> None:
     try:
         healthy = health.wait_until_healthy(component, layout)
-        await patiently(healthy, lambda: processes.find(component, layout), HEALTH_DEADLINE_S)
+        with waiting_for(f"{component.name} to become healthy", log):
+            await patiently(healthy, lambda: processes.find(component, layout), HEALTH_DEADLINE_S)
     except TimeoutError:
         what = f"was not healthy after {HEALTH_DEADLINE_S:.0f} s"
         raise ComponentFailed(component.name, what, log, processes.log_tail(log, since)) from None

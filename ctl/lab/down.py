@@ -45,6 +45,7 @@ def down(context: Context, purge: bool) -> None:
             raise NotRoot("ctl down")
         if purge:
             _check_purge(layout)
+        supervision.interrupt(layout)
         with exclusive(layout):
             stopped = bring_down(layout, cli.echo, keep=not purge)
     for trouble in kubectl.take_back(layout, is_purged=purge):

@@ -65,6 +65,11 @@ class Layout:
         return self.state_dir / "apiservers"
 
     @property
+    def lan(self) -> Path:
+        """The cluster's range for load balancers, once somebody has changed it. The kubelet writes it."""
+        return self.state_dir / "load-balancer-range"
+
+    @property
     def environment(self) -> Path:
         """Environment variables of the components when the machine boots."""
         return self.state_dir / "environment.json"

@@ -8,15 +8,16 @@ from typing import TYPE_CHECKING
 from control.api.errors import NotFound
 from control.api.nodes import CONTROL_PLANE
 from control.client import Client
-from ctl.lab import supervision
+from ctl.lab import servers, supervision
 from ctl.lab.components import components, store
 from ctl.lab.errors import LabError
 from ctl.lab.invitation import SETTINGS, SETTINGS_NAMESPACE, shared, write_shared
 from ctl.lab.layout import PEER, Layout
 from ctl.lab.lock import exclusive
+from ctl.lab.patience import waiting_for
 from ctl.lab.pki import ensure_pki
 from ctl.lab.ports import check_ports
-from ctl.lab.servers import api_server_of
+from ctl.lab.servers import api_server_of, peer_of
 from ctl.lab.settings import Settings, write_settings
 from ctl.lab.upgrade import renew
 from protos.k8s import core_v1_pb2 as core
@@ -32,6 +33,7 @@ LEADER_S = 300.0
 CATCH_UP_S = 300.0
 """How long a new member may take to copy the store."""
 RETRY_S = 1.0
+IF_MOVED = ". If a control plane has a new address, run 'ctl up --control-plane-ip ADDRESS' here"
 
 
 def connect(layout: Layout, settings: Settings) -> "Members | Planes":
@@ -44,9 +46,10 @@ def connect(layout: Layout, settings: Settings) -> "Members | Planes":
 
 
 def own_members(layout: Layout, settings: Settings) -> Members:
-    """The members of a store of our own."""
-    others = [word.partition("=")[2] for word in settings.members.split(",")]
-    return Members([settings.store_peer, *(url for url in others if url != settings.store_peer)], layout.tls(PEER))
+    """The members of a store of our own, at the addresses that they had at first and at those of now."""
+    at_first = [word.partition("=")[2] for word in settings.members.split(",")]
+    now = map(peer_of, servers.api_servers(layout, settings))
+    return Members([*dict.fromkeys([settings.store_peer, *now, *at_first])], layout.tls(PEER))
 
 
 def named(members: Iterable["Member"]) -> str:
@@ -130,15 +133,15 @@ async def publish(layout: Layout, settings: Settings, without: str = "") -> bool
 
     Returns False if there is no list, since the cluster has never been on several machines.
     """
-    servers = [settings.at(settings.node_ip, "apiserver")]
+    addresses = [settings.at(settings.node_ip, "apiserver")]
     if settings.members:
         async with connect(layout, settings) as members:
             try:
-                servers = api_servers(each for each in await members.list() if each.name != without)
+                addresses = api_servers(each for each in await members.list() if each.name != without)
             except errors.EtcdError as err:
                 raise LabError(str(err)) from err
     async with _api(layout, settings) as client:
-        data = write_shared(shared(settings, ",".join(servers)))
+        data = write_shared(shared(settings, ",".join(addresses)))
         try:
             await client.patch(core.ConfigMap, SETTINGS, {"data": data}, SETTINGS_NAMESPACE)
         except NotFound:
@@ -164,29 +167,36 @@ async def settle_own(layout: Layout, settings: Settings, say: Callable[[str], No
 
     Returns whether it is a voter only since now. Waits for the other members if there is no leader. Raises LabError.
     """
-    end = asyncio.get_running_loop().time() + LEADER_S
-    is_told = False
     async with own_members(layout, settings) as members:
+        own = await _with_leader(members, settings, say)
+        try:
+            if [*own.peerURLs] != [settings.store_peer]:
+                await members.move(own.ID, settings.store_peer)
+            if own.isLearner:
+                with waiting_for(f"a copy of the store, which the others send to {settings.store_peer}"):
+                    await members.promote(own.ID, CATCH_UP_S)
+        except errors.EtcdError as err:
+            raise LabError(f"this machine's member of the store cannot take part: {err}") from err
+    return own.isLearner
+
+
+async def _with_leader(members: Members, settings: Settings, say: Callable[[str], None]) -> "Member":
+    """This machine's member, as soon as the store has a leader. Raises LabError."""
+    end, is_told = asyncio.get_running_loop().time() + LEADER_S, False
+    with waiting_for("a leader of the store"):
         while True:
             reports = await _reports(members)
             own = next((each for each in reports if each.url == settings.store_peer), None)
             if own is not None and leader_of(reports) is not None:
-                break
-            silent = [each.member.name for each in reports if not each.url]
+                return own.member
+            silent = " and ".join(each.member.name for each in reports if not each.url)
             if asyncio.get_running_loop().time() >= end:
-                raise LabError(f"the store has no leader, because {' and '.join(silent)} do not answer")
+                raise LabError(f"the store has no leader: there is no answer from {silent or 'its members'}")
             if silent and not is_told:
-                say(f"waiting for the store's other members: run 'ctl up' on {' and '.join(silent)}, too")
+                say(f"waiting for the store's other members: run 'ctl up' on {silent}, too{IF_MOVED}")
                 is_told = True
+            await members.introduce(reports)
             await asyncio.sleep(RETRY_S)
-        try:
-            if [*own.member.peerURLs] != [settings.store_peer]:
-                await members.move(own.member.ID, settings.store_peer)
-            if own.member.isLearner:
-                await members.promote(own.member.ID, CATCH_UP_S)
-            return own.member.isLearner
-        except errors.EtcdError as err:
-            raise LabError(f"this machine's member of the store cannot take part: {err}") from err
 
 
 async def _reports(members: Members) -> Sequence[Report]:

@@ -1,15 +1,21 @@
-"""Waits for a component while it works, however slow the machine is."""
+"""Waits for a component while it works, however slow the machine is, and says what takes long."""
 
 import asyncio
-from collections.abc import Callable, Coroutine
+import threading
+import time
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
+from pathlib import Path
 from typing import Any, TypeVar
 
-from ctl.lab.processes import Process
+from ctl.cli import echo
+from ctl.lab.processes import Process, log_size, log_tail
 from ctl.supervisor import children, rules
 
 T = TypeVar("T")
 
 LOOK_INTERVAL_S = 2.0
+REMINDER_S = 25.0
 
 
 async def patiently(work: Coroutine[Any, Any, T], process: Callable[[], Process | None], deadline_s: float) -> T:
@@ -31,3 +37,21 @@ async def patiently(work: Coroutine[Any, Any, T], process: Callable[[], Process 
     finally:
         task.cancel()
         await asyncio.wait([task])
+
+
+@contextmanager
+def waiting_for(what: str, log: Path | None = None) -> Iterator[None]:
+    """Say on stderr what the block waits for, again and again while it takes long, with the last line of ``log``."""
+    began, done = time.monotonic(), threading.Event()
+    since = log_size(log) if log else 0
+
+    def remind() -> None:
+        while not done.wait(REMINDER_S):
+            last = "".join(f"; its log says: {line}" for line in (log_tail(log, since) if log else [])[-1:])
+            echo(f"waiting for {what} ({time.monotonic() - began:.0f} s){last}", err=True)
+
+    threading.Thread(target=remind, name="reminder", daemon=True).start()
+    try:
+        yield
+    finally:
+        done.set()

@@ -21,7 +21,8 @@ def client_of(layout: Layout, settings: Settings, **options: Any) -> "Client":
 
         tls = layout.admin_tls()
         return Client("", login=Login(settings.joined, ca=tls.ca, cert=tls.cert, key=tls.key), **options)
-    return Client(settings.address("apiserver"), tls=layout.admin_tls(), **options)
+    more = layout.servers if settings.joined else None
+    return Client(settings.address("apiserver"), tls=layout.admin_tls(), more_servers=more, **options)
 
 
 def store_access(layout: Layout, settings: Settings) -> "tuple[list[str], TLS | None]":
@@ -53,3 +54,9 @@ def api_server_of(url: str) -> str:
     place = urlsplit(url)
     host, port = place.hostname or "", (place.port or 0) - PORTS["store-peer"] + PORTS["apiserver"]
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def peer_of(server: str) -> str:
+    """The peer URL of the member beside the API server with this address. Pure."""
+    host, _, port = server.rpartition(":")
+    return f"https://{host}:{int(port) - PORTS['apiserver'] + PORTS['store-peer']}"

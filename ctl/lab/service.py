@@ -1,5 +1,4 @@
-"""The start and stop commands of the systemd unit: ``python -m ctl.lab.service start|stop STATE_DIR``. See
-``ctl.lab.boot``.
+"""What systemd (see ``ctl.lab.boot``) and the supervisor run: ``python -m ctl.lab.service start|stop|follow DIR``.
 
 systemd passes the pid of the unit's main process, the supervisor, in MAINPID.
 """
@@ -40,16 +39,23 @@ def stop(layout: Layout) -> None:
             bring_down(layout, print)
 
 
+def follow(layout: Layout) -> None:
+    """Go on with the machine's new address, or the cluster's new range for load balancers."""
+    with exclusive(layout):
+        if supervision.running(layout):  # else 'ctl down' had the lock
+            bring_up(layout, settle(layout), print)
+
+
 def _is_supervisor_there() -> bool:
     pid = os.environ.get("MAINPID", "")
     return pid.isdigit() and identify(int(pid)) is not None
 
 
 def main() -> None:
-    """Run the start or stop command."""
+    """Run one of the commands."""
     action, state_dir = sys.argv[1:]
     try:
-        {"start": start, "stop": stop}[action](Layout(Path(state_dir)))
+        {"start": start, "stop": stop, "follow": follow}[action](Layout(Path(state_dir)))
     except BaseException as err:  # the edge: every failure becomes one line and an exit code
         sys.exit(report(err))
 

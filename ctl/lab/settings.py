@@ -4,11 +4,13 @@ import json
 import re
 import socket
 from collections.abc import Callable, Container
+from contextlib import suppress
 from dataclasses import asdict, dataclass, fields, replace
-from ipaddress import ip_address, ip_network
+from ipaddress import IPv4Network, ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from ctl.lab.addresses import cards, is_local, source_for
 from ctl.lab.errors import LabError
 from ctl.lab.layout import ETCD, STORE_CLIENT, Layout
 from ctl.lab.lock import claim
@@ -51,6 +53,10 @@ class Settings:
     node_ip: str
     port_offset: int = 0
     network: int = 0
+    card: str = ""
+    """The network card with ``node_ip``. When the machine loses that address, it takes the card's next one."""
+    moved_from: str = ""
+    """The former addresses of this machine, comma-separated, until all other machines know the new one."""
     rest_step: int = 0
     api_step: int = 0
     """What is added to the ports of the HTTP API and of the gRPC API, if a cluster whose offset differs by 1,000 has
@@ -232,7 +238,8 @@ def read_settings(layout: Layout) -> Settings:
         raise LabError(f"no cluster was ever up in {layout.state_dir}: start one with 'ctl up' as root") from None
     except (ValueError, TypeError) as err:
         raise LabError(
-            f"{layout.settings} is damaged ({err}): remove it, and give 'ctl up' again the flags of its first time"
+            f"{layout.settings} is damaged ({err}): correct it by hand. If the cluster has no other machines, you can "
+            "also remove it, and give 'ctl up' again the flags of its first time"
         ) from err
 
 
@@ -269,14 +276,53 @@ def settle(layout: Layout, **asked: Any) -> Settings:
     if asked.get("hollow") == 0 < settings.hollow and layout.run.exists():
         raise LabError(f"there are {settings.hollow} hollow nodes: take the cluster down first ('ctl down')")
     is_placed = is_stored and asked.get("port_offset") in (None, settings.port_offset)
+    if asked.get("network") not in (None, settings.network) and (settings.joined or layout.servers.exists()):
+        raise LabError(f"all machines of this cluster use --network {settings.network}: one alone cannot change it")
+    settings = _located(layout, _as_published(layout, settings), asked.pop("node_ip", None))
     settings = replace(settings, **{key: value for key, value in asked.items() if value is not None})
     if not is_placed:
         settings = beside(settings, offsets(but=layout.settings))
     settings = replace(settings, tokens=settings.tokens or settings.rest)
-    # Without a network, the address was a loopback one. A cluster that runs keeps it.
-    if not _is_local(settings.node_ip) or (ip_address(settings.node_ip).is_loopback and not layout.run.exists()):
-        settings = replace(settings, node_ip=node_address())
     return check(settings)
+
+
+def _as_published(layout: Layout, settings: Settings) -> Settings:
+    """The settings with what the kubelet has heard from the cluster since they were stored."""
+    with suppress(OSError):
+        settings = replace(settings, lan=layout.lan.read_text())
+    if settings.joined and not settings.is_guest and not layout.run.exists():  # running components read the file
+        with suppress(OSError):
+            settings = replace(settings, joined=",".join(layout.servers.read_text().split()) or settings.joined)
+    return settings
+
+
+def _located(layout: Layout, settings: Settings, asked: str | None) -> Settings:
+    """The settings with the address that this machine has now, or with ``asked``."""
+    before, has_others = settings.node_ip, bool(settings.joined) or layout.servers.exists()
+    address = asked or _address_now(settings, has_others, layout.run.exists())
+    card = next((name for each, name in cards().items() if str(each.ip) == address), settings.card)
+    now = replace(settings, node_ip=address, card=card)
+    if address == before:
+        return now
+    former = [each for each in (*settings.moved_from.split(","), before) if each not in ("", address)]
+    members = settings.members.replace(f"={settings.store_peer}", f"={now.store_peer}")
+    return replace(now, members=members, moved_from=",".join(former) if has_others else "")
+
+
+def _address_now(settings: Settings, has_others: bool, is_running: bool) -> str:
+    """The stored address while the machine has it, or else the next one of its card.
+
+    Other machines may not reach another card, so only a machine without others takes that of its default route.
+    """
+    if ip_address(settings.node_ip).is_loopback:  # it had no network; a cluster that runs keeps the address
+        return settings.node_ip if is_running else node_address()
+    if is_local(settings.node_ip):
+        return settings.node_ip
+    on_card = [each for each, name in cards().items() if name == settings.card]
+    if on_card:
+        return str(max(on_card, key=lambda each: ip_address(settings.node_ip) in each.network).ip)
+    has_card = any(name == settings.card for _, name in socket.if_nameindex())
+    return settings.node_ip if has_others and has_card else source_for(settings.node_ip)
 
 
 def beside(settings: Settings, others: Container[int]) -> Settings:
@@ -314,7 +360,7 @@ def check(settings: Settings) -> Settings:
     if settings.nodes > 1 and not settings.began_here:
         raise LabError("this machine has joined a cluster: it is one node, and takes no --nodes")
     try:
-        ip_network(settings.lan or "192.0.2.0/24")
+        IPv4Network(settings.lan or "192.0.2.0/24")
     except ValueError as err:
         raise LabError(f"--load-balancer-range {settings.lan} is no range of addresses: {err}") from err
     if not 1 <= settings.nodes <= NODES_MAX:
@@ -367,26 +413,11 @@ def free_network(
 
 def node_address() -> str:
     """The address from which this host reaches others, by its routing table; 127.0.0.1 without a route."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        try:
-            probe.connect(("192.0.2.1", 9))  # TEST-NET-1; a datagram socket's connect sends nothing
-            return str(probe.getsockname()[0])
-        except OSError:
-            return "127.0.0.1"
+    return source_for("192.0.2.1")  # TEST-NET-1, which only a default route leads to
 
 
 def own_address(text: str) -> str:
     """An address of this machine, as a user writes it. Raises ValueError."""
-    if not _is_local(str(ip_address(text))):
+    if not is_local(str(ip_address(text))):
         raise ValueError(f"{text} is no address of this machine: 'ip address' shows those that it has")
     return text
-
-
-def _is_local(address: str) -> bool:
-    family = socket.AF_INET6 if ip_address(address).version == 6 else socket.AF_INET
-    with socket.socket(family, socket.SOCK_DGRAM) as probe:
-        try:
-            probe.bind((address, 0))
-        except OSError:
-            return False
-    return True

@@ -18,6 +18,7 @@ from ctl.lab import boot, processes
 from ctl.lab.components import Component, Probe
 from ctl.lab.errors import LabError
 from ctl.lab.layout import Layout
+from ctl.lab.patience import waiting_for
 from ctl.lab.settings import Settings
 from ctl.supervisor.children import writable
 
@@ -140,11 +141,9 @@ def fork_server(wanted: Sequence[Component]) -> list[str]:
 
 def warm(layout: Layout, absent: Sequence[Component]) -> None:
     """Let the supervisor prepare to start these components as forks of one process, if they are many."""
-    if len(absent) >= FORKED_MIN and (connection := _connect(layout, ANSWER_S)) is not None:
-        question = {"do": "warm", "argv": fork_server(absent), "env": processes.environment()}
-        with suppress(LabError):  # a supervisor of an older version cannot; then each starts by itself
-            connection.ask(question, WARM_S)
-        connection.close()
+    if len(absent) >= FORKED_MIN:
+        with waiting_for("Python to load the components"):
+            _tell(layout, {"do": "warm", "argv": fork_server(absent), "env": processes.environment()}, WARM_S, ANSWER_S)
 
 
 def launch(component: Component, layout: Layout, patience_s: float = 0.0) -> processes.Running:
@@ -208,6 +207,33 @@ def keep(layout: Layout, settings: Settings, wanted: Sequence[Component]) -> Non
         raise LabError(f"the supervisor does not answer: see {layout.log(NAME)}")
     connection.ask(told)
     connection.close()
+
+
+def expect(layout: Layout, settings: Settings) -> None:
+    """Tell the supervisor the address and the range with which all components run, so that it notices a change."""
+    program = [sys.executable, "-P", "-m", "ctl.lab.service", "follow", str(layout.state_dir.absolute())]
+    expected = {
+        "address": settings.node_ip,
+        "file": str(layout.lan.absolute()),
+        "content": settings.lan,
+        "is_due": bool(settings.moved_from),
+        "argv": program if settings.restart else [],
+        "env": processes.environment(),
+    }
+    _tell(layout, {"do": "expect", **expected})
+
+
+def interrupt(layout: Layout) -> None:
+    """End the supervisor's attempt to follow a change. It holds the lock, and a user's command comes first."""
+    _tell(layout, {"do": "interrupt"})
+
+
+def _tell(layout: Layout, question: Mapping[str, Any], timeout_s: float = ANSWER_S, patience_s: float = 0.0) -> None:
+    """Send a request that a cluster can do without. The supervisor of an older version does not know it."""
+    if (connection := _connect(layout, patience_s)) is not None:
+        with suppress(LabError):
+            connection.ask(question, timeout_s)
+        connection.close()
 
 
 def history(layout: Layout) -> dict[str, dict[str, Any]]:

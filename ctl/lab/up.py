@@ -6,6 +6,8 @@ import os
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import aclosing, contextmanager, suppress
+from dataclasses import replace
+from ipaddress import IPv4Address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -20,7 +22,8 @@ from ctl.doctor.command import warn
 from ctl.durations import parse_duration
 from ctl.errors import CtlError
 from ctl.image.spread import catch_up
-from ctl.lab import boot, foreign, gateway, kubectl, members, supervision, wireguard
+from ctl.lab import boot, foreign, gateway, kubectl, members, moving, supervision, wireguard
+from ctl.lab.addresses import reachable
 from ctl.lab.clusterlock import alone
 from ctl.lab.components import Component, apiserver, components, kubelet, runtime, store
 from ctl.lab.converge import HEALTH_DEADLINE_S, Say, converge, missing, prepare
@@ -33,13 +36,13 @@ from ctl.lab.filters import warned_of
 from ctl.lab.layout import Layout
 from ctl.lab.lock import exclusive
 from ctl.lab.nodes import Node, nodes
-from ctl.lab.patience import patiently
+from ctl.lab.patience import patiently, waiting_for
 from ctl.lab.pki import ensure_key, ensure_pki, protect
 from ctl.lab.ports import check_network, check_room
 from ctl.lab.processes import find, log_tail
 from ctl.lab.room import check_ranges
-from ctl.lab.servers import client_of
-from ctl.lab.settings import Settings, settle
+from ctl.lab.servers import api_servers, client_of
+from ctl.lab.settings import Settings, own_address, settle, write_settings
 from ctl.lab.upgrade import outdated, renew
 from raftstore.errors import EtcdError
 
@@ -79,6 +82,18 @@ def age(text: str) -> str:
     help="Number of further nodes that run no containers, for tests of schedulers and operators; default none.",
 )
 @cli.option("--node-name", metavar="NAME", help="Name of the node; default this host's.")
+@cli.option(
+    "--node-ip",
+    type=own_address,
+    metavar="ADDRESS",
+    help="Address of this machine for other machines; default that of its default route.",
+)
+@cli.option(
+    "--control-plane-ip",
+    type=IPv4Address,
+    metavar="ADDRESS",
+    help="New address of a control plane, if this machine finds none where they were.",
+)
 @cli.option(
     "--load-balancer-range",
     "lan",
@@ -162,13 +177,21 @@ def up(
     if os.geteuid() != 0:
         raise NotRoot("ctl up")
     files = etcd.taken_out(asked)
+    control_plane_ip = asked.pop("control_plane_ip")
     asked["runtime"] = foreign.chosen(layout, context.runtime_flag)
     etcd.check_choice(layout, asked["store"])
     chosen = settle(layout, **asked)  # reports wrong flags before anything is created
+    if why := moving.lan_objection(layout, chosen):
+        if asked["lan"] is not None:
+            raise LabError(why)
+        cli.echo(f"warning: {why}", err=True)  # the machine is in another network now
+    if control_plane_ip:
+        moving.add_control_plane(layout, str(control_plane_ip))
     if chosen.runtime:
         foreign.check(chosen.runtime)
     if chosen.store:
         mark.check(layout, chosen, files)
+    supervision.interrupt(layout)
     with warned_of(layout), exclusive(layout):
         settings, obstacle = gateway.decide(layout, settle(layout, **asked), asked["rest"])
         check_ranges(layout, settings)
@@ -178,6 +201,8 @@ def up(
             if files and find(api := apiserver(layout, settings), layout):  # it has read the old ones
                 asyncio.run(renew(layout, settings, [api], cli.echo))
             changed = bring_up(layout, settings, cli.echo)
+        if asked["lan"] is not None and not settings.joined:
+            asyncio.run(moving.share_lan(layout, settings))
     if changed:
         _tell(layout, settings, time.monotonic() - began)
     else:
@@ -227,6 +252,7 @@ def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Compone
     """
     if settings.wireguard:
         wireguard.check_kernel()
+    moving.make_way(layout, settings, say)
     wanted = components(layout, settings)
     absent = missing(layout, wanted)
     if old is None and (old := outdated(layout, wanted)):
@@ -237,6 +263,8 @@ def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Compone
         check_network(runtime(layout, settings, nodes(settings)[0]))
     if absent:
         warn(layout, settings)
+    if settings.joined and (servers := api_servers(layout, settings)) and not reachable(servers):
+        say(f"waiting for an API server at {', '.join(servers)}: run 'ctl up' there, too{members.IF_MOVED}")
     try:
         prepare(layout, settings)
         with supervision.present(layout):
@@ -262,6 +290,7 @@ def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Compone
                 (layout.pki / name).unlink(missing_ok=True)
             write_configs(layout, settings)
             supervision.keep(layout, settings, wanted)
+            supervision.expect(layout, _arrived(layout, settings, say))
     except* LabError as group:
         raise LabError("; ".join(str(err) for err in group.exceptions)) from group
     except* OSError as group:
@@ -269,6 +298,17 @@ def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Compone
         assert isinstance(cause, OSError)
         raise NotWritable(layout.state_dir, cause) from group
     return bool(absent or old)
+
+
+def _arrived(layout: Layout, settings: Settings, say: Say) -> Settings:
+    """Tell the other machines this one's new address. Returns the settings, without the former ones if all know."""
+    if not settings.moved_from:
+        return settings
+    if not settings.joined and (silent := asyncio.run(moving.tell_nodes(layout, settings))):
+        say(f"no answer from {' and '.join(silent)}: the supervisor goes on telling them this machine's new address")
+        return settings
+    write_settings(layout, settings := replace(settings, moved_from=""))
+    return settings
 
 
 def write_configs(layout: Layout, settings: Settings) -> None:
@@ -351,7 +391,8 @@ async def wait_for_node(layout: Layout, settings: Settings, node: Node, since_s:
         try:
             agent = kubelet(layout, settings, node)
             ready = _until_ready(client, node.name, since_s)
-            await patiently(ready, lambda: find(agent, layout), HEALTH_DEADLINE_S)
+            with waiting_for(f"node {node.name} to become Ready", layout.log(node.kubelet)):
+                await patiently(ready, lambda: find(agent, layout), HEALTH_DEADLINE_S)
         except (TimeoutError, errors.ApiError) as err:
             why = f": {err}" if str(err) else f" after {HEALTH_DEADLINE_S:.0f} s"
             log = layout.log(node.kubelet)

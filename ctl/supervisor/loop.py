@@ -18,6 +18,7 @@ import time
 from contextlib import suppress
 
 from ctl.supervisor import children, logs, probe, rules
+from ctl.supervisor.follower import Follower
 from ctl.supervisor.forks import ForkServer
 from ctl.supervisor.part import Part, end_of, reason_of
 from ctl.supervisor.state import Child, Request, unknown
@@ -89,6 +90,7 @@ class Supervisor:
         self.backup_at = time.monotonic() + BACKUP_LOOK_S
         self.look_at = NEVER
         """When to look for answers."""
+        self.follower = Follower(self.reap)
         self.slowness = 1.0
         """See ``rules.slowness``."""
         self.forks: ForkServer | None = None
@@ -131,6 +133,7 @@ class Supervisor:
             self.look_at,
             self.news_at,
             self.backup_at,
+            self.follower.look_at,
             *(child.starts_at for child in self.children.values() if child.starts_at is not None),
         ]
 
@@ -151,6 +154,8 @@ class Supervisor:
         if self.backup_at <= now:
             self.backup_at = now + BACKUP_LOOK_S
             self.back_up()
+        if self.follower.look_at <= now:
+            self.follower.look(now)
         if self.probe_at <= now:
             self.probe_at = now + PROBE_INTERVAL_S
             self.ask(now)
@@ -447,6 +452,18 @@ class Supervisor:
             return
         child.part.env = children.environment(pid) or child.part.env
         child.log_size = children.size_of(child.part.log)
+
+    def do_expect(self, request: Request, told: dict[str, Any]) -> bool:
+        """Follow changes of this address and this file from now on."""
+        self.follower.expect(told)
+        request.answer({})
+        return False
+
+    def do_interrupt(self, request: Request, told: dict[str, Any]) -> bool:
+        """Give way to a command."""
+        self.follower.interrupt()
+        request.answer({})
+        return False
 
     def do_status(self, request: Request, told: dict[str, Any]) -> bool:
         """Report what happened to each component."""

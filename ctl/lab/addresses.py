@@ -1,0 +1,86 @@
+"""The IPv4 addresses, network cards and gateways of this machine, and whether it reaches a port of another."""
+
+import socket
+import struct
+from collections.abc import Iterable, Mapping
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network, ip_address
+from pathlib import Path
+
+from knarr.linux.netlink import NLM_F_DUMP, Netlink, Request, parse_attrs
+
+RTM_GETADDR, IFA_LOCAL = 22, 2
+IFADDRMSG = struct.Struct("=BBBBi")  # family, prefix length, flags, scope, index of the device
+CONNECT_S = 5.0
+
+
+def cards() -> dict[IPv4Interface, str]:
+    """The addresses that other machines may use, each with the name of its network card."""
+    with Netlink() as kernel:
+        dump = Request(RTM_GETADDR, NLM_F_DUMP, IFADDRMSG.pack(socket.AF_INET, 0, 0, 0, 0), "list the addresses")
+        messages = kernel.request(dump)
+    names, addresses = dict(socket.if_nameindex()), {}
+    for message in messages:
+        _, length, _, _, index = IFADDRMSG.unpack_from(message.payload)
+        address = IPv4Interface((parse_attrs(message.payload[IFADDRMSG.size :])[IFA_LOCAL], length))
+        if index in names and not (address.is_loopback or address.is_link_local or names[index].startswith("knarr")):
+            addresses[address] = names[index]
+    return addresses
+
+
+def gateways() -> set[IPv4Address]:
+    """The routers in the main routing table."""
+    rows = [line.split() for line in Path("/proc/net/route").read_text().splitlines()[1:]]
+    return {IPv4Address(socket.ntohl(int(row[2], 16))) for row in rows if int(row[2], 16)}
+
+
+def source_for(host: str) -> str:
+    """The address from which this machine reaches ``host``, by its routing table; 127.0.0.1 without a route."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        try:
+            probe.connect((host, 9))  # a datagram socket's connect sends nothing
+            return str(probe.getsockname()[0])
+        except OSError:
+            return "127.0.0.1"
+
+
+def is_local(address: str) -> bool:
+    """Whether this machine has ``address``."""
+    family = socket.AF_INET6 if ip_address(address).version == 6 else socket.AF_INET
+    with socket.socket(family, socket.SOCK_DGRAM) as probe:
+        try:
+            probe.bind((address, 0))
+        except OSError:
+            return False
+    return True
+
+
+def reachable(places: Iterable[str]) -> list[str]:
+    """Those of ``places``, each HOST:PORT, that accept a TCP connection. All are tried at the same time."""
+    from concurrent.futures import ThreadPoolExecutor
+
+    def accepts(place: str) -> bool:
+        host, _, port = place.rpartition(":")
+        try:
+            socket.create_connection((host.strip("[]"), int(port)), CONNECT_S).close()
+        except OSError:
+            return False
+        return True
+
+    places = list(places)
+    with ThreadPoolExecutor(max(len(places), 1)) as pool:
+        return [place for place, is_open in zip(places, pool.map(accepts, places), strict=True) if is_open]
+
+
+def objection(lan: IPv4Network, own: Iterable[IPv4Interface], taken: Mapping[IPv4Address, str]) -> str:
+    """Why services cannot have the addresses of ``lan``; empty if they can. Pure.
+
+    ``own``: the addresses of this machine. ``taken``: further addresses, each with its owner.
+    """
+    networks = {address.network: None for address in own}
+    for address, owner in {**{address.ip: "this machine" for address in own}, **taken}.items():
+        if address in lan:
+            return f"contains {address}, the address of {owner}: choose a smaller range, which nobody else uses"
+    if not any(lan.subnet_of(network) for network in networks):
+        choice = " or ".join(map(str, networks)) or "its network, once it has one"
+        return f"is on no network of this machine: choose free addresses of {choice}"
+    return ""

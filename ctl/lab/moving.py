@@ -1,0 +1,122 @@
+"""Follows a new address of this machine, and a new range for load balancers, while pods go on.
+
+``settle`` chooses the new settings. This module stops the components that have the old ones, and tells the nodes where
+their control plane is now. The supervisor starts it all by ``ctl.lab.service`` when it notices a change.
+"""
+
+import asyncio
+from contextlib import suppress
+from dataclasses import replace
+from ipaddress import IPv4Address, IPv4Network
+from typing import Any
+
+from control.api import apiservers
+from control.api.errors import NotFound
+from control.api.nodes import HOLLOW, is_ours, machine_of
+from ctl.lab import addresses, processes, supervision
+from ctl.lab.components import components
+from ctl.lab.converge import STOP_GRACE_S, Say, missing
+from ctl.lab.errors import LabError
+from ctl.lab.layout import Layout
+from ctl.lab.servers import api_servers, client_of
+from ctl.lab.settings import Settings, read_settings, settle
+
+ANSWER_S = 10.0
+"""How long a node may take to answer."""
+
+
+def make_way(layout: Layout, settings: Settings, say: Say) -> None:
+    """Stop the components that run with another address or range than ``settings`` have.
+
+    Raises LabError before it stops any, if the machine has no address or other settings differ, too.
+    """
+    if not addresses.is_local(settings.node_ip):
+        raise LabError(
+            f"this machine has lost its address {settings.node_ip}, and {settings.card} has no other: connect that "
+            "card, or choose the address of another with 'ctl up --node-ip ADDRESS'"
+        )
+    stored = read_settings(layout) if layout.settings.exists() else settings
+    followed = replace(stored, node_ip=settings.node_ip, members=settings.members, lan=settings.lan)
+    before = components(layout, stored)
+    changed = {old.name for old, new in zip(before, components(layout, followed), strict=True) if old != new}
+    if not changed:
+        return
+    missing(layout, [each for each in components(layout, settings) if each.name not in changed])
+    if stored.node_ip != settings.node_ip:
+        say(f"this machine's address is {settings.node_ip} now, and was {stored.node_ip}")
+    running = [(each, process) for each in before if (process := processes.find(each, layout))]
+    if supervision.running(layout):  # else it would restart them as they were
+        supervision.keep(layout, stored, [each for each, _ in running if each.name not in changed])
+    for each, process in reversed(running):
+        if each.name in changed:
+            asyncio.run(processes.stop(process, STOP_GRACE_S))
+
+
+def add_control_plane(layout: Layout, host: str) -> None:
+    """Put ``host`` first among the API servers that this machine knows. Raises LabError."""
+    settings = read_settings(layout)
+    if settings.is_guest or not (settings.joined or settings.members):
+        raise LabError("--control-plane-ip is for a machine of a knarr cluster with a control plane on another machine")
+    known = api_servers(layout, settings)
+    servers = dict.fromkeys([*(f"{host}:{server.rpartition(':')[2]}" for server in known), *known])
+    fresh = layout.servers.with_suffix(".added")
+    fresh.write_text("".join(f"{server}\n" for server in servers))
+    fresh.replace(layout.servers)
+
+
+async def tell_nodes(layout: Layout, settings: Settings) -> list[str]:
+    """Tell the kubelets of all other machines that this control plane has moved, since they may know no other.
+
+    Returns the nodes that did not answer. Raises ApiError.
+    """
+    import grpc
+
+    from knarr.rpc.serving import open_channel
+    from protos.k8s import core_v1_pb2 as core
+    from protos.knarr.node_pb2 import MovedRequest
+    from protos.knarr.node_pb2_grpc import NodeStub
+
+    request = MovedRequest(
+        before=[settings.at(host, "apiserver") for host in settings.moved_from.split(",")],
+        now=settings.at(settings.node_ip, "apiserver"),
+    )
+
+    async def is_told(node: Any) -> bool:
+        place = f"{machine_of(node)}:{node.status.daemonEndpoints.kubeletEndpoint.Port}"
+        try:
+            async with open_channel(place, layout.admin_tls()) as channel:
+                await NodeStub(channel).Moved(request, timeout=ANSWER_S)
+        except grpc.aio.AioRpcError:
+            return False
+        return True
+
+    async with client_of(layout, settings) as client:
+        nodes = (await client.list(core.Node, label_selector=f"!{HOLLOW}")).items
+    others = [node for node in nodes if is_ours(node) and machine_of(node) not in ("", settings.node_ip)]
+    answers = await asyncio.gather(*map(is_told, others))
+    return [node.metadata.name for node, has_answered in zip(others, answers, strict=True) if not has_answered]
+
+
+def lan_objection(layout: Layout, settings: Settings) -> str:
+    """Why services of type LoadBalancer cannot have the addresses of ``settings.lan``; empty if they can."""
+    if settings.joined:
+        is_shared = settings.lan == settle(layout).lan
+        return "" if is_shared else "--load-balancer-range is for the whole cluster: set it on a control plane"
+    if not settings.lan:
+        return ""
+    taken = dict.fromkeys(addresses.gateways(), "a router")
+    for host in {server.rpartition(":")[0] for server in api_servers(layout, settings)} - {settings.node_ip}:
+        with suppress(ValueError):  # an IPv6 address
+            taken[IPv4Address(host)] = "a control plane"
+    why = addresses.objection(IPv4Network(settings.lan), addresses.cards(), taken)
+    return why and f"--load-balancer-range {settings.lan} {why}"
+
+
+async def share_lan(layout: Layout, settings: Settings) -> None:
+    """Publish the range for load balancers, which the cluster's other machines then take. Raises ApiError."""
+    from protos.k8s.core_v1_pb2 import ConfigMap
+
+    async with client_of(layout, settings) as client:
+        with suppress(NotFound):  # the cluster has no other machines
+            patch = {"data": {apiservers.LAN: settings.lan}}
+            await client.patch(ConfigMap, apiservers.NAME, patch, apiservers.NAMESPACE)

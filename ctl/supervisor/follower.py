@@ -1,0 +1,83 @@
+"""Notices that the machine's address or a shared setting has changed, and runs the program that follows it."""
+
+from __future__ import annotations
+
+import _socket
+import os
+import signal
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+    from typing import Any
+
+LOOK_S = 3.0
+RETRY_S_MIN, RETRY_S_MAX = 5.0, 120.0
+"""The pause before the program runs again for the same change. It doubles each time."""
+
+
+class Follower:
+    """``look`` is due at ``look_at``. ``reap(pid, then)`` calls ``then`` when a child process has ended."""
+
+    def __init__(self, reap: Callable[[int, Callable[[], None]], None]) -> None:
+        self._reap = reap
+        self.look_at = float("inf")
+        self._expected: Mapping[str, Any] = {}
+        self._seen = ("", "")
+        self._is_due = False
+        """Whether the program has work left. Only ``expect`` says that it is done."""
+        self._pid = 0
+        self._runs_at, self._pause_s = 0.0, RETRY_S_MIN
+
+    def expect(self, expected: Mapping[str, Any]) -> None:
+        """Note what the components run with: the machine's ``address``, and the ``content`` of a ``file``.
+
+        ``argv`` and ``env`` are those of the program, and ``is_due`` says whether it has work left.
+        """
+        self._expected, self._is_due = expected, expected["is_due"]
+        self.look_at = 0.0 if expected["argv"] else float("inf")
+
+    def look(self, now: float) -> None:
+        """Start the program if something has changed. Raises OSError."""
+        self.look_at = now + LOOK_S
+        if self._pid:
+            self._runs_at = max(self._runs_at, now + self._pause_s / 2)
+            return
+        expected = self._expected
+        seen = _source_for(expected["address"]), _content(expected["file"], expected["content"])
+        if seen != self._seen:
+            self._seen, self._runs_at, self._pause_s = seen, 0.0, RETRY_S_MIN
+        has_changed = seen != (expected["address"], expected["content"])
+        if seen[0] and (has_changed or self._is_due) and self._runs_at <= now:
+            self._is_due, self._runs_at = True, now + self._pause_s
+            self._pause_s = min(2 * self._pause_s, RETRY_S_MAX)
+            self._pid = os.posix_spawn(expected["argv"][0], expected["argv"], expected["env"])
+            self._reap(self._pid, lambda: setattr(self, "_pid", 0))
+
+    def interrupt(self) -> None:
+        """End the program, which may wait for other machines for minutes. It runs again if it is still needed."""
+        if self._pid:
+            os.kill(self._pid, signal.SIGKILL)  # a child that is not reaped yet, so the pid is still its own
+
+
+def _source_for(address: str) -> str:
+    """``address`` while this machine has it. Otherwise the address from which it reaches that; empty without one."""
+    probe = _socket.socket(_socket.AF_INET6 if ":" in address else _socket.AF_INET, _socket.SOCK_DGRAM)
+    try:
+        try:
+            probe.bind((address, 0))
+        except OSError:
+            probe.connect((address, 9))  # sends nothing
+        return str(probe.getsockname()[0])
+    except OSError:
+        return ""
+    finally:
+        probe.close()
+
+
+def _content(path: str, default: str) -> str:
+    try:
+        with open(path) as file:  # noqa: PTH123 - pathlib would double what this process imports
+            return file.read()
+    except OSError:
+        return default
