@@ -186,13 +186,17 @@ class Context(GlobalFlags):
 
     def store(self) -> tuple[list[str], TLS | None]:
         """The store's client URLs and the credentials for them."""
-        if self.endpoints:
-            urls = self.endpoints.split(",")
-            tls = self.layout.admin_tls() if any(url.startswith("https://") for url in urls) else None
-            return urls, tls
-        from ctl.lab.settings import read_settings, store_of
+        urls = self.endpoints.split(",") if self.endpoints else []
+        if urls and not any(url.startswith("https://") for url in urls):
+            return urls, None
+        if not urls or self.layout.settings.exists():
+            from ctl.lab.servers import store_access
+            from ctl.lab.settings import read_settings
 
-        return store_of(self.layout, read_settings(self.layout))
+            own, tls = store_access(self.layout, read_settings(self.layout))
+            if not urls or {url.replace("//localhost:", "//127.0.0.1:") for url in urls} & {*own}:
+                return urls or own, tls
+        return urls, self.layout.admin_tls()
 
 
 class _Warnings:

@@ -28,6 +28,7 @@ SECTIONS = {
         "ui": ("ctl.ui.command:ui", "Open the cluster's page in the browser, or show its picture in the terminal"),
         "status": ("ctl.lab.status:status", "Show the health, uptime and memory of all components"),
         "upgrade": ("ctl.lab.rolling:upgrade", "Restart this machine's components with the installed version"),
+        "recover": ("ctl.lab.recover:recover", "Go on as the only control plane, after a loss or with new keys"),
         "backup": ("ctl.lab.backup:backup", "Save the whole cluster in a file, or begin a new one from it"),
         "metrics": ("ctl.metrics.command:metrics", "Print the metrics of all components, or set up Prometheus"),
         "doctor": ("ctl.doctor.command:doctor", "Find problems that prevent a cluster on this machine"),

@@ -1,4 +1,4 @@
-"""Removes directories that containers have written to."""
+"""Removes directories that containers have written to, and puts others aside."""
 
 import subprocess
 from pathlib import Path
@@ -12,3 +12,10 @@ def remove_tree(top: Path) -> None:
     )
     if done.returncode:
         raise OSError(done.stderr.strip())
+
+
+def set_aside(top: Path) -> None:
+    """Rename the directory ``top``, if it exists, to NAME.before. That replaces an earlier one. Raises OSError."""
+    if top.exists():
+        remove_tree(before := top.with_suffix(".before"))
+        top.rename(before)

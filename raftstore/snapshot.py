@@ -10,6 +10,7 @@ import hashlib
 import os
 import shutil
 from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from struct import Struct
@@ -17,13 +18,15 @@ from struct import Struct
 import lmdb
 
 from protos.etcd.kv_pb2 import KeyValue
+from raftstore import command
 from raftstore.auth.tokens import SimpleTokens
 from raftstore.config import Config
 from raftstore.errors import StorageError
 from raftstore.machine import FACT_APPLIED, Machine
 from raftstore.membership import FACT_CONF, stored_conf_state
 from raftstore.mvcc.backend import Backend
-from raftstore.raft.types import HardState, Snapshot
+from raftstore.raft.types import EntryKind, HardState, Snapshot
+from raftstore.recovery import lock_directory
 from raftstore.wal.fs import OSFS, sync_directory
 from raftstore.wal.wal import Identity, Wal
 
@@ -147,20 +150,49 @@ def write(path: Path, scratch: Path, found: Sequence[tuple[bytes, bytes]]) -> No
             change = machine.store.write()
             change.put(key, value, 0)
             change.end()
-        machine.before_checkpoint()
-        backend.write(backend.take_checkpoint())
-        with path.open("w+b") as file:
-            os.fchmod(file.fileno(), 0o600)  # it contains all secrets
-            copy(backend, file.fileno())
-            digest = hashlib.sha256()
-            for block in _blocks(file.fileno(), os.fstat(file.fileno()).st_size):
-                digest.update(block)
-            file.seek(0, os.SEEK_END)
-            file.write(digest.digest())
-            file.flush()
-            os.fsync(file.fileno())
+        _save(machine, path)
     finally:
         backend.close()
+
+
+def salvage(data_dir: Path, path: Path, scratch: Path) -> None:
+    """Write a snapshot of a stopped member, with its whole log applied. ``scratch`` is an empty directory.
+
+    The member may not know that its last entries were committed, so they all count. Raises StorageError, OSError.
+    """
+    with ExitStack() as resources:
+        directory = lock_directory(data_dir, resources)
+        database = Path(shutil.copy(directory / "db" / "data.mdb", scratch))
+        wal = Wal(OSFS(), directory / "wal", Identity(0, 0))
+        resources.callback(wal.close)
+        entries = wal.recovered.entries
+        size = database.stat().st_size + sum(len(entry.data) for entry in entries)
+        backend = Backend(scratch, 4 * size + _MAP_HEADROOM_BYTES)
+        resources.callback(backend.close)
+        machine = Machine(backend, SimpleTokens(lambda: 0.0))
+        applied, term = machine.applied_index, machine.applied_term
+        # A database that came from the leader just before a crash may be ahead of the log, or contradict it.
+        if all(entry.term == term for entry in entries if entry.index == applied):
+            for entry in entries:
+                if entry.index > applied and entry.data and entry.kind is not EntryKind.CONF_CHANGE:
+                    kind, _, request, who = command.decode(entry.data)
+                    machine.apply(entry.index, entry.term, kind, request, who)
+        _save(machine, path)
+
+
+def _save(machine: Machine, path: Path) -> None:
+    machine.before_checkpoint()
+    machine.backend.write(machine.backend.take_checkpoint())
+    with path.open("w+b") as file:
+        os.fchmod(file.fileno(), 0o600)  # it contains all secrets
+        copy(machine.backend, file.fileno())
+        digest = hashlib.sha256()
+        for block in _blocks(file.fileno(), os.fstat(file.fileno()).st_size):
+            digest.update(block)
+        file.seek(0, os.SEEK_END)
+        file.write(digest.digest())
+        file.flush()
+        os.fsync(file.fileno())
 
 
 def _write_database(path: Path, directory: Path, size: int, config: Config, bump_revision: int) -> int:

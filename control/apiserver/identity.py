@@ -30,6 +30,8 @@ class User:
     extra: Mapping[str, Sequence[str]] = field(default_factory=dict, compare=False)
     asker: "User | None" = field(default=None, compare=False)
     """Who impersonates this user."""
+    valid_from_s: float | None = field(default=None, compare=False)
+    """When the user's certificate became valid, in seconds since 1970; None without a certificate."""
 
     @property
     def node(self) -> str:
@@ -72,17 +74,18 @@ def user_of(auth_context: Mapping[str, Any]) -> User:
 
 def user_of_der(certificate: bytes) -> User:
     """The user of a certificate in DER. Raises Unauthorized if it has no name."""
-    return _user_of_subject(x509.load_der_x509_certificate(certificate).subject)
+    return _user_of_certificate(x509.load_der_x509_certificate(certificate))
 
 
 @lru_cache(maxsize=256)
 def _user_of_pem(pem: bytes) -> User:
-    return _user_of_subject(x509.load_pem_x509_certificate(pem).subject)
+    return _user_of_certificate(x509.load_pem_x509_certificate(pem))
 
 
-def _user_of_subject(subject: x509.Name) -> User:
+def _user_of_certificate(certificate: x509.Certificate) -> User:
+    subject = certificate.subject
     names = [str(attribute.value) for attribute in subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
     if not names or not names[0]:
         raise Unauthorized("the client certificate has no common name, so it names no user")
     groups = [str(attribute.value) for attribute in subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)]
-    return User(names[0], (*groups, AUTHENTICATED))
+    return User(names[0], (*groups, AUTHENTICATED), valid_from_s=certificate.not_valid_before_utc.timestamp())

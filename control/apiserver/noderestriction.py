@@ -3,12 +3,13 @@
 Source: Kubernetes' reference "Admission Control in Kubernetes", NodeRestriction.
 """
 
+import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
 from cryptography import x509
 
-from control.api import claims, meta, nodecertificates, nodes, references
+from control.api import claims, meta, nodecertificates, nodes, references, revocations
 from control.api.errors import forbidden
 from control.api.kinds import by_name
 from control.api.staticpods import MIRROR, is_mirror
@@ -60,6 +61,9 @@ def _node(node: str, request: Request, feed: Feed) -> Iterator[str]:
     changed = {key for key, _ in set(new.metadata.labels.items()) ^ set(old.metadata.labels.items())}
     if reserved := sorted(filter(is_reserved, changed)):
         yield f"is not allowed to modify labels: {', '.join(reserved)}; an administrator sets them"
+    is_back = request.old is None and revocations.has_returned(request.user.valid_from_s, time.time())
+    if is_back or revocations.RETURNED in old.metadata.annotations:
+        new.metadata.annotations[revocations.RETURNED] = "true"
     if nodes.is_unrestricted(new) and not nodes.is_unrestricted(old):  # no node gets the wider rights back
         new.metadata.annotations[nodes.RESTRICTED] = "true"
 

@@ -21,6 +21,7 @@ from control.apiserver.backends import Elsewhere
 from control.apiserver.cache import Change, Cursor
 from control.apiserver.feed import Feed
 from control.apiserver.journal import Journal
+from control.apiserver.revoked import check_caller
 from control.apiserver.storage import PAGE, Past, Storage, Stored, key_of, prefix_of
 from control.apiserver.tokens import LATEST, decode_token, encode_token
 from protos.etcd.rpc_pb2 import StatusResponse
@@ -196,6 +197,10 @@ class Reader:
         """The state of the store's member that this server uses."""
         return await self._storage.status()
 
+    async def disk_trouble(self) -> str:
+        """What that member says while it waits for space; else empty."""
+        return await self._storage.disk_trouble()
+
     async def has_caught_up(self, seen: int) -> bool:
         """Whether the caches were behind the store at revision ``seen`` of them, and are no longer."""
         try:
@@ -344,6 +349,7 @@ class Reader:
         loop, told = asyncio.get_running_loop(), 0
         due = loop.time() + BOOKMARK_S
         while True:
+            check_caller(self.feed)
             changes = cursor.take()
             for change, following in zip_longest(changes, changes[1:]):
                 type_ = event_type(chosen, change)

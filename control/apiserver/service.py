@@ -31,6 +31,7 @@ from control.apiserver.reading import Event, Listing, select
 from control.apiserver.registry import DeleteOptions, Registry
 from control.apiserver.relay import NodeRelay
 from control.apiserver.remarks import collecting
+from control.apiserver.revoked import admitted
 from control.apiserver.ui.serving import Page
 from control.client.http.resources import resources_in
 from knarr.process import boot_id
@@ -304,7 +305,7 @@ class Cluster(Answers):
     @answering
     async def Resources(self, request: pb.ResourcesRequest, context: grpc.aio.ServicerContext) -> pb.ResourcesResponse:
         """List the served kinds, and those of other API servers."""
-        user_of(context.auth_context())
+        self._authenticated(context)
         found = [_resource(kind) for kind in self._registry.feed.kinds.served()]
         if self._registry.elsewhere is not None:
             others = self._registry.elsewhere.extend({"kind": "APIGroupDiscoveryList", "items": []})
@@ -316,7 +317,7 @@ class Cluster(Answers):
         self, request: pb.DefinitionsRequest, context: grpc.aio.ServicerContext
     ) -> pb.DefinitionsResponse:
         """List the definitions of custom kinds, which clients need to encode and decode them."""
-        user_of(context.auth_context())
+        self._authenticated(context)
         known = (entry.obj for entry in self._registry.feed.cache(DEFINITIONS).items(DEFINITIONS.registry_prefix))
         found = [each for each in known if not request.name or is_named(each, request.name)]
         bare = [
@@ -338,7 +339,7 @@ class Cluster(Answers):
     @answering
     async def Version(self, request: pb.VersionRequest, context: grpc.aio.ServicerContext) -> pb.VersionResponse:
         """The versions of knarr and of the Kubernetes API."""
-        user_of(context.auth_context())
+        self._authenticated(context)
         return pb.VersionResponse(version=VERSION, kubernetes=KUBERNETES)
 
     @answering
@@ -352,7 +353,11 @@ class Cluster(Answers):
 
     def _caller(self, context: grpc.aio.ServicerContext) -> User:
         """The caller, or the user whom they impersonate. Raises Unauthorized, Forbidden."""
-        return impersonated(user_of(context.auth_context()), context.invocation_metadata() or (), self._registry.feed)
+        return impersonated(self._authenticated(context), context.invocation_metadata() or (), self._registry.feed)
+
+    def _authenticated(self, context: grpc.aio.ServicerContext) -> User:
+        """The user of the caller's certificate. Raises Unauthorized."""
+        return admitted(user_of(context.auth_context()), self._registry.feed)
 
     def _authorized(
         self,

@@ -32,6 +32,8 @@ TABLES = "/registry/.tables/"
 UNSEALED = Sealer()
 PAGE = 500
 """Keys per read of a long range."""
+STATUS_S = 1.0
+"""How long the store may take to say whether its disk is full."""
 
 
 class KeyExists(Exception):
@@ -171,6 +173,10 @@ class Storage:
         except etcd_errors.EtcdError as err:
             raise translate(err) from err
 
+    async def disk_trouble(self) -> str:
+        """What the store says while it waits for space; else empty."""
+        return await self._etcd.disk_trouble(STATUS_S)
+
     async def create(self, kind: Kind, key: str, obj: Message, lease: int = 0, basis: Basis = NOTHING) -> int:
         """Write a new key; returns its revision. Raises KeyExists, Outdated."""
         name, value = key.encode(), self._sealer.seal(kind, key, encode(kind, obj))
@@ -272,7 +278,10 @@ class Storage:
         try:
             return await self._etcd.txn(conditions, effects, [op_range(key)])
         except etcd_errors.EtcdError as err:
-            raise translate(err) from err
+            failure = translate(err)
+            if isinstance(failure, Timeout | Unavailable) and (trouble := await self.disk_trouble()):
+                failure = type(failure)(f"{trouble}; this change may still happen when there is space again")
+            raise failure from err
 
     def _companion(self, each: Companion) -> Any:
         name = each.key.encode()

@@ -11,6 +11,7 @@ import grpc
 from control.api import errors
 from control.apiserver.identity import user_of
 from control.apiserver.reading import Reader
+from control.apiserver.revoked import admitted
 from control.apiserver.wire import abort
 from knarr.rpc.serving import unimplemented
 from protos.etcd import rpc_pb2 as pb
@@ -27,7 +28,7 @@ class StoreStatus(MaintenanceServicer):
     async def Status(self, request: pb.StatusRequest, context: grpc.aio.ServicerContext) -> pb.StatusResponse:
         """The member's status, also while the store has no leader."""
         try:
-            user_of(context.auth_context())
+            admitted(user_of(context.auth_context()), self._registry.feed)
             told = await self._registry.store_status()
             if self._is_apart:
                 told.header.member_id = 0

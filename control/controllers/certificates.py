@@ -27,6 +27,7 @@ class CertificateController(Controller):
         super().__init__(env)
         self._files = ca, key
         self._requests, self._nodes = env.informer(certificates.CertificateSigningRequest), env.informer(core.Node)
+        self._services = env.informer(core.Service)
         self._requests.add_handler(self.enqueue_either)
 
     async def sync(self, key: str) -> None:
@@ -38,7 +39,9 @@ class CertificateController(Controller):
             return
         from control.controllers.signing import Authority, decide
 
-        decision = decide(found, self._nodes.list(), Authority.read(*self._files))
+        service = self._services.get("default/kubernetes")
+        api = [service.spec.clusterIP, *service.spec.clusterIPs] if service else []
+        decision = decide(found, self._nodes.list(), Authority.read(*self._files), api)
         if decision is None:
             return
         changed: certificates.CertificateSigningRequest = meta.copy_of(found)

@@ -5,7 +5,8 @@ bootstrapping", approval.
 """
 
 import logging
-from collections.abc import Iterable
+import re
+from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -31,6 +32,10 @@ LIFE = timedelta(days=365)
 SKEW = timedelta(minutes=5)
 """How far the clock of a verifier may be behind."""
 EXTENDED = {"client auth": ExtendedKeyUsageOID.CLIENT_AUTH, "server auth": ExtendedKeyUsageOID.SERVER_AUTH}
+LOOPBACK = frozenset({"localhost", "127.0.0.1", "::1"})
+"""The hosts at which the components of a control plane reach its API server."""
+OF_SERVICES = re.compile(r"kubernetes(\.default)?|.*\.svc(\.cluster\.local)?")
+"""The names at which pods reach the API server, and the API server its webhooks."""
 
 
 @dataclass(frozen=True)
@@ -48,8 +53,14 @@ class Authority:
             raise ValueError(f"{key} is neither an RSA nor an elliptic curve key")
         return cls(x509.load_pem_x509_certificate(certificate.read_bytes()), found)
 
-    def sign(self, request: x509.CertificateSigningRequest, usages: Iterable[str], life: timedelta) -> bytes:
-        """The certificate for a request, in PEM."""
+    def sign(
+        self,
+        request: x509.CertificateSigningRequest,
+        usages: Iterable[str],
+        life: timedelta,
+        without: Container[str] = (),
+    ) -> bytes:
+        """The certificate for a request, in PEM. It lacks the hosts ``without``."""
         now = datetime.now(UTC)
         end = min(now + life, self.certificate.not_valid_after_utc)
         uses = x509.ExtendedKeyUsage([EXTENDED[usage] for usage in usages if usage in EXTENDED])
@@ -65,7 +76,7 @@ class Authority:
             .add_extension(uses, critical=False)
             .add_extension(self._identifier(), critical=False)
         )
-        if hosts := _hosts(request):
+        if hosts := [host for host in _hosts(request) if str(host.value) not in without]:
             builder = builder.add_extension(x509.SubjectAlternativeName(hosts), critical=False)
         return builder.sign(self.key, hashes.SHA256()).public_bytes(Encoding.PEM)
 
@@ -89,11 +100,13 @@ def objection(
     spec: certificates.CertificateSigningRequestSpec,
     request: x509.CertificateSigningRequest,
     nodes: Iterable[core.Node],
+    api: Container[str] = (),
 ) -> str | None:
     """Why a node's request is not approved; "" if it is approved. None: somebody else decides about such requests.
 
-    A machine with a bootstrap token may become any node that does not exist. A node may renew its own certificates, and
-    answer at its own name and at addresses that no other node has.
+    A machine with a bootstrap token may become any node that does not exist. A node that exists may renew its
+    certificate. A node may answer at its own name and at addresses that no other node has. ``api`` has the addresses
+    of the service ``kubernetes``: clients would take a node with one of them for the API server.
     """
     user = _one(request, NameOID.COMMON_NAME)
     if spec.signerName not in (NODE, SERVING) or not user.startswith(NODE_PREFIX):
@@ -104,7 +117,7 @@ def objection(
     if spec.signerName == NODE:
         if _hosts(request):
             return "a client's certificate has no host names"
-        if spec.username == user or (BOOTSTRAPPERS in spec.groups and user not in known):
+        if (spec.username == user) if user in known else (BOOTSTRAPPERS in spec.groups):
             return ""
         return f"{spec.username} may not become {user}"
     if spec.username != user:
@@ -113,8 +126,10 @@ def objection(
     for host in _hosts(request):
         if str(host.value) in others:
             return f"{host.value} belongs to another node"
-        if isinstance(host, x509.DNSName) and host.value not in ("localhost", user.removeprefix(NODE_PREFIX)):
+        if not isinstance(host, x509.IPAddress) and host.value not in ("localhost", user.removeprefix(NODE_PREFIX)):
             return f"{host.value} is not the node's name"
+        if str(host.value) in api or OF_SERVICES.fullmatch(str(host.value).lower()):
+            return f"{host.value} belongs to a service"
     return ""
 
 
@@ -135,9 +150,16 @@ class Decision:
 
 
 def decide(
-    found: certificates.CertificateSigningRequest, nodes: Iterable[core.Node], authority: Authority
+    found: certificates.CertificateSigningRequest,
+    nodes: Sequence[core.Node],
+    authority: Authority,
+    api: Container[str] = (),
 ) -> Decision | None:
-    """Decide about a node's request, or sign an approved one. None: wait for an administrator."""
+    """Decide about a node's request, or sign an approved one. None: wait for an administrator.
+
+    The signer decides whether the certificate is a server's or a client's. Nodes ask for the loopback address, too, but
+    get it only in a cluster that has no other addresses.
+    """
     try:
         request = x509.load_pem_x509_csr(found.spec.request)
         if not request.is_signature_valid:
@@ -146,8 +168,11 @@ def decide(
         return Decision("Failed", "BadRequest", "the request is not signed by its own key")
     if any(condition.type == "Approved" for condition in found.status.conditions):
         asked = timedelta(seconds=found.spec.expirationSeconds) if found.spec.expirationSeconds else LIFE
-        return Decision(certificate=authority.sign(request, found.spec.usages, min(asked, LIFE)))
-    why = objection(found.spec, request, nodes)
+        usage = "server auth" if found.spec.signerName == SERVING else "client auth"
+        addresses = {each.address for node in nodes for each in node.status.addresses if each.type == "InternalIP"}
+        without = LOOPBACK if addresses - LOOPBACK else ()
+        return Decision(certificate=authority.sign(request, [usage], min(asked, LIFE), without))
+    why = objection(found.spec, request, nodes, api)
     if why is None:
         return None
     word, reason = ("Denied", "NotAllowed") if why else ("Approved", "AutoApproved")

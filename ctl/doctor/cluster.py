@@ -51,7 +51,7 @@ def keys(facts: Facts) -> Iterator[Finding]:
     if not facts.exposed_keys:
         yield ok("no key of the cluster is open to other users")
         return
-    remedy = f"{facts.ctl} up; if somebody may have copied them, {facts.ctl} reset --new-keys"
+    remedy = f"{facts.ctl} up; if somebody may have copied them, {facts.ctl} recover --new-keys"
     yield warning(f"other users may read or change {', '.join(map(str, facts.exposed_keys))}", remedy)
 
 

@@ -186,17 +186,8 @@ def settings_of(about: Mapping[str, Any], node_ip: str, port_offset: int) -> Set
 
 def _begin(layout: Layout, settings: Settings, scratch: Path, files: etcd.Files) -> None:
     """Fill the state directory. The settings come last: with them, there is a cluster. Raises LabError."""
-    from raftstore.config import Config
     from raftstore.errors import StorageError
-    from raftstore.snapshot import restore as begin
 
-    member = Config(
-        data_dir=layout.state_dir / "store",
-        name=settings.node_name,
-        initial_cluster=settings.members,
-        initial_advertise_peer_urls=(settings.store_peer,),
-        initial_cluster_token=os.urandom(8).hex(),  # else members of an earlier restoration would take it for theirs
-    )
     try:
         layout.pki.mkdir(mode=0o700)
         for path in (scratch / KEYS).iterdir():
@@ -205,12 +196,27 @@ def _begin(layout: Layout, settings: Settings, scratch: Path, files: etcd.Files)
         if settings.store:
             _fill_etcd(layout, settings, scratch, files)
         else:
-            begin(scratch / STORE, member)
+            begin_store(scratch / STORE, layout.state_dir / "store", settings)
         write_settings(layout, settings)
     except StorageError as err:
         raise LabError(f"the backup's copy of the store cannot be used: {err}") from err
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
+
+
+def begin_store(snapshot: Path, data_dir: Path, settings: Settings) -> None:
+    """Create the files of a store whose only member is this machine's. Raises StorageError, OSError."""
+    from raftstore.config import Config
+    from raftstore.snapshot import restore as begin
+
+    member = Config(
+        data_dir=data_dir,
+        name=settings.node_name,
+        initial_cluster=settings.members,
+        initial_advertise_peer_urls=(settings.store_peer,),
+        initial_cluster_token=os.urandom(8).hex(),  # else members of an earlier restoration would take it for theirs
+    )
+    begin(snapshot, member)
 
 
 def _fill_etcd(layout: Layout, settings: Settings, scratch: Path, files: etcd.Files) -> None:

@@ -56,6 +56,14 @@ async def is_healthy(component: Component, layout: Layout, timeout_s: float = AN
         return bool(answer.status == SERVING)
 
 
+async def disk_trouble(store: Component, layout: Layout) -> str:
+    """What this machine's store says while it waits for space; else empty."""
+    from raftstore.client import Client
+
+    async with Client([f"https://{store.address}"], store_tls(layout)) as client:
+        return await client.disk_trouble(ANSWER_S)
+
+
 def _tls(component: Component, layout: Layout) -> TLS | None:
     if component.name == "store":
         return store_tls(layout)

@@ -36,6 +36,7 @@ from ctl.lab.settings import (
     write_settings,
 )
 from ctl.lab.up import bring_up
+from ctl.trees import set_aside
 
 if TYPE_CHECKING:
     from control.client import Client
@@ -67,6 +68,7 @@ DELETION_S = 25.0
 @cli.option(
     "--certificate-key", metavar="KEY", help="Key from 'ctl token create --control-plane', for the cluster's own keys."
 )
+@cli.option("--again", is_flag=True, help="This machine was in the cluster before: keep its volumes and images.")
 def join(
     context: Context,
     address: str,
@@ -77,6 +79,7 @@ def join(
     port_offset: int,
     control_plane: bool = False,
     certificate_key: str | None = None,
+    again: bool = False,
 ) -> None:
     """Make this machine a node of the cluster at ADDRESS. 'ctl token create' there prints the whole command.
 
@@ -90,11 +93,15 @@ def join(
     began, layout = time.monotonic(), context.layout
     if os.geteuid() != 0:
         raise NotRoot("ctl join")
+    before: Settings | None = None
     if layout.settings.exists():
         before = read_settings(layout)
+        node_name, port_offset = node_name or before.node_name, port_offset or before.port_offset
+    if before and not (again and (before.joined or before.members)):
         what = "has a cluster: 'ctl down --purge'"
         if not before.began_here:
-            what = f"has joined {f'the cluster of {before.joined}' if before.joined else 'a cluster'}: 'ctl leave'"
+            cluster = f"the cluster of {before.joined}" if before.joined else "a cluster"
+            what = f"has joined {cluster}: add --again, or run 'ctl leave'"
         raise LabError(f"this machine {what} first, or choose another --state-dir")
     if (parsed := jointokens.parse(token)) is None:
         raise LabError(f"{token!r} is no token: copy the whole of what 'ctl token create' prints")
@@ -117,6 +124,8 @@ def join(
         settings = controlplane.settings_of(settings, parcel)
     with warned_of(layout), exclusive(layout):
         _refuse_taken(found, settings)
+        if before:
+            _forget_cluster(layout)
         check_room(components(layout, settings))
         write_settings(layout, settings)  # first, since they say what there is to remove
         try:
@@ -129,14 +138,26 @@ def join(
             if parcel is not None:
                 controlplane.withdraw(layout, settings)
             with suppress(LabError, OSError):
-                bring_down(layout, lambda line: None, keep=False)
-            purge_state(layout)
+                bring_down(layout, lambda line: None, keep=bool(before))
+            if not before:
+                purge_state(layout)
             raise
     cli.echo(f"joined in {time.monotonic() - began:.1f} s; node {name} is Ready")
     if parcel is not None:
         cli.echo(controlplane.advice(layout, settings))
     for line in kubeadm.advice(told) if told else ():
         cli.echo(line)
+
+
+def _forget_cluster(layout: Layout) -> None:
+    """Stop this machine's components, and put its keys and its copy of the store aside. Raises LabError."""
+    bring_down(layout, cli.echo)
+    try:
+        set_aside(layout.state_dir / "store")
+        set_aside(layout.pki)
+        layout.servers.unlink(missing_ok=True)
+    except OSError as err:
+        raise NotWritable(layout.state_dir, err) from err
 
 
 def _shared(found: Found) -> Shared | None:

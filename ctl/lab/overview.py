@@ -6,7 +6,9 @@ from typing import Any
 
 from control.api import meta
 from control.api.nodes import CONTROL_PLANE, is_ours, machine_of, release_of
+from control.api.revocations import RETURNED
 from control.api.times import human_duration
+from raftstore.errors import DISK_FULL
 
 HEADER = ("MACHINE", "NODE", "STATUS", "SINCE", "PODS", "VERSION", "ROLE", "STORE", "LAG", "REASON")
 LAG_MAX = 5000
@@ -23,6 +25,13 @@ class Member:
     term: int
     applied_index: int
     is_learner: bool = False
+    errors: Sequence[str] = ()
+    """What its status lists as wrong."""
+
+    @property
+    def disk_trouble(self) -> str:
+        """What it says while it waits for space; else empty."""
+        return next((each for each in self.errors if each.startswith(DISK_FULL)), "")
 
     @property
     def is_apart(self) -> bool:
@@ -104,6 +113,8 @@ def _store_cells(each: Machine, leader: Member | None) -> tuple[str, str, str]:
         return "control-plane", "no answer", "-"
     if member.is_apart:
         return "control-plane", "etcd" if member.leader else "no leader", "-"
+    if member.disk_trouble:
+        return "control-plane", "disk full", "-"
     if leader is None or member.leader != leader.id:
         return "control-plane", "no leader", "-"
     state = "leader" if member is leader else "learner" if member.is_learner else "member"
@@ -128,6 +139,11 @@ def advice(everyone: Sequence[Machine]) -> Iterator[str]:
             "the other, control planes first"
         )
     for each in everyone:
+        if not each.is_control_plane and each.node is not None and RETURNED in each.node.metadata.annotations:
+            yield (
+                f"node {each.name} was deleted, and has registered again with its old certificate. To accept that, run "
+                f"'ctl annotate node {each.name} {RETURNED}-'; else 'ctl certificate revoke node/{each.name}'"
+            )
         if not each.is_control_plane and not each.is_ready:
             yield (
                 f"node {each.name} does not report that it is ready: 'ctl status' and 'ctl up' there help. If the "
@@ -162,9 +178,17 @@ def _about_members(planes: Sequence[Machine]) -> Iterator[str]:
             f"the store has no leader, so the cluster refuses changes: more than half of its {len(planes)} members "
             f"must run and reach each other. Start {names} ('ctl up' there), or check the network"
         )
+        if len(silent) * 2 >= len(planes) > len(silent):
+            survivor = next(each.name for each in planes if each.member)
+            yield f"if {names} are lost for good and switched off, 'ctl recover' on {survivor} goes on without them"
+    for each in planes:
+        if each.member and each.member.disk_trouble:
+            yield f"on {each.name}, {each.member.disk_trouble}: free some there"
     for each in silent if leader else ():
         yield _about_silent(each, ", and let another join as a control plane")
     for each in planes if leader else ():
+        if each.member and each.member.disk_trouble:
+            continue
         if each.member and leader and each.member.leader != leader.id:
             yield f"{each.name} is cut off from the other control planes: check the network between them"
         elif each.member and leader and leader.applied_index - each.member.applied_index > LAG_MAX:

@@ -16,7 +16,7 @@ from ctl.errors import Failure
 from ctl.lab import overview, processes, supervision
 from ctl.lab.components import Component, components
 from ctl.lab.filters import warned_of
-from ctl.lab.health import is_healthy
+from ctl.lab.health import disk_trouble, is_healthy
 from ctl.lab.layout import Layout
 from ctl.lab.servers import api_servers, client_of
 from ctl.lab.settings import Settings, read_settings
@@ -109,7 +109,9 @@ async def _member(layout: Layout, server: str) -> overview.Member | None:
             told = await store.status()
     except (errors.EtcdError, OSError):
         return None
-    return overview.Member(told.header.member_id, told.leader, told.raftTerm, told.raftAppliedIndex, told.isLearner)
+    return overview.Member(
+        told.header.member_id, told.leader, told.raftTerm, told.raftAppliedIndex, told.isLearner, tuple(told.errors)
+    )
 
 
 async def _rows(layout: Layout, everyone: list[Component]) -> list[tuple[str, ...]]:
@@ -121,7 +123,10 @@ async def _row(layout: Layout, component: Component, past: Mapping[str, Any]) ->
     process = processes.find(component, layout)
     if process is None:
         return _cells(component, stopped(past), None, past)
-    return _cells(component, "Healthy" if await is_healthy(component, layout) else "Unhealthy", process, past)
+    is_serving = await is_healthy(component, layout)
+    if is_serving and component.name == "store" and (trouble := await disk_trouble(component, layout)):
+        return (*_cells(component, "Unhealthy", process, past)[:-1], trouble)
+    return _cells(component, "Healthy" if is_serving else "Unhealthy", process, past)
 
 
 def _foreign(settings: Settings) -> tuple[str, ...]:

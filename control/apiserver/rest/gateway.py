@@ -43,6 +43,7 @@ from control.apiserver.rest.streams import stream_channels, stream_log
 from control.apiserver.rest.texts import Texts
 from control.apiserver.rest.watching import Renderer, stream_events
 from control.apiserver.rest.websocket import token_of
+from control.apiserver.revoked import admitted
 from knarr.rpc.measured import TEXT_FORMAT
 from knarr.rpc.tls import TLS
 from protos.k8s import core_v1_pb2 as core
@@ -50,6 +51,7 @@ from protos.k8s import policy_v1_pb2 as policy
 from protos.k8s.authentication_v1_pb2 import TokenRequest
 from protos.k8s.autoscaling_v1_pb2 import Scale
 from protos.knarr import stream_pb2 as stream
+from raftstore.client import errors as etcd_errors
 
 log = logging.getLogger(__name__)
 
@@ -195,6 +197,8 @@ class Gateway:
     async def _dispatch(self, request: web.Request) -> web.StreamResponse:
         path = "/" + request.path.strip("/")
         store = "the store cannot be used" if self._registry.feed.is_suspended else ""
+        if path.startswith("/readyz") and not store and await self._registry.disk_trouble():
+            store = etcd_errors.DISK_FULL  # without the directory, since everybody may ask
         healthy = health.answer(path, "verbose" in request.query, request.query.getall("exclude", ()), store)
         if healthy is not None:
             return web.Response(status=healthy[0], text=healthy[1])
@@ -234,13 +238,13 @@ class Gateway:
         Without TLS everybody is ``LOCAL``, and with neither certificate nor token ``ANONYMOUS``.
         """
         if self._authenticate is not None:
-            return self._authenticate(token_of(request))
+            return admitted(self._authenticate(token_of(request)), self._registry.feed)
         transport = request.transport
         tls = transport.get_extra_info("ssl_object") if transport is not None else None
         if tls is None:
             return LOCAL
         if certificate := tls.getpeercert(binary_form=True):
-            return user_of_der(certificate)
+            return admitted(user_of_der(certificate), self._registry.feed)
         token = token_of(request)
         return ANONYMOUS if token is None else await accounts.user_of_token(self._registry, token)
 

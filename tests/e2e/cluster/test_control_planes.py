@@ -140,3 +140,22 @@ def test_a_new_cluster_begins_from_the_backup_and_others_join_it(machines: list[
     assert "node old is Ready" in old.ctl(*new.ctl("token", "create").split()[1:], "--node-name", "old")
     ranges = new.ctl("get", "nodes", "-o", "jsonpath={.items[*].spec.podCIDR}").split()
     assert len(ranges) == len({*ranges}) == 2
+
+
+def test_a_revoked_node_joins_again_and_a_survivor_goes_on_in_place(machines: list[Machine]) -> None:
+    _, lost, survivor = machines
+    survivor.ctl("certificate", "revoke", "node/old")
+    survivor.ctl("delete", "node", "old")
+    assert "is revoked" in lost.refused("get", "services")
+    (lost.state_dir / "volumes" / "kept").touch()
+    assert "the cluster needs both" in lost.ctl(*invitation(survivor), "--again")
+    assert (lost.state_dir / "volumes" / "kept").exists()
+    assert "the store has a leader" in survivor.refused("recover")
+    lost.ctl("create", "configmap", "last")
+    lost.ctl("down")
+    wait_for(lambda: "'ctl recover' on" in survivor.run("ctl", "status", check=False).stdout, 60)
+    (survivor.state_dir / "volumes" / "kept").touch()
+    assert "deleted the nodes old" in survivor.ctl("recover")
+    survivor.ctl("delete", "configmap", "last")
+    assert (survivor.state_dir / "volumes" / "kept").exists()
+    assert "node old is Ready" in lost.ctl(*survivor.ctl("token", "create").split()[1:], "--again")

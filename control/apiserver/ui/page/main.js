@@ -6,7 +6,7 @@ import { picture, summary } from "./model.js";
 import { notice } from "./news.js";
 import { Past } from "./past.js";
 import { draw } from "./picture.js";
-import { hasSockets, session, signIn, signOut } from "./session.js";
+import { ask, hasSockets, session, signIn, signOut } from "./session.js";
 import { Story } from "./story.js";
 import { Usage } from "./usage.js";
 import { drawWays } from "./ways.js";
@@ -25,11 +25,14 @@ const CLUSTER_WIDE = ["nodes", "namespaces"];
 const REDRAW_MS = 5000; // sentences have durations
 const MANY = 300;
 
+const STORE_MS = 10000;
+
 const lists = {};
 let usage = null;
 let past = null;
 let story = null;
 let drawing = 0;
+let storeTrouble = "";
 
 async function start() {
   let signedIn;
@@ -51,6 +54,19 @@ async function start() {
   addEventListener("online", () => Object.values(lists).forEach((each) => each.retry()));
   story.route();
   setInterval(redraw, REDRAW_MS);
+  followStore();
+}
+
+/** Ask again and again whether the store takes writes. No list would tell: while it does not, nothing changes. */
+async function followStore() {
+  if (lists.pods.state === "closed") return;
+  const trouble = await ask("/readyz/etcd").then(
+    () => "",
+    (err) => err.message.match(/failed: (.*disk.*)/)?.[1] ?? "",
+  );
+  if (trouble !== storeTrouble && lists.pods.state !== "closed") redraw();
+  storeTrouble = trouble;
+  setTimeout(followStore, STORE_MS);
 }
 
 function follow(name, namespace) {
@@ -147,6 +163,7 @@ function tellState() {
   if (lists.pods.state === "refused") told.push(`${lists.pods.why}. Choose a namespace whose pods you may see.`);
   else if (lists.nodes.state === "refused") told.push("You may not see machines, only which pods are on each.");
   if (isPolling) told.push(`${hasSockets() ? "Something refuses WebSockets on the way to the cluster" : "This browser has no WebSocket"}, so changes appear late and there is no terminal.`);
+  if (storeTrouble) told.push(`Nothing can change: ${storeTrouble}. “ctl status” names the directory.`);
   if (isLost) told.push("The cluster does not answer. If it was restarted, run “ctl ui” again.");
   show(told.join(" "));
 }

@@ -76,7 +76,8 @@ async function reach(path, options) {
     throw new Lost("The cluster does not answer.");
   }
   if (answer.ok) return answer;
-  const status = await answer.json().catch(() => ({}));
+  const isText = answer.headers.get("Content-Type")?.startsWith("text/plain");
+  const status = isText ? { message: await answer.text() } : await answer.json().catch(() => ({}));
   throw new Refused(answer.status, status.message ?? `The cluster answered with the code ${answer.status}.`);
 }
 

@@ -1,6 +1,7 @@
 """Who calls and what they may do, over real mutual TLS."""
 
 import asyncio
+import json
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -50,6 +51,25 @@ async def test_a_stranger_is_refused_by_name_verb_and_resource(secure: Any, auth
             'configmaps "a" is forbidden: User "alice" cannot get resource "configmaps" in API group "" '
             'in the namespace "default"'
         )
+
+
+async def test_a_revocation_ends_the_watches_of_that_user_alone(secure: Any, authority: Any) -> None:
+    listed = core.ConfigMap(metadata={"name": "knarr-revoked", "namespace": "kube-system"})
+    listed.data["users.json"] = json.dumps(dict.fromkeys(("system:node:n1", "admin"), 2**40))
+    async with (
+        Client(secure.address, authority.issue("admin", "system:masters")) as admin,
+        Client(secure.address, authority.issue("system:node:n1", "system:nodes")) as lost,
+        Client(secure.address, authority.issue("system:node:n2", "system:nodes")) as other,
+    ):
+        events = lost.watch(core.Service)
+        await anext(events)
+        await admin.create(listed)
+        await admin.patch(core.Service, "kubernetes", {"metadata": {"labels": {"a": "b"}}}, "default")
+        with pytest.raises(errors.Unauthorized, match="is revoked: run 'ctl join --again'"):
+            await anext(events)
+        with pytest.raises(errors.Unauthorized):
+            await lost.create(node("n1"))
+        await other.create(node("n2"))
 
 
 async def test_a_certificate_of_another_ca_does_not_connect(secure: Any, authority: Any, tmp_path: Any) -> None:

@@ -10,9 +10,10 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from control.api.nodecertificates import host_name
-from control.controllers.signing import NODE, SERVING, Authority, objection
+from control.controllers.signing import NODE, SERVING, Authority, decide, objection
+from ctl.lab.pki import make_pair
 from protos.k8s import core_v1_pb2 as core
-from protos.k8s.certificates_v1_pb2 import CertificateSigningRequestSpec
+from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest, CertificateSigningRequestSpec
 
 KEY = ec.generate_private_key(ec.SECP256R1())
 JOINING = ("system:bootstrap:abcdef", "system:bootstrappers")
@@ -50,6 +51,10 @@ def test_a_token_makes_new_nodes_only() -> None:
     )
 
 
+def test_a_deleted_node_cannot_renew_its_certificate() -> None:
+    assert "may not become" in (objection(spec(NODE, "system:node:c"), request("system:node:c"), NODES) or "")
+
+
 def test_nobody_gets_rights_beside_those_of_a_node() -> None:
     assert "organization" in (objection(spec(NODE, *JOINING), request("system:node:c", "system:masters"), NODES) or "")
     assert "host names" in (objection(spec(NODE, *JOINING), request("system:node:c", hosts=("c",)), NODES) or "")
@@ -66,12 +71,43 @@ def test_nobody_gets_rights_beside_those_of_a_node() -> None:
         (("c", "192.0.2.3", "127.0.0.1", "localhost"), ""),
         (("c", "192.0.2.1"), "192.0.2.1 belongs to another node"),
         (("kubernetes",), "kubernetes is not the node's name"),
+        (("c", "10.96.0.1"), "10.96.0.1 belongs to a service"),
     ],
 )
 def test_a_node_answers_at_its_own_addresses(hosts: tuple[str, ...], why: str) -> None:
     asked = request("system:node:c", hosts=hosts)
-    assert objection(spec(SERVING, "system:node:c", "system:nodes"), asked, NODES) == why
+    assert objection(spec(SERVING, "system:node:c", "system:nodes"), asked, NODES, ["10.96.0.1"]) == why
     assert "may not answer" in (objection(spec(SERVING, *JOINING), asked, NODES) or "")
+
+
+@pytest.mark.parametrize("name", ["kubernetes", "kubernetes.default", "kubernetes.default.svc", "hook.shop.svc"])
+def test_a_node_that_is_called_like_a_service_cannot_answer_for_it(name: str) -> None:
+    user = f"system:node:{name}"
+    assert objection(spec(SERVING, user), request(user, hosts=(name,)), NODES) == f"{name} belongs to a service"
+
+
+@pytest.mark.parametrize(
+    ("signer", "nodes", "use", "hosts"),
+    [
+        (SERVING, NODES, ExtendedKeyUsageOID.SERVER_AUTH, {"c"}),
+        (SERVING, [node("a", "127.0.0.1")], ExtendedKeyUsageOID.SERVER_AUTH, {"c", "localhost", "127.0.0.1"}),
+        ("kubernetes.io/kube-apiserver-client", NODES, ExtendedKeyUsageOID.CLIENT_AUTH, {"c"}),
+    ],
+)
+def test_no_signed_certificate_passes_for_that_of_the_local_api_server(
+    tmp_path: Path, signer: str, nodes: list[core.Node], use: x509.ObjectIdentifier, hosts: set[str]
+) -> None:
+    make_pair(tmp_path, "ca")
+    pem = request("system:node:c", hosts=("c", "localhost", "127.0.0.1")).public_bytes(serialization.Encoding.PEM)
+    asked = CertificateSigningRequest(
+        spec={"signerName": signer, "request": pem, "usages": ["client auth", "server auth"]},
+        status={"conditions": [{"type": "Approved"}]},
+    )
+    decision = decide(asked, nodes, Authority.read(tmp_path / "ca.crt", tmp_path / "ca.key"))
+    assert decision is not None
+    signed = x509.load_pem_x509_certificate(decision.certificate).extensions
+    assert list(signed.get_extension_for_class(x509.ExtendedKeyUsage).value) == [use]
+    assert {str(host.value) for host in signed.get_extension_for_class(x509.SubjectAlternativeName).value} == hosts
 
 
 @pytest.mark.parametrize("key", [KEY, rsa.generate_private_key(65537, 2048)], ids=["elliptic", "rsa"])

@@ -1,0 +1,115 @@
+"""Whom the sockets of a cluster refuse, and how certificates end."""
+
+import asyncio
+import http.client
+import os
+import shutil
+import ssl
+import stat
+from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import grpc
+import pytest
+
+from control.api.jointokens import TYPE as TOKEN_TYPE
+from ctl.lab.layout import STORE_CLIENT
+from ctl.lab.settings import read_settings
+from knarr.rpc.serving import TLS, open_channel
+
+REST = True
+HEALTH = "/grpc.health.v1.Health/Check"
+
+
+@pytest.fixture(scope="module")
+def viewer(cluster: Any) -> TLS:
+    cluster.ctl("config", "add-user", "viewer")
+    cluster.ctl("create", "rolebinding", "viewer", "--clusterrole=view", "--user=viewer")
+    return cluster.layout.tls("user-viewer")
+
+
+def address(cluster: Any, listener: str) -> str:
+    return read_settings(cluster.layout).address(listener)
+
+
+def status(place: str, tls: TLS, path: str, body: str | None = None) -> int | None:
+    """The status of an HTTPS request; None if the server refuses the certificate."""
+    with closing(http.client.HTTPSConnection(place, context=tls.client_context(["http/1.1"]))) as connection:
+        try:
+            connection.request("POST" if body else "GET", path, body)
+            return connection.getresponse().status
+        except OSError:
+            return None
+
+
+async def code(place: str, tls: TLS, method: str) -> grpc.StatusCode:
+    async with open_channel(place, tls) as channel:
+        call = channel.unary_unary(method)(b"", timeout=30)
+        return await call.code()
+
+
+def test_the_store_takes_no_certificate_of_the_clusters_ca(cluster: Any, viewer: TLS) -> None:
+    own, store, peers = cluster.layout.tls(STORE_CLIENT), address(cluster, "store"), address(cluster, "store-peer")
+    read = ("/v3/kv/range", '{"key": "YQ=="}')
+    assert status(store, own, *read) == 200
+    assert {asyncio.run(code(place, own, HEALTH)) for place in (store, peers)} == {grpc.StatusCode.OK}
+    for holder in (viewer, *map(cluster.layout.tls, ("kubelet", "admin", "apiserver-client"))):
+        tls = replace(holder, ca=own.ca)
+        assert status(store, tls, *read) is None
+        assert {asyncio.run(code(place, tls, HEALTH)) for place in (store, peers)} == {grpc.StatusCode.UNAVAILABLE}
+    assert status(address(cluster, "rest"), replace(own, ca=viewer.ca), "/api") is None
+    assert "/registry/namespaces/default" in cluster.ctl(
+        "store", "get", "/registry/namespaces/", "--prefix", "--keys-only"
+    )
+    assert cluster.ctl("--endpoints", f"https://{store}", "store", "status")
+
+
+def test_a_kubelet_answers_no_viewer_and_no_node(cluster: Any, viewer: TLS) -> None:
+    kubelet, stats = address(cluster, "kubelet"), "/knarr.node.v1.Node/Stats"
+    assert asyncio.run(code(kubelet, cluster.layout.admin_tls(), stats)) is grpc.StatusCode.OK
+    for tls in (viewer, cluster.layout.tls("proxy"), cluster.layout.tls("kubelet")):
+        assert asyncio.run(code(kubelet, tls, stats)) is grpc.StatusCode.PERMISSION_DENIED
+    assert {status(kubelet, viewer, path) for path in ("/pods", "/metrics", "/logs/", "/configz")} == {403}
+
+
+def test_only_root_opens_the_unix_sockets_and_pushes_images(cluster: Any) -> None:
+    for path in (cluster.layout.runtime_socket, cluster.layout.supervisor_socket):
+        assert stat.S_IMODE(path.stat().st_mode) == 0o600
+    with closing(http.client.HTTPConnection(address(cluster, "registry"))) as connection:
+        connection.connect()
+        os.fchown(connection.sock.fileno(), 65534, -1)  # as if that user had opened it
+        connection.request("POST", "/v2/web/blobs/uploads/")
+        assert connection.getresponse().status == 403
+
+
+def copied(tls: TLS, directory: Path) -> TLS:
+    return replace(tls, cert=Path(shutil.copy(tls.cert, directory)), key=Path(shutil.copy(tls.key, directory)))
+
+
+def test_a_revoked_certificate_ends_and_the_user_can_get_another(cluster: Any, viewer: TLS, tmp_path: Path) -> None:
+    lost, pods = copied(viewer, tmp_path), "/api/v1/namespaces/default/pods"
+    assert status(address(cluster, "rest"), lost, pods) == 200
+    cluster.ctl("certificate", "revoke", "viewer")
+    cluster.ctl("config", "add-user", "viewer")
+    assert [status(address(cluster, "rest"), tls, pods) for tls in (lost, viewer)] == [401, 200]
+    for name in ("kubernetes-admin", f"node/{read_settings(cluster.layout).node_name}"):
+        assert "ctl recover --new-keys" in cluster.run("certificate", "revoke", name).stderr
+
+
+def test_new_keys_end_the_administrators_certificate_and_all_tokens(cluster: Any, tmp_path: Path) -> None:
+    layout, token = cluster.layout, cluster.ctl("create", "token", "default").strip()
+    leaked, of_store = copied(layout.admin_tls(), tmp_path), copied(layout.tls(STORE_CLIENT), tmp_path)
+    cluster.ctl("create", "configmap", "kept")
+    cluster.ctl("create", "secret", "generic", "bootstrap-token-abcdef", "-n", "kube-system", "--type", TOKEN_TYPE)
+    assert "needs no other control plane" in cluster.run("recover").stderr
+    assert "recovered with new keys" in cluster.ctl("recover", "--new-keys")
+    for listener, tls in (("rest", leaked), ("kubelet", leaked), ("store", of_store)):
+        assert status(address(cluster, listener), tls, "/version") is None
+    assert status(address(cluster, "rest"), layout.admin_tls(), "/api/v1/namespaces/default/configmaps/kept") == 200
+    assert "bootstrap-token" not in cluster.ctl("get", "secrets", "-n", "kube-system")
+    trusting = ssl.create_default_context(cafile=leaked.ca)
+    with closing(http.client.HTTPSConnection(address(cluster, "rest"), context=trusting)) as connection:
+        connection.request("GET", "/api", headers={"Authorization": f"Bearer {token}"})
+        assert connection.getresponse().status == 401
