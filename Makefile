@@ -160,14 +160,22 @@ $(BIN)/pip:
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { \
 	  command -v apt-get >/dev/null && [ "$$(id -u)" = 0 ] && apt-get update -qq && apt-get install -y -qq python3-venv >/dev/null; } || { \
 	  echo "knarr needs Python's venv module: install python3-venv (Debian, Ubuntu) or the full python3 package, and run make again"; exit 1; }
-	$(PYTHON) -m venv $(VENV)
-	-$(BIN)/pip install --quiet --disable-pip-version-check 'pip>=25.1'  # the scripts of older ones load slowly
+	@echo 'Creating a virtual environment in $(VENV)'
+	@$(PYTHON) -m venv $(VENV)
+	-@$(BIN)/pip install --quiet --disable-pip-version-check 'pip>=25.1'  # the scripts of older ones load slowly
+
+# pip installs $(1), and a line tells each of its steps. The target is touched only if pip succeeds.
+install = rm -f $@; { $(BIN)/pip install --disable-pip-version-check --editable $(1) && touch $@; } | sed -un \
+	-e 's/^  Installing build dependencies: started/  fetching the tools for the build/p' \
+	-e 's/^Collecting \([A-Za-z0-9_.-]*\).*/  fetching \1/p' \
+	-e 's/^  Building editable for knarr.*started/  generating the code of the .proto files/p' \
+	-e 's/^Installing collected packages.*/  unpacking and compiling the packages/p'; test -e $@
 
 # The environment with knarr in it, editable; made again when what it is made from changes.
 $(VENV)/knarr: pyproject.toml protos/generate.py $(PROTOS) | $(BIN)/pip
-	$(BIN)/pip install --quiet --disable-pip-version-check --editable .
-	@touch $@
+	@echo 'Installing knarr and its dependencies in $(VENV), which takes about a minute'
+	@$(call install,.)
 
 $(VENV)/tests: $(VENV)/knarr
-	$(BIN)/pip install --quiet --disable-pip-version-check --editable '.[test]'
-	@touch $@
+	@echo 'Installing the tools of the tests in $(VENV)'
+	@$(call install,'.[test]')

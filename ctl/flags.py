@@ -64,7 +64,7 @@ def filenames(function: Function) -> Function:
 def selection(function: Function) -> Function:
     """Add the options that select objects: ``-f``, ``-R``, ``-l``, ``--field-selector`` and ``--all``."""
     everything = cli.option(
-        "--all", "everything", is_flag=True, help="Delete all objects of these types in the namespace."
+        "--all", "everything", is_flag=True, help="Select all objects of these types in the namespace."
     )
     return filenames(selectors(everything(function)))
 

@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from ctl.cli import PATH, Choice, Command, Group, Parameter
+from ctl.helpexamples import examples_of
 
 Sections = Mapping[str, Mapping[str, tuple[str, str]]]
 """The headings of the first page, and below each the commands, with their location and a one-line description."""
@@ -17,10 +18,15 @@ def page_of(root: Group, path: Sequence[str], sections: Sections) -> str:
     """The help of the command that ``path`` leads to, without the program's name; empty for the program itself."""
     settings: dict[str, Any] = {"help_option_names": ["-h", "--help"]}
     context = click.Context(_Page(root, "ctl", sections), info_name="ctl", **settings)
+    declared: Any = root
     for name in path:
         command = context.command.get_command(context, name)  # type: ignore[attr-defined]
-        context = click.Context(command, info_name=name, parent=context)
-    return context.get_help()
+        context, declared = click.Context(command, info_name=name, parent=context), declared.find(name)
+    if isinstance(declared, Group):
+        examples = examples_of(path, [*declared.commands], is_command=declared.alone is not None)
+    else:
+        examples = examples_of(path)
+    return context.get_help() + ("\n  ".join(["\n\nExamples:", *examples]) if examples else "")
 
 
 def global_options(root: Group) -> str:

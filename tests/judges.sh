@@ -34,6 +34,7 @@ if [ ! -e $guard ]; then
     printf '#!/bin/sh\nexit 101\n' >$guard
     chmod +x $guard
 fi
+echo "Installing the programs that the tests compare with, by apt:$packages"
 export DEBIAN_FRONTEND=noninteractive
 apt-get update -qq
 # shellcheck disable=SC2086

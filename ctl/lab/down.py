@@ -39,6 +39,7 @@ def down(context: Context, purge: bool) -> None:
     again, and the next 'ctl up' those with a restart policy. --purge removes them and their volumes.
     """
     layout = context.layout
+    context.note_other_state_dir()
     stopped = False
     if layout.settings.exists():
         if os.geteuid() != 0:
