@@ -9,6 +9,7 @@ from typing import Any
 from google.protobuf import descriptor_pool, message_factory
 from google.protobuf.message import Message
 
+from control.api.encode import FOLDED, SCHEMA, encode
 from control.api.fields import Field, Fields, fields_of
 from control.api.kind import Kind
 from control.api.kinds import EVERYWHERE, UnknownKind, by_class, message_type, type_name
@@ -19,6 +20,10 @@ UNKNOWN = "unknown field"
 PRIVATE = "k8s.io.api.core.v1.Secret"
 """The type whose values must not appear in errors, since errors go to terminals, logs and events."""
 TYPE = ("apiVersion", "kind")
+FAULTS_MAX = 100
+"""How many errors, and how many unknown fields, of one document are reported."""
+SCHEMA_LEVELS = 40
+"""How many schemas are nested as messages. Protobuf's parsers refuse more than 100 levels, and a schema takes two."""
 
 
 class DecodeError(ValueError):
@@ -84,9 +89,11 @@ class _Decoder:
         self.unknown = self.errors if unknown is None else unknown
         self.private = False
         self.typed = typed
+        self.schemas = 0
 
     def fail(self, path: str, text: str) -> None:
-        self.errors.append((path, text.partition(" (got ")[0].partition(", got ")[0] if self.private else text))
+        if len(self.errors) < FAULTS_MAX:
+            self.errors.append((path, text.partition(" (got ")[0].partition(", got ")[0] if self.private else text))
 
     def check_type(self, data: dict[str, JSON], target: Message, path: str) -> None:
         """Check that apiVersion and kind, if present, are those of ``target``."""
@@ -108,12 +115,27 @@ class _Decoder:
             self._fill_special(facts.special, target, data, path)
         elif not isinstance(data, dict):
             self.fail(path, f"expected an object, got {describe(data)}")
+        elif target.DESCRIPTOR.full_name == SCHEMA:
+            self._fill_schema(target, facts, data, path)
         else:
             rest = {key: data[key] for key in data.keys() - facts.members.keys() - set(TYPE)} if facts.rest else {}
             if rest:
                 getattr(target, facts.rest).raw = canonical(rest)
             for key in (key for key in data if key not in rest):
                 self._member(target, facts, str(key), data[key], path)
+
+    def _fill_schema(self, target: Any, facts: Fields, data: dict[str, JSON], path: str) -> None:
+        """Decode a schema. A deeply nested one is folded into JSON text, which ``encode`` unfolds."""
+        self.schemas += 1
+        for key, value in data.items():
+            self._member(target, facts, str(key), value, path)
+        if target.id == FOLDED:
+            self.fail(_join(path, "id"), "id is not supported")
+        elif self.schemas % SCHEMA_LEVELS == 0:
+            text = canonical(encode(target))
+            target.Clear()
+            target.id, target.example.raw = FOLDED, text
+        self.schemas -= 1
 
     def prune(self, obj: Any, kind: Kind | None) -> None:
         """Drop the fields of a custom object that its schema does not define, if this program knows the schema."""
@@ -124,7 +146,7 @@ class _Decoder:
             return
         content = content_of(obj)
         if dropped := prune(content, kind.custom.schema):
-            self.unknown += [(path, UNKNOWN) for path in dropped]
+            self.unknown += [(path, UNKNOWN) for path in dropped[:FAULTS_MAX]]
             set_content(obj, content)
 
     def _fill_special(self, special: str, target: Any, data: JSON, path: str) -> None:
@@ -136,7 +158,7 @@ class _Decoder:
     def _member(self, target: Any, facts: Fields, key: str, value: JSON, path: str) -> None:
         found = facts.members.get(key)
         if found is None:
-            if key not in TYPE or not type_name(target):
+            if len(self.unknown) < FAULTS_MAX and (key not in TYPE or not type_name(target)):
                 self.unknown.append((_join(path, key), _unknown(key, facts)))
         elif value is not None:
             for inlined in found[0]:
@@ -263,7 +285,7 @@ _SCALARS: dict[str, Any] = {
 
 def _unknown(key: str, facts: Fields) -> str:
     same = [name for name in facts.members if name.lower() == key.lower()]
-    close = same or difflib.get_close_matches(key, facts.members, n=1)
+    close = same or difflib.get_close_matches(key[:100], facts.members, n=1)
     return f"{UNKNOWN}, did you mean {close[0]}?" if close else UNKNOWN
 
 

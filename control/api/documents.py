@@ -5,11 +5,12 @@ import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator
 from functools import cache, partial
+from itertools import islice
 from typing import Any
 
 from google.protobuf.message import Message
 
-from control.api.decode import DecodeError, from_json
+from control.api.decode import FAULTS_MAX, DecodeError, from_json
 from control.api.encode import to_json
 from control.api.scalars import JSON, describe
 
@@ -132,7 +133,7 @@ def parse_json(text: str | bytes, duplicates: list[str] | None = None) -> JSON:
         raise DecodeError([("", f"not JSON: {err}")]) from err
     _expect_characters(data, text)
     if duplicates is not None:
-        duplicates += [f'duplicate field "{path}"' for path in _repeated_in(data, "")]
+        duplicates += [f'duplicate field "{path}"' for path in islice(_repeated_in(data, ""), FAULTS_MAX)]
     return data
 
 
@@ -167,8 +168,7 @@ def _repeated_in(data: JSON, path: str) -> Iterator[str]:
 def _unique(pairs: list[tuple[str, JSON]]) -> dict[str, JSON]:
     result = dict(pairs)
     if len(result) != len(pairs):
-        keys = [key for key, _ in pairs]
-        twice = next(key for key in keys if keys.count(key) > 1)
+        twice = next(key for key, count in Counter(key for key, _ in pairs).items() if count > 1)
         raise DecodeError([(twice, "duplicate field")])
     return result
 

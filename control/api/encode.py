@@ -1,6 +1,7 @@
 """Encode protobuf objects as Kubernetes JSON. fields.tsv describes the JSON form of each field."""
 
 import base64
+import json
 from collections.abc import Sequence
 from typing import Any
 
@@ -12,6 +13,8 @@ from control.api.scalars import ENCODE, JSON
 
 TYPED = "volumeClaimTemplates"
 """The one list whose items, in Go, say their apiVersion and kind."""
+SCHEMA, FOLDED = "k8s.io.api.apiextensions.v1.JSONSchemaProps", "\0folded"
+"""The one message that contains itself. With the ``id`` FOLDED, its ``example`` has the whole schema as JSON."""
 
 
 def to_json(message: Message) -> dict[str, JSON]:
@@ -41,6 +44,8 @@ def encode(message: Any) -> Any:
         return ENCODE[facts.special](message)
     result: dict[str, JSON] = {}
     present = {field.name for field, _ in message.ListFields()}
+    if "id" in present and message.id == FOLDED and message.DESCRIPTOR.full_name == SCHEMA:
+        return json.loads(message.example.raw)
     for field in facts.ordered:
         if field.name not in present and not field.always:
             continue

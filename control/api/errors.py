@@ -9,6 +9,7 @@ ApiError
 ├── AlreadyExists       409  on create
 ├── Conflict            409  changed meanwhile, or a precondition failed: read again and retry
 ├── Expired             410  the resource version is too old: list again
+├── TooLarge            413  the body, or the object that it makes, exceeds a limit
 ├── UnsupportedMediaType 415 the type of the body or patch is not accepted
 ├── Invalid             422  the object breaks its kind's rules; ``causes`` name the fields
 ├── TooManyRequests     429  refused for now, for example by a disruption budget: retry later
@@ -117,6 +118,12 @@ class Expired(ApiError):
     def __init__(self, message: str, details: Details | None = None, continue_token: str = "") -> None:
         super().__init__(message, details)
         self.continue_token = continue_token
+
+
+class TooLarge(ApiError):
+    """The body, or the object that it makes, exceeds a limit; the message names the limit."""
+
+    code, reason = 413, "RequestEntityTooLarge"
 
 
 class UnsupportedMediaType(ApiError):

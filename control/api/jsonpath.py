@@ -313,7 +313,7 @@ def _descend(values: list[Any], root: Any) -> list[Any]:
 
 # --- filters -------------------------------------------------------------------------------------------------------
 
-_COMPARISON = re.compile(r"^(.*?)\s*(==|!=|<=|>=|<|>)\s*(.*)$", re.DOTALL)
+_COMPARISON = re.compile(r"^(.*?)(?<!\s)\s*+(==|!=|<=|>=|<|>)\s*(.*)$", re.DOTALL)
 _COMPARE: dict[str, Callable[[Any, Any], bool]] = {
     "==": lambda a, b: bool(a == b),
     "!=": lambda a, b: bool(a != b),

@@ -5,6 +5,8 @@ fields.tsv which key identifies the items of a list. Source: apimachinery, util/
 """
 
 import copy
+import json
+from collections import defaultdict, deque
 from typing import Any
 
 from google.protobuf.descriptor import Descriptor
@@ -15,6 +17,8 @@ from control.api.scalars import JSON, describe
 
 DIRECTIVE, RETAIN = "$patch", "$retainKeys"
 ORDER, DELETE_PRIMITIVES = "$setElementOrder/", "$deleteFromPrimitiveList/"
+OPERATIONS_MAX, COPIED_BYTES_MAX = 10_000, 3 << 20
+"""Kubernetes' limits of a JSON patch: the number of its operations, and how much all its copies may add."""
 
 
 class PatchError(ValueError):
@@ -55,13 +59,28 @@ def apply_operations(target: JSON, operations: JSON) -> JSON:
     """
     if not isinstance(operations, list):
         raise MalformedPatch("", f"a JSON patch is a list of operations, got {describe(operations)}")
-    result = copy.deepcopy(target)
+    result, copier = copy.deepcopy(target), _Copier()
     for index, operation in enumerate(operations):
-        result = _operate(result, operation, f"operation {index}")
+        result = _operate(result, operation, f"operation {index}", copier)
     return result
 
 
-def _operate(document: JSON, operation: JSON, at: str) -> JSON:
+class _Copier:
+    """Makes the copies of one patch. Each can double the document, so their total size has a limit."""
+
+    def __init__(self) -> None:
+        self._bytes = 0
+
+    def copy(self, value: JSON, where: str) -> JSON:
+        text = json.dumps(value, separators=(",", ":"), ensure_ascii=False)
+        self._bytes += len(text)
+        if self._bytes > COPIED_BYTES_MAX:
+            size = f"the accumulated size increase of copy is {self._bytes}, exceeding the limit {COPIED_BYTES_MAX}"
+            raise PatchError(where, f"Unable to complete the copy, {size}")
+        return json.loads(text)
+
+
+def _operate(document: JSON, operation: JSON, at: str, copier: _Copier) -> JSON:
     if not isinstance(operation, dict) or not isinstance(operation.get("path"), str):
         raise MalformedPatch(at, "an operation is an object with op and path")
     op, path = operation.get("op"), operation["path"]
@@ -76,7 +95,7 @@ def _operate(document: JSON, operation: JSON, at: str) -> JSON:
         document, value = _remove(document, _operand(operation, "from", where), where)
         return _add(document, path, value, where)
     if op == "copy":
-        return _add(document, path, copy.deepcopy(_find(document, operation.get("from"), where)), where)
+        return _add(document, path, copier.copy(_find(document, operation.get("from"), where), where), where)
     if op == "test":
         return _test(document, path, _operand(operation, "value", where), where)
     raise MalformedPatch(at, f"unknown op {op!r}: use add, remove, replace, move, copy or test")
@@ -97,7 +116,7 @@ def _tokens(pointer: JSON, where: str) -> list[str]:
 def _index(token: str, items: list[JSON], where: str, end: int = 0) -> int:
     """The index in ``items`` that ``token`` names. ``end`` 1 also allows the index after the last item."""
     is_number = token.isascii() and token.isdigit() and (token == "0" or not token.startswith("0"))
-    if not is_number or int(token) >= len(items) + end:
+    if not is_number or len(token) > 18 or int(token) >= len(items) + end:
         raise PatchError(where, f"there is no element {token!r} in a list of {len(items)}")
     return int(token)
 
@@ -186,11 +205,12 @@ def _merge_object(target: JSON, patch: JSON, descriptor: Descriptor | None, path
             raise MalformedPatch(path, f"{key} is a list, got {describe(value)}")
     result = dict(target) if isinstance(target, dict) and directive == "merge" else {}
     if RETAIN in patch:
-        result = {key: value for key, value in result.items() if key in patch[RETAIN]}
+        retained = {*map(repr, patch[RETAIN])}
+        result = {key: value for key, value in result.items() if repr(key) in retained}
     for key, value in patch.items():
         if key.startswith(DELETE_PRIMITIVES):
             name = key.removeprefix(DELETE_PRIMITIVES)
-            result[name] = [item for item in result.get(name) or [] if item not in value]
+            result[name] = _without(result.get(name) or [], value)
     for key, value in patch.items():
         if not key.startswith("$"):
             _merge_member(result, key, value, patch, descriptor, f"{path}.{key}" if path else key)
@@ -227,29 +247,33 @@ def _order_untouched(result: dict[str, JSON], patch: dict[str, JSON], descriptor
             result[name] = _ordered(result[name], result[name], order, field.merge_key)
 
 
+def _without(items: list[JSON], others: list[JSON]) -> list[JSON]:
+    known = {*map(repr, others)}
+    return [item for item in items if repr(item) not in known]
+
+
 def _merge_list(target: list[JSON], patch: list[JSON], field: Field, path: str) -> list[JSON]:
-    if not field.merge_key:
-        return target + [item for item in patch if item not in target]
+    key = field.merge_key
+    if not key:
+        return target + _without(patch, target)
     if any(isinstance(item, dict) and item.get(DIRECTIVE) == "replace" for item in patch):
         return [copy.deepcopy(item) for item in patch if not (isinstance(item, dict) and DIRECTIVE in item)]
-    result = list(target)
-    for item in patch:
-        _merge_item(result, item, field, path)
-    return result
-
-
-def _merge_item(result: list[JSON], item: JSON, field: Field, path: str) -> None:
-    key = field.merge_key
-    if not isinstance(item, dict) or key not in item:
-        raise MalformedPatch(path, f"an element of this list needs its merge key {key}")
-    places = [at for at, old in enumerate(result) if isinstance(old, dict) and old.get(key) == item[key]]
-    if item.get(DIRECTIVE) == "delete":
-        for at in reversed(places):
-            del result[at]
-    elif places:
-        result[places[0]] = _merge_object(result[places[0]], item, _inner(field), f"{path}[{key}={item[key]}]")
-    else:
-        result.append(_merge_object({}, item, _inner(field), path))
+    result, places = dict(enumerate(target)), defaultdict[str, list[int]](list)
+    for at, old in result.items():
+        places[repr(_identity(old, key))].append(at)
+    for end, item in enumerate(patch, len(target)):
+        if not isinstance(item, dict) or key not in item:
+            raise MalformedPatch(path, f"an element of this list needs its merge key {key}")
+        same = places[repr(_identity(item, key))]
+        if item.get(DIRECTIVE) == "delete":
+            while same:
+                del result[same.pop()]
+        elif same:
+            result[same[0]] = _merge_object(result[same[0]], item, _inner(field), f"{path}[{key}={item[key]}]")
+        else:
+            result[end] = _merge_object({}, item, _inner(field), path)
+            same.append(end)
+    return [*result.values()]
 
 
 def _ordered(items: list[JSON], original: list[JSON], order: JSON, key: str) -> list[JSON]:
@@ -264,18 +288,19 @@ def _ordered(items: list[JSON], original: list[JSON], order: JSON, key: str) -> 
     rank = {repr(value): at for at, value in enumerate(ids)}
     places = {repr(_identity(item, key)): at for at, item in enumerate(original)}
     name = lambda item: repr(_identity(item, key))  # noqa: E731
-    named = sorted((item for item in items if name(item) in rank), key=lambda item: rank[name(item)])
-    others = [item for item in items if name(item) not in rank]
+    named = deque(sorted((item for item in items if name(item) in rank), key=lambda item: rank[name(item)]))
+    others = deque(item for item in items if name(item) not in rank)
     result: list[JSON] = []
     while named and others:
         left, right = places.get(name(others[0])), places.get(name(named[0]))
         comes_first = left is not None and right is not None and left < right
-        result.append((others if comes_first else named).pop(0))
-    return result + named + others
+        result.append((others if comes_first else named).popleft())
+    return [*result, *named, *others]
 
 
 def _identity(item: JSON, key: str) -> JSON:
-    return item.get(key) if key and isinstance(item, dict) else item
+    value = item.get(key) if key and isinstance(item, dict) else item
+    return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
 def _field(descriptor: Descriptor | None, member: str) -> Field | None:

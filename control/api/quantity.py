@@ -11,7 +11,7 @@ from fractions import Fraction
 from functools import lru_cache
 from typing import Protocol
 
-SYNTAX = re.compile(r"([+-]?)(\d+\.?\d*|\.\d+)([numkMGTPE]|[KMGTPE]i|[eE][+-]?\d+)?")
+SYNTAX = re.compile(r"([+-]?)(\d{1,1000}(?:\.\d{0,1000})?|\.\d{1,1000})([numkMGTPE]|[KMGTPE]i|[eE][+-]?\d{1,1000})?")
 DECIMAL = {"n": -9, "u": -6, "m": -3, "": 0, "k": 3, "M": 6, "G": 9, "T": 12, "P": 15, "E": 18}
 BINARY = {"": 0, "Ki": 10, "Mi": 20, "Gi": 30, "Ti": 40, "Pi": 50, "Ei": 60}
 MAX = Fraction(2**63 - 1)
@@ -33,6 +33,12 @@ class Stringy(Protocol):
 def parse(value: str | int | float) -> Fraction:
     """The exact value, finer than nano rounded away from zero, capped at 2**63-1. Raises QuantityError."""
     return _split(value)[0]
+
+
+def unlimited(text: str) -> Fraction:
+    """The same as ``parse``, but only a binary quantity is capped. Raises QuantityError."""
+    value, notation = _read(text)
+    return parse(text) if notation == "binary" else value
 
 
 def milli(value: str | int | float) -> int:
@@ -73,15 +79,18 @@ def resource_value(resources: Mapping[str, Stringy], name: str) -> Fraction:
 
 @lru_cache(KNOWN, typed=True)
 def _split(value: str | int | float) -> tuple[Fraction, str]:
-    text = value if isinstance(value, str) else repr(value)
+    exact, notation = _read(value if isinstance(value, str) else repr(value))
+    return max(-MAX, min(exact, MAX)), notation
+
+
+def _read(text: str) -> tuple[Fraction, str]:
     found = SYNTAX.fullmatch(text)
     if found is None:
         raise QuantityError(f"{text!r} is not a quantity: write a number with an optional suffix, as in 500m, 2, 1.5Gi")
     sign, number, suffix = found[1], found[2], found[3] or ""
     scale, notation = _scale(suffix)
-    exact = Fraction(number) * scale
-    capped = min(Fraction(math.ceil(exact / NANO)) * NANO, MAX)
-    return (-capped if sign == "-" else capped), notation
+    exact = math.ceil(Fraction(number) * scale / NANO) * NANO
+    return (-exact if sign == "-" else exact), notation
 
 
 def _scale(suffix: str) -> tuple[Fraction, str]:

@@ -5,6 +5,7 @@ ValueError. fields.tsv has ``special`` for each message. Source: the custom (un)
 """
 
 import json
+import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -12,6 +13,12 @@ from control.api import quantity, times
 
 JSON = Any
 MAX_INT32 = 2**31 - 1
+DEPTH_MAX = 1100
+"""How deeply the JSON of an object may nest. A schema with 500 levels of properties fits."""
+TOO_DEEP = f"exceeded max depth: objects and lists may be nested {DEPTH_MAX} levels deep"
+
+# Every program that reads objects walks them by recursion, with up to seven calls for a level.
+sys.setrecursionlimit(max(sys.getrecursionlimit(), 8 * DEPTH_MAX))
 
 
 def describe(value: JSON) -> str:
@@ -116,13 +123,22 @@ def _embedded(raw: bytes) -> JSON:
         raise ValueError("the embedded object is not JSON") from err
 
 
-def _compact(value: JSON) -> bytes:
-    return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()
+def _compact(value: JSON, sort_keys: bool = False) -> bytes:
+    """JSON text. Raises RecursionError beyond DEPTH_MAX: what is stored must be readable with any stack."""
+    text = json.dumps(value, separators=(",", ":"), sort_keys=sort_keys, ensure_ascii=False).encode()
+    if len(text) > 2 * DEPTH_MAX and text.count(b"{") + text.count(b"[") > DEPTH_MAX:
+        level = [value]
+        for _ in range(DEPTH_MAX):
+            inner = (item for each in level for item in (each.values() if isinstance(each, dict) else each))
+            level = [item for item in inner if isinstance(item, dict | list)]
+        if level:
+            raise RecursionError(TOO_DEEP)
+    return text
 
 
 def canonical(value: JSON) -> bytes:
     """JSON text that is the same for equal values: members are sorted, whole numbers have no decimal point."""
-    return json.dumps(_whole(value), separators=(",", ":"), sort_keys=True, ensure_ascii=False).encode()
+    return _compact(_whole(value), sort_keys=True)
 
 
 def _whole(value: JSON) -> JSON:

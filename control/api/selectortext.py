@@ -6,7 +6,7 @@ Source: apimachinery, labels/selector.go and fields/selector.go.
 import re
 
 SYMBOLS = "=!(),<>"
-TOKEN = re.compile(rf"\s*(==|!=|[{SYMBOLS}]|[^{SYMBOLS}\s]+)")
+TOKEN = re.compile(rf"(==|!=|[{SYMBOLS}]|[^{SYMBOLS}\s]+)")
 OPERATORS = {"in": "In", "notin": "NotIn", "=": "In", "==": "In", "!=": "NotIn", ">": "Gt", "<": "Lt"}
 BINARY = "in, notin, =, ==, !=, gt, lt"
 FIELD_PART = re.compile(r"(?:[^\\,]|\\.|\\$)+", re.DOTALL)

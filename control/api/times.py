@@ -9,7 +9,7 @@ from protos.k8s.meta_v1_pb2 import MicroTime, Time
 
 RFC3339 = re.compile(r"(\d{4})-(\d\d)-(\d\d)[Tt](\d\d):(\d\d):(\d\d)(?:\.(\d{1,9})\d*)?([Zz]|[+-]\d\d:\d\d)", re.ASCII)
 GO_UNITS = {"ns": 1, "us": 10**3, "µs": 10**3, "μs": 10**3, "ms": 10**6, "s": 10**9, "m": 60 * 10**9, "h": 3600 * 10**9}
-GO_DURATION = re.compile(r"(\d+\.?\d*|\.\d+)(ns|us|µs|μs|ms|s|m|h)")
+GO_DURATION = re.compile(r"(?<![\d.])(\d{1,1000}+\.?\d{0,1000}+|\.\d{1,1000}+)(ns|us|µs|μs|ms|s|m|h)")
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 

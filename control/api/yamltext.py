@@ -9,7 +9,7 @@ from typing import Any
 import yaml
 
 from control.api.decode import DecodeError
-from control.api.scalars import JSON
+from control.api.scalars import DEPTH_MAX, JSON, TOO_DEEP
 
 _Base: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 _Dumper: Any = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
@@ -17,7 +17,8 @@ TIMESTAMP, INTEGER = "tag:yaml.org,2002:timestamp", "tag:yaml.org,2002:int"
 FLOAT = "tag:yaml.org,2002:float"
 VALUE, MERGE = "tag:yaml.org,2002:value", "tag:yaml.org,2002:merge"
 """The types that YAML 1.1 gives to ``=`` and ``<<``."""
-
+ALIASED_NODES_MAX, ALIASED_BYTES_MAX = 400_000, 3 << 20
+"""How much the aliases of one document may stand for."""
 
 INVISIBLE = {
     "\u00a0": "a no-break space (U+00A0)",
@@ -47,6 +48,8 @@ class Loader(_Base):
         seen = set()
         for key_node, value_node in node.value:
             key = key_node.value
+            if not isinstance(key, str):
+                raise DecodeError([("", f"yaml: line {key_node.start_mark.line + 1}: a list or a map cannot be a key")])
             if _is_misread(value_node):
                 raise DecodeError([(str(key), f"line {value_node.start_mark.line + 1} {MISTAKES[_AFTER_COLON]}")])
             if key and key[0] in INVISIBLE and not key_node.style:
@@ -92,9 +95,46 @@ def load(text: str, loader: type[Any] = Loader, duplicates: list[str] | None = N
     if duplicates is not None:
         loader = type(loader.__name__, (loader,), {"duplicates": duplicates})
     try:
+        if "*" in text or sum(map(text.count, "[{-:?")) > DEPTH_MAX:
+            _check_extent(text)
         return [data for data in yaml.load_all(text, Loader=loader) if data is not None]
     except yaml.YAMLError as err:
         raise DecodeError([("", f"not YAML: {_cause(err, text)}")]) from err
+
+
+def _check_extent(text: str) -> None:
+    """Raise DecodeError for a document that is nested too deeply, or that its aliases make too large.
+
+    The check reads events only. The library builds nodes by recursion in C, so a deep document would end the process.
+    As in Go's library, aliases may stand for 99 % of the nodes.
+    """
+    anchors: dict[str | None, tuple[int, int] | None] = {}  # the nodes and bytes of each; None until its end
+    opened: list[tuple[str | None, int, int]] = []
+    nodes = size = aliased_nodes = aliased_size = 0
+    for event in yaml.parse(text, _Base):
+        fault = ""
+        if isinstance(event, yaml.ScalarEvent):
+            nodes, size = nodes + 1, size + len(event.value)
+            anchors[event.anchor] = 1, len(event.value)
+        elif isinstance(event, yaml.CollectionStartEvent):
+            opened.append((event.anchor, nodes, size))
+            nodes, anchors[event.anchor] = nodes + 1, None
+            fault = TOO_DEEP if len(opened) > DEPTH_MAX else ""
+        elif isinstance(event, yaml.CollectionEndEvent):
+            anchor, nodes_before, size_before = opened.pop()
+            anchors[anchor] = nodes - nodes_before, size - size_before
+        elif isinstance(event, yaml.DocumentStartEvent):
+            nodes = size = aliased_nodes = aliased_size = 0
+        elif isinstance(event, yaml.AliasEvent):
+            if (extent := anchors.get(event.anchor, (0, 0))) is None:
+                fault = f"anchor '{event.anchor}' value contains itself"
+            else:
+                nodes, size = nodes + extent[0], size + extent[1]
+                aliased_nodes, aliased_size = aliased_nodes + extent[0], aliased_size + extent[1]
+                if aliased_nodes > min(max(1000, 0.99 * nodes), ALIASED_NODES_MAX) or aliased_size > ALIASED_BYTES_MAX:
+                    fault = "document contains excessive aliasing"
+        if fault:
+            raise DecodeError([("", f"yaml: line {event.start_mark.line + 1}: {fault}")])
 
 
 def _cause(err: yaml.YAMLError, text: str) -> str:

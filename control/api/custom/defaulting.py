@@ -3,31 +3,48 @@
 Source: apiextensions-apiserver, schema/defaulting.
 """
 
-import copy
-from collections.abc import Iterator
+import json
+from collections.abc import Callable, Iterator
 from typing import Any
 
+from control.api.errors import TooLarge
 from control.api.scalars import JSON
+
+ADDED_BYTES_MAX = 3 << 20
+"""How much the defaults may add to one object. Each item of a long list may get a large default."""
 
 
 def set_defaults(value: JSON, schema: dict[str, Any] | None) -> None:
-    """Fill in the defaults of ``schema``, in place."""
-    if schema is None:
-        return
+    """Fill in the defaults of ``schema``, in place. Raises TooLarge."""
+    added = 0
+
+    def copy(default: JSON) -> JSON:
+        nonlocal added
+        text = json.dumps(default)
+        added += len(text)
+        if added > ADDED_BYTES_MAX:
+            raise TooLarge(f"the defaults of the schema add more than {ADDED_BYTES_MAX} bytes to the object")
+        return json.loads(text)
+
+    if schema is not None:
+        _fill(value, schema, copy)
+
+
+def _fill(value: JSON, schema: dict[str, Any], copy: Callable[[JSON], JSON]) -> None:
     if isinstance(value, dict):
         for key, below in list(_known(value, schema)):
             if value[key] is None and not below.get("nullable"):
                 del value[key]
         for key, below in schema.get("properties", {}).items():
             if below.get("default") is not None and key not in value:
-                value[key] = copy.deepcopy(below["default"])
+                value[key] = copy(below["default"])
         for key, below in _known(value, schema):
-            set_defaults(value[key], below)
+            _fill(value[key], below, copy)
     elif isinstance(value, list) and (items := schema.get("items")) is not None:
         for index, item in enumerate(value):
             if item is None and not items.get("nullable"):
-                value[index] = copy.deepcopy(items.get("default"))
-            set_defaults(value[index], items)
+                value[index] = copy(items.get("default"))
+            _fill(value[index], items, copy)
 
 
 def _known(value: dict[str, JSON], schema: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:

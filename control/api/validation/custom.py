@@ -4,13 +4,13 @@ Source: kube-openapi, validation/validate and validation/errors; apiextensions-a
 """
 
 import json
-import re
 from collections.abc import Iterator
 from typing import Any
 
+from control.api import patterns
 from control.api.scalars import JSON, canonical
 from control.api.validation.faults import Faults
-from control.api.validation.formats import has_format, regex
+from control.api.validation.formats import has_format
 
 INT_OR_STRING = "x-kubernetes-int-or-string"
 LIST_TYPE, LIST_KEYS = "x-kubernetes-list-type", "x-kubernetes-list-map-keys"
@@ -65,17 +65,22 @@ def _check_text(value: str, schema: dict[str, Any], path: str, faults: Faults) -
         faults.too_long(path, schema["maxLength"])
     elif len(value) < schema.get("minLength", 0):
         faults.invalid(path, value, f"{path} in body should be at least {schema['minLength']} chars long")
-    elif (pattern := schema.get("pattern")) and not _found(pattern, value):
-        faults.invalid(path, value, f"{path} in body should match '{pattern}'")
+    elif pattern := schema.get("pattern"):
+        _check_pattern(value, pattern, path, faults)
     if (format_ := schema.get("format")) and not has_format(value, format_):
         faults.invalid_type(path, value, f"{path} in body must be of type {format_}: {json.dumps(value)}")
 
 
-def _found(pattern: str, value: str) -> bool:
+def _check_pattern(value: str, pattern: str, path: str, faults: Faults) -> None:
     try:
-        return regex(pattern).search(value) is not None
-    except re.error:
-        return True  # only definitions that this server did not validate have such patterns
+        compiled = patterns.regex(pattern)
+    except patterns.PatternError:
+        return  # only definitions that this release did not validate have such patterns
+    try:
+        if not patterns.is_found(compiled, value):
+            faults.invalid(path, value, f"{path} in body should match '{pattern}'")
+    except patterns.PatternError as err:
+        faults.invalid(path, None, f"{path} in body cannot be matched: {err}")
 
 
 def _check_number(value: float, schema: dict[str, Any], path: str, faults: Faults) -> None:

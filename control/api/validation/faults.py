@@ -16,6 +16,8 @@ from control.api.meta import equal
 ESCAPES = {"\a": r"\a", "\b": r"\b", "\f": r"\f", "\n": r"\n", "\r": r"\r", "\t": r"\t", "\v": r"\v"}
 ESCAPES |= {'"': r"\"", "\\": r"\\"}
 IMMUTABLE = "field is immutable"
+CAUSES_MAX, TEXT_MAX = 200, 8192
+"""How many errors of one object are reported, and how many characters of each part of one."""
 
 
 class Shown(str):
@@ -114,7 +116,13 @@ class Faults:
             self.invalid(path, value, f"must be greater than or equal to {least}")
 
     def _add(self, reason: str, path: str, message: str, detail: str) -> None:
-        self.causes.append(Cause(reason, f"{message}: {detail}" if detail else message, path))
+        if len(self.causes) < CAUSES_MAX:
+            message, detail, path = (_short(text) for text in (message, detail, path))
+            self.causes.append(Cause(reason, f"{message}: {detail}" if detail else message, path))
+
+
+def _short(text: str) -> str:
+    return text if len(text) <= TEXT_MAX else f"{text[: TEXT_MAX // 2]}...{text[-TEXT_MAX // 2 :]}"
 
 
 def _has_presence(message: Message, name: str) -> bool:

@@ -1,18 +1,16 @@
-"""Check the text formats of schemas, and translate Go's regular expressions to Python's.
+"""Check the text formats of schemas.
 
-Source: apiextensions-apiserver, validation/formats.go; kube-openapi, validation/strfmt; RE2's syntax.
+Source: apiextensions-apiserver, validation/formats.go; kube-openapi, validation/strfmt.
 """
 
 import base64
 import binascii
 import datetime
 import ipaddress
-import re
 from collections.abc import Callable
-from functools import cache
 from urllib.parse import urlsplit
 
-from control.api import times
+from control.api import patterns, times
 from control.api.validation import names
 
 UUID = "(?i)[0-9a-f]{8}-?[0-9a-f]{4}-?%s[0-9a-f]{3}-?%s[0-9a-f]{3}-?[0-9a-f]{12}"
@@ -33,7 +31,7 @@ def _raises(parse: Callable[[str], object]) -> Callable[[str], bool]:
 
 
 def _matches(pattern: str) -> Callable[[str], bool]:
-    return lambda text: re.fullmatch(pattern, text) is not None
+    return lambda text: patterns.is_found(patterns.regex(f"^(?:{pattern})$"), text)
 
 
 def _uri(text: str) -> None:
@@ -68,46 +66,3 @@ def has_format(text: str, format_: str) -> bool:
     """Whether ``text`` has this format. True for an unknown format."""
     test = FORMATS.get(format_.replace("-", ""))
     return test is None or test(text)
-
-
-CLASSES = {
-    "alnum": "0-9A-Za-z",
-    "alpha": "A-Za-z",
-    "digit": "0-9",
-    "lower": "a-z",
-    "punct": r"!-/:-@\[-`{-~",
-    "space": r"\t\n\v\f\r ",
-    "upper": "A-Z",
-    "word": "0-9A-Za-z_",
-    "xdigit": "0-9A-Fa-f",
-}
-TOKEN = re.compile(r"\\.|\[:(\w+):\]|\[\^?\]?|\]|\$|\(\?[imsU]+\)", re.DOTALL)
-
-
-@cache
-def regex(pattern: str) -> re.Pattern[str]:
-    """Compile a regular expression in Go's syntax. Raises re.error if Python has no equivalent."""
-    flags, inside = re.ASCII, False
-
-    def translate(found: re.Match[str]) -> str:
-        nonlocal inside, flags
-        token = found[0]
-        if found[1]:
-            return CLASSES.get(found[1], token)
-        if token.startswith("(?"):
-            if "U" in token:
-                raise re.error("the flag U is not supported")
-            for flag in token[2:-1]:
-                flags |= {"i": re.IGNORECASE, "m": re.MULTILINE, "s": re.DOTALL}[flag]
-            return ""
-        if token.startswith("["):
-            escaped = r"\[" if inside else token.replace("]", r"\]")
-            inside = True
-            return escaped
-        if token == "]":
-            inside = False
-        if token == r"\z":
-            return r"\Z"
-        return r"(?!\n)$" if token == "$" and not inside and not flags & re.MULTILINE else token
-
-    return re.compile(TOKEN.sub(translate, pattern), flags)

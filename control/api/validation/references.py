@@ -24,7 +24,7 @@ IN_ENV = (
 CONVERTIBLE = {*IN_VOLUMES, *IN_ENV, "spec.restartPolicy", "spec.schedulerName", "status.phase", "spec.host"}
 """Fields of a pod that have a name of their own, whether or not they can be used here."""
 AMOUNTS = tuple(f"{side}.{name}" for side in ("limits", "requests") for name in ("cpu", "ephemeral-storage", "memory"))
-SUBSCRIPT = re.compile(r"(.+?)\['(.*)'\]")
+SUBSCRIPT = re.compile(r"(?>(.+?)\[')(.*)'\]")
 SOURCES = ("fieldRef", "resourceFieldRef", "configMapKeyRef", "secretKeyRef", "fileKeyRef")
 UNITS = ("1", *(f"1{unit}" for unit in ("k", "M", "G", "T", "P", "E", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei")))
 DIVISORS = {

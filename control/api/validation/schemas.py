@@ -5,14 +5,13 @@ Source: apiextensions-apiserver, schema/validation.go and apis/apiextensions/val
 """
 
 import copy
-import re
 from collections.abc import Iterable, Iterator
 from typing import Any
 
 from control.api.custom.pruning import EMBEDDED, PRESERVE, prune
+from control.api.patterns import PatternError, regex
 from control.api.validation.custom import INT_OR_STRING, LIST_KEYS, LIST_TYPE, check
 from control.api.validation.faults import NULL, Faults
-from control.api.validation.formats import regex
 
 Schema = dict[str, Any]
 MAP_TYPE = "x-kubernetes-map-type"
@@ -110,8 +109,9 @@ def _check_words(schema: Schema, path: str, faults: Faults) -> None:
         told = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic"
         faults.forbidden(f"{path}.uniqueItems", told)
     try:
-        regex(schema.get("pattern", ""))
-    except re.error as err:
+        if "pattern" in schema:
+            regex(schema["pattern"])
+    except PatternError as err:
         told = f"must be a valid regular expression, but isn't: {err}"
         faults.invalid(f"{path}.pattern", schema["pattern"], told)
 

@@ -37,7 +37,7 @@ NEEDED = {
 TOLD = {"cephfs": "cephFS", "downwardAPI": "downwarAPI"}
 """How errors name a source that is one too many."""
 DRIVER_MAX = 63
-ISCSI_NAMES = {"iqn": r".*iqn\.\d{4}-\d{2}\.([a-zA-Z0-9-.]+)(:[^,;*&$|\s]+)", "eui": "eui.[a-zA-Z0-9]{16}"}
+ISCSI_NAMES = {"iqn": r"iqn\.\d{4}-\d{2}\.([a-zA-Z0-9-.]+)(:[^,;*&$|\s]+)", "eui": "eui.[a-zA-Z0-9]{16}"}
 ISCSI_NAMES["naa"] = "naa.[a-zA-Z0-9]{32}"
 CACHING, DISK_KINDS = ("None", "ReadOnly", "ReadWrite"), ("Dedicated", "Managed", "Shared")
 

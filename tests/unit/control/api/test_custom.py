@@ -17,10 +17,11 @@ from control.api.custom.status import accept_names
 from control.api.defaults import set_defaults as set_object_defaults
 from control.api.encode import encode
 from control.api.meta import find_condition
+from control.api.patterns import regex
 from control.api.validation import validate
 from control.api.validation.custom import check
 from control.api.validation.faults import Faults
-from control.api.validation.formats import has_format, regex
+from control.api.validation.formats import has_format
 
 OBJECT = {"type": "object"}
 SCHEMA: dict[str, Any] = {
@@ -198,6 +199,8 @@ def test_pruning_and_defaulting_twice_is_once(spec: Any) -> None:
         (r"^\[a\$\]$", "[a$]", True),
         (r"^\d$", "٣", False),
         (r"a\z", "a", True),
+        (r"^\p{Greek}+$", "αβ", True),
+        ("^(a+)+$", "a" * 64 + "b", False),
     ],
 )
 def test_patterns_mean_what_they_mean_in_go(pattern: str, text: str, found: bool) -> None:

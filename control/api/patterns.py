@@ -1,0 +1,52 @@
+"""Regular expressions that users write, with RE2's syntax and meaning, as in Kubernetes.
+
+RE2 never backtracks: a search takes at most the size of the compiled pattern times the length of the text. No timer can
+interrupt its C code, so this module bounds both before it calls the library.
+"""
+
+from functools import lru_cache
+from typing import Any
+
+from knarr.offload import leave_loop
+
+LENGTH_MAX, UNICODE_CLASSES_MAX = 1 << 16, 200
+"""The most characters of a pattern, and the most ``\\p`` classes in it. Each class stands for hundreds of ranges."""
+STEPS_IN_LOOP, STEPS_MAX = 10**6, 2 * 10**9
+"""Bounds of pattern size times text length. A step takes about five nanoseconds at worst."""
+
+
+class PatternError(ValueError):
+    """The pattern is invalid, or too costly."""
+
+
+def regex(pattern: str) -> Any:
+    """The compiled pattern, with the methods of ``re.Pattern``. Raises PatternError."""
+    compiled = _compiled(pattern)
+    if isinstance(compiled, str):
+        raise PatternError(compiled)
+    return compiled
+
+
+def is_found(compiled: Any, text: str) -> bool:
+    """Whether a part of ``text`` matches. Raises PatternError if the search could take many seconds."""
+    steps = compiled.programsize * len(text)
+    if steps > STEPS_MAX:
+        raise PatternError(f"a text of {len(text)} characters is too long for such a large pattern")
+    if steps > STEPS_IN_LOOP:
+        leave_loop()
+    return compiled.search(text) is not None
+
+
+@lru_cache(maxsize=512)
+def _compiled(pattern: str) -> Any:
+    """The compiled pattern, or the text of the error."""
+    import re2
+
+    if len(pattern) > LENGTH_MAX or pattern.lower().count("\\p") > UNICODE_CLASSES_MAX:
+        return f"pattern too large: at most {LENGTH_MAX} characters and {UNICODE_CLASSES_MAX} Unicode classes"
+    options = re2.Options()
+    options.log_errors = False
+    try:
+        return re2.compile(pattern, options)
+    except re2.error as err:
+        return err.args[0].decode(errors="replace")
