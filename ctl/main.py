@@ -35,6 +35,7 @@ SECTIONS = {
         "env": ("ctl.verbs.env:env", "Print the endpoints as environment variables for other tools"),
         "example": ("ctl.verbs.example:example", "Print the directory of the example that comes with ctl"),
         "demo": ("ctl.demo:demo", "Run the demo, from a Dockerfile to a service that recovers"),
+        "learn": ("ctl.verbs.learn:learn", "Verify your answers to the tasks of the lessons"),
         "lab": ("ctl.lab.machines.commands:lab", "Start machines on this computer, and cut, kill or pause them"),
     },
     "Objects": {

@@ -1,0 +1,108 @@
+"""``ctl learn check``: verifies the answers to the tasks of the lessons in docs/learn."""
+
+from collections.abc import AsyncIterator, Callable
+from typing import Any
+
+from control.api import errors
+from control.client import Client
+from ctl import cli
+from ctl.command import cluster_command
+from ctl.context import Context
+from ctl.errors import Failure
+from protos.k8s import apps_v1_pb2 as apps
+from protos.k8s import authorization_v1_pb2 as authorization
+from protos.k8s import batch_v1_pb2 as batch
+from protos.k8s import core_v1_pb2 as core
+from protos.knarr import stream_pb2 as stream
+
+Findings = AsyncIterator[tuple[bool, str]]
+"""What a task asks for, in order, and whether each holds."""
+
+
+async def _rights(client: Client, namespace: str) -> Findings:
+    async def may(verb: str, resource: str, where: str) -> bool:
+        wanted = {"verb": verb, "resource": resource, "namespace": where}
+        spec = {"user": "bob", "groups": ["system:authenticated"], "resourceAttributes": wanted}
+        return (await client.create(authorization.SubjectAccessReview(spec=spec))).status.allowed
+
+    yield await may("list", "pods", ""), "bob may list the pods of all namespaces"
+    yield not await may("delete", "pods", namespace), "bob may not delete pods"
+    yield not await may("get", "secrets", namespace), "bob may not read secrets"
+
+
+async def _volume(client: Client, namespace: str) -> Findings:
+    pod = await client.get(core.Pod, "reader", namespace)
+    claims = {each.name: each.volumeSource.persistentVolumeClaim for each in pod.spec.volumes}
+    claims = {name: claim for name, claim in claims.items() if claim.claimName == "notes"}
+    mounts = [each for container in pod.spec.containers for each in container.volumeMounts if each.name in claims]
+    yield bool(mounts), "the pod reader mounts the claim notes"
+    yield all(each.readOnly or claims[each.name].readOnly for each in mounts), "it cannot write there"
+    yield pod.status.phase in ("Running", "Succeeded"), "it has started without an error"
+    log = client.log(stream.LogRequest(target=stream.ContainerRef(namespace=namespace, pod="reader")))
+    yield b"timber" in b"".join([chunk.data async for chunk in log]), "it has printed the notes"
+
+
+async def _operator(client: Client, namespace: str) -> Findings:
+    job = await client.get(batch.CronJob, "hello", namespace)
+    yield job.spec.concurrencyPolicy == "Forbid", "the CronJob hello has the concurrencyPolicy Forbid"
+    writers = {each.manager for each in job.metadata.managedFields if b"f:concurrencyPolicy" in each.fieldsV1.Raw}
+    yield "crontabs" in writers, "the operator has set it"
+
+
+async def _second_machine(client: Client, namespace: str) -> Findings:
+    nodes = await _nodes_of_far(client, namespace)
+    yield bool(nodes), "the deployment far has a ready pod"
+    yield all(node.metadata.name == "b" for node in nodes), "it runs on the node b"
+    yield await _selects_disk(client, namespace), "the deployment selects nodes by the label disk=fast"
+
+
+async def _lost_machine(client: Client, namespace: str) -> Findings:
+    yield not _is_ready(await client.get(core.Node, "b")), "the node b is not Ready"
+    yield bool(await _nodes_of_far(client, namespace)), "the deployment far has a ready pod on another node"
+    yield await _selects_disk(client, namespace), "the deployment selects nodes by the label disk=fast"
+
+
+async def _selects_disk(client: Client, namespace: str) -> bool:
+    deployment = await client.get(apps.Deployment, "far", namespace)
+    return deployment.spec.template.spec.nodeSelector.get("disk") == "fast"
+
+
+async def _nodes_of_far(client: Client, namespace: str) -> list[core.Node]:
+    """The ready nodes with ready pods of the deployment far."""
+    pods = (await client.list(core.Pod, namespace, label_selector="app=far")).items
+    names = {pod.spec.nodeName for pod in pods if _is_ready(pod) and not pod.metadata.HasField("deletionTimestamp")}
+    return [node for node in (await client.list(core.Node)).items if node.metadata.name in names and _is_ready(node)]
+
+
+def _is_ready(obj: Any) -> bool:
+    return any(each.type == "Ready" and each.status == "True" for each in obj.status.conditions)
+
+
+TASKS: dict[str, Callable[[Client, str], Findings]] = {
+    "11": _rights,
+    "12": _volume,
+    "13": _operator,
+    "14": _second_machine,
+    "15": _lost_machine,
+}
+
+
+@cluster_command()
+@cli.argument("lesson", type=cli.choice(*TASKS))
+async def check(context: Context, client: Client, lesson: str) -> None:
+    """Verify your answer to the task of a lesson: 'ctl learn check 11'. It changes nothing.
+
+    Exit code 1 until the task is solved.
+    """
+    try:
+        async for holds, wanted in TASKS[lesson](client, context.current_namespace()):
+            cli.echo(f"{'ok:     ' if holds else 'not yet:'} {wanted}")
+            if not holds:
+                raise Failure(1)
+    except errors.NotFound as err:
+        cli.echo(f"not yet: {err.message}")
+        raise Failure(1) from err
+    cli.echo(f"The task of lesson {lesson} is solved.")
+
+
+learn = cli.Group("Work with the lessons in docs/learn: 'ctl learn check 11'.", {"check": check})
