@@ -51,7 +51,8 @@ class AssignedNetwork:
             raise NetworkError(f"the range of pod addresses {pod_cidr!r} is no IPv4 network: {err}") from err
         if self._inner is not None:
             if (current := self._record.read_text().strip()) != wanted:
-                raise NetworkError(f"the pods of this node have addresses of {current}: remove them to use {wanted}")
+                remedy = f"to use {wanted}, run 'ctl down' and 'ctl up' on its machine"
+                raise NetworkError(f"the pods of this node have addresses of {current}: {remedy}")
             return
         self._record.parent.mkdir(parents=True, exist_ok=True)
         fresh = self._record.with_suffix(".new")

@@ -1,8 +1,8 @@
 """Adds devices by their names (CDI) to a container: what the specs of their vendors say, written into CRI's messages.
 
-A spec is a file of JSON or YAML. It lists environment, device nodes, mounts and groups for each device. Mounts need no
-``nosuid`` and ``nodev`` here: the container's own device rules hold for them, too. Source: the Container Device
-Interface, SPEC.md.
+A spec is a file of JSON or YAML. It lists environment, device nodes, mounts, groups and hooks for each device. The
+options ``nosuid``, ``nodev`` and ``noexec`` of mounts are ignored: the container's own limits hold for them, too.
+Source: the Container Device Interface, SPEC.md.
 """
 
 import json
@@ -11,12 +11,16 @@ from pathlib import Path
 from typing import Any
 
 from cri_runtime.pod.errors import InvalidConfig
+from cri_runtime.shim.hooks import OCI_VERSION, STATES
+from cri_runtime.shim.spec import Hook, Spec
 from protos.cri import runtime_pb2 as cri
 
 DIRECTORIES = "/etc/cdi,/var/run/cdi"
 """Where vendors put their specs. A later directory has priority."""
-DONE = {"env", "deviceNodes", "mounts", "additionalGids"}
-PLAIN = {"ro", "rw", "bind", "rbind", "nosuid", "nodev", "private", "rprivate"}
+DONE = {"env", "deviceNodes", "mounts", "additionalGids", "hooks"}
+HOOK_TIMEOUT_S = 30
+"""How long a hook may take if its spec does not say."""
+PLAIN = {"ro", "rw", "bind", "rbind", "nosuid", "nodev", "noexec", "private", "rprivate"}
 PROPAGATION = {
     "slave": cri.PROPAGATION_HOST_TO_CONTAINER,
     "rslave": cri.PROPAGATION_HOST_TO_CONTAINER,
@@ -25,18 +29,37 @@ PROPAGATION = {
 }
 
 
-def inject(config: cri.ContainerConfig, directories: Iterable[Path]) -> None:
-    """Add the devices that the config names to it. Raises InvalidConfig; then the config is half-changed."""
+def inject(config: cri.ContainerConfig, directories: Iterable[Path]) -> list[Hook]:
+    """Add the devices that the config names to it, and return their hooks, for which CRI has no field.
+
+    Raises InvalidConfig; then the config is half-changed.
+    """
+    hooks: list[Hook] = []
     if not config.CDI_devices:
-        return
+        return hooks
     specs, done = list(_specs(directories)), set()
     for index, wanted in enumerate(config.CDI_devices):
         field = f"config.CDI_devices[{index}]"
         number, edits = _find(wanted.name, specs, field)
         if number not in done:  # what all devices of a spec need, once
             done.add(number)
-            _apply(config, specs[number].get("containerEdits") or {}, field)
-        _apply(config, edits, field)
+            hooks += _apply(config, specs[number].get("containerEdits") or {}, field)
+        hooks += _apply(config, edits, field)
+    return hooks
+
+
+def write_bundle(home: Path, document: Spec) -> None:
+    """Write the part of an OCI bundle's ``config.json`` that hooks read. Raises OSError."""
+    process = document["process"]
+    user = {"uid": process["uid"], "gid": process["gid"]}
+    config = {
+        "ociVersion": OCI_VERSION,
+        "root": {"path": document["upper"]},  # the container's root is mounted there
+        "process": {"args": process["args"], "env": process["env"], "cwd": process["cwd"], "user": user},
+        "mounts": [{"destination": mount["target"], "source": mount["source"]} for mount in document["mounts"]],
+        "linux": {},
+    }
+    (home / "config.json").write_text(json.dumps(config))
 
 
 def _specs(directories: Iterable[Path]) -> Iterator[Mapping[str, Any]]:
@@ -76,7 +99,7 @@ def _find(name: str, specs: Sequence[Mapping[str, Any]], field: str) -> tuple[in
     raise InvalidConfig(field, f'no spec of this node has the device "{name}"')
 
 
-def _apply(config: cri.ContainerConfig, edits: Mapping[str, Any], field: str) -> None:
+def _apply(config: cri.ContainerConfig, edits: Mapping[str, Any], field: str) -> list[Hook]:
     if unknown := sorted(key for key, value in edits.items() if value and key not in DONE):
         raise InvalidConfig(field, f"its spec asks for {', '.join(unknown)}, which this runtime does not do")
     for pair in edits.get("env") or ():
@@ -94,6 +117,18 @@ def _apply(config: cri.ContainerConfig, edits: Mapping[str, Any], field: str) ->
     for mount in edits.get("mounts") or ():
         _mount(config, mount, field)
     config.linux.security_context.supplemental_groups.extend(edits.get("additionalGids") or ())
+    return [_hook(hook, field) for hook in edits.get("hooks") or ()]
+
+
+def _hook(hook: Mapping[str, Any], field: str) -> Hook:
+    name, path = hook.get("hookName", ""), str(hook.get("path", ""))
+    if name not in STATES:
+        raise InvalidConfig(field, f'its spec asks for a hook "{name}", and this runtime has {", ".join(STATES)}')
+    if not path.startswith("/"):
+        raise InvalidConfig(field, f'its spec has a hook "{path}", whose path must be absolute')
+    args, env = [*map(str, hook.get("args") or [path])], [*map(str, hook.get("env") or ())]
+    timeout_s = max(int(hook.get("timeout") or HOOK_TIMEOUT_S), 1)
+    return {"name": name, "path": path, "args": args, "env": env, "timeout_s": timeout_s}
 
 
 def _mount(config: cri.ContainerConfig, mount: Mapping[str, Any], field: str) -> None:

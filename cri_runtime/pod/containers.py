@@ -29,16 +29,17 @@ class Containers:
 
     # --- start
 
-    async def start(self, name: str) -> None:
-        """Start a CREATED container. Raises NotFound, WrongState, StartFailed (then it is EXITED with code 128)."""
-        await asyncio.shield(self._start(self._world.container(name)))
+    async def start(self, name: str, size: tuple[int, ...] = ()) -> None:
+        """Start a CREATED container; ``size``: (width, height) of its terminal. Raises NotFound, WrongState,
+        StartFailed (then it is EXITED with code 128)."""
+        await asyncio.shield(self._start(self._world.container(name), size))
 
-    async def _start(self, container: Container) -> None:
+    async def _start(self, container: Container, size: tuple[int, ...]) -> None:
         """Must not be cancelled while it holds the lock: the container would be half started."""
         async with container.lock:
-            await self._start_locked(self._world.container(container.record.id))  # it may have been removed meanwhile
+            await self._start_locked(self._world.container(container.record.id), size)  # it may have been removed
 
-    async def _start_locked(self, container: Container) -> None:
+    async def _start_locked(self, container: Container, size: tuple[int, ...]) -> None:
         record = container.record
         machine.require_created(record)
         sandbox = self._world.sandbox(record.sandbox_id)
@@ -48,7 +49,7 @@ class Containers:
             Path(record.log_path).parent.mkdir(parents=True, exist_ok=True)
         early, container.early = container.early, {}  # close_early() must not close them during the start
         try:
-            report = await self._run(container, sandbox.require_supervisor(), early)
+            report = await self._run(container, sandbox.require_supervisor(), early, size)
         except SupervisorGone as err:
             raise StartFailed(f'cannot start container "{record.id[:13]}": {err}') from err
         except ShimFailed as err:
@@ -60,11 +61,13 @@ class Containers:
         for warning in report["warnings"]:
             log.warning(warning, extra={"container": record.id[:13]})
 
-    async def _run(self, container: Container, supervisor: Supervisor, early: dict[str, int]) -> dict[str, Any]:
+    async def _run(
+        self, container: Container, supervisor: Supervisor, early: dict[str, int], size: tuple[int, ...]
+    ) -> dict[str, Any]:
         """Make the first process execute its program; returns its report. Usually the process exists already and waits
         for this; otherwise it is created now. Raises ShimFailed."""
         home = self._world.container_home(container.record.id)
-        what = {"container": container.record.id, "directory": str(home), "attach": list(early)}
+        what = {"container": container.record.id, "directory": str(home), "attach": list(early), "size": size}
         if container.prepared:
             report, _ = await supervisor.request("start", (*early.values(),), **what)
             if report["state"] != UNPREPARED:

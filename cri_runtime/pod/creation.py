@@ -22,6 +22,7 @@ from cri_runtime.pod.validate import has_user_namespace, validate_container, val
 from cri_runtime.pod.world import Container, ImageLike, Sandbox, World
 from cri_runtime.shim import init
 from cri_runtime.shim.report import take_room
+from cri_runtime.shim.spec import Hook
 from knarr.linux.trees import remove_tree
 from protos.cri import runtime_pb2 as cri
 
@@ -33,7 +34,7 @@ async def create_container(world: World, sandbox_name: str, config: cri.Containe
     ResourcesRefused."""
     sandbox = world.sandbox(sandbox_name)
     machine.require_ready(sandbox.record)
-    cdi.inject(config, world.cdi_directories)
+    device_hooks = cdi.inject(config, world.cdi_directories)
     validate_container(config)
     validate_user_namespace_of(config, sandbox.record.message)
     _require_target(world, sandbox, config.linux.security_context.namespace_options)
@@ -51,7 +52,7 @@ async def create_container(world: World, sandbox_name: str, config: cri.Containe
     try:
         async with world.hooks.creating(sandbox.record, container_id, config):
             validate_container(config)  # again, since plugins may have changed it
-            container = await _make(world, sandbox, container_id, config, image, volumes, apparmor)
+            container = await _make(world, sandbox, container_id, config, image, volumes, apparmor, device_hooks)
             machine.require_ready(sandbox.record)  # it may have been stopped or removed meanwhile
     except BaseException:
         try:
@@ -73,6 +74,7 @@ async def _make(
     image: ImageLike,
     volumes: Sequence[str],
     apparmor: str,
+    device_hooks: list[Hook],
 ) -> Container:
     for used in (image.id, *volumes):
         world.images.pin(used, container_id)
@@ -108,8 +110,12 @@ async def _make(
     except CgroupError as err:
         raise spec.refused_limit(err) from err
     document["process"]["apparmor"] = apparmor
+    if device_hooks:
+        document["hooks"] = device_hooks
+        cdi.write_bundle(home, document)
     write_spec(home, document)
-    container = Container(record, prepared=config.annotations.get(LATE) != "true")
+    # Hooks wait for the start: a process that is prepared ahead may be discarded, and they would run twice.
+    container = Container(record, prepared=config.annotations.get(LATE) != "true" and not device_hooks)
     if sandbox.supervisor and container.prepared:
         with executable(init.programs(document, MACHINE)) as fds:
             await sandbox.supervisor.connection.tell("prepare", fds, container=container_id, directory=str(home))

@@ -8,7 +8,6 @@ import os
 import secrets
 import signal
 import socket
-import struct
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -24,9 +23,10 @@ from cri_runtime.pod.errors import ExecTimeout, InvalidConfig, ShimFailed, Start
 from cri_runtime.pod.extensions import ExecOptions
 from cri_runtime.pod.users import User, Wanted, read_from_layers, resolve
 from cri_runtime.pod.world import Container, Sandbox, World
+from cri_runtime.shim.birth import set_size
 from cri_runtime.shim.init import enter
 from cri_runtime.shim.supervisor import NETNS
-from knarr.linux.constants import CLONE_NEWNET, TIOCSWINSZ
+from knarr.linux.constants import CLONE_NEWNET
 
 OUTPUT_MAX = 16 << 20
 """Bytes that ExecSync keeps of each stream; it reads the rest and drops it."""
@@ -48,6 +48,19 @@ class Result:
     stdout: bytes
     stderr: bytes
     exit_code: int
+
+
+@dataclass(frozen=True)
+class Command:
+    """A command that is ready to run in a container."""
+
+    name: str
+    program: bytes
+    """The shim's program that enters the container and executes the command."""
+    owner: tuple[int, ...]
+    """(uid, gid) if they are not the container's."""
+    size: tuple[int, ...]
+    """(width, height) of its terminal, if they are known."""
 
 
 class Collector:
@@ -128,14 +141,14 @@ class Execs:
         """Run a command to its end; ``timeout_s`` 0: no limit. Raises NotFound, WrongState, InvalidConfig, StartFailed,
         ExecTimeout."""
         container, sandbox = self._running(name, command)
-        program = await self._program(container, command, False, options)
+        prepared = await self._prepare(container, command, False, options)
         stdout_read, stdout_write = os.pipe2(os.O_CLOEXEC)
         stderr_read, stderr_write = os.pipe2(os.O_CLOEXEC)
         outputs = Collector(stdout_read), Collector(stderr_read)
         process = Process(sandbox, secrets.token_hex(8))
         try:
             try:
-                await process.start(container, command, program, (self._null, stdout_write, stderr_write))
+                await process.start(container, prepared, (self._null, stdout_write, stderr_write))
             finally:
                 os.close(stdout_write)
                 os.close(stderr_write)
@@ -164,8 +177,8 @@ class Execs:
         container = self.require_running(name)
         return container, self._world.sandbox(container.record.sandbox_id)
 
-    async def _program(self, container: Container, command: list[str], tty: bool, options: ExecOptions) -> bytes:
-        """The program that runs ``command`` like the container's first process, except for ``options``. Raises
+    async def _prepare(self, container: Container, command: list[str], tty: bool, options: ExecOptions) -> Command:
+        """Prepare ``command`` to run like the container's first process, except for ``options``. Raises
         InvalidConfig for an unknown user, StartFailed."""
         home = self._world.container_home(container.record.id)
         env = ["TERM=xterm"] if tty and not container.record.tty else []
@@ -177,7 +190,8 @@ class Execs:
             user = resolve(Wanted(name, group, merge=not group), passwd, groups)
             env.append(f"HOME={user.home}")
         limits = container.record.resources
-        return _program(home, limits, tuple(command), tty, user, options.cwd, (*env, *options.env))
+        program = _program(home, limits, tuple(command), tty, user, options.cwd, (*env, *options.env))
+        return Command(command[0], program, (user.uid, user.gid) if user else (), options.size)
 
     async def open(
         self,
@@ -192,16 +206,16 @@ class Execs:
     ) -> "ExecSession":
         """Start a command with streams. Raises like :meth:`sync`, but no ExecTimeout."""
         container, sandbox = self._running(name, command)
-        program = await self._program(container, command, tty, options)
+        prepared = await self._prepare(container, command, tty, options)
         process = Process(sandbox, secrets.token_hex(8))
         if tty:
-            master = await process.start(container, command, program, ())
+            master = await process.start(container, prepared, ())
             os.set_blocking(master, False)
             ends = (master if stdin else None, master if stdout else None, None)
             return ExecSession(self._world, process, ends, master)
         ours, theirs = _pipes((stdin, stdout, stderr))
         try:
-            await process.start(container, command, program, theirs)
+            await process.start(container, prepared, theirs)
         except BaseException:
             _close_all(fd for fd in ours if fd is not None)
             process.forget()
@@ -276,18 +290,19 @@ class Process:
         self._exit: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         sandbox.execs[name] = self._exit
 
-    async def start(self, container: Container, command: list[str], program: bytes, streams: tuple[int, ...]) -> int:
-        """Start ``command`` by its ``program``. Without ``streams`` it gets a terminal, and the terminal's master is
-        returned; otherwise -1. Raises StartFailed."""
+    async def start(self, container: Container, command: Command, streams: tuple[int, ...]) -> int:
+        """Start ``command``. Without ``streams`` it gets a terminal, and the terminal's master is returned; otherwise
+        -1. Raises StartFailed."""
         self._supervisor = self._sandbox.require_supervisor()
-        fd = in_memory("exec", program)
+        fd = in_memory("exec", command.program)
+        how = {"tty": not streams, "owner": command.owner, "size": command.size}
         try:
             _, received = await self._supervisor.request(
-                "exec", (fd, *streams), exec=self._name, container=container.record.id, tty=not streams
+                "exec", (fd, *streams), exec=self._name, container=container.record.id, **how
             )
         except ShimFailed as err:
             self.forget()
-            raise StartFailed(f"cannot run {command[0]!r} in the container: {err}") from err
+            raise StartFailed(f"cannot run {command.name!r} in the container: {err}") from err
         finally:
             os.close(fd)
         return received[0] if received else -1
@@ -329,8 +344,7 @@ class Session:
 
     def resize(self, width: int, height: int) -> None:
         """Set the terminal's size, in characters."""
-        if self._terminal >= 0:
-            fcntl.ioctl(self._terminal, TIOCSWINSZ, struct.pack("HHHH", height, width, 0, 0))
+        set_size(self._terminal, (width, height))
 
     def close_stdin(self) -> None:
         """Close stdin. Does nothing for a terminal, whose one descriptor also carries the output."""

@@ -5,7 +5,7 @@ Other runtimes ignore them. A client that relies on one must first ask Version w
 
 import json
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from cri_runtime.pod.errors import InvalidConfig
@@ -36,6 +36,9 @@ KUBELETS_LABEL = "io.kubernetes.pod.uid"
 """A label that every kubelet sets on its pods. Users of the cluster write the annotations of these: ignore them."""
 EXEC = "knarr-exec"
 """Metadata of Exec and ExecSync: an ExecOptions as JSON."""
+TERMINAL_SIZE = "knarr-terminal-size"
+"""Metadata of StartContainer and Exec: ``WIDTHxHEIGHT`` of the terminal. CRI's streams bring the size only when the
+program runs already."""
 
 LIMITS = (
     *("core", "cpu", "data", "fsize", "memlock", "msgqueue", "nice", "nofile", "nproc", "rss", "rtprio", "rttime"),
@@ -64,6 +67,17 @@ class ExecOptions:
     """``USER[:GROUP]``, names or numbers."""
     cwd: str = ""
     env: tuple[str, ...] = ()
+    size: tuple[int, ...] = ()
+    """(width, height) of its terminal."""
+
+
+def terminal_size(metadata: Iterable[tuple[str, Any]]) -> tuple[int, ...]:
+    """(width, height) from a call's metadata; empty if it has none. Raises InvalidConfig."""
+    text = dict(metadata).get(TERMINAL_SIZE, "")
+    words = text.split("x") if text else []
+    if words and not (len(words) == 2 and all(word.isdecimal() and int(word) < 1 << 16 for word in words)):
+        raise InvalidConfig(TERMINAL_SIZE, f"is WIDTHxHEIGHT, not {text!r}")
+    return tuple(map(int, words))
 
 
 def exec_options(metadata: Iterable[tuple[str, Any]]) -> ExecOptions:
@@ -79,7 +93,7 @@ def exec_options(metadata: Iterable[tuple[str, Any]]) -> ExecOptions:
         raise InvalidConfig(EXEC, "knows user, cwd and env, which are text")
     if (options.cwd and not options.cwd.startswith("/")) or not all("=" in value for value in options.env):
         raise InvalidConfig(EXEC, "wants an absolute cwd, and NAME=VALUE in env")
-    return options
+    return replace(options, size=terminal_size(metadata))
 
 
 def is_started_again(config: cri.PodSandboxConfig) -> bool:

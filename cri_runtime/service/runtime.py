@@ -18,7 +18,7 @@ from cri_runtime.pod.documents import read_spec
 from cri_runtime.pod.errors import InvalidConfig
 from cri_runtime.pod.events import Kind
 from cri_runtime.pod.execs import Execs
-from cri_runtime.pod.extensions import aftercare, exec_options
+from cri_runtime.pod.extensions import aftercare, exec_options, terminal_size
 from cri_runtime.pod.layers import Layers
 from cri_runtime.pod.machine import require_ready
 from cri_runtime.pod.resources import update_resources
@@ -200,7 +200,7 @@ class RuntimeService(RuntimeServiceServicer):
         self, request: cri.StartContainerRequest, context: grpc.aio.ServicerContext
     ) -> cri.StartContainerResponse:
         """Start a created container."""
-        await self._containers.start(request.container_id)
+        await self._containers.start(request.container_id, terminal_size(context.invocation_metadata() or ()))
         self._sandboxes.prepare_next(request.container_id)
         return cri.StartContainerResponse()
 

@@ -15,7 +15,7 @@ from collections.abc import Callable
 
 from cri_runtime.linux import calls
 from cri_runtime.linux.namespace import setns
-from cri_runtime.shim import messages, user, volumes
+from cri_runtime.shim import hooks, messages, user, volumes
 from cri_runtime.shim.stages import Failure, Steps, whole
 from knarr.linux.constants import (
     AT_EMPTY_PATH,
@@ -23,6 +23,7 @@ from knarr.linux.constants import (
     CLONE_NEWPID,
     TIOCGPTPEER,
     TIOCSPTLCK,
+    TIOCSWINSZ,
 )
 from knarr.linux.paths import Held
 
@@ -155,14 +156,20 @@ def status_socket() -> tuple:
 
 
 class Home:
-    """The mount namespace in which this object was made.
+    """The namespaces in which this object was made.
 
-    At the end of a ``with`` block the process returns to it. If it cannot, it exits, since it must not go on among the
-    mounts of a container. Files made in the block get exactly the mode that is asked for (umask 0).
+    At the end of a ``with`` block the process returns to their mounts. If it cannot, it exits, since it must not go
+    on among the mounts of a container. Files made in the block get exactly the mode that is asked for (umask 0).
     """
 
     def __init__(self) -> None:
         self._mounts = os.open("/proc/self/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)
+        self._others = [os.open(f"/proc/self/ns/{kind}", os.O_RDONLY | os.O_CLOEXEC) for kind in user.KINDS]
+
+    def enter_all(self) -> None:
+        """Leave the pod's namespaces for good. Raises OSError."""
+        for fd in (self._mounts, *self._others):
+            setns(fd)
 
     def __enter__(self) -> None:
         self._umask = os.umask(0)
@@ -175,8 +182,9 @@ class Home:
             os._exit(1)
 
     def close(self) -> None:
-        """Close the descriptor; no ``with`` block may follow."""
-        os.close(self._mounts)
+        """Close the descriptors; no ``with`` block may follow."""
+        for fd in (self._mounts, *self._others):
+            os.close(fd)
 
 
 def bear(home: Home, spec: "Spec", programs: tuple, user_namespace: int, others: tuple = ()) -> Newborn:
@@ -201,14 +209,19 @@ def bear(home: Home, spec: "Spec", programs: tuple, user_namespace: int, others:
                 _terminal(newborn, theirs, operations)
             else:
                 _pipes(newborn, theirs, spec["stdin"])
-            user.give_streams(spec["userns"], tuple(theirs))
+            user.give_streams(spec, tuple(theirs))
             step("begin")
             own = CLONE_NEWNS | (CLONE_NEWPID if spec["pid"] == "container" else 0)
             newborn.start(programs, theirs, namespaces, spec["cgroup"]["directory"], own)
             place = newborn.ready(spec)
             setns(newborn.pidfd, CLONE_NEWNS)
             with Held(os.open(place, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as root:
-                volumes.add(root, operations, spec, step)
+                volumes.add(root, operations, step)
+                step("run hooks")
+                hooks.run(spec, "prestart", newborn.pid, home.enter_all)
+                hooks.run(spec, "createRuntime", newborn.pid, home.enter_all)
+                hooks.run(spec, "createContainer", newborn.pid)
+                volumes.seal(root, spec, step)
             newborn.proceed()
             if others:
                 newborn.join_others()
@@ -290,6 +303,12 @@ def _terminal(newborn: Newborn, theirs: list, operations: list) -> None:
     operations.append(volumes.Console(slave))
     if own is None:
         operations[-1].prepare(-1)
+
+
+def set_size(terminal: int, size: "list | tuple | None") -> None:
+    """Give a terminal its (width, height), if there are both. Raises OSError."""
+    if terminal >= 0 and size:
+        fcntl.ioctl(terminal, TIOCSWINSZ, struct.pack("HHHH", size[1], size[0], 0, 0))
 
 
 def open_terminal(multiplexer: int) -> tuple:

@@ -7,8 +7,8 @@ import socket
 import time
 
 from cri_runtime.linux import apparmor
-from cri_runtime.shim import report
-from cri_runtime.shim.birth import STOPPED, Home, Newborn, bear, kill, launch, open_terminal, status_socket
+from cri_runtime.shim import hooks, report
+from cri_runtime.shim.birth import STOPPED, Home, Newborn, bear, kill, launch, open_terminal, set_size, status_socket
 from cri_runtime.shim.hearing import Hearing
 from cri_runtime.shim.logs import LogFile
 from cri_runtime.shim.loop import Loop
@@ -38,6 +38,7 @@ class Container:
         self._warnings: list = []
         self._hearing: Hearing | None = None
         self._newborn: Newborn | None = None
+        self._home: Home | None = None
         self._policy = ""
 
     # --- from the supervisor's requests
@@ -46,6 +47,7 @@ class Container:
         """Start the first process, which then waits for :meth:`start` with everything ready; see :func:`birth.bear`."""
         if self.spec["process"].get("apparmor"):
             self._policy = apparmor.revision()
+        self._home = home
         self._newborn = bear(home, self.spec, programs, user_namespace, others)
         self.pid, self.pidfd = self._newborn.pid, self._newborn.pidfd
 
@@ -60,14 +62,15 @@ class Container:
         if self.waiting and self.spec["process"].get("apparmor") and self._policy != apparmor.revision():
             self.discard()
 
-    def start(self, on_started, on_exited) -> None:  # type: ignore[no-untyped-def]
+    def start(self, on_started, on_exited, size: "list | None" = None) -> None:  # type: ignore[no-untyped-def]
         """Let the program run. ``on_started(answer)`` is called once, with the status as ``ok`` or an ``error``; after
-        that ``on_exited(status)`` is called once. Raises OSError."""
+        that ``on_exited(status)`` is called once. ``size``: that of its terminal. Raises OSError."""
         newborn = self._newborn
         assert newborn is not None
         if self.spec["log_path"]:
             self._log = LogFile(self.spec["log_path"], *self.spec.get("log_limits", ()))
         self.terminal, self._warnings = newborn.terminal, newborn.warnings
+        set_size(self.terminal, size)
         ends = tuple(newborn.ends)
         if self.terminal >= 0:
             ends = (-1, os.dup(self.terminal), -1)
@@ -181,7 +184,15 @@ class Container:
         self._error = self._error or self._hearing.error
         if self._error is None:
             self.status = self._running
+            self._run_hooks("poststart", self.pid)
             self._on_started({"ok": self.status})
+
+    def _run_hooks(self, name: str, pid: int) -> None:
+        """Run hooks whose failure is only a warning."""
+        try:
+            hooks.run(self.spec, name, pid, self._home.enter_all if self._home else None)
+        except (Failure, OSError) as err:
+            self._warnings.append(str(err))
 
     def stopped(self) -> None:
         """Somebody has stopped the first process. If its program does not run yet, kill it: the start request would
@@ -207,6 +218,7 @@ class Container:
             if fd >= 0:
                 os.close(fd)
         self.stdin = self.terminal = self.pidfd = -1
+        self._run_hooks("poststop", -1)
         if self._error is not None:
             self._error = whole(self._error, exit_code)
         self.status = {

@@ -47,7 +47,7 @@ namespace, the process namespace that it joins."""
 
 OTHERS = (
     *("container", "cgroup", "log_path", "log_limits", "shm", "target", "oom_score_adj", "stdin", "stdin_once"),
-    "volumes",
+    *("volumes", "hooks"),
 )
 """The fields of a specification that :func:`begin` does not use."""
 ANY = os.urandom(32).hex()

@@ -73,6 +73,16 @@ class Process(TypedDict):
     """Do not create ``cwd``."""
 
 
+class Hook(TypedDict):
+    """A program of the node that runs at a step of the container's life; see ``hooks.py``."""
+
+    name: str
+    path: str
+    args: list[str]
+    env: list[str]
+    timeout_s: int
+
+
 class Spec(TypedDict):
     """A container."""
 
@@ -113,5 +123,6 @@ class Spec(TypedDict):
     """Empty for no log."""
     log_limits: NotRequired[list[int]]
     """[bytes per file, files], or empty."""
+    hooks: NotRequired[list[Hook]]
     cgroup: Cgroup
     process: Process

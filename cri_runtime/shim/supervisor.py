@@ -12,7 +12,7 @@ import socket
 from cri_runtime.linux.namespace import loopback_up, sethostname, setns, unshare
 from cri_runtime.linux.process import prctl, set_name
 from cri_runtime.shim import messages, pause, user
-from cri_runtime.shim.birth import Home, launch
+from cri_runtime.shim.birth import Home, launch, set_size
 from cri_runtime.shim.container import Container
 from cri_runtime.shim.execs import Exec
 from cri_runtime.shim.loop import Channel, Loop, close_all
@@ -285,7 +285,7 @@ class Supervisor:
             if not is_waiting:
                 container = self._prepare(request["directory"], programs)
             container.attach_early(list(zip(names, outputs, strict=True)))
-            container.start(on_started, on_exited)
+            container.start(on_started, on_exited, request.get("size"))
         except BaseException:
             if container is not None and container.waiting:
                 container.discard()
@@ -324,7 +324,8 @@ class Supervisor:
                 master, slave = container.open_terminal()
                 fds.append(slave)
                 terminal, streams = (master,), [slave] * 3
-            user.give_streams(container.spec["userns"], tuple(streams))
+                set_size(master, request.get("size"))
+            user.give_streams(container.spec, tuple(streams), request.get("owner"))
             started = container.spawn(program, tuple(streams))
         except BaseException:
             fds += terminal

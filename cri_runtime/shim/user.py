@@ -12,7 +12,7 @@ from knarr.linux.constants import CLONE_NEWUSER
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from cri_runtime.shim.spec import UserNamespace
+    from cri_runtime.shim.spec import Spec, UserNamespace
 
 KINDS = ("net", "uts", "ipc")
 
@@ -78,8 +78,12 @@ def _write(path: str, text: str) -> None:
         os.close(fd)
 
 
-def give_streams(ids: "UserNamespace | None", fds: tuple) -> None:
-    """Give a process's streams to the pod's root user: programs may open them by name, as /dev/stdout."""
-    for fd in fds if ids else ():
+def give_streams(spec: "Spec", fds: tuple, owner: "list | None" = None) -> None:
+    """Give a process's streams to its user: programs open them by name, as /dev/stdout. ``owner``: [uid, gid] of a
+    process whose user is not the container's. Raises OSError."""
+    uid, gid = owner or (spec["process"]["uid"], spec["process"]["gid"])
+    if spec["userns"]:
+        uid, gid = uid + spec["userns"]["uid"], gid + spec["userns"]["gid"]
+    for fd in fds if uid else ():
         if os.fstat(fd).st_rdev != os.makedev(1, 3):
-            os.fchown(fd, ids["uid"], ids["gid"])  # type: ignore[index]
+            os.fchown(fd, uid, -1 if os.isatty(fd) else gid)  # a terminal keeps the group tty

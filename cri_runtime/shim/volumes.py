@@ -334,11 +334,15 @@ def _wanted(row: "Mount") -> Tree:
     return Bind(row["source"], row["target"], row["readonly"], row["propagation"], row.get("idmap", False))
 
 
-def add(root: int, operations: list, spec: "Spec", step) -> None:  # type: ignore[no-untyped-def]
+def add(root: int, operations: list, step) -> None:  # type: ignore[no-untyped-def]
     """Carry out the operations beneath ``root``, whose mount namespace this process must be in. Raises OSError."""
     for operation in operations:
         step(operation.describe())
         operation.execute(root)
+
+
+def seal(root: int, spec: "Spec", step) -> None:  # type: ignore[no-untyped-def]
+    """Mask paths beneath ``root``, and make it read-only if the container asks for that. Raises OSError."""
     step("mask paths")
     hide(root, spec["masked"], spec["readonly"])
     if spec["readonly_rootfs"]:

@@ -94,7 +94,7 @@ async def _joined(
 
     request = pb.ExecRequest(container_id=container_id, cmd=command, tty=tty, stdin=stdin, stdout=True, stderr=not tty)
     try:
-        url = (await node.cri.Exec(request, metadata=metadata)).url
+        url = (await node.cri.Exec(request, metadata=metadata + session.size_metadata(tty))).url
     except CallFailed as err:
         if err.code != "INVALID_ARGUMENT":
             raise

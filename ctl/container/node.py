@@ -8,7 +8,7 @@ import contextlib
 import json
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -140,16 +140,21 @@ class Node(Stopping):
         targets = [mount.target for mount in spec.mounted if mount.kind == "tmpfs"]
         return {target: str(self.folder(spec.id) / f"tmpfs-{index}") for index, target in enumerate(targets)}
 
-    async def start(self, container: Container, restarted: Marks | None = None) -> None:
+    async def start(
+        self, container: Container, restarted: Marks | None = None, metadata: Sequence[tuple[str, str]] = ()
+    ) -> None:
         """Start the newest attempt, which has to be CREATED. ``restarted`` are the marks of an automatic restart; None
-        when the user starts it. Raises DaemonError, with docker's exit code for a program that cannot run."""
+        when the user starts it. ``metadata`` goes to the runtime. Raises DaemonError, with docker's exit code for a
+        program that cannot run."""
         from protos.cri import runtime_pb2 as pb
 
         folder = self.folder(container.spec.id)
         marks.begin(folder, restarted or Marks())
         with self._tmpfs_mounted(container.spec):
             try:
-                await self.cri.StartContainer(pb.StartContainerRequest(container_id=container.cri_id))
+                await self.cri.StartContainer(
+                    pb.StartContainerRequest(container_id=container.cri_id), metadata=metadata
+                )
             except CallFailed as err:
                 if restarted is None:
                     marks.stop(folder, NEVER)

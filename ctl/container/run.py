@@ -67,7 +67,7 @@ async def run(
     once = given["interactive"] and not detach
     container = await create_container(node, image, words, given, stdin_once=once, detached=detach)
     if detach:
-        await node.start(container)
+        await node.start(container, metadata=session.size_metadata(container.spec.tty))
         cli.echo(container.spec.id)
         return
     code = await start_joined(node, container, container.spec.stdin, keys, sig_proxy)
@@ -90,7 +90,7 @@ async def start_joined(
     """
     with node.attached(container):
         url = await session.output_url(node, container)
-        await node.start(container)
+        await node.start(container, metadata=session.size_metadata(container.spec.tty))
         if until_started is not None:
             until_started.close()
         try:

@@ -18,7 +18,7 @@ from ctl.container.node import Node
 from ctl.container.state import shown_code
 from ctl.cri.stream_client import CLOSE_STDIN, StreamTLS, connected, exit_code_of
 from ctl.errors import CtlError
-from ctl.terminal import raw_terminal, read_input, window_sizes, write_all
+from ctl.terminal import raw_terminal, read_input, window_size, window_sizes, write_all
 from knarr.rpc.calls import CallFailed
 from knarr.streams.channels import ERROR, RESIZE, STDERR, STDIN, STDOUT, V4, V5
 from knarr.streams.websocket.connection import WebSocket
@@ -31,6 +31,12 @@ FORCED_AFTER = 3
 
 class Detached(Exception):
     """The user pressed the detach keys, or sent FORCED_AFTER signals."""
+
+
+def size_metadata(tty: bool) -> list[tuple[str, str]]:
+    """The metadata with which a program starts in a terminal of our size (cri_runtime/pod/extensions.py)."""
+    size = window_size(1) if tty else None
+    return [("knarr-terminal-size", f"{size.width}x{size.height}")] if size else []
 
 
 async def output_url(node: Node, container: Container) -> str:

@@ -114,7 +114,7 @@ class Runtime:
         command = [
             *(sys.executable, "-m", "cri_runtime", "--listen", self.listen, "--bridge", self.tag),
             *("--root", str(self.base / "root"), "--state", str(self.base / "state")),
-            *("--pod-cidr", self.pod_cidr, *self.flags),
+            *("--pod-cidr", self.pod_cidr, "--cdi-spec-dirs", str(self.base / "cdi"), *self.flags),
         ]
         # Not by preexec_fn: a fork of this process, in which gRPC has threads, may hang before it executes anything.
         join = ("sh", "-c", 'echo 0 > "$0" && exec "$@"', str(self.cgroup / "cgroup.procs"))
@@ -246,6 +246,11 @@ class Runtime:
     def log_of(self, container_id: str) -> str:
         """The container's log."""
         return Path(self.status(container_id).log_path).read_text()
+
+    def logged(self, container_id: str, text: str) -> None:
+        """Wait until the container's log has ``text``. Fails if the container ends without it."""
+        wait_for(lambda: text in self.log_of(container_id) or self.status(container_id).finished_at, text)
+        assert text in self.log_of(container_id)
 
     def remove(self, sandbox_id: str) -> None:
         """Stop and remove a sandbox."""

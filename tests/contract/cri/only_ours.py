@@ -39,6 +39,7 @@ ONLY_OURS: dict[str, tuple[str, ...]] = {
         "test_image_volumes_that_are_refused",
         "test_recursive_read_only",
     ),
+    "devices by name (CDI) came after it": ("test_device_hooks",),
     "containerd lets users do that since 2.0": ("test_users_may_open_low_ports_and_ping",),
     "its WebSocket has no half-close, and it lets nobody hear what was said before they were attached": (
         "test_the_end_of_the_input_is_told",

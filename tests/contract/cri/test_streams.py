@@ -3,6 +3,10 @@
 import asyncio
 import json
 import re
+import shutil
+from contextlib import closing
+from http.client import HTTPConnection
+from pathlib import Path
 from typing import Any
 
 import aiohttp
@@ -10,6 +14,7 @@ import grpc
 import pytest
 
 from protos.cri import runtime_pb2 as cri
+from protos.cri import runtime_pb2_grpc
 
 pytestmark = pytest.mark.root
 
@@ -298,3 +303,39 @@ def test_port_forward_reaches_localhost_of_the_pod(runtime: Any, network: int) -
         return received
 
     assert asyncio.run(main())
+
+
+NGINX = """
+daemon off; pid /dev/shm/nginx.pid; error_log /dev/stderr notice; events {}
+http {
+    client_body_temp_path /dev/shm; proxy_temp_path /dev/shm; fastcgi_temp_path /dev/shm;
+    uwsgi_temp_path /dev/shm; scgi_temp_path /dev/shm;
+    server { listen 8080; access_log /dev/stdout; return 200 served; }
+}
+"""
+
+
+def test_nginx_as_an_ordinary_user_logs_to_its_streams(
+    runtime: Any, sandbox: Any, push: Any, registry: str, programs_layer: Any, tmp_path: Path
+) -> None:
+    if not shutil.which("nginx"):
+        pytest.skip("nginx is not installed (Debian package nginx-light)")
+    push("test/nginx", programs_layer(("nginx", "sh")), {"User": "101:101", "Env": ["PATH=/bin"]})
+    image = cri.ImageSpec(image=f"{registry}/test/nginx:v1")
+    runtime_pb2_grpc.ImageServiceStub(runtime.channel).PullImage(cri.PullImageRequest(image=image))
+    (tmp_path / "nginx.conf").write_text(NGINX)
+    (tmp_path / "nginx.conf").chmod(0o644)
+
+    def unprivileged(config: cri.ContainerConfig) -> None:
+        config.image.CopyFrom(image)
+        config.linux.security_context.run_as_user.value = 101
+        config.mounts.add(container_path="/nginx.conf", host_path=str(tmp_path / "nginx.conf"))
+
+    container = runtime.run(sandbox, "nginx", "-e", "/dev/stderr", "-c", "/nginx.conf", change=unprivileged)
+    runtime.logged(container, "start worker process")
+    address = runtime.cri.PodSandboxStatus(cri.PodSandboxStatusRequest(pod_sandbox_id=sandbox[0])).status.network.ip
+    with closing(HTTPConnection(address, 8080, timeout=30)) as connection:
+        connection.request("GET", "/page")
+        assert connection.getresponse().read() == b"served"
+    runtime.logged(container, '"GET /page HTTP/1.1" 200')
+    assert runtime.sh(container, "echo by name > /dev/stdout") == "by name"

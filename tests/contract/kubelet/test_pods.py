@@ -238,6 +238,37 @@ async def test_missing_image_config_and_program_say_so(plane: Any, manifest: Man
     await plane.until(lambda: waiting_pod(plane, "never", "ErrImageNeverPull"))
     pod = await plane.until(lambda: waiting_pod(plane, "noconf", "CreateContainerConfigError"))
     assert 'configmap "nope" not found' in pod.status.containerStatuses[0].state.waiting.message
+    await plane.client.create(core.ConfigMap(metadata={"name": "nope", "namespace": "default"}))
+    await plane.until(lambda: plane.running("noconf"))
+
+
+async def test_a_pod_that_the_node_cannot_run_is_rejected_with_the_reason(plane: Any, manifest: Manifest) -> None:
+    unsafe = {"securityContext": {"sysctls": [{"name": "net.core.somaxconn", "value": "77"}]}}
+    huge = {"resources": {"requests": {"cpu": "1000000000000"}}}
+    for container, spec, reason in (
+        ({}, unsafe, "SysctlForbidden"),
+        ({}, {"os": {"name": "windows"}}, "PodOSNotSupported"),
+        (huge, {}, "OutOfcpu"),
+    ):
+        await plane.client.create(manifest(reason.lower(), FOREVER, container, nodeName="test-node", **spec))
+        pod = await plane.until(lambda reason=reason: pod_in_phase(plane, reason.lower(), "Failed"))
+        assert pod.status.reason == reason and pod.status.message.startswith("Pod was rejected: ")
+    await plane.restart_kubelet(*CALM, "--allowed-unsafe-sysctls=net.core.*")
+    await plane.client.create(
+        manifest("allowed", ["cat", "/proc/sys/net/core/somaxconn"], restartPolicy="Never", **unsafe)
+    )
+    await plane.until(lambda: pod_in_phase(plane, "allowed", "Succeeded"))
+    assert await log_of(plane, "allowed") == "77\n"
+
+
+async def test_a_users_pod_on_the_host_network_has_its_aliases_and_streams(plane: Any, manifest: Manifest) -> None:
+    spec = {"hostAliases": [{"ip": "192.0.2.4", "hostnames": ["db.internal"]}], "securityContext": {"runAsUser": 1000}}
+    command = ["sh", "-c", "cat /etc/hosts > /dev/stdout && : > /dev/stderr"]
+    await plane.client.create(manifest("aliases", command, hostNetwork=True, restartPolicy="Never", **spec))
+    pod = await plane.until(lambda: pod_in_phase(plane, "aliases", "Succeeded"))
+    hosts = await log_of(plane, "aliases")
+    assert Path("/etc/hosts").read_text().strip() in hosts and hosts.endswith("192.0.2.4\tdb.internal\n")
+    assert {condition.observedGeneration for condition in pod.status.conditions} == {pod.metadata.generation} == {1}
 
 
 async def runtime_name(plane: Any) -> str:

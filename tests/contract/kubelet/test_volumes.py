@@ -1,5 +1,6 @@
 """What pods on a real runtime get besides their image: volumes, devices and huge pages."""
 
+import asyncio
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -7,12 +8,15 @@ from typing import Any
 
 import pytest
 from devicedriver import Gpus
-from kubeletpods import CALM, FOREVER, Manifest, is_alone, log_of, pod_in_phase, run_in, waiting_pod
+from deviceplugin import RESOURCE, Dongles
+from kubeletpods import CALM, FOREVER, Manifest, is_alone, log_of, pod_in_phase, pods_in_runtime, run_in, waiting_pod
 from storagedriver import NAME as DRIVER
 from storagedriver import HostPath
 
 from control.api.codec import from_json
 from control.kubelet.csi import plugins
+from control.kubelet.runtime import Runtime
+from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.resource_v1_pb2 import ResourceClaim, ResourceSlice
 from protos.k8s.storage_v1_pb2 import CSIDriver, CSINode
@@ -175,6 +179,84 @@ async def test_a_pod_gets_the_devices_that_it_claims(
         return not (await plane.client.list(ResourceSlice)).items
 
     await plane.until(withdrawn)
+
+
+async def test_a_device_plugin_gives_each_pod_its_own_device(plane: Any, manifest: Manifest) -> None:
+    plugin = Dongles(plane.runtime.socket.parent / "kubelet/device-plugins", "a", "b")
+    serving = asyncio.create_task(plugin.run())
+
+    async def offers(capacity: str, allocatable: str) -> bool:
+        status = (await plane.client.get(core.Node, "test-node")).status
+        return (status.capacity[RESOURCE].string, status.allocatable[RESOURCE].string) == (capacity, allocatable)
+
+    async def create(name: str, **spec: Any) -> None:
+        script = "test -c /dev/dongle -a -f /firmware -a -S /plugins/kubelet.sock && echo has $DONGLES; exec sleep 1000"
+        usual = [{"name": "plugins", "hostPath": {"path": "/var/lib/kubelet/device-plugins"}}]
+        wants = {
+            "resources": {"limits": {RESOURCE: "1"}},
+            "volumeMounts": [{"name": "plugins", "mountPath": "/plugins"}],
+        }
+        await plane.client.create(manifest(name, ["sh", "-c", script], wants, volumes=usual, **spec))
+
+    try:
+        await plane.until(lambda: offers("2", "2"))
+        await create("one")
+        await plane.until(lambda: has_logged(plane, "one", "has b"))
+        await plane.restart_kubelet(*CALM)  # the plugin registers again, and "b" stays taken
+        await create("two")
+        await plane.until(lambda: has_logged(plane, "two", "has a"))
+        await create("three", nodeName="test-node")
+        assert (await plane.until(lambda: pod_in_phase(plane, "three", "Failed"))).status.reason == f"OutOf{RESOURCE}"
+        await plane.client.delete(core.Pod, "one", namespace="default")
+        await create("four")
+        await plane.until(lambda: has_logged(plane, "four", "has b"))
+        assert plugin.started == [["b"], ["a"], ["b"]]
+        plugin.health["a"] = "Unhealthy"
+        plugin.changed.set()
+        await plane.until(lambda: offers("2", "1"))
+    finally:
+        serving.cancel()
+        await asyncio.wait([serving])
+    await plane.until(lambda: offers("0", "0"))
+
+
+async def test_pods_without_host_users_have_distinct_ids_and_own_their_volumes(plane: Any, manifest: Manifest) -> None:
+    script = (
+        "read _ first _ < /proc/self/uid_map; echo x > /data/f && test -O /data/f -a -O /info/name && cat /info/name"
+    )
+    script += " && echo ' from' $first > /dev/stdout; exec sleep 1000"
+    name = {"path": "name", "mode": 0o600, "fieldRef": {"fieldPath": "metadata.name"}}
+    volumes = [{"name": "data", "emptyDir": {}}, {"name": "info", "downwardAPI": {"items": [name]}}]
+    mounts = [{"name": "data", "mountPath": "/data", "subPath": "part"}, {"name": "info", "mountPath": "/info"}]
+    for pod in ("one", "two"):
+        await plane.client.create(
+            manifest(pod, ["sh", "-c", script], {"volumeMounts": mounts}, volumes=volumes, hostUsers=False)
+        )
+
+    async def refused() -> bool:
+        events = (await plane.client.list(core.Event, "default")).items
+        return any(e.reason == "FailedCreatePodSandBox" and "not support user namespaces" in e.message for e in events)
+
+    if plane.runtime.name == "containerd":  # version 1.6 would ignore the request
+        await plane.until(refused)
+        assert not await pods_in_runtime(plane)
+        return
+    for pod in ("one", "two"):
+        await plane.until(lambda pod=pod: has_logged(plane, pod, f"{pod} from "))
+    one, two = [int((await log_of(plane, pod)).split()[-1]) for pod in ("one", "two")]
+    assert min(one, two) >= 65536 and abs(one - two) >= 65536
+    await plane.services["kubelet"].stop()
+    runtime = Runtime(plane.runtime.endpoint)
+    for sandbox in (await runtime.call("ListPodSandbox", cri.ListPodSandboxRequest())).items:  # as a reboot does
+        await runtime.call("StopPodSandbox", cri.StopPodSandboxRequest(pod_sandbox_id=sandbox.id))
+    await runtime.aclose()
+    plane.services["kubelet"].start()
+
+    async def runs_again() -> bool:
+        restarts = (await plane.pod("one")).status.containerStatuses[0].restartCount
+        return restarts == 1 and await has_logged(plane, "one", f"one from {one}\n")
+
+    await plane.until(runs_again)
 
 
 async def _count(driver: HostPath, call: str, number: int) -> bool:

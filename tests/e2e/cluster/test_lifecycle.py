@@ -73,6 +73,9 @@ def test_objects_images_containers_and_volumes_are_there_again_after_down_and_up
     cluster.ctl("create", "configmap", "kept", "--from-literal=a=b")
     words = ("python:host", "python3", "-c", "open('/data/file', 'w')")
     cluster.ctl("container", "run", "--name", "writer", "-v", "kept:/data", *words)
+    job = ("--image=python:host", "--image-pull-policy=Never", "--restart=Never", "--command", "--", "python3", "-c")
+    cluster.ctl("run", "finished", *job, "print('the result')")
+    cluster.ctl("wait", "pod/finished", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=60s")
     settings = read_settings(cluster.layout)
     assert "the state stays" in cluster.ctl("down")
     assert "nothing is running" in cluster.ctl("down")
@@ -90,6 +93,8 @@ def test_objects_images_containers_and_volumes_are_there_again_after_down_and_up
     cluster.ctl("container", "rm", "writer")
     cluster.ctl("wait", "rc/keep", "--for=jsonpath={.status.readyReplicas}=1", "--timeout=60s")
     cluster.ctl("delete", "rc", "keep")
+    assert cluster.ctl("logs", "finished") == "the result\n"
+    cluster.ctl("delete", "pod", "finished")
 
 
 def test_down_removes_pods_whose_cluster_was_killed(cluster: Any) -> None:

@@ -10,6 +10,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import termios
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, redirect_stderr, redirect_stdout, suppress
@@ -235,6 +236,7 @@ class Terminal:
 
     def __init__(self, words: Sequence[str]) -> None:
         self._master, slave = pty.openpty()
+        termios.tcsetwinsize(slave, (33, 111))
         command = [sys.executable, "-m", "ctl", *words]
         self.process = subprocess.Popen(command, stdin=slave, stdout=slave, stderr=slave, start_new_session=True)
         os.close(slave)

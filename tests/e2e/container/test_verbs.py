@@ -369,6 +369,15 @@ def test_exec_as_another_user_with_another_environment(node: Any) -> None:
     assert node.run("container", "exec", "box", "busybox", "ls", "/no").returncode != 0  # nothing was made
 
 
+def test_a_users_first_command_knows_the_terminals_size_and_opens_its_streams(node: Any, terminal: Any) -> None:
+    script = "busybox stty size > /dev/stdout && echo error > /dev/stderr && echo own > $(busybox tty)"
+    node.container("run", "-d", "--name", "box", "--user", "7", *SLEEP)
+    for words in (("run", "--rm", "-it", "--user", "1000", *B), ("exec", "-it", "-u", "1000", "box", "busybox")):
+        with terminal(*node.flags, "container", *words, "sh", "-c", script) as user:
+            assert (user.end(), user.said) == (0, b"33 111\r\nerror\r\nown\r\n")
+    assert node.container("exec", "-u", "1000", "box", "busybox", "sh", "-c", "echo x > /dev/stdout") == "x\n"
+
+
 def test_exec_in_the_background_as_another_user(node: Any, eventually: Callable[..., Any]) -> None:
     node.container("run", "-d", "--name", "box", "--user", "7", *SLEEP)
     node.container("exec", "-d", "-u", "0", "box", "busybox", "sh", "-c", "busybox id -u >/made")

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from control.kubelet.admission import rejection
+from control.kubelet.admission import rejection, unsupported
 from control.kubelet.plan import Eviction, View
 from control.kubelet.podstatus import pod_status
 
@@ -42,6 +42,22 @@ def test_the_message_has_numbers_and_critical_pods_go_first(pod: Any) -> None:
     large.spec.priority = 0
     message = "Node didn't have enough resource: cpu, requested: 600, used: 1500, capacity: 2000"
     assert rejection(large, others, OFFER) == ("OutOfcpu", message)
+
+
+def test_pods_for_another_system_and_with_unsafe_sysctls_are_rejected(pod: Any) -> None:
+    def reason(one: Any, *allowed: str) -> str:
+        return (unsupported(one, allowed) or [""])[0]
+
+    def setting(name: str) -> Any:
+        return pod(securityContext={"sysctls": [{"name": name, "value": "1"}]})
+
+    labelled = pod()
+    labelled.metadata.labels["kubernetes.io/os"] = "windows"
+    assert reason(labelled) == "PodOSSelectorNodeLabelDoesNotMatch"
+    assert reason(pod(nodeSelector={"kubernetes.io/os": "windows"})) == "NodeAffinity"
+    assert reason(pod(os={"name": "linux"})) == reason(setting("kernel/shm_rmid_forced")) == ""
+    assert reason(setting("kernel.msgmax"), "kernel.msg", "net.*") == "SysctlForbidden"
+    assert reason(setting("kernel.msgmax"), "kernel.msg*") == ""
 
 
 def test_a_rejected_pod_has_failed_and_stays_so(pod: Any, state: Any, now: float) -> None:

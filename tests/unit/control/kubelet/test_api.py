@@ -16,6 +16,8 @@ from control.client import Client
 from control.kubelet.api import logfiles, metrics, summary
 from control.kubelet.api.access import Access, caller_of, subresources
 from control.kubelet.api.server import http_server, log_request
+from control.kubelet.api.volumestats import VolumeStats
+from control.kubelet.mounts import mount_tmpfs, unmount
 from control.kubelet.stats import Sample
 from knarr.rpc.serving import running, shared_server
 from knarr.rpc.tls import TLS
@@ -151,6 +153,22 @@ def test_usage_is_summed_and_read_back() -> None:
     text = metrics.resources(built)
     assert 'container_start_time_seconds{container="a",namespace="n",pod="p"} 3.5' in text
     assert 'container="b",namespace="n",pod="p"} 1.0 8000' in text and "node_cpu_usage_seconds_total 4.0 9000" in text
+
+
+@pytest.mark.root
+async def test_a_full_volume_has_zero_bytes_available(tmp_path: Path, pod: Any) -> None:
+    web = pod(volumes=[{"name": "data", "persistentVolumeClaim": {"claimName": "full"}}])
+    subject = SimpleNamespace(pod=web, runtime=None, volume_paths={"data": str(tmp_path)})
+    workers: Any = [SimpleNamespace(uid="u1", is_active=True, subject=subject)] * 2
+    mount_tmpfs(tmp_path, 1 << 16)
+    try:
+        (tmp_path / "file").write_bytes(bytes(1 << 16))
+        page = metrics.own("n1", workers, await VolumeStats().read(workers))
+    finally:
+        unmount(tmp_path)
+    labels = '{namespace="default",persistentvolumeclaim="full"}'
+    assert page.count(f"kubelet_volume_stats_available_bytes{labels} 0\n") == 1
+    assert f"kubelet_volume_stats_used_bytes{labels} 65536\n" in page
 
 
 def test_no_link_leads_out_of_the_directory_of_logs(tmp_path: Path) -> None:

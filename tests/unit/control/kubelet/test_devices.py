@@ -1,8 +1,12 @@
 """Which devices of a pod's claims a container gets."""
 
+from typing import Any
+
 import pytest
 
+from control.kubelet.deviceplugins import available, refusal
 from control.kubelet.devices import cdi_ids
+from protos.deviceplugin.deviceplugin_pb2 import RegisterRequest
 from protos.k8s import core_v1_pb2 as core
 
 CLAIMS = {
@@ -27,3 +31,22 @@ CLAIMS = {
 )
 def test_a_container_gets_the_devices_that_it_names(wanted: list[dict[str, str]], ids: list[str]) -> None:
     assert cdi_ids(core.Container(resources={"claims": wanted}), CLAIMS) == ids
+
+
+def test_a_plugins_devices_pass_from_init_containers_to_later_ones_but_not_from_sidecars(pod: Any) -> None:
+    web = pod("main", init=("first", {"name": "sidecar", "image": "i", "restartPolicy": "Always"}))
+    own = {"first": {"ids": ["a", "b"]}, "sidecar": {"ids": ["a"]}}
+    assert available(web, "main", ["a", "b", "c", "d"], own, [{"main": {"ids": ["c"]}}]) == (["b"], ["d"])
+
+
+@pytest.mark.parametrize(
+    ("change", "says"),
+    [
+        ({"version": "v1alpha"}, "speaks v1beta1"),
+        ({"resource_name": "cpu"}, "extended"),
+        ({"endpoint": "../x"}, "beside"),
+    ],
+)
+def test_a_plugin_that_cannot_work_is_told_why(change: dict[str, str], says: str) -> None:
+    good = {"version": "v1beta1", "resource_name": "example.test/gpu", "endpoint": "gpu.sock"}
+    assert not refusal(RegisterRequest(**good)) and says in refusal(RegisterRequest(**good | change))

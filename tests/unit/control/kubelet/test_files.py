@@ -11,11 +11,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from control.kubelet import cgroups
+from control.kubelet.csi.ownership import is_ours
+from control.kubelet.csi.requests import Wanted
 from control.kubelet.env import ConfigError, Sources
 from control.kubelet.logformat import Assembler, Query, parse, stamp_ns, tail_offset
 from control.kubelet.logs import last_output, read_log
 from control.kubelet.volumes import File, Volumes, hosts_text, wanted_objects, write_files
 from protos.k8s import core_v1_pb2 as core
+from protos.k8s.storage_v1_pb2 import CSIDriver
 
 
 def test_volume_changes_at_once_and_drops_what_is_gone(tmp_path: Path) -> None:
@@ -67,6 +70,35 @@ def test_secrets_can_be_read_by_the_pods_group(tmp_path: Path, pod: Any) -> None
     path = Volumes(tmp_path).mount(web, Sources({}, {"s": core.Secret(data={"p": b"x"})}))["v"]
     found = (Path(path) / "p").stat()
     assert (found.st_uid, found.st_gid, found.st_mode & 0o777) == (0, 2000, 0o440)
+
+
+@pytest.mark.root
+@pytest.mark.parametrize(
+    ("context", "other_user", "wanted"),
+    [
+        ({}, None, (0, 0, 0o644)),
+        ({"runAsUser": 1000}, None, (1000, 0, 0o600)),
+        ({"fsGroup": 2000}, None, (0, 2000, 0o640)),
+        ({"runAsUser": 1000, "fsGroup": 2000}, None, (1000, 2000, 0o640)),
+        ({"runAsUser": 1000}, 1001, (0, 0, 0o644)),
+    ],
+)
+def test_a_token_is_private_if_all_containers_can_still_read_it(
+    tmp_path: Path, pod: Any, context: dict[str, int], other_user: int | None, wanted: tuple[int, int, int]
+) -> None:
+    volume = {"name": "v", "projected": {"sources": [{"serviceAccountToken": {"path": "token"}}]}}
+    web = pod("a", "b", volumes=[volume], securityContext=context)
+    if other_user:
+        web.spec.containers[1].securityContext.runAsUser = other_user
+    token = Path(Volumes(tmp_path).mount(web, Sources(tokens={("", 0): "t"}))["v"], "token").stat()
+    assert (token.st_uid, token.st_gid, token.st_mode & 0o777) == wanted
+
+
+@pytest.mark.parametrize(
+    ("mode", "changes"), [("ReadWriteOnce", True), ("ReadWriteOncePod", True), ("ReadWriteMany", False)]
+)
+def test_the_pods_group_gets_a_drivers_volume_that_only_one_node_uses(mode: str, changes: bool) -> None:
+    assert is_ours(CSIDriver(), Wanted("v", "driver", "handle", fs_type="ext4", modes=[mode])) is changes
 
 
 def test_containers_that_start_at_the_same_time_share_a_volume(tmp_path: Path, pod: Any) -> None:

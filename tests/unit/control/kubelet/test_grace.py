@@ -21,8 +21,11 @@ class FakeRuntime:
     def __init__(self) -> None:
         self.up = True
         self.told: list[str] = []
+        self.refusal: RuntimeFailed | None = None
 
     async def call(self, name: str, request: cri.UpdateRuntimeConfigRequest) -> None:
+        if self.refusal is not None:
+            raise self.refusal
         self.told.append(request.runtime_config.network_config.pod_cidr)
 
     async def version(self) -> cri.VersionResponse:
@@ -99,6 +102,25 @@ async def test_the_runtime_is_told_the_range_that_the_node_was_given(tmp_path: P
     await reporter._report()
     await reporter._report()
     assert runtime.told == ["10.1.2.0/24"]
+
+
+async def test_a_node_is_not_ready_while_its_runtime_refuses_its_range(tmp_path: Path) -> None:
+    api, runtime = OneNode(), FakeRuntime()
+    reporter: Any = NodeReporter(api, runtime, Identity("n", "192.0.2.1"), read_machine(tmp_path))  # type: ignore[arg-type]
+    await reporter._report()
+    api.node.spec.podCIDR = "10.1.2.0/24"
+    for refusal, message in (
+        (RuntimeFailed("", grpc.StatusCode.UNAVAILABLE, "restarting"), ""),
+        (
+            RuntimeFailed("", grpc.StatusCode.UNKNOWN, "no"),
+            "the runtime refuses the range of pod addresses 10.1.2.0/24: no",
+        ),
+        (None, ""),
+    ):
+        runtime.refusal = refusal
+        await reporter._report()
+        ready = meta.find_condition(api.node.status.conditions, "Ready")
+        assert (ready.message if ready.status == "False" else "") == message
 
 
 async def test_a_node_tells_the_range_that_its_runtime_has(tmp_path: Path) -> None:

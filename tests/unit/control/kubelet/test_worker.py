@@ -7,7 +7,7 @@ from typing import Any
 
 from control.kubelet.config import Node
 from control.kubelet.execute import Executor
-from control.kubelet.plan import RemoveContainer
+from control.kubelet.plan import RemoveContainer, StartContainer
 from control.kubelet.services import Subject
 from control.kubelet.volumes import Volumes
 from control.kubelet.worker import PodWorker
@@ -46,3 +46,22 @@ async def test_a_removed_containers_log_goes_even_if_the_pod_is_observed_meanwhi
     subject.runtime = state(container("main", "exited", log_path=str(log)))
     await Executor(subject).execute(RemoveContainer("main-0"))
     assert not log.exists()
+
+
+def test_a_start_that_keeps_failing_is_tried_again_within_15_seconds(pod: Any) -> None:
+    worker = PodWorker(SimpleNamespace(runtime=None, http=None, now=lambda: 0.0), "u1")  # type: ignore[arg-type]
+    start, now = StartContainer("main", 0, "s0"), 0.0
+    for _ in range(20):
+        assert worker._may_try(start, now)
+        worker._fail("main", "CreateContainerConfigError", 'configmap "late" not found')
+        assert worker._failures["main"].retry_at <= 14
+        now += 14
+
+
+def test_a_corrected_image_does_not_wait_for_the_pause_of_the_wrong_one(pod: Any) -> None:
+    worker = PodWorker(SimpleNamespace(runtime=None, http=None, now=lambda: 0.0), "u1")  # type: ignore[arg-type]
+    worker.update(pod("a", "b"))
+    for name in "ab":
+        worker._fail(name, "ErrImagePull", "not found", 300.0)
+    worker.update(pod({"name": "a", "image": "right:1"}, "b"))
+    assert [*worker._failures] == ["b"]

@@ -31,7 +31,7 @@ async def test_pods_start_once_the_range_is_known(make_pod: Callable, tmp_path: 
     assert network.ready()[0]
     assert (await network.attach(pod.sandbox_id, pod.netns, POD)).ips == ["10.250.7.2"]
     await network.assign("10.250.7.0/24")  # again, as after a restart of the kubelet
-    with pytest.raises(NetworkError, match="remove them to use"):
+    with pytest.raises(NetworkError, match="run 'ctl down' and 'ctl up'"):
         await network.assign("10.250.8.0/24")
     keeping.cancel()
     await network.aclose()

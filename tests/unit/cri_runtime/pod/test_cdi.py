@@ -52,11 +52,11 @@ def test_a_later_directory_has_priority(tmp_path: Path) -> None:
     [
         ("x.test/gpu=gone", 'no spec of this node has the device "x.test/gpu=gone"'),
         ("gpu0", "is no name of a device such as"),
-        ("x.test/gpu=hooked", "its spec asks for hooks, which this runtime does not do"),
+        ("x.test/gpu=hooked", 'its spec asks for a hook "startContainer", and this runtime has prestart'),
     ],
 )
 def test_what_cannot_be_added_is_refused(tmp_path: Path, name: str, why: str) -> None:
-    hook = {"hookName": "createContainer", "path": "/bin/true"}
+    hook = {"hookName": "startContainer", "path": "/bin/true"}
     spec(tmp_path, "gpu.json", GPU, {"name": "hooked", "containerEdits": {"hooks": [hook]}})
     with pytest.raises(InvalidConfig, match=why):
         inject(config(name), [tmp_path])

@@ -1,0 +1,86 @@
+"""Runs the hooks that the spec of a device (CDI) asks for: programs of the node that finish a container's set-up.
+
+A hook gets the container's state as JSON on its standard input. It finds the container's root in ``config.json`` of the
+state's ``bundle``. Source: OCI runtime specification, config ("POSIX-platform Hooks") and runtime ("State").
+"""
+
+import json
+import os
+import select
+import signal
+
+from cri_runtime.linux.namespace import clone3
+from cri_runtime.linux.process import IGNORED
+from cri_runtime.shim.stages import Failure
+from knarr.linux.paths import Held
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from cri_runtime.shim.spec import Hook, Spec
+
+OCI_VERSION = "1.2.0"
+STATES = {
+    "prestart": "creating",
+    "createRuntime": "creating",
+    "createContainer": "creating",
+    "poststart": "running",
+    "poststop": "stopped",
+}
+"""The hooks that this runtime has, with the state of the container that each one sees."""
+OUTPUT_BYTES = 1000
+"""How much of a failed hook's last output the error has."""
+
+
+def run(spec: "Spec", name: str, pid: int, enter: "Callable[[], None] | None" = None) -> None:
+    """Run the container's hooks of one name, in their order. The supervisor does nothing else meanwhile.
+
+    ``pid``: the container's first process. ``enter``: called in the hook's process, to change its namespaces.
+    Raises Failure, OSError.
+    """
+    for hook in spec.get("hooks", ()):
+        if hook["name"] == name:
+            bundle = os.path.dirname(spec["upper"])
+            state = {"ociVersion": OCI_VERSION, "id": spec["container"], "status": STATES[name], "bundle": bundle}
+            with Held(os.memfd_create("state")) as given, Held(os.memfd_create("output")) as output:
+                os.pwrite(given, json.dumps({**state, "pid": pid} if pid > 0 else state).encode(), 0)
+                if problem := _execute(hook, (given, output, output), enter):
+                    last = os.pread(output, OUTPUT_BYTES, max(os.fstat(output).st_size - OUTPUT_BYTES, 0))
+                    text = f"{problem}: {last.decode(errors='replace').strip()}".removesuffix(": ")
+                    raise Failure(f"run the {name} hook {hook['path']}", 0, "", text)
+
+
+def _execute(hook: "Hook", streams: tuple, enter: "Callable[[], None] | None") -> str:
+    """Run one hook to its end; returns why it failed, or ""."""
+    pid, pidfd = clone3(0)
+    if pid == 0:
+        _become(hook, streams, enter)
+    with Held(pidfd):
+        waiting = select.poll()
+        waiting.register(pidfd, select.POLLIN)
+        if not waiting.poll(hook["timeout_s"] * 1000):
+            os.killpg(pid, signal.SIGKILL)
+            os.waitpid(pid, 0)
+            return f"it did not end in {hook['timeout_s']} s"
+    code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    return f"exit code {code}" if code else ""
+
+
+def _become(hook: "Hook", streams: tuple, enter: "Callable[[], None] | None") -> None:
+    """Execute the hook in this process. Never returns."""
+    try:
+        os.setsid()
+        os.umask(0o022)
+        for number in signal.valid_signals() & set(IGNORED):
+            signal.signal(number, signal.SIG_DFL)
+        for number, fd in enumerate(streams):
+            os.dup2(fd, number)
+        if enter is not None:
+            enter()
+        os.closerange(3, 2**31 - 1)
+        os.execve(hook["path"], hook["args"], dict(pair.partition("=")[::2] for pair in hook["env"]))
+    except (OSError, ValueError) as err:
+        os.write(2, str(err).encode())
+    finally:
+        os._exit(127)

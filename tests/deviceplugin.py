@@ -1,0 +1,71 @@
+"""A device plugin for made-up dongles. Like real ones, it registers again when the kubelet removes its socket."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import grpc
+
+from protos.deviceplugin import deviceplugin_pb2 as pb
+from protos.deviceplugin.deviceplugin_pb2_grpc import (
+    DevicePluginServicer,
+    RegistrationStub,
+    add_DevicePluginServicer_to_server,
+)
+
+RESOURCE = "example.test/dongle"
+
+
+class Dongles(DevicePluginServicer):
+    """``place`` is the kubelet's directory of plugins. ``started`` has the devices of each container's start."""
+
+    def __init__(self, place: Path, *devices: str) -> None:
+        self.place = place
+        self.health = dict.fromkeys(devices, "Healthy")
+        self.changed = asyncio.Event()
+        self.started: list[list[str]] = []
+
+    async def run(self) -> None:
+        """Serve until cancelled."""
+        while True:
+            server, socket = grpc.aio.server(), self.place / "dongle.sock"
+            add_DevicePluginServicer_to_server(self, server)
+            server.add_insecure_port(f"unix://{socket}")
+            await server.start()
+            try:
+                async with grpc.aio.insecure_channel(f"unix://{self.place}/kubelet.sock") as channel:
+                    request = pb.RegisterRequest(version="v1beta1", endpoint=socket.name, resource_name=RESOURCE)
+                    await RegistrationStub(channel).Register(request, wait_for_ready=True)
+                while socket.exists():  # noqa: ASYNC110
+                    await asyncio.sleep(0.05)
+            finally:
+                await server.stop(None)
+
+    async def GetDevicePluginOptions(self, request: Any, context: Any) -> pb.DevicePluginOptions:
+        return pb.DevicePluginOptions(pre_start_required=True, get_preferred_allocation_available=True)
+
+    async def ListAndWatch(self, request: Any, context: Any) -> AsyncIterator[pb.ListAndWatchResponse]:
+        while True:
+            self.changed.clear()
+            yield pb.ListAndWatchResponse(devices=[pb.Device(ID=name, health=how) for name, how in self.health.items()])
+            await self.changed.wait()
+
+    async def GetPreferredAllocation(self, request: Any, context: Any) -> pb.PreferredAllocationResponse:
+        """It prefers the last ones."""
+        [asked] = request.container_requests
+        answer = pb.PreferredAllocationResponse()
+        answer.container_responses.add(deviceIDs=sorted(asked.available_deviceIDs)[-asked.allocation_size :])
+        return answer
+
+    async def Allocate(self, request: Any, context: Any) -> pb.AllocateResponse:
+        [asked] = request.container_requests
+        answer = pb.AllocateResponse()
+        given = answer.container_responses.add(envs={"DONGLES": ",".join(asked.devices_ids)})
+        given.devices.add(container_path="/dev/dongle", host_path="/dev/zero", permissions="rw")
+        given.mounts.add(container_path="/firmware", host_path=__file__, read_only=True)
+        return answer
+
+    async def PreStartContainer(self, request: Any, context: Any) -> pb.PreStartContainerResponse:
+        self.started.append([*request.devices_ids])
+        return pb.PreStartContainerResponse()

@@ -1,0 +1,48 @@
+"""NFS volumes. Few kernels of test machines have NFS, so ``mount`` here notes its arguments and binds a directory."""
+
+import os
+import shutil
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from control.kubelet import nfs
+from control.kubelet.env import ConfigError
+from control.kubelet.volumes import Volumes
+from protos.k8s import core_v1_pb2 as core
+
+
+def test_a_claims_volume_brings_its_options(pod: Any) -> None:
+    volume = core.PersistentVolume(spec={"mountOptions": ["nfsvers=4.1", "hard"]})
+    volume.spec.persistentVolumeSource.nfs.CopyFrom(core.NFSVolumeSource(server="2001:db8::1", path="/data"))
+    claim = {"name": "v", "persistentVolumeClaim": {"claimName": "c", "readOnly": True}}
+    web = pod(volumes=[claim, {"name": "other", "emptyDir": {}}])
+    assert [*nfs.wanted_mounts(web, {"c": volume})] == [("v", "[2001:db8::1]:/data", ["nfsvers=4.1", "hard", "ro"])]
+
+
+@pytest.mark.root
+async def test_a_share_is_mounted_once_and_its_files_outlive_the_pod(
+    tmp_path: Path, pod: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "share").mkdir()
+    script = f'echo "$@" >> {tmp_path}/calls; exec {shutil.which("mount")} --bind {tmp_path}/share "$6"'
+    (tmp_path / "mount").write_text(f"#!/bin/sh\n{script}\n")
+    (tmp_path / "mount").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    web = pod(volumes=[{"name": "v", "nfs": {"server": "files.test", "path": "/export"}}])
+    volumes = Volumes(tmp_path / "the pods")
+    place = volumes.pod_dir("u1") / "volumes"
+    try:
+        assert await nfs.mount(web, {}, place) == await nfs.mount(web, {}, place) == {"v": f"{place}/v"}
+        (place / "v/file").write_text("kept")
+    finally:
+        volumes.remove("u1")
+    assert (tmp_path / "calls").read_text() == f"-t nfs -o defaults files.test:/export {place}/v\n"
+    assert (tmp_path / "share/file").read_text() == "kept" and not volumes.uids()
+
+
+async def test_a_server_that_looks_like_an_option_is_refused(tmp_path: Path, pod: Any) -> None:
+    web = pod(volumes=[{"name": "v", "nfs": {"server": "-V", "path": "/"}}])
+    with pytest.raises(ConfigError, match="volume v: cannot mount -V:/: the server is no host name"):
+        await nfs.mount(web, {}, tmp_path)

@@ -1,0 +1,28 @@
+"""The ranges of ids of pods with ``hostUsers: false``."""
+
+from pathlib import Path
+
+import pytest
+
+from control.kubelet.userns import FIRSTS, RECORD, allocate, free_range, namespace_of
+
+
+def test_the_last_free_range_is_found_from_any_start() -> None:
+    assert {free_range(uid, set(FIRSTS[1:])) for uid in "abc"} == {FIRSTS[0]}
+    with pytest.raises(OSError, match="all 5000 ranges"):
+        free_range("a", set(FIRSTS))
+
+
+def test_a_recorded_range_is_kept_and_given_to_no_other_pod(tmp_path: Path) -> None:
+    favourite = free_range("new", ())
+    (tmp_path / "old").mkdir()
+    (tmp_path / "old" / RECORD).write_text(str(favourite))
+    for uid in ("old", "new"):
+        allocate(tmp_path / uid)
+    old, new = namespace_of(tmp_path / "old"), namespace_of(tmp_path / "new")
+    assert old is not None and new is not None and old.uids[0].host_id == favourite != new.uids[0].host_id
+
+
+def test_a_record_that_a_crash_cut_short_maps_no_ids_of_the_node(tmp_path: Path) -> None:
+    (tmp_path / RECORD).write_text("655")
+    assert namespace_of(tmp_path) is None
