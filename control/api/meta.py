@@ -89,6 +89,13 @@ def set_condition(conditions: Any, type_: str, status: str, reason: str = "", me
     return True
 
 
+def set_pod_condition(pod: Any, type_: str, status: str, reason: str = "", message: str = "") -> None:
+    """Set one condition of a pod, with the pod's generation as its observedGeneration."""
+    set_condition(pod.status.conditions, type_, status, reason, message)
+    condition: Any = find_condition(pod.status.conditions, type_)
+    condition.observedGeneration = pod.metadata.generation
+
+
 def pod_is_ready(pod: Any) -> bool:
     """Whether the pod's Ready condition is True."""
     return condition_is(pod.status.conditions, "Ready")

@@ -86,7 +86,7 @@ def _evicted(old: core.Pod) -> core.Pod:
     new: core.Pod = meta.copy_of(old)
     new.metadata.resourceVersion = ""
     reason, message = "EvictionByEvictionAPI", "Eviction API: evicting"
-    meta.set_condition(new.status.conditions, "DisruptionTarget", "True", reason, message)
+    meta.set_pod_condition(new, "DisruptionTarget", "True", reason, message)
     return new
 
 

@@ -75,7 +75,7 @@ class Preemptor:
     async def _delete(self, victim: core.Pod) -> None:
         changed: core.Pod = meta.copy_of(victim)
         message = f"{victim.spec.schedulerName}: preempting to accommodate a higher priority pod"
-        meta.set_condition(changed.status.conditions, "DisruptionTarget", "True", "PreemptionByScheduler", message)
+        meta.set_pod_condition(changed, "DisruptionTarget", "True", "PreemptionByScheduler", message)
         changed.metadata.resourceVersion = ""  # avoid conflicts: the kubelet writes this status too
         await self.client.update_status(changed)
         name, namespace = victim.metadata.name, victim.metadata.namespace

@@ -166,14 +166,15 @@ class Scheduler:
         log.info("no node fits", extra={"pod": key, "reason": decision.message})
         condition = meta.find_condition(pod.status.conditions, "PodScheduled")
         node = self.preemptor.node_of(key)
-        if condition is None or (condition.message, pod.status.nominatedNodeName) != (decision.message, node):
+        written = condition and (condition.message, condition.observedGeneration, pod.status.nominatedNodeName)
+        if written != (decision.message, pod.metadata.generation, node):
             tasks.create_task(self._write_condition(pod, decision.message, node), name=f"condition-{key}")
 
     async def _write_condition(self, pod: core.Pod, message: str, node: str) -> None:
         """Write to the pod's status why it waits, and which node is reserved for it. Runs during the next decision."""
         changed: core.Pod = meta.copy_of(pod)
         changed.status.nominatedNodeName = node
-        meta.set_condition(changed.status.conditions, "PodScheduled", "False", "Unschedulable", message)
+        meta.set_pod_condition(changed, "PodScheduled", "False", "Unschedulable", message)
         try:
             await self.client.update_status(changed)
         except errors.ApiError as err:
