@@ -8,6 +8,7 @@ runs it again in a thread, which has a deadline.
 import asyncio
 import contextvars
 import ctypes
+import gc
 import signal
 import sys
 import threading
@@ -93,7 +94,8 @@ async def _try_in_loop(function: Callable[[], R], beside: Callable[[Callable[[],
     share = _share()
     while share.spent_s > LOOP_CPU_S:  # noqa: ASYNC110  # many short functions in one iteration are a long one
         await asyncio.sleep(0)
-    began_s = time.thread_time()
+    began_s, collects = time.thread_time(), gc.isenabled()
+    gc.disable()  # a collection may take long, and the finalizers that it calls must not be interrupted
     try:
         try:
             _began_s = began_s
@@ -105,6 +107,8 @@ async def _try_in_loop(function: Callable[[], R], beside: Callable[[Callable[[],
         sys.setswitchinterval(SWITCH_S)
     finally:
         signal.setitimer(signal.ITIMER_PROF, 0)
+        if collects:
+            gc.enable()
         share.spend(time.thread_time() - began_s)
     return await beside(function)
 

@@ -25,6 +25,7 @@ from control.apiserver.handling import answering, streaming
 from control.apiserver.reading import select
 from control.apiserver.registry import Registry
 from control.apiserver.tables import kinds_named
+from knarr.offload import compute
 from protos.knarr import answers_pb2 as pb
 from protos.knarr.cluster_pb2_grpc import ClusterServicer
 
@@ -48,8 +49,7 @@ class Answers(ClusterServicer):
         warnings = _Warnings()
         limit = 0 if request.form == "name" else MOST
         found, is_single = await _read(self._registry, _client(self, context, warnings), request, limit)
-        # In a thread, so that other requests get their turns.
-        text = await asyncio.to_thread(_text, found, request.form, request.with_owners, is_single)
+        text = await compute(_text, found, request.form, request.with_owners, is_single)
         return pb.DocumentsResponse(text=text, warnings=warnings.all)
 
     @answering
@@ -78,7 +78,7 @@ class Answers(ClusterServicer):
 
         warnings = _Warnings()
         client = _client(self, context, warnings)
-        for kind, obj in await asyncio.to_thread(_manifest, request):
+        for kind, obj in await compute(_manifest, request):
             try:
                 _, done = await apply_one(client, obj, "none")
             except errors.Unavailable:
@@ -221,7 +221,7 @@ def _plain(kind: Kind | None) -> Kind:
 async def _targets(registry: Registry, client: "Client", request: pb.RemoveRequest) -> list[tuple[Kind, str, str]]:
     """Kind, namespace and name of the objects to delete. Raises an ApiError if something is wrong with the request."""
     if request.manifests:
-        found = await asyncio.to_thread(_manifest, request)
+        found = await compute(_manifest, request)
         return [(kind, obj.metadata.namespace, obj.metadata.name) for kind, obj in found]
     has_selectors = bool(request.label_selector or request.field_selector or request.everything)
     targets: dict[tuple[Kind, str, str], None] = {}

@@ -17,7 +17,9 @@ LIFE_S = 3607
 
 
 def give_account(pod: core.Pod, account: core.ServiceAccount, volume: str) -> None:
-    """Make ``pod`` run as ``account``, and mount the account's token as a new volume named ``volume``.
+    """Make ``pod`` run as ``account``, and mount the account's token where it is missing.
+
+    ``volume`` names the token's volume, unless the pod has one from an earlier call.
 
     Either can turn the mount off with ``automountServiceAccountToken``; the pod's setting wins.
     """
@@ -29,9 +31,10 @@ def give_account(pod: core.Pod, account: core.ServiceAccount, volume: str) -> No
     if decides.HasField("automountServiceAccountToken") and not decides.automountServiceAccountToken:
         return
     containers = [each for each in (*spec.initContainers, *spec.containers) if not _has_own(each)]
+    known = next((each.name for each in spec.volumes if each.name.startswith(VOLUME_PREFIX)), "")
     for container in containers:
-        container.volumeMounts.add(name=volume, mountPath=MOUNT_PATH, readOnly=True)
-    if containers:
+        container.volumeMounts.add(name=known or volume, mountPath=MOUNT_PATH, readOnly=True)
+    if containers and not known:
         spec.volumes.add(name=volume, volumeSource={"projected": _access()})
 
 

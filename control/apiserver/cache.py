@@ -7,9 +7,12 @@ size gets the error Expired and must list again. Apart from waking watchers, thi
 import asyncio
 import bisect
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from heapq import merge
+from itertools import islice
 from operator import attrgetter
 from typing import Any
 
@@ -23,8 +26,12 @@ from protos.k8s.core_v1_pb2 import Pod
 RING = 2048
 """How many changes of a kind are kept at least for watchers to catch up; if there are more objects, one for each. So a
 watcher has to list again only if that costs less than the changes that it has missed."""
+PIECE = 64
 FEW, KEPT_S = 256, 300.0
 """More than a few changes are kept for this time only, seconds: leases change all the time."""
+
+Measure = Callable[[Any], Iterable[tuple[Any, int]]]
+"""Returns what an object adds to a tally: keys with amounts."""
 
 
 @dataclass
@@ -94,6 +101,7 @@ class Cache:
         self._bells: dict[str, Bell] = {}
         self._told = 0
         """The next change that bells have yet to tell."""
+        self._tallies: dict[str, dict[Measure, Counter[Any]]] = {}
         self.floor = self.revision = 0
         self.closed: Callable[[], Exception] | None = None
 
@@ -104,6 +112,7 @@ class Cache:
         self._objects = {item.key: item for item in items}
         self._keys = sorted(self._objects)
         self._ring.clear()
+        self._tallies.clear()
         self._next += 1
         self._first = self._next
         self.floor = self.revision = revision
@@ -148,6 +157,12 @@ class Cache:
             self._first += 1
         self._ring[self._next] = change
         self._next += 1
+        for prefix in ("", change.key[: change.key.rfind("/") + 1]) if self._tallies else ():
+            for measure, tally in self._tallies.get(prefix, {}).items():
+                _count(tally, measure, change.before, -1)
+                _count(tally, measure, change.now, 1)
+            if change.now is None and next(self.items(prefix), None) is None:
+                self._tallies.pop(prefix, None)
 
     def _notify(self, all_: bool = False) -> None:
         woken, self._wake = self._wake, asyncio.Event()
@@ -195,34 +210,67 @@ class Cache:
         return self._objects.get(key)
 
     def items(self, prefix: str, start: str = "") -> Iterator[Stored]:
-        """The objects whose key starts with ``prefix``, in key order, from key ``start`` on. Do not await while
-        iterating."""
-        for at in range(bisect.bisect_left(self._keys, max(prefix, start)), len(self._keys)):
-            key = self._keys[at]
-            if not key.startswith(prefix):
-                return
-            yield self._objects[key]
+        """The objects whose key starts with ``prefix``, in key order, from key ``start`` on.
 
-    def items_at(self, prefix: str, start: str, revision: int) -> list[Stored] | None:
-        """The same as it was at ``revision``; None if the ring no longer has all changes since, or does not yet."""
+        The cache may change meanwhile: the keys are taken in pieces, each of which begins after the last key.
+        """
+        start = max(prefix, start)
+        while keys := self._keys[(at := bisect.bisect_left(self._keys, start)) : at + PIECE]:
+            for key in keys:
+                if not key.startswith(prefix):
+                    return
+                if (item := self._objects.get(key)) is not None:
+                    yield item
+            start = keys[-1] + "\0"
+
+    def count(self, prefix: str, start: str = "") -> int:
+        """How many objects ``items`` has."""
+        end = bisect.bisect_left(self._keys, prefix + "\U0010ffff")
+        return max(end - bisect.bisect_left(self._keys, max(prefix, start)), 0)
+
+    def tally(self, measure: Measure, prefix: str = "") -> Counter[Any]:
+        """The sums of ``measure`` over all objects, or over those with the ``prefix`` of a namespace.
+
+        The first call counts. From then on each change updates the sums, so ask with the same function again.
+        """
+        found = self._tallies.get(prefix, {}).get(measure)
+        if found is None:
+            found = Counter()
+            for item in self.items(prefix):
+                _count(found, measure, item.obj, 1)
+            if self.count(prefix):
+                self._tallies.setdefault(prefix, {})[measure] = found
+        return found
+
+    def items_at(self, prefix: str, start: str, revision: int, most: int = 0) -> list[Stored] | None:
+        """The first ``most`` (0: all) of ``items`` as they were at ``revision``.
+
+        None if the ring no longer has all changes since, or does not yet.
+        """
         if not self.floor <= revision <= self.revision:
             return None
+        found: Iterable[Stored] = self.items(prefix, start)
+        if undone := self._undone(prefix, start, revision):
+            former = [Stored(key, obj, int(obj.metadata.resourceVersion)) for key, obj in undone.items() if obj]
+            by_key = attrgetter("key")
+            found = merge(sorted(former, key=by_key), (item for item in found if item.key not in undone), key=by_key)
+        return [*islice(found, most or None)]
+
+    def count_at(self, prefix: str, start: str, revision: int) -> int:
+        """How many objects ``items_at`` has."""
+        undone = self._undone(prefix, start, revision).items()
+        return self.count(prefix, start) + sum((obj is not None) - (key in self._objects) for key, obj in undone)
+
+    def _undone(self, prefix: str, start: str, revision: int) -> dict[str, Any | None]:
+        """The objects that have changed since ``revision``, as they were then."""
         undone: dict[str, Any | None] = {}
         for at in range(self._next - 1, self._first - 1, -1):
             change = self._at(at)
             if change.revision <= revision:
                 break
-            undone[change.key] = change.before
-        found = [*self.items(prefix, start)]
-        if not undone:
-            return found
-        found = [item for item in found if item.key not in undone]
-        found += [
-            Stored(key, before, int(before.metadata.resourceVersion))
-            for key, before in undone.items()
-            if before is not None and key.startswith(prefix) and key >= start
-        ]
-        return sorted(found, key=attrgetter("key"))
+            if change.key.startswith(prefix) and change.key >= start:
+                undone[change.key] = change.before
+        return undone
 
     @property
     def changes(self) -> int:
@@ -242,13 +290,19 @@ class Cache:
         """
         if since < self.floor:
             raise expired(since, self.floor)
-        at = self._first
-        while at < self._next and self._at(at).revision <= since:
-            at += 1
+        kept = range(self._first, self._next)
+        at = self._first + bisect.bisect_right(kept, since, key=lambda sequence: self._at(sequence).revision)
         return Cursor(self, at, since, topic)
 
     def _at(self, sequence: int) -> Change:
         return self._ring[sequence]
+
+
+def _count(tally: Counter[Any], measure: Measure, obj: Any | None, sign: int) -> None:
+    for key, amount in measure(obj) if obj is not None else ():
+        tally[key] += sign * amount
+        if not tally[key]:
+            del tally[key]
 
 
 class Cursor:

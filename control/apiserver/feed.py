@@ -11,6 +11,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import aclosing
+from itertools import groupby
 
 from control.api.codec import DecodeError
 from control.api.custom.definitions import kinds_of
@@ -21,6 +22,7 @@ from control.apiserver.cache import Cache
 from control.apiserver.nodegraph import PODS, NodeGraph
 from control.apiserver.sealing import Sealer
 from control.apiserver.storage import PAGE, ROOT, UNSEALED, Stored, decode
+from knarr.offload import compute_fully
 from protos.etcd import kv_pb2, rpc_pb2
 from raftstore.client import Client, prefix_end
 from raftstore.client import errors as etcd_errors
@@ -151,7 +153,7 @@ class Feed:
             revision, more = revision or page.header.revision, page.more
             for kv in page.kvs:
                 for kind in self._kinds_at(kv.key.decode(errors="replace")):
-                    if item := _decoded(kind, kv, self._sealer):
+                    if item := await compute_fully(_decoded, kind, kv, self._sealer):
                         found[kind].append(item)
             start = page.kvs[-1].key + b"\0" if page.kvs else start
         return found, revision
@@ -192,9 +194,18 @@ class Feed:
 
     async def _apply(self, events: Sequence[kv_pb2.Event]) -> None:
         touched = set()
-        for event in events:
-            for kind in self._kinds_at(event.kv.key.decode(errors="replace")):
-                self._feed(kind, event)
+        for _, together in groupby(events, lambda event: event.kv.mod_revision):
+            # Decoding may let other tasks run. They must see all changes of a revision, or none.
+            changes = [
+                (kind, event, await self._object_of(kind, event))
+                for event in together
+                for kind in self._kinds_at(event.kv.key.decode(errors="replace"))
+            ]
+            for kind, event, item in changes:
+                if event.type == kv_pb2.Event.DELETE and kind in self._caches:
+                    self._caches[kind].remove(event.kv.key.decode(), event.kv.mod_revision)
+                elif item is not None and kind in self._caches:
+                    self._caches[kind].put(item)
                 touched.add(kind)
                 if kind == DEFINITIONS:
                     touched.update(await self._follow_definition(event.kv))
@@ -204,19 +215,17 @@ class Feed:
         """Register the kinds of a definition that has changed, and read their objects."""
         key = kv.key.decode()
         definition = self._caches[DEFINITIONS].get(key)
-        unread = self._define(key.rpartition("/")[2], kinds_of(definition) if definition is not None else ())
+        kinds = await compute_fully(kinds_of, definition) if definition is not None else ()
+        unread = self._define(key.rpartition("/")[2], kinds)
         if unread:
             found, _ = await self._range(unread[0].registry_prefix.encode(), kv.mod_revision)
             for kind in unread:
                 self._caches[kind].reset(found[kind], kv.mod_revision)
         return unread
 
-    def _feed(self, kind: Kind, event: kv_pb2.Event) -> None:
-        cache = self._caches[kind]
-        if event.type == kv_pb2.Event.DELETE:
-            cache.remove(event.kv.key.decode(), event.kv.mod_revision)
-        elif item := _decoded(kind, event.kv, self._sealer):
-            cache.put(item)
+    async def _object_of(self, kind: Kind, event: kv_pb2.Event) -> Stored | None:
+        is_gone = event.type == kv_pb2.Event.DELETE
+        return None if is_gone else await compute_fully(_decoded, kind, event.kv, self._sealer)
 
     def _advance(self, revision: int, touched: set[Kind] | None = None) -> None:
         self.revision = max(self.revision, revision)

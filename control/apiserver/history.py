@@ -11,6 +11,7 @@ from control.apiserver.registry import Registry
 from control.apiserver.storage import Past
 from control.apiserver.versions import shown
 from control.insight.changes import changes
+from knarr.offload import compute
 from protos.knarr import insight_pb2 as pb
 
 VERSIONS, WRITES = 50, 100
@@ -83,7 +84,7 @@ async def history(registry: Registry, kind: Kind, request: pb.HistoryRequest) ->
         version = _version(kind, wanted.namespace, wanted.name, each.revision, notes.get(each.revision))
         if not version.time and (mark := registry.journal.time_of(each.revision)):
             version.time = _text(mark.time_s)
-        _tell(version, before, each, is_first=oldest > 1 and each is past[0])
+        await _tell(version, before, each, is_first=oldest > 1 and each is past[0])
         if request.with_objects and (obj := each.stored or (before and before.stored)):
             version.content.CopyFrom(pack(shown(kind, obj.obj)))
         found.append(version)
@@ -97,14 +98,14 @@ async def history(registry: Registry, kind: Kind, request: pb.HistoryRequest) ->
     )
 
 
-def _tell(version: pb.Version, before: Past | None, now: Past, is_first: bool) -> None:
+async def _tell(version: pb.Version, before: Past | None, now: Past, is_first: bool) -> None:
     """Add the verb and what changed."""
     old, new = (each.stored.obj if each and each.stored else None for each in (before, now))
     if is_first and new is not None and before is None and now.revision != _created(now):
         version.verb, version.changes[:] = version.verb or "update", ["the oldest version that is left"]
         return
     version.verb = version.verb or ("delete" if new is None else "create" if old is None else "update")
-    version.changes[:] = changes(old, new)
+    version.changes[:] = await compute(changes, old, new)
 
 
 def _created(now: Past) -> int:

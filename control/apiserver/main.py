@@ -309,10 +309,11 @@ async def _rest(options: Options, registry: Registry, relay: NodeRelay) -> Async
     if not options.rest_listen:
         yield
         return
-    from control.apiserver.rest.gateway import Gateway, serving_rest
+    from control.apiserver.rest.connections import serving
+    from control.apiserver.rest.gateway import Gateway
 
     tls = _server_context(options.tls) if options.tls else None
-    async with serving_rest(Gateway(registry, relay, options.kubelet_tls), options.rest_listen, tls):
+    async with serving(Gateway(registry, relay, options.kubelet_tls).application(), options.rest_listen, tls):
         yield
 
 

@@ -5,7 +5,7 @@ from typing import Any
 
 from control.api import patch
 from control.api.codec import DecodeError, from_json, to_json
-from control.api.errors import BadRequest, Cause, Details, Invalid, about, invalid, unknown_format
+from control.api.errors import BadRequest, Cause, Details, Invalid, TooLarge, about, invalid, unknown_format
 from control.api.kind import Kind
 from control.api.scalars import JSON
 from control.api.validation.faults import IMMUTABLE, quoted
@@ -121,6 +121,9 @@ def _patched(obj: Any, type_: str, body: JSON) -> JSON:
             into = f"{'[]' * (wrong is body)}handlers.jsonPatchOp"
             told = f"error decoding patch: json: cannot unmarshal {kind_of(wrong)} into Go value of type {into}"
             raise patch.MalformedPatch("", told)
+        if len(body or ()) > patch.OPERATIONS_MAX:
+            told = f"The allowed maximum operations in a JSON patch is {patch.OPERATIONS_MAX}, got {len(body)}"
+            raise TooLarge(f"Request entity too large: {told}")
         return patch.apply_operations(target, body or [])
     if body is None and type_ == "merge":
         raise patch.MalformedPatch("", "Invalid JSON Patch")

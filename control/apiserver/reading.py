@@ -24,6 +24,7 @@ from control.apiserver.journal import Journal
 from control.apiserver.revoked import check_caller
 from control.apiserver.storage import PAGE, Past, Storage, Stored, key_of, prefix_of
 from control.apiserver.tokens import LATEST, decode_token, encode_token
+from knarr.offload import compute
 from protos.etcd.rpc_pb2 import StatusResponse
 from protos.k8s.autoscaling_v1_pb2 import Scale
 from protos.k8s.core_v1_pb2 import Node
@@ -44,6 +45,8 @@ CERTAIN_S = 3.0
 
 BOOKMARK_S = 30.0
 """How often a watch without events gets a bookmark, seconds."""
+TERMS_MAX = 256
+"""The most conditions of a request's selectors: each is checked for every object. ``in (...)`` is one, however long."""
 
 
 @dataclass(frozen=True)
@@ -79,6 +82,12 @@ class Selection:
         """The key prefix that holds all candidates."""
         return prefix_of(self.kind, self.namespace)
 
+    @property
+    def narrow_prefix(self) -> str:
+        """The same, with the name that the field selector asks for if the keys have it next."""
+        is_next = self.namespace or not self.kind.namespaced
+        return self.prefix + ((is_next and self.fields.required("metadata.name")) or "")
+
 
 def select(kind: Kind, namespace: str, label_selector: str, field_selector: str) -> Selection:
     """Read the selectors of a request. Raises BadRequest."""
@@ -88,6 +97,8 @@ def select(kind: Kind, namespace: str, label_selector: str, field_selector: str)
         fields = selectable.parse_for(kind, field_selector)
     except selectors.SelectorError as err:
         raise errors.BadRequest(str(err)) from err
+    if len(labels.requirements) + len(fields.terms) > TERMS_MAX:
+        raise errors.BadRequest(f"selectors may have at most {TERMS_MAX} conditions: join values by 'in' or 'notin'")
     if namespace and not kind.namespaced:
         raise errors.BadRequest(f"{kind.resource} are not in a namespace: leave it empty")
     return Selection(kind, namespace, labels, fields)
@@ -283,18 +294,20 @@ class Reader:
 
     async def _list_at(self, chosen: Selection, limit: int, revision: int, start: str) -> Listing:
         """A page as it was at ``revision`` (0: the latest), from the watch cache if that still knows it."""
-        cache, every = self.feed.cache(chosen.kind), None
+        cache, known = self.feed.cache(chosen.kind), None
         # A webhook converts custom objects before selectors look at them, but no former versions in the cache.
         if revision == self.feed.revision or chosen.everything or not chosen.kind.custom:
-            every = cache.items_at(chosen.prefix, start, revision)
-        if every is None:
+            known = cache.items_at(
+                chosen.narrow_prefix, start, revision, limit + 1 if limit and chosen.everything else 0
+            )
+        if known is None:
             return await self._page(chosen, limit, revision, start)
-        found = every if chosen.everything else [item for item in every if chosen.matches(item.obj)]
+        found = known if chosen.everything else await compute(_matching, chosen, known)
         if not limit or len(found) <= limit:
             return Listing([item.obj for item in found], revision)
-        page = found[:limit]
+        page, count = found[:limit], cache.count_at(chosen.prefix, start, revision) if chosen.everything else len(found)
         token = encode_token(revision, _after(chosen, page[-1].key))
-        return Listing([item.obj for item in page], revision, token, len(found) - limit)
+        return Listing([item.obj for item in page], revision, token, count - limit)
 
     async def _page(self, chosen: Selection, limit: int, revision: int, start: str) -> Listing:
         """A page read from the store itself at ``revision`` (0: the latest)."""
@@ -303,7 +316,7 @@ class Reader:
             size = min(PAGE, limit + 1) if limit else PAGE
             page = await self._storage.page(chosen.kind, chosen.prefix, start, size, revision)
             revision = page.revision
-            items += [item for item in page.items if chosen.matches(item.obj)]
+            items += await compute(_matching, chosen, page.items)
             if limit and len(items) > limit:
                 token = encode_token(revision, _after(chosen, items[limit - 1].key))
                 remaining = page.count - limit if chosen.everything else 0
@@ -330,8 +343,8 @@ class Reader:
             await self.feed.ready.wait()
             since = self.feed.revision
             cursor = cache.cursor(since, chosen.topic)
-            existing = [item for item in cache.items(chosen.prefix) if chosen.matches(item.obj)]
-            for item in existing:
+            existing = cache.items_at(chosen.narrow_prefix, "", since) or []
+            for item in await compute(_matching, chosen, existing):
                 yield Event("ADDED", item.revision, initial=item.obj)
             if send_initial:
                 yield Event("BOOKMARK", since, initial_end=True)
@@ -365,6 +378,10 @@ class Reader:
                 if bookmarks and not cursor.behind and self.feed.revision > told:
                     place = told = self.feed.revision
                     yield Event("BOOKMARK", told)
+
+
+def _matching(chosen: Selection, items: Sequence[Stored]) -> list[Stored]:
+    return [item for item in items if chosen.matches(item.obj)]
 
 
 def event_type(chosen: Selection, change: Change) -> str:

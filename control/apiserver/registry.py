@@ -15,6 +15,7 @@ from control.apiserver.identity import LOCAL, User
 from control.apiserver.reading import Listing, Selection, require_scale
 from control.apiserver.webhooks import connection
 from control.apiserver.writing import NOW, WRITE_TRIES, DeleteOptions, WriteOptions, Writer, settle_namespace
+from knarr.offload import compute
 from protos.k8s.autoscaling_v1_pb2 import Scale
 
 DELETIONS_AT_ONCE = 16
@@ -131,7 +132,7 @@ class Registry(Writer):
                     raise
             authorize(user, Attributes.of("create", kind, namespace, name), self.feed)
             try:
-                return await self.create(applied(None), namespace, user, dry_run), True
+                return await self.create(await compute(applied, None), namespace, user, dry_run), True
             except errors.AlreadyExists:
                 continue
         raise errors.conflict(kind, name, errors.MODIFIED)
@@ -141,7 +142,7 @@ class Registry(Writer):
     ) -> Scale:
         for _ in range(WRITE_TRIES):
             before = await self.get_scale(kind, namespace, name)
-            wanted = patching.apply_patch(_SCALE, before, patch_type, body)
+            wanted = await compute(patching.apply_patch, _SCALE, before, patch_type, body)
             try:
                 return await self.update_scale(kind, wanted, user, dry_run)
             except errors.Conflict:

@@ -8,6 +8,8 @@ from typing import Any
 from control.api.kind import Kind
 from control.api.warnings import deprecations, warnings_of
 
+WARNINGS_MAX = 100
+
 _collected: ContextVar[list[str] | None] = ContextVar("warnings", default=None)
 
 
@@ -25,12 +27,12 @@ def collecting(kind: Kind) -> Iterator[list[str]]:
 def add(warning: str) -> None:
     """Collect a warning."""
     found = _collected.get()
-    if found is not None and warning not in found:
+    if found is not None and len(found) < WARNINGS_MAX and warning not in found:
         found.append(warning)
 
 
 def remark(kind: Kind, new: Any, old: Any | None = None) -> None:
     """Collect the warnings about an object that is about to be stored."""
-    found = _collected.get()
-    if found is not None:
-        found += [text for text in dict.fromkeys(warnings_of(kind, new, old)) if text not in found]
+    if _collected.get() is not None:
+        for text in warnings_of(kind, new, old):
+            add(text)

@@ -34,6 +34,7 @@ from control.apiserver.remarks import collecting
 from control.apiserver.revoked import admitted
 from control.apiserver.ui.serving import Page
 from control.client.http.resources import resources_in
+from knarr.offload import compute
 from knarr.process import boot_id
 from knarr.release import VERSION
 from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
@@ -93,10 +94,10 @@ class Cluster(Answers):
         self._authorized(context, "list", kind, request.namespace, fields=request.field_selector)
         if request.limit < 0:
             raise errors.BadRequest(f"limit must not be negative, got {request.limit}")
-        chosen = select(kind, request.namespace, request.label_selector, request.field_selector)
+        chosen = await compute(select, kind, request.namespace, request.label_selector, request.field_selector)
         version = request.resource_version, request.resource_version_match
         found = await self._registry.list(chosen, request.limit, request.continue_token, *version)
-        return _listing(found, kind)
+        return await compute(_listing, found, kind)
 
     @answering
     async def Tables(self, request: TablesRequest, context: grpc.aio.ServicerContext) -> TablesResponse:
@@ -119,7 +120,7 @@ class Cluster(Answers):
         """Stream the changes of a kind until the timeout."""
         kind = self._kind(request.type)
         self._authorized(context, "watch", kind, request.namespace, fields=request.field_selector)
-        chosen = select(kind, request.namespace, request.label_selector, request.field_selector)
+        chosen = await compute(select, kind, request.namespace, request.label_selector, request.field_selector)
         limit_s = float(request.timeout_seconds) or random.uniform(WATCH_S_MIN, WATCH_S_MAX)
         events = self._registry.watch(
             chosen, request.resource_version, request.allow_bookmarks, request.send_initial_events
@@ -173,7 +174,7 @@ class Cluster(Answers):
         if patch_type is None:
             raise errors.BadRequest("patch_type is not set: use JSON, MERGE, STRATEGIC or APPLY")
         try:
-            body = json.loads(request.patch)
+            body = await compute(json.loads, request.patch)
         except ValueError as err:
             raise errors.BadRequest(f"the patch is not JSON: {err}") from err
         target = kind, request.namespace, request.name
@@ -199,7 +200,7 @@ class Cluster(Answers):
         """Delete every object that the selectors choose."""
         kind = self._kind(request.type)
         user = self._authorized(context, "deletecollection", kind, request.namespace, fields=request.field_selector)
-        chosen = select(kind, request.namespace, request.label_selector, request.field_selector)
+        chosen = await compute(select, kind, request.namespace, request.label_selector, request.field_selector)
         return _listing(await self._registry.delete_collection(chosen, _options(request.options), user), kind)
 
     @answering

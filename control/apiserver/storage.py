@@ -13,12 +13,13 @@ from google.protobuf.message import Message
 
 from control.api.codec import MAGIC, DecodeError, from_envelope, from_json, parse_json, to_envelope, to_json
 from control.api.custom.settling import settle
-from control.api.errors import BadRequest, Expired, InternalError, Timeout, Unavailable
+from control.api.errors import BadRequest, Expired, InternalError, Timeout, TooLarge, Unavailable
 from control.api.kind import Kind
 from control.api.scalars import canonical
 from control.apiserver.basis import NOTHING, Basis, Companion, Outdated
 from control.apiserver.journal import Journal
 from control.apiserver.sealing import Sealer
+from knarr.offload import compute
 from protos.etcd.kv_pb2 import KeyValue
 from protos.etcd.rpc_pb2 import StatusResponse
 from raftstore.client import Client, compare_mod, op_delete, op_put, op_range, prefix_end
@@ -104,7 +105,8 @@ def _from_json(kind: Kind, value: bytes) -> Any:
             return from_json(data, stored_as, unknown=[])
         data["apiVersion"] = kind.api_version
     obj = from_json(data, kind.message, unknown=[], kind=kind)
-    settle(kind, obj)
+    with suppress(TooLarge):  # a later schema has such defaults: the object must stay readable
+        settle(kind, obj)
     return obj
 
 
@@ -157,7 +159,7 @@ class Storage:
             answer = await self._etcd.range(key.encode())
         except etcd_errors.EtcdError as err:
             raise translate(err) from err
-        return self._first(kind, answer.kvs)
+        return await self._first(kind, answer.kvs)
 
     async def revision(self) -> int:
         """The store's revision now, linearizably: every acknowledged write is at or below it."""
@@ -179,7 +181,7 @@ class Storage:
 
     async def create(self, kind: Kind, key: str, obj: Message, lease: int = 0, basis: Basis = NOTHING) -> int:
         """Write a new key; returns its revision. Raises KeyExists, Outdated."""
-        name, value = key.encode(), self._sealer.seal(kind, key, encode(kind, obj))
+        name, value = key.encode(), self._sealer.seal(kind, key, await compute(encode, kind, obj))
         began = monotonic()
         answer = await self._txn(name, 0, op_put(name, value, lease=lease), basis)
         if not answer.succeeded:
@@ -194,10 +196,10 @@ class Storage:
         self, kind: Kind, key: str, obj: Message, revision: int, lease: int = 0, basis: Basis = NOTHING
     ) -> int:
         """Overwrite ``key`` if it is still at ``revision``; returns the new one. Raises Changed, Outdated."""
-        name, value = key.encode(), self._sealer.seal(kind, key, encode(kind, obj))
+        name, value = key.encode(), self._sealer.seal(kind, key, await compute(encode, kind, obj))
         began = monotonic()
         answer = await self._txn(name, revision, op_put(name, value, lease=lease), basis)
-        written = self._written(kind, answer, revision)
+        written = await self._written(kind, answer, revision)
         self.journal.note(kind, key, written, "update", monotonic() - began)
         return written
 
@@ -207,7 +209,7 @@ class Storage:
         Raises Changed, Outdated.
         """
         name, began = key.encode(), monotonic()
-        written = self._written(kind, await self._txn(name, revision, op_delete(name), basis), revision)
+        written = await self._written(kind, await self._txn(name, revision, op_delete(name), basis), revision)
         self.journal.note(kind, key, written, "delete", monotonic() - began)
         return written
 
@@ -226,7 +228,8 @@ class Storage:
         for event in events:
             with suppress(DecodeError):
                 is_there = event.type != event.DELETE
-                found.append(Past(event.kv.mod_revision, decode(kind, event.kv, self._sealer) if is_there else None))
+                stored = await compute(decode, kind, event.kv, self._sealer) if is_there else None
+                found.append(Past(event.kv.mod_revision, stored))
         return found, oldest
 
     async def oldest(self) -> int:
@@ -242,7 +245,7 @@ class Storage:
     async def get_at(self, kind: Kind, key: str, revision: int) -> Stored | None:
         """The object at ``key`` as it was at ``revision``. Raises Expired."""
         try:
-            return self._first(kind, (await self._etcd.range(key.encode(), revision=revision)).kvs)
+            return await self._first(kind, (await self._etcd.range(key.encode(), revision=revision)).kvs)
         except etcd_errors.EtcdError as err:
             raise translate(err) from err
 
@@ -252,7 +255,7 @@ class Storage:
             answer = await self._etcd.range(start.encode(), prefix_end(prefix.encode()), revision=revision, limit=limit)
         except etcd_errors.EtcdError as err:
             raise translate(err) from err
-        items = [self._readable(kind, kv) for kv in answer.kvs]
+        items = [await compute(self._readable, kind, kv) for kv in answer.kvs]
         return KeyPage(items, revision or answer.header.revision, answer.more, answer.count)
 
     async def grant_lease(self, ttl_s: int) -> int:
@@ -289,17 +292,17 @@ class Storage:
             return op_delete(name)
         return op_put(name, self._sealer.seal(each.kind, each.key, encode(each.kind, each.obj)), lease=each.lease)
 
-    def _written(self, kind: Kind, answer: Any, expected: int) -> int:
+    async def _written(self, kind: Kind, answer: Any, expected: int) -> int:
         if not answer.succeeded:
-            current = self._first(kind, answer.responses[0].response_range.kvs)
+            current = await self._first(kind, answer.responses[0].response_range.kvs)
             if current is not None and current.revision == expected:
                 raise Outdated(answer.header.revision)
             raise Changed(current)
         revision: int = answer.header.revision
         return revision
 
-    def _first(self, kind: Kind, kvs: Any) -> Stored | None:
-        return self._readable(kind, kvs[0]) if kvs else None
+    async def _first(self, kind: Kind, kvs: Any) -> Stored | None:
+        return await compute(self._readable, kind, kvs[0]) if kvs else None
 
     def _readable(self, kind: Kind, kv: KeyValue) -> Stored:
         """The object of a pair. Raises InternalError naming a key whose bytes are no object."""

@@ -1,6 +1,5 @@
 """Answers ``ctl get`` with finished tables: the rpc Tables of protos/knarr/tables.proto."""
 
-import asyncio
 import time
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
@@ -15,10 +14,11 @@ from control.apiserver.authorization import Attributes, authorize
 from control.apiserver.identity import User
 from control.apiserver.reading import select
 from control.apiserver.registry import Registry
+from knarr.offload import compute
 from protos.knarr import tables_pb2 as pb
 
-STEP = 500
-"""How many rows are made before other requests get their turn."""
+STEP = 50
+"""How many rows are made before other requests may get their turn."""
 
 
 async def tables(registry: Registry, user: User, request: pb.TablesRequest) -> pb.TablesResponse:
@@ -100,14 +100,17 @@ async def _objects(registry: Registry, user: User, kind: Kind, names: Any, reque
         authorize(user, asked, registry.feed)
     if names:
         return [await registry.get(kind, namespace, name) for name in names]
-    return (await registry.list(select(kind, namespace, request.label_selector, request.field_selector))).items
+    chosen = await compute(select, kind, namespace, request.label_selector, request.field_selector)
+    return (await registry.list(chosen)).items
 
 
 async def _table(columns: Columns, objects: list[Any], revision: int = 0) -> pb.Table:
     header, now = columns.header(), time.time()
     made = pb.Table(columns=len(header), cells=header, resource_version=str(revision or ""))
+
+    def cells(at: int) -> list[str]:
+        return [cell for obj in objects[at : at + STEP] for cell in columns.row(obj, now)]
+
     for at in range(0, len(objects), STEP):
-        for obj in objects[at : at + STEP]:
-            made.cells.extend(columns.row(obj, now))
-        await asyncio.sleep(0)
+        made.cells.extend(await compute(cells, at))
     return made

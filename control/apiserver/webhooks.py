@@ -8,7 +8,7 @@ import asyncio
 import base64
 import binascii
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -26,6 +26,7 @@ from control.apiserver.admissionreview import in_version, review_of
 from control.apiserver.feed import Feed
 from control.apiserver.remarks import add
 from control.apiserver.webhookline import Line
+from knarr.offload import compute, edit
 
 MUTATING, VALIDATING = by_name("mutatingwebhookconfigurations"), by_name("validatingwebhookconfigurations")
 
@@ -50,8 +51,12 @@ class Webhooks:
         """Close all connections."""
         await self._line.aclose()
 
-    async def mutate(self, request: Request) -> bool:
-        """Let policies and then webhooks change ``request.obj`` in place. Returns whether one did. Raises ApiError."""
+    async def mutate(self, request: Request, readmit: Callable[[], Awaitable[None]] | None = None) -> None:
+        """Let policies and then webhooks change ``request.obj`` in place. Raises ApiError.
+
+        ``readmit`` is called after each of the two rounds in which the object has changed. The second round is for the
+        webhooks that want to see what others did after them.
+        """
         changed = request.obj is not None and policies.mutate(request, self._feed)
         hooks = list(self._hooks(MUTATING, request.kind))
         asked: dict[int, Any] = {}
@@ -64,21 +69,24 @@ class Webhooks:
                 asked[index] = _content(request)
             if not changed:
                 break
-        return changed
+            if readmit is not None:
+                await readmit()
+            changed = False
 
     async def _mutate(self, hook: Any, request: Request) -> bool:
-        call = self._call(hook, request)
+        call = await compute(self._call, hook, request)
         response = None if call is None else await self._ask(call, request)
         if call is None or response is None or not response.get("patch") or request.obj is None:
             return False
         before = _content(request)
-        _apply(call, request, response)
+        await edit(request.obj, lambda obj: _apply(call, replace(request, obj=obj), response))
         return _content(request) != before
 
     async def validate(self, request: Request) -> None:
         """Ask all policies, then all webhooks. Raises the ApiError of the first that refuses."""
         policies.validate(request, self._feed)
-        calls = [call for hook in self._hooks(VALIDATING, request.kind) if (call := self._call(hook, request))]
+        hooks = list(self._hooks(VALIDATING, request.kind))
+        calls = [call for hook in hooks if (call := await compute(self._call, hook, request))]
         if calls:
             answers = await asyncio.gather(*(self._ask(call, request) for call in calls), return_exceptions=True)
             for answer in answers:

@@ -25,6 +25,7 @@ CODES: dict[type[errors.ApiError], grpc.StatusCode] = {
     errors.AlreadyExists: grpc.StatusCode.ALREADY_EXISTS,
     errors.Conflict: grpc.StatusCode.ABORTED,
     errors.Expired: grpc.StatusCode.OUT_OF_RANGE,
+    errors.TooLarge: grpc.StatusCode.INVALID_ARGUMENT,
     errors.UnsupportedMediaType: grpc.StatusCode.INVALID_ARGUMENT,
     errors.Invalid: grpc.StatusCode.INVALID_ARGUMENT,
     errors.TooManyRequests: grpc.StatusCode.RESOURCE_EXHAUSTED,

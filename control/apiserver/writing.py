@@ -2,12 +2,13 @@
 
 A write prepares the object (strategy), sets defaults, runs admission and validation, and ends in one transaction that
 only succeeds if the stored object is still the one it was computed from. After a lost race the write is computed again;
-if the caller named a resourceVersion, it fails with Conflict instead.
+if the caller named a resourceVersion, it fails with Conflict instead. Every step whose time grows with the object
+goes through ``knarr.offload``.
 """
 
 import random
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from control.api import defaults, errors, meta, times
@@ -30,6 +31,7 @@ from control.apiserver.remarks import remark
 from control.apiserver.storage import Changed, KeyExists, Storage, Stored, key_of
 from control.apiserver.turns import Turns
 from control.apiserver.webhooks import Webhooks
+from knarr.offload import compute, edit
 
 NAME_TRIES, WRITE_TRIES = 8, 50
 BUSY = "too many writes of other servers came first: try again"
@@ -126,31 +128,55 @@ class Writer(Reader):
         raise errors.TooManyRequests(BUSY, errors.Details(retry_after_seconds=1))
 
     async def _create(self, kind: Kind, obj: Any, user: User, dry_run: bool) -> Any:
-        strategy.prepare_create(kind, obj, times.now())
-        defaults.set_defaults(obj, kind)
-        admitted = self._decisions.admitted(kind) | self._decisions.placed(kind, obj.metadata.namespace)
-        request = admission.Request(
-            "create", kind, obj.metadata.namespace, obj.metadata.name, user, obj, dry_run=dry_run
-        )
-        admission.admit(request, self.feed)
-        if kind.completion:
-            admitted |= await load(kind.completion)(self, obj)
-        unchanged = meta.copy_of(obj)
-        if await self.webhooks.mutate(request):
-            strategy.restore(kind, obj, unchanged)
-        async with self._decisions.settled(kind, obj, None) as settled:
-            return await self._store_new(request, dry_run, admitted | settled)
+        namespace, name, now = obj.metadata.namespace, obj.metadata.name, times.now()
+        basis = self._decisions.admitted(kind) | self._decisions.placed(kind, namespace)
+        request = admission.Request("create", kind, namespace, name, user, obj, dry_run=dry_run)
 
-    async def _store_new(self, request: admission.Request, dry_run: bool, basis: Basis) -> Any:
-        kind, obj, name = request.kind, request.obj, request.name
-        assert obj is not None
-        _refuse(kind, name, validate_new(obj, kind))
-        await self.webhooks.validate(request)
-        remark(kind, obj)
-        admission.check_limits(kind, obj, self.feed)
+        def prepare(new: Any) -> None:
+            strategy.prepare_create(kind, new, now)
+            defaults.set_defaults(new, kind)
+
+        basis |= await self._admit(request, prepare, lambda new, before: strategy.restore(kind, new, before))
+        async with self._decisions.settled(kind, obj, None) as settled:
+            _refuse(kind, name, await compute(validate_new, obj, kind))
+            await self.webhooks.validate(request)
+            await compute(self._check, request)
+            async with self._decisions.within_quotas(kind, obj, None) as fits:
+                return await self._write_new(kind, obj, dry_run, basis | settled | fits)
+
+    async def _admit(
+        self, request: admission.Request, prepare: Callable[[Any], None], restore: Callable[[Any, Any], None]
+    ) -> Basis:
+        """Prepare ``request.obj``, and let the server's hooks and then the webhooks change it.
+
+        After a change by webhooks, ``restore(new, before)`` puts back what belongs to the server, and the hooks run
+        again. So an injected container gets its token and its default resources.
+        """
+        obj, basis = request.obj, NOTHING
+
+        async def run_hooks(first: Callable[[Any], None]) -> None:
+            nonlocal basis
+
+            def change(new: Any) -> None:
+                first(new)
+                admission.admit(replace(request, obj=new), self.feed)
+
+            await edit(obj, change)
+            if request.verb == "create" and request.kind.completion:
+                basis |= await load(request.kind.completion)(self, obj)
+
+        await run_hooks(prepare)
+        before = meta.copy_of(obj)
+        await self.webhooks.mutate(request, lambda: run_hooks(lambda new: restore(new, before)))
+        return basis
+
+    def _check(self, request: admission.Request) -> None:
+        """Collect the warnings about a valid object, and check it against the rules of its namespace."""
+        if not request.subresource:
+            remark(request.kind, request.obj, request.old)
+        if request.verb == "create" or request.subresource == "resize":
+            admission.check_limits(request.kind, request.obj, self.feed)
         check_security(request, self.feed)
-        async with self._decisions.within_quotas(kind, obj, None) as fits:
-            return await self._write_new(kind, obj, dry_run, basis | fits)
 
     async def _write_new(self, kind: Kind, obj: Any, dry_run: bool, basis: Basis) -> Any:
         name = obj.metadata.name
@@ -188,7 +214,7 @@ class Writer(Reader):
         signed(options.user, subresource)
 
         async def changed(old: Stored) -> tuple[Any, bool]:
-            new = change(old.obj)
+            new = await compute(change, old.obj)
             if not kind.namespaced:
                 new.metadata.namespace = ""
             _check_preconditions(kind, old.obj, new.metadata.uid, new.metadata.resourceVersion)
@@ -236,31 +262,28 @@ class Writer(Reader):
 
     async def _replace(self, kind: Kind, old: Stored, new: Any, options: WriteOptions, more: Basis) -> Any:
         subresource, user, dry_run = options.subresource, options.user, options.dry_run
-        owners = [*new.metadata.managedFields]
-        strategy.prepare(kind, new, old.obj, subresource, times.now())
-        ownership.restore(new, owners)
-        if not options.owned:
-            ownership.note(kind, old.obj, new, user.program or user.name, subresource, times.now())
-        new.metadata.resourceVersion = old.obj.metadata.resourceVersion
-        named = (new.metadata.namespace, new.metadata.name)
+        named, now = (old.obj.metadata.namespace, old.obj.metadata.name), times.now()
         request = admission.Request("update", kind, *named, user, new, old.obj, subresource, dry_run)
+
+        def prepare(new: Any) -> None:
+            owners = [*new.metadata.managedFields]
+            strategy.prepare(kind, new, old.obj, subresource, now)
+            ownership.restore(new, owners)
+            if not options.owned:
+                ownership.note(kind, old.obj, new, user.program or user.name, subresource, now)
+            new.metadata.resourceVersion = old.obj.metadata.resourceVersion
+
         admitted = self._decisions.admitted(kind, subresource) | more
-        admission.admit(request, self.feed)
-        if await self.webhooks.mutate(request):
-            strategy.prepare(kind, new, old.obj, subresource, times.now())
-        if not subresource:
-            remark(kind, new, old.obj)
+        await self._admit(request, prepare, lambda new, _: strategy.prepare(kind, new, old.obj, subresource, now))
         async with self._decisions.settled(kind, new, old.obj) as settled:
-            _refuse(kind, new.metadata.name, validate_part(new, old.obj, kind, subresource))
-            if subresource == "resize":
-                admission.check_limits(kind, new, self.feed)
-            check_security(request, self.feed)
+            _refuse(kind, new.metadata.name, await compute(validate_part, new, old.obj, kind, subresource))
+            await compute(self._check, request)
             await self.webhooks.validate(request)
             async with self._decisions.within_quotas(kind, new, old.obj) as fits:
                 return await self._store_changed(kind, old, new, dry_run, admitted | settled | fits)
 
     async def _store_changed(self, kind: Kind, old: Stored, new: Any, dry_run: bool, basis: Basis) -> Any:
-        if dry_run or (meta.equal(new, old.obj) and not old.is_stale):
+        if dry_run or (not old.is_stale and await compute(meta.equal, new, old.obj)):
             return new
         if deletion.is_done(kind, new):
             basis |= await self._decisions.leaving(kind, old)

@@ -1,9 +1,9 @@
 """Objects, lists, tables and errors as HTTP bodies, in the form that the client accepts."""
 
-import asyncio
 import json
 import time
-from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from itertools import accumulate
 from typing import Any, TypeVar
 
 from aiohttp import web
@@ -18,14 +18,17 @@ from control.apiserver.reading import Listing
 from control.apiserver.rest.negotiation import JSON, PROTOBUF, YAML, Form
 from control.apiserver.rest.tables import partial, row_of, table
 from control.apiserver.rest.texts import STORED, Texts, dumps
+from knarr.offload import compute
 from protos.k8s.meta_v1_pb2 import Status
 
 NO_CACHE = {"Cache-Control": "no-cache, private"}
 PLAIN = Form()
 """JSON, each object whole."""
 PARTIAL = b'"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/v1"'
-STEP = 100
-"""How many objects of a list are encoded before other requests get their turn."""
+STEP = 20
+"""How many objects of a list are encoded before other requests may get their turn."""
+WARNINGS_CHARS_MAX, WARNING_CHARS_MAX = 4096, 256
+"""Kubernetes' limits. If the warnings exceed the first, each is cut to the second and the last ones are dropped."""
 
 T = TypeVar("T")
 
@@ -84,6 +87,9 @@ def one(
 
 def warn(response: web.StreamResponse, warnings: Sequence[str]) -> None:
     """Add warnings as headers, which clients show to their users."""
+    if sum(map(len, warnings)) > WARNINGS_CHARS_MAX:
+        cut = [text[:WARNING_CHARS_MAX] for text in warnings]
+        warnings = [text for text, end in zip(cut, accumulate(map(len, cut)), strict=True) if end <= WARNINGS_CHARS_MAX]
     for text in warnings:
         response.headers.add("Warning", f"299 - {json.dumps(text)}")
 
@@ -110,17 +116,17 @@ async def listing(kind: Kind, found: Listing, form: Form, include: str, texts: T
     if form.transform == "Table":
         now = time.time()
         head = table(kind, [], now, include, metadata)
-        rows = _stepwise(found.items, lambda obj: _row(kind, obj, now, include, texts))
-        return _written(_with_parts(head, "rows", [row async for row in rows]))
+        rows = await _stepwise(found.items, lambda obj: _row(kind, obj, now, include, texts))
+        return _written(_with_parts(head, "rows", rows))
     if form.transform:
         named = {"kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1"}
-        parts = [dumps(part) async for part in _stepwise(found.items, partial)]
+        parts = await _stepwise(found.items, lambda obj: dumps(partial(obj)))
         return _written(_with_parts({**named, "metadata": metadata}, "items", parts))
     named = {"kind": kind.custom.list_kind if kind.custom else f"{kind.kind}List", "apiVersion": kind.api_version}
     if form.encoding == YAML:
-        data = {**named, "metadata": metadata, "items": [encode(item) for item in found.items]}
-        return web.Response(body=to_yaml(data).encode(), content_type=YAML)
-    parts = [part async for part in _stepwise(found.items, texts.of)]
+        data = {**named, "metadata": metadata, "items": await _stepwise(found.items, encode)}
+        return web.Response(body=(await compute(to_yaml, data)).encode(), content_type=YAML)
+    parts = await _stepwise(found.items, texts.of)
     return _written(_with_parts({**named, "metadata": metadata}, "items", parts))
 
 
@@ -132,12 +138,13 @@ def _row(kind: Kind, obj: Any, now_s: float, include: str, texts: Texts) -> byte
     return b'%b,"object":{%b,"metadata":%b}}' % (row[:-1], PARTIAL, texts.of(obj, "metadata"))
 
 
-async def _stepwise(objects: Sequence[Any], make: Callable[[Any], T]) -> AsyncGenerator[T, None]:
+async def _stepwise(objects: Sequence[Any], make: Callable[[Any], T]) -> list[T]:
     """What ``make`` returns for each object, with turns for other requests."""
-    for at, obj in enumerate(objects, 1):
-        yield make(obj)
-        if at % STEP == 0:
-            await asyncio.sleep(0)
+
+    def step(at: int) -> list[T]:
+        return [make(obj) for obj in objects[at : at + STEP]]
+
+    return [part for at in range(0, len(objects), STEP) for part in await compute(step, at)]
 
 
 def _with_parts(head: dict[str, Any], name: str, parts: Sequence[bytes]) -> bytes:
@@ -152,4 +159,4 @@ async def _list_envelope(kind: Kind, found: Listing, metadata: dict[str, Any]) -
     for name, value in metadata.items():
         setattr(head.metadata, name, value)
     parts = _stepwise(found.items, lambda obj: kind.list_message(items=[obj]).SerializeToString(deterministic=True))
-    return to_envelope(head, b"".join([part async for part in parts]))
+    return to_envelope(head, b"".join(await parts))

@@ -87,8 +87,8 @@ def plain(data: bytes, type_: str, duplicates: list[str] | None = None) -> JSON:
     raise errors.unknown_format((JSON_TYPES[0], YAML_TYPES[0], PROTOBUF))
 
 
-def decode_patch(data: bytes, content_type: str, duplicates: list[str] | None = None) -> tuple[str, JSON]:
-    """(type, body) of a patch. ``duplicates`` is that of ``plain``. Raises BadRequest, UnsupportedMediaType."""
+def decode_patch(data: bytes, content_type: str, is_strict: bool) -> tuple[str, JSON, list[str]]:
+    """(type, body, warnings about duplicate keys) of a patch. Raises BadRequest, UnsupportedMediaType."""
     type_ = media_type(content_type)
     if type_ not in PATCH_TYPES:
         raise errors.unknown_format(tuple(PATCH_TYPES))
@@ -100,11 +100,9 @@ def decode_patch(data: bytes, content_type: str, duplicates: list[str] | None = 
             raise errors.BadRequest(f"error decoding YAML: {err}") from err
         before = "" if PATCH_TYPES[type_] == "strategic" else "error decoding patch: "
         raise errors.BadRequest(before + syntax(data)) from err
-    if found and duplicates is None:
+    if found and is_strict:
         raise errors.BadRequest(f"the patch cannot be read: strict decoding error: {', '.join(found)}")
-    if duplicates is not None:
-        duplicates += found
-    return PATCH_TYPES[type_], body
+    return PATCH_TYPES[type_], body, found
 
 
 def warnings_of(unknown: Sequence[tuple[str, str]]) -> list[str]:

@@ -3,7 +3,6 @@
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
 from typing import Any
 
 from aiohttp import web
@@ -22,10 +21,11 @@ from control.apiserver.relay import NodeRelay
 from control.apiserver.remarks import collecting
 from control.apiserver.rest import answers, bodies, documents, health, insight, paths
 from control.apiserver.rest.aggregation import Aggregator
+from control.apiserver.rest.connections import BODY_BYTES_MAX, body_of
 from control.apiserver.rest.documents import Documents
 from control.apiserver.rest.forwarding import forward_ports
 from control.apiserver.rest.negotiation import JSON, PROTOBUF, YAML, Form, NotAcceptable, negotiate
-from control.apiserver.rest.options import delete_options, flag, is_dry_run, list_options
+from control.apiserver.rest.options import check_timeout, delete_options, flag, is_dry_run, list_options
 from control.apiserver.rest.paths import Target
 from control.apiserver.rest.proxying import Proxy
 from control.apiserver.rest.requests import (
@@ -44,6 +44,7 @@ from control.apiserver.rest.texts import Texts
 from control.apiserver.rest.watching import Renderer, stream_events
 from control.apiserver.rest.websocket import token_of
 from control.apiserver.revoked import admitted
+from knarr.offload import compute
 from knarr.rpc.measured import TEXT_FORMAT
 from knarr.rpc.tls import TLS
 from protos.k8s import core_v1_pb2 as core
@@ -55,7 +56,6 @@ from raftstore.client import errors as etcd_errors
 
 log = logging.getLogger(__name__)
 
-BODY_BYTES_MAX = 3 << 20
 READS = ("GET", "HEAD", "OPTIONS")
 RETURNED_WHEN_GONE = {
     "pods",
@@ -135,11 +135,7 @@ async def errors_as_status(request: web.Request, handler: Handler) -> web.Stream
         return await handler(request)
     except errors.ApiError as err:
         return answers.failure(err)
-    except web.HTTPRequestEntityTooLarge:
-        return answers.failure(errors.BadRequest(f"the body is larger than {BODY_BYTES_MAX} bytes"))
-    except web.HTTPException as err:
-        raise err
-    except (ValueError, RecursionError) as err:  # a bug: the client gets a Status all the same
+    except ValueError as err:  # a bug: the client gets a Status all the same
         log.exception("request failed", extra={"method": request.method, "path": request.path})
         return answers.failure(errors.InternalError(f"Internal error occurred: {err}"))
 
@@ -196,6 +192,8 @@ class Gateway:
 
     async def _dispatch(self, request: web.Request) -> web.StreamResponse:
         path = "/" + request.path.strip("/")
+        if "/proxy" not in path:  # the query of such a request belongs to the server behind
+            check_timeout(request.query)
         store = "the store cannot be used" if self._registry.feed.is_suspended else ""
         if path.startswith("/readyz") and not store and await self._registry.disk_trouble():
             store = etcd_errors.DISK_FULL  # without the directory, since everybody may ask
@@ -228,7 +226,10 @@ class Gateway:
             return await insight.answer(self._registry, user, request, path.removeprefix(insight.ROOT))
         if path == "/metrics" and request.method == "GET":
             return web.Response(text=await self._registry.metrics(), headers=TEXT_FORMAT)
-        if request.method in ("GET", "HEAD") and (fixed := self._documents.find(path, request)) is not None:
+        if (
+            request.method in ("GET", "HEAD")
+            and (fixed := await compute(self._documents.find, path, request)) is not None
+        ):
             return fixed
         raise errors.NotFound("the server could not find the requested resource")
 
@@ -278,18 +279,19 @@ class Gateway:
 
     async def _get(self, request: web.Request, target: Target, user: User) -> web.Response:
         obj = await self._registry.get(target.kind, target.namespace, target.name)
-        return answers.stored(target.kind, obj, _form(request, target.kind), request.query.get("includeObject", ""))
+        form, include = _form(request, target.kind), request.query.get("includeObject", "")
+        return await compute(answers.stored, target.kind, obj, form, include)
 
     async def _list(self, request: web.Request, target: Target, user: User) -> web.Response:
         options = list_options(request.query, watching=False)
-        chosen = selection(request, target)
+        chosen = await selection(request, target)
         found = await self._registry.list(chosen, options.limit, options.token, options.version, options.match)
         include = request.query.get("includeObject", "")
         return await answers.listing(target.kind, found, _form(request, target.kind), include)
 
     async def _watch(self, request: web.Request, target: Target, user: User) -> web.StreamResponse:
         options = list_options(request.query, watching=True)
-        chosen = selection(request, target)
+        chosen = await selection(request, target)
         events = self._registry.watch(chosen, options.version, options.bookmarks, options.initial)
         renderer = Renderer(target.kind, _form(request, target.kind), request.query.get("includeObject", ""))
         return await stream_events(request, events, renderer, options.timeout_s)
@@ -298,21 +300,20 @@ class Gateway:
         body = await read_body(request, target.kind, target.kind.message)
         dry_run = is_dry_run(request.query, "CreateOptions")
         obj = await self._registry.create(body.obj, target.namespace, user, dry_run)
-        return _one(request, target.kind, obj, 201, body.warnings)
+        return await _one(request, target.kind, obj, 201, body.warnings)
 
     async def _update(self, request: web.Request, target: Target, user: User) -> web.Response:
         body = await read_body(request, target.kind, target.kind.message)
         check_name(target, body.obj)
         dry_run = is_dry_run(request.query, "UpdateOptions")
         obj = await self._registry.update(body.obj, target.subresource, user, dry_run, target.namespace)
-        return _one(request, target.kind, obj, 200, body.warnings)
+        return await _one(request, target.kind, obj, 200, body.warnings)
 
     async def _patch(self, request: web.Request, target: Target, user: User) -> web.Response:
         is_strict = request.query.get("fieldValidation") == "Strict"
         unknown: list[tuple[str, str]] = []
-        duplicates: list[str] = []
-        data, content_type = await request.read(), request.headers.get("Content-Type", "")
-        patch_type, body = bodies.decode_patch(data, content_type, None if is_strict else duplicates)
+        data, content_type = await body_of(request), request.headers.get("Content-Type", "")
+        patch_type, body, duplicates = await compute(bodies.decode_patch, data, content_type, is_strict)
         dry_run = is_dry_run(request.query, "PatchOptions", patch_type)
         what, how = (target.kind, target.namespace, target.name), (target.subresource, user, dry_run)
         if patch_type == "apply":
@@ -323,24 +324,24 @@ class Gateway:
         warnings = [*bodies.warnings_of(unknown), *duplicates]
         if request.query.get("fieldValidation") == "Ignore":
             warnings.clear()
-        return _one(request, target.kind, obj, 201 if is_new else 200, warnings)
+        return await _one(request, target.kind, obj, 201 if is_new else 200, warnings)
 
     async def _delete(self, request: web.Request, target: Target, user: User) -> web.Response:
         options = await read_delete_options(request)
         obj, gone = await self._registry.delete(target.kind, target.namespace, target.name, options, user)
         if gone and target.kind.plural not in RETURNED_WHEN_GONE:
             return answers.success(target.kind, target.name, obj.metadata.uid)
-        return _one(request, target.kind, obj)
+        return await _one(request, target.kind, obj)
 
     async def _delete_collection(self, request: web.Request, target: Target, user: User) -> web.Response:
         options = await read_delete_options(request)
-        found = await self._registry.delete_collection(selection(request, target), options, user)
+        found = await self._registry.delete_collection(await selection(request, target), options, user)
         include = request.query.get("includeObject", "")
         return await answers.listing(target.kind, found, _form(request, target.kind), include, Texts())
 
     async def _get_scale(self, request: web.Request, target: Target, user: User) -> web.Response:
         scale = await self._registry.get_scale(target.kind, target.namespace, target.name)
-        return _one(request, target.kind, scale)
+        return await _one(request, target.kind, scale)
 
     async def _update_scale(self, request: web.Request, target: Target, user: User) -> web.Response:
         body = await read_body(request, target.kind, Scale)
@@ -349,7 +350,7 @@ class Gateway:
         scale = await self._registry.update_scale(
             target.kind, body.obj, user, is_dry_run(request.query, "UpdateOptions")
         )
-        return _one(request, target.kind, scale)
+        return await _one(request, target.kind, scale)
 
     async def _bind(self, request: web.Request, target: Target, user: User) -> web.Response:
         binding: core.Binding = (await read_body(request, target.kind, core.Binding)).obj
@@ -364,7 +365,7 @@ class Gateway:
     async def _create_token(self, request: web.Request, target: Target, user: User) -> web.Response:
         asked = (await read_body(request, target.kind, TokenRequest)).obj
         made = await accounts.create_token(self._registry, target.namespace, target.name, asked, user)
-        return _one(request, target.kind, made, 201)
+        return await _one(request, target.kind, made, 201)
 
     async def _exec(self, request: web.Request, target: Target, user: User) -> web.StreamResponse:
         container = container_ref(request, target)
@@ -448,22 +449,9 @@ def _form(request: web.Request, kind: Kind) -> Form:
     return form
 
 
-def _one(
+async def _one(
     request: web.Request, kind: Kind, obj: Any, code: int = 200, warnings: list[str] | None = None
 ) -> web.Response:
     told = [*(warnings or ()), *(warnings_of(obj) if kind is DEFINITIONS and request.method != "GET" else ())]
-    return answers.one(kind, obj, _form(request, kind), request.query.get("includeObject", ""), code, told)
-
-
-@asynccontextmanager
-async def serving_rest(gateway: Gateway, listen: str, tls: Any | None) -> AsyncIterator[None]:
-    """Serve the gateway on ``listen`` (``host:port,...``) within the block. Raises OSError."""
-    runner = web.AppRunner(gateway.application(), access_log=None, shutdown_timeout=2.0, handler_cancellation=True)
-    await runner.setup()
-    try:
-        for address in listen.split(","):
-            host, _, port = address.rpartition(":")
-            await web.TCPSite(runner, host.strip("[]"), int(port), ssl_context=tls).start()
-        yield
-    finally:
-        await runner.cleanup()
+    form, include = _form(request, kind), request.query.get("includeObject", "")
+    return await compute(answers.one, kind, obj, form, include, code, told)

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from multidict import MultiMapping
 
-from control.api import errors
+from control.api import errors, times
 from control.api.groups.group import Group
 from control.api.selectors import number
 from control.api.validation.faults import Faults
@@ -32,6 +32,15 @@ def whole_number(query: Mapping[str, str], name: str) -> int:
 def flag(query: Mapping[str, str], name: str) -> bool:
     """Whether a parameter of the query is set; everything but ``false`` and ``0`` sets it."""
     return query.get(name, "false").lower() not in ("false", "0")
+
+
+def check_timeout(query: Mapping[str, str]) -> None:
+    """Raise BadRequest if the parameter ``timeout`` is no duration."""
+    try:
+        times.parse_duration(query.get("timeout") or "0")
+    except times.TimeError as err:
+        told = f'time: invalid duration "{query["timeout"][:40]}"'
+        raise errors.BadRequest(f"invalid timeout specified in the request URL - {told}") from err
 
 
 def _refuse(options: str, faults: Faults) -> None:

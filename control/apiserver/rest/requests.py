@@ -14,28 +14,31 @@ from control.apiserver.misfits import misfit, syntax
 from control.apiserver.reading import select
 from control.apiserver.registry import DeleteOptions
 from control.apiserver.rest import bodies
+from control.apiserver.rest.connections import body_of
 from control.apiserver.rest.negotiation import PROTOBUF
 from control.apiserver.rest.options import delete_options, flag, queried_delete_options, whole_number
 from control.apiserver.rest.paths import Target
+from knarr.offload import compute
 from protos.k8s.meta_v1_pb2 import DeleteOptions as DeleteOptionsMessage
 from protos.knarr import stream_pb2 as stream
 
 
-def selection(request: web.Request, target: Target) -> Any:
+async def selection(request: web.Request, target: Target) -> Any:
     """The objects that the path and its selectors choose. Raises BadRequest."""
     query = request.query
     fields = query.get("fieldSelector", "")
     if target.name:
         fields = f"{fields},metadata.name={target.name}".lstrip(",")
-    return select(target.kind, target.namespace, query.get("labelSelector", ""), fields)
+    return await compute(select, target.kind, target.namespace, query.get("labelSelector", ""), fields)
 
 
 async def read_body(request: web.Request, kind: Kind, message: type[Any]) -> bodies.Body:
     """The object in the body. Raises BadRequest."""
-    return bodies.decode_object(
+    return await compute(
+        bodies.decode_object,
         kind,
         message,
-        await request.read(),
+        await body_of(request),
         request.headers.get("Content-Type", ""),
         request.query.get("fieldValidation", "Warn"),
     )
@@ -54,10 +57,13 @@ def check_name(target: Target, obj: Any) -> None:
 
 async def read_delete_options(request: web.Request) -> DeleteOptions:
     """Options from the body, or else from the query. Raises BadRequest, Invalid."""
-    data = await request.read()
+    data = await body_of(request)
     if not data:
         return queried_delete_options(request.query)
-    type_ = bodies.media_type(request.headers.get("Content-Type", ""))
+    return await compute(_decoded_options, data, bodies.media_type(request.headers.get("Content-Type", "")))
+
+
+def _decoded_options(data: bytes, type_: str) -> DeleteOptions:
     content: JSON = None
     try:
         if type_ == PROTOBUF:

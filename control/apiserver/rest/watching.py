@@ -21,6 +21,7 @@ from control.apiserver.rest.negotiation import JSON, Form
 from control.apiserver.rest.tables import partial, table
 from control.apiserver.rest.texts import STORED, dumps
 from control.apiserver.rest.websocket import ClientMessages, accept, offered
+from knarr.offload import compute_fully
 
 LIMIT_S_MIN, LIMIT_S_MAX = 1800.0, 3600.0
 INITIAL_END = {"k8s.io/initial-events-end": "true"}
@@ -32,14 +33,15 @@ class Renderer:
     def __init__(self, kind: Kind, form: Form, include: str) -> None:
         self._kind, self._form, self._include, self._columns = kind, form, include, True
 
-    def render(self, event: Event) -> bytes:
+    async def render(self, event: Event) -> bytes:
         """``{"type", "object"}`` of an event."""
         if event.type == "BOOKMARK":
             return dumps({"type": "BOOKMARK", "object": self._bookmark(event)})
         is_last, obj = event.type == "DELETED", event.initial
         if event.change is not None:
             obj = event.change.last() if is_last else event.change.now
-        return b'{"type":"%b","object":%b}' % (event.type.encode(), self._object(obj, is_last))
+        text, self._columns = await compute_fully(self._object, obj, is_last), False
+        return b'{"type":"%b","object":%b}' % (event.type.encode(), text)
 
     def _bookmark(self, event: Event) -> dict[str, Any]:
         metadata: dict[str, Any] = {"resourceVersion": str(event.revision), "creationTimestamp": None}
@@ -52,8 +54,7 @@ class Renderer:
         that version, but other content."""
         if self._form.transform == "Table":
             metadata = {"resourceVersion": obj.metadata.resourceVersion}
-            told, self._columns = self._columns, False
-            return dumps(table(self._kind, [obj], time.time(), self._include, metadata, columns=told))
+            return dumps(table(self._kind, [obj], time.time(), self._include, metadata, columns=self._columns))
         if self._form.transform:
             return dumps(partial(obj))
         return dumps(to_json(obj)) if is_last else STORED.whole(obj)
@@ -109,7 +110,7 @@ async def _send_all(
         limit_s = timeout_s or random.uniform(LIMIT_S_MIN, LIMIT_S_MAX)
         async with asyncio.timeout(limit_s), aclosing(events) as stream:
             async for event in stream:
-                await send(renderer.render(event))
+                await send(await renderer.render(event))
     except TimeoutError:
         pass
     except errors.ApiError as err:

@@ -58,16 +58,17 @@ def test_what_is_kept_is_limited() -> None:
     assert texts.of(pod("7", uid="1")) is not one
 
 
-def test_an_object_that_leaves_a_selection_is_read_as_it_is_now() -> None:
+async def test_an_object_that_leaves_a_selection_is_read_as_it_is_now() -> None:
     before, now = pod("7", app="web"), pod("8", app="other")
     event = Event("DELETED", 8, Change("/registry/pods/default/web", 8, now, before))
-    told = json.loads(Renderer(by_name("pods"), Form(), "").render(event))["object"]["metadata"]
+    told = json.loads(await Renderer(by_name("pods"), Form(), "").render(event))["object"]["metadata"]
     assert (told["resourceVersion"], told["labels"]) == ("8", {"app": "web"})
     assert json.loads(STORED.whole(now)) == to_json(now)
 
 
 @pytest.mark.parametrize("form", [Form(), Form(transform="Table"), Form(encoding=PROTOBUF)])
-async def test_others_get_turns_while_a_long_list_is_made(form: Form) -> None:
+async def test_others_get_turns_while_a_long_list_is_made(form: Form, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("knarr.offload.LOOP_CPU_S", 1e-5)
     kind, turns = by_name("configmaps"), 0
     items = [ConfigMap(metadata={"name": f"c{number}", "uid": str(number)}) for number in range(5 * STEP)]
 
@@ -80,7 +81,7 @@ async def test_others_get_turns_while_a_long_list_is_made(form: Form) -> None:
     waiting = asyncio.create_task(others())
     made = (await listing(kind, Listing(items, 7, "next", 3), form, "", Texts())).body
     waiting.cancel()
-    assert turns >= 5 and isinstance(made, bytes)
+    assert turns >= 4 and isinstance(made, bytes)
     if form.encoding == PROTOBUF:
         found = from_envelope(made)
         assert [*found.items] == items

@@ -1,0 +1,107 @@
+"""The connections of the HTTP API, with Kubernetes' limits for the heads and bodies of requests."""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+from ssl import SSLContext
+from typing import Any
+
+from aiohttp import web
+
+from control.api import errors
+
+HEAD_S, BODY_S = 30.0, 60.0
+"""How long a client may take to send the head of a request, and its body. The handshake of TLS counts as a head."""
+HEAD_BYTES_MAX, BODY_BYTES_MAX = 1 << 20, 3 << 20
+HEADERS_MAX, PARAMETERS_MAX = 4096, 10_000
+
+
+class _Connection(web.RequestHandler):
+    """Closes the connection when the head of a request takes too long, or grows too large.
+
+    aiohttp has only one time limit for heads and idle connections. A short one would close an idle connection just when
+    a client that writes every 30 s uses it again.
+    """
+
+    def __init__(self, server: web.Server) -> None:
+        sizes = {"max_line_size": HEAD_BYTES_MAX, "max_field_size": HEAD_BYTES_MAX, "max_headers": HEADERS_MAX}
+        super().__init__(server, loop=asyncio.get_running_loop(), access_log=None, **sizes)  # type: ignore[arg-type]
+        self._closing: asyncio.TimerHandle | None = None
+        self._head_bytes = 0
+        self._is_answering = False
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self._await_head()
+
+    def data_received(self, data: bytes) -> None:
+        if data and not self._is_answering:
+            self._await_head()
+            self._head_bytes += len(data)
+        if self._head_bytes > HEAD_BYTES_MAX + 2 * BODY_BYTES_MAX:  # bodies may come before the handler begins
+            self.force_close()
+        else:
+            super().data_received(data)
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        self.set_answering(False)
+        super().connection_lost(exc)
+
+    def set_answering(self, is_answering: bool) -> None:
+        """Say that a handler begins or ends. Either way no head is on its way."""
+        if self._closing is not None:
+            self._closing.cancel()
+        self._is_answering, self._closing, self._head_bytes = is_answering, None, 0
+
+    def _await_head(self) -> None:
+        if self._closing is None:
+            self._closing = asyncio.get_running_loop().call_later(HEAD_S, self.force_close)
+
+
+@web.middleware
+async def _answering(request: web.Request, handler: Callable[[web.Request], Awaitable[Any]]) -> web.StreamResponse:
+    connection = request.protocol
+    assert isinstance(connection, _Connection)
+    connection.set_answering(True)
+    try:
+        if request.raw_path.count("&") >= PARAMETERS_MAX:
+            raise errors.BadRequest(f"the URL has more than {PARAMETERS_MAX} parameters")
+        response: web.StreamResponse = await handler(request)
+        return response
+    finally:
+        connection.set_answering(False)
+
+
+async def body_of(request: web.Request) -> bytes:
+    """The body of a request. Raises TooLarge, and Timeout: the request holds one of the server's seats meanwhile."""
+    try:
+        async with asyncio.timeout(BODY_S):
+            return await request.read()
+    except web.HTTPRequestEntityTooLarge as err:
+        raise errors.TooLarge(f"Request entity too large: limit is {BODY_BYTES_MAX}") from err
+    except TimeoutError as err:
+        raise errors.Timeout(f"the body of the request did not arrive within {BODY_S:g} s") from err
+
+
+@asynccontextmanager
+async def serving(app: web.Application, listen: str, tls: SSLContext | None) -> AsyncIterator[None]:
+    """Serve ``app`` on ``listen`` (``host:port,...``) within the block. Raises OSError."""
+    app.middlewares.append(_answering)
+    runner = web.AppRunner(app, shutdown_timeout=2.0, handler_cancellation=True)
+    await runner.setup()
+    server, loop = runner.server, asyncio.get_running_loop()
+    assert server is not None
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(runner.cleanup)
+        for address in listen.split(","):
+            host, _, port = address.rpartition(":")
+            listener = await loop.create_server(
+                lambda: _Connection(server),
+                host.strip("[]"),
+                int(port),
+                backlog=128,
+                ssl=tls,
+                ssl_handshake_timeout=HEAD_S if tls else None,
+            )
+            stack.callback(listener.close)
+        yield
