@@ -87,6 +87,11 @@ def parser() -> argparse.ArgumentParser:
         help="service addresses on the machines' own network: one machine answers for each, others take over (none)",
     )
     p.add_argument(
+        "--ingress-host-ports",
+        action="store_true",
+        help="let ingresses also answer on ports 80 and 443 of this machine's own addresses, where these are free",
+    )
+    p.add_argument(
         "--pods-masqueraded-beyond",
         metavar="CIDR",
         default="",
@@ -153,6 +158,7 @@ def main() -> None:
                 drain_s=options.drain_seconds,
                 dns=dns,
                 lan=options.lan_cidr,
+                host_ports=options.ingress_host_ports,
                 more_servers=options.apiservers_file,
                 kernel_path=options.kernel_path,
                 pods=[each for each in options.pod_cidr.split(",") if each],

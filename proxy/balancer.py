@@ -4,7 +4,7 @@ The rules, in the order in which they are applied:
 
 1. A removed backend is *draining*: it keeps its open connections and gets no new ones.
 2. A client with session affinity gets its last backend, unless that is draining or has failed for this connection.
-3. A backend that refused a connection a moment ago is *suspect*: it is chosen only if no other is left.
+3. A backend that lately refused a connection, or did not answer, is *suspect*: it is chosen only if no other is left.
 4. The policy decides among the rest.
 
 A backend that network policies close to the client is never chosen. No backend is closed to itself. If the kernel
@@ -22,8 +22,9 @@ from proxy.policy.ranges import Ranges, contains, number
 SUSPECT_S = 1.0
 """How long a backend that refused a connection is avoided, seconds. Short: a lasting failure soon makes it unready."""
 
-SILENT_S = 5.0
-"""How long a backend that does not answer is avoided, seconds: so long a connection to it would wait in vain."""
+SILENT_S = 30.0
+"""How long a backend that does not answer is avoided, seconds. Long: each attempt costs a client seconds, and the pods
+of a lost node stay ready for most of a minute."""
 
 AFFINITY_CLIENTS_MAX = 65_536
 """How many clients a listener remembers. Then it forgets the one silent longest: a scan must not fill the memory."""
@@ -135,10 +136,10 @@ class Balancer:
         if slot.draining and not slot.open and self._slots.get((backend.address, backend.port)) is slot:
             del self._slots[(backend.address, backend.port)]
 
-    def failed(self, slot: Slot) -> None:
-        """Record that a connection to ``slot`` could not be made, and avoid that backend for a moment."""
+    def failed(self, slot: Slot, is_silent: bool = False) -> None:
+        """Record that a connection to ``slot`` could not be made, and avoid that backend for a while."""
         slot.total -= 1
-        slot.suspect_until = self._clock() + SUSPECT_S
+        slot.suspect_until = self._clock() + (SILENT_S if is_silent else SUSPECT_S)
         self.closed(slot)
 
     def avoid(self, address: str, port: int) -> None:

@@ -9,7 +9,7 @@ import asyncio
 import itertools
 import logging
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -72,6 +72,7 @@ class DataPlane:
         ``processes``: the largest number of them; 0: one per processor."""
         self._on_address = on_address
         self._addresses: Counter[str] = Counter()
+        self._held: set[str] = set()
         self._services: dict[str, dict[tuple[str, str, int], Entry]] = {}
         self._entries: dict[int, Entry] = {}
         self._failing: dict[int, Entry] = {}  # those whose address is taken
@@ -99,6 +100,12 @@ class DataPlane:
         if not entries:
             del self._services[service]
 
+    def hold(self, addresses: Collection[str]) -> None:
+        """Set the addresses on which another program listens for us. They are reported like those of listeners."""
+        before, self._held = self._held, set(addresses)
+        for address in self._held ^ before:
+            self._count(address, 1 if address in self._held else -1)
+
     def services(self) -> set[str]:
         """The keys of the services that have listeners."""
         return set(self._services)
@@ -117,10 +124,16 @@ class DataPlane:
     def _add(self, entries: dict[tuple[str, str, int], Entry], listener: Listener) -> None:
         entry = entries[listener.endpoint] = Entry(next(self._keys), listener)
         self._entries[entry.key] = entry
-        self._addresses[listener.address] += 1
-        if self._addresses[listener.address] == 1:
-            self._on_address(listener.address, True)
+        self._count(listener.address, 1)
         self._apply(entry)
+
+    def _count(self, address: str, change: int) -> None:
+        """Count the users of an address. Report its first user, and the end of its last."""
+        before = self._addresses.pop(address, 0)
+        if before + change:
+            self._addresses[address] = before + change
+        if not before or not before + change:
+            self._on_address(address, not before)
 
     def _apply(self, entry: Entry) -> None:
         listener = entry.listener
@@ -162,11 +175,7 @@ class DataPlane:
         self._forget_retry(entry)
         del self._entries[entry.key]
         self._close(entry)
-        address = entry.listener.address
-        self._addresses[address] -= 1
-        if not self._addresses[address]:
-            del self._addresses[address]
-            self._on_address(address, False)
+        self._count(entry.listener.address, -1)
 
     def _forget_retry(self, entry: Entry) -> None:
         self._failing.pop(entry.key, None)

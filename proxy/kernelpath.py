@@ -18,10 +18,12 @@ language::
                             ip daddr . meta l4proto . th dport vmap @services }
         chain service7    { numgen inc mod 2 . 7 . ip saddr != @selves  dnat to the same in @backends7 }
         chain forward     { type filter hook forward priority filter - 5
+                            ct state invalid ip daddr @clients  drop
                             ct status dying tcp flags rst LISTENER @listeners  update @refused  tcp ackseq set 0
                             tcp flags syn,ack ip saddr @fresh ct status dnat  log group N
                             icmp code port-unreachable LISTENER @listeners  update @refused  log group N }
         chain repeated    { type filter hook prerouting priority dstnat - 10
+                            ct state invalid ip saddr @clients ip daddr . meta l4proto . th dport @listeners  drop
                             ct state new tcp flags syn ct status dnat LISTENER @listeners
                             update @refused  log group N  drop }
         chain postrouting { type nat hook postrouting priority srcnat - 5
@@ -40,6 +42,9 @@ other pods.
 **A pod that does not answer** is passed over, too. A client repeats its first packet after a second. The proxy reads it
 in the log and deletes the connection from the kernel's memory, so that the next repetition comes to the proxy. The same
 happens to the next datagram of a UDP client whose pod has closed the port.
+
+**An invalid packet**, such as a segment that comes very late, is not translated. Its receiver, the client or the proxy,
+would not know the connection and answer with a reset that ends it. So such packets are dropped, as kube-proxy does.
 
 **A pod that calls itself** by its service must not see its own address as the client's. So the proxy connects it.
 """
@@ -221,6 +226,8 @@ def create(table: str, clients: Sequence[str], sees_bridges: bool) -> list[Reque
     to_client = [nft.load_ipv4("destination", first), _is_in(CLIENTS, first)]
     from_client = [nft.load_ipv4("source", first), _is_in(CLIENTS, first), nft.load_source_port(nft.R1)]
     refused = nft.remember(REFUSED, NUMBERS[REFUSED], first, REFUSED_S)
+    destination = [nft.load_ipv4("destination", first), nft.load_protocol(nft.R1), nft.load_port(nft.R2)]
+    invalid = [*nft.match_invalid(), *nft.match_ipv4()]
     return [
         *(nft.add_table(table), nft.delete_table(table), nft.add_table(table)),
         *_sets(table, ranges.union(each for cidr in clients for each in ranges.network(cidr))),
@@ -231,15 +238,13 @@ def create(table: str, clients: Sequence[str], sees_bridges: bool) -> list[Reque
             [*nft.match_ipv4(equal=False), ACCEPT],
             [nft.load_ipv4("source", first), _is_in(CLIENTS, first, is_in=False), ACCEPT],
             [nft.load_ipv4("source", first), nft.load_source_port(nft.R1), _is_in(REFUSED, first), ACCEPT],
-            [
-                *(nft.load_ipv4("destination", first), nft.load_protocol(nft.R1), nft.load_port(nft.R2)),
-                nft.lookup_chain(SERVICES, NUMBERS[SERVICES], first),
-            ],
+            [*destination, nft.lookup_chain(SERVICES, NUMBERS[SERVICES], first)],
         ),
         *_base_chain(
             table,
             "forward",
             ("filter", nft.FORWARD, 0),
+            [*invalid, *to_client, DROP],
             [*nft.match_refusal(), *is_ours, *to_client, nft.load_port(nft.R1), refused, *nft.spoil_acknowledgement()],
             [
                 *nft.match_flags(nft.TCP_SYN | nft.TCP_ACK, nft.TCP_SYN | nft.TCP_ACK),
@@ -251,6 +256,7 @@ def create(table: str, clients: Sequence[str], sees_bridges: bool) -> list[Reque
             table,
             "repeated",
             ("filter", nft.PRE_ROUTING, DSTNAT - BEFORE_OTHERS),
+            [*invalid, *from_client, *destination, _is_in(LISTENERS, first), DROP],
             [
                 *(*nft.match_new(), *nft.match_flags(nft.TCP_SYN | nft.TCP_ACK, nft.TCP_SYN), *nft.match_dnatted()),
                 *(*is_ours, *from_client, refused, log, DROP),

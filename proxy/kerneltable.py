@@ -87,7 +87,7 @@ class KernelTable:
     def keep(self) -> bool:
         """Update the kernel's table. If the kernel refuses, log it, remove the table for good, and return False: call
         ``replace`` for all services."""
-        sees_bridges = _sees_bridges()
+        sees_bridges = bridge_filtering() == "1"
         if sees_bridges != self._sees_bridges:
             self._sees_bridges, self._written = sees_bridges, None
         try:
@@ -102,6 +102,11 @@ class KernelTable:
             self._is_on = False
             return False
         return True
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether somebody has changed the sysctl that the table depends on: call :meth:`keep`."""
+        return (bridge_filtering() == "1") != self._sees_bridges
 
     def renew(self) -> None:
         """Write the table again, after somebody flushed it."""
@@ -247,7 +252,8 @@ class KernelTable:
         return self._socket
 
 
-def _sees_bridges() -> bool:
+def bridge_filtering() -> str:
+    """The value of ``BRIDGED``; empty if the kernel has not loaded br_netfilter."""
     with suppress(OSError):
-        return BRIDGED.read_text().strip() == "1"
-    return False
+        return BRIDGED.read_text().strip()
+    return ""

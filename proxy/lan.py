@@ -1,27 +1,29 @@
 """Addresses of services on the machines' own network: one machine answers for each, another when that one fails.
 
-Every proxy listens on such an address, but only the machine whose turn it is has a route that makes it local. Then its
-kernel answers ARP requests for it. All machines decide alike, from the list of nodes and from whom they hear on the
-link: nobody has to be elected.
+Every proxy listens on such an address, but only the machine whose turn it is has a route that makes it local, and
+answers ARP requests for it. All machines decide alike, from the list of nodes and from whom they hear on the link:
+nobody has to be elected.
+
+A machine that hears nobody cannot know whether it is the last one. If several others fell silent at once, it takes an
+address only when a client asks for it in vain. If it had one neighbour, it takes over at once; a neighbour that is
+alive and hears it then keeps announcing the addresses, so that clients stay there.
 """
 
 import asyncio
 import logging
-import socket
-import struct
+import time
 import zlib
 from collections.abc import Callable, Collection, Iterable, Mapping
-from ipaddress import IPv4Network, ip_address, ip_network
-from pathlib import Path
+from ipaddress import ip_address, ip_network
 
-from proxy.neighbours import EVERYBODY, Neighbours
+from proxy import arp
+from proxy.neighbours import INTERVAL_S, SILENCE_S, Neighbours
 from proxy.routes import AnyIPRoutes, RouteError
 
 log = logging.getLogger(__name__)
 
-ETH_P_ARP, ARP_REQUEST, ARP_REPLY = 0x0806, 1, 2
 ANNOUNCE_AGAIN_S = 2.0
-"""When to announce an address for the second time, since frames get lost (RFC 5227)."""
+"""How long to repeat an announcement, seconds, since frames get lost (RFC 5227)."""
 
 
 def machine_for(address: str, machines: Iterable[str]) -> str:
@@ -30,9 +32,12 @@ def machine_for(address: str, machines: Iterable[str]) -> str:
 
 
 class LanAddresses:
-    """The addresses of ``network`` that services have. ``mine`` tells whether an address of a machine is our own."""
+    """The addresses of ``network`` that services have. ``mine`` tells whether an address of a machine is our own.
 
-    def __init__(self, network: str, routes: AnyIPRoutes, mine: Callable[[str], bool]) -> None:
+    The machines hear each other even without a ``network``. ``cluster`` then tells several clusters on a link apart.
+    """
+
+    def __init__(self, network: str, routes: AnyIPRoutes, mine: Callable[[str], bool], cluster: str = "") -> None:
         self._network = ip_network(network) if network else None
         self._routes, self._mine = routes, mine
         self._wanted: set[str] = set()
@@ -40,9 +45,15 @@ class LanAddresses:
         self._machines: list[str] = []
         self._homes: Mapping[str, str] = {}  # node -> machine
         self._holders: dict[str, dict[str, Collection[str]]] = {}  # service -> address -> nodes with its pods
-        self._neighbours = Neighbours(network, self._devices, self._meet)
+        self._neighbours = Neighbours(network or cluster, self._devices, self._meet)
         self._lost: frozenset[str] = frozenset()
-        self._has_taken = asyncio.Event()
+        self._requests: dict[str, tuple[bytes, float]] = {}  # address -> who asked for it last, and when
+        self._announce_until = 0.0
+        self._has_company = asyncio.Event()
+        self.silent: frozenset[str] = frozenset()
+        """The addresses of the machines that are silent, and the names of their nodes."""
+        self.on_silent: Callable[[Collection[str]], None] = lambda silent: None
+        """Called when ``silent`` has changed."""
 
     def cover(self, address: str, wanted: bool) -> None:
         """Make a service's address reachable, or undo that. Addresses outside of the network are local everywhere."""
@@ -69,42 +80,60 @@ class LanAddresses:
         self._machines, self._homes = sorted(set(machines)), homes or {}
         if not (self._neighbours.mine and self._mine(self._neighbours.mine)):
             self._neighbours.mine = next(filter(self._mine, sorted(set(self._homes.values()))), "")
+        if len(set(self._homes.values()) - {""}) > 1:
+            self._has_company.set()
         self._neighbours.expect(self._machines)
-        self._settle()
+        self._meet()
 
     async def run(self) -> None:
         """Notice within seconds when other machines are lost. Until cancelled; then others take our addresses."""
         if self._network is None:
-            return
+            await self._has_company.wait()
+            return await self._neighbours.run()
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._announce_again(), name="announcements")
-                await self._neighbours.run()
+                tasks.create_task(arp.answer(self._is_asked), name="ARP")
+                return await self._neighbours.run()
         finally:
             self._machines = []
             self._settle()
 
     async def _announce_again(self) -> None:
         while True:
-            await self._has_taken.wait()
-            self._has_taken.clear()
-            await asyncio.sleep(ANNOUNCE_AGAIN_S)
-            for address in sorted(self._here):
-                announce(address)
+            await asyncio.sleep(INTERVAL_S)
+            if self._neighbours.view.deaf or time.monotonic() < self._announce_until:
+                for address in sorted(self._here):
+                    arp.announce(address)
+
+    def _is_asked(self, address: str, asker: bytes) -> bool:
+        """Whether we answer for an address. A client that asks everybody a second time has got no answer."""
+        if asker and self._neighbours.view.is_cut_off and address in self._wanted - self._here:
+            before, at = self._requests.get(address, (b"", 0.0))
+            self._requests[address] = asker, time.monotonic()
+            if before == asker and time.monotonic() - at < SILENCE_S:
+                self._settle(abandoned=[address])
+        return address in self._here
 
     def _is_ours(self, address: str) -> bool:
         return self._network is not None and ip_address(address) in self._network
 
     def _devices(self) -> list[str]:
-        return [device for device, _ in _devices(str(self._network[0]))] if self._network is not None else []
+        address = str(self._network[0]) if self._network is not None else self._neighbours.mine
+        return arp.devices_of(address) if address else []
 
     def _meet(self) -> None:
         """Settle with the machines that are there now. One that was cut off has not heard our announcements."""
-        came, self._lost = self._lost - self._neighbours.lost, self._neighbours.lost
+        view = self._neighbours.view
+        came, self._lost = self._lost - view.lost, view.lost
         before = set(self._here)
         self._settle()
         for address in before & self._here if came else ():
-            announce(address)
+            arp.announce(address)
+        silent = frozenset(name for node, home in self._homes.items() if home in view.silent for name in (node, home))
+        if silent != self.silent:
+            self.silent = silent
+            self.on_silent(silent)
 
     def _candidates(self, address: str) -> list[str]:
         """The machines that may answer for an address."""
@@ -115,10 +144,12 @@ class LanAddresses:
                 found = [machine for machine in found if machine in having]
         return found
 
-    def _settle(self) -> None:
-        """Take the addresses for which it is our turn, and let go of the others."""
+    def _settle(self, abandoned: Collection[str] = ()) -> None:
+        """Take the addresses for which it is our turn, and let go of the others. Nobody answers for ``abandoned``."""
         turns = {address: machine_for(address, self._candidates(address)) for address in self._wanted}
         ours = {address for address, machine in turns.items() if machine and self._mine(machine)}
+        if self._neighbours.view.is_cut_off:
+            ours &= {*self._here, *abandoned}
         for address in self._here - ours:
             self._routes.remove(address)
         for address in sorted(ours - self._here):
@@ -128,39 +159,7 @@ class LanAddresses:
                 log.warning("cannot answer for the address of a service", extra={"cause": str(err)})
                 ours.discard(address)
                 continue
-            announce(address)
-            self._has_taken.set()
+            arp.announce(address)
+            self._announce_until = time.monotonic() + ANNOUNCE_AGAIN_S
             log.info("this machine answers for the address of a service", extra={"address": address})
         self._here = ours
-
-
-def announce(address: str) -> None:
-    """Tell the machines on the link that an address is now here, so that they forget where it was (RFC 5227).
-
-    Some systems heed requests only, others replies. Linux drops a reply in the first second after an earlier answer,
-    unless the target's hardware address is the sender's, too.
-    """
-    for device, mac in _devices(address):
-        itself = mac + socket.inet_aton(address)
-        heads = (struct.pack("!HHHBBH", ETH_P_ARP, 1, 0x0800, 6, 4, kind) for kind in (ARP_REQUEST, ARP_REPLY))
-        try:
-            with socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as raw:
-                raw.bind((device, ETH_P_ARP))
-                for head in heads:
-                    raw.send(EVERYBODY + mac + head + itself + itself)
-        except OSError as err:
-            log.info("cannot announce an address", extra={"address": address, "device": device, "cause": str(err)})
-
-
-def _devices(address: str) -> list[tuple[str, bytes]]:
-    """The devices whose own network has the address, with their hardware addresses."""
-    found = []
-    for line in Path("/proc/net/route").read_text().splitlines()[1:]:
-        device, destination, gateway, _, _, _, _, mask, *_ = line.split()
-        if gateway != "00000000" or mask == "00000000":
-            continue
-        network, bits = (socket.inet_ntoa(struct.pack("<I", int(text, 16))) for text in (destination, mask))
-        path = Path("/sys/class/net", device, "address")
-        if ip_address(address) in IPv4Network(f"{network}/{bits}") and path.exists():
-            found.append((device, bytes.fromhex(path.read_text().strip().replace(":", ""))))
-    return found

@@ -1,8 +1,9 @@
 """Know within seconds which machines on the link are alive: each tells all others, every second, whom it hears.
 
 A machine is lost when nobody hears it any more. So one broken path between two machines does not matter, and a machine
-that hears others but is not heard by them knows that it is the lost one. The messages are Ethernet frames of a type for
-private use (IEEE 802, local experimental EtherType 1): no firewall stops them, and no router forwards them.
+that hears others but is not heard by them knows that it is the lost one. A machine that hears nobody is deaf, and lost
+to those that hear it. The messages are Ethernet frames of a type for private use (IEEE 802, local experimental
+EtherType 1): no firewall stops them, and no router forwards them.
 """
 
 import asyncio
@@ -10,7 +11,11 @@ import logging
 import socket
 import struct
 import zlib
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable
+from typing import NamedTuple
+
+from proxy.arp import EVERYBODY
 
 log = logging.getLogger(__name__)
 
@@ -22,7 +27,6 @@ GONE = float("-inf")
 """When a machine was heard that has said farewell since."""
 
 ETHERTYPE = 0x88B5
-EVERYBODY = b"\xff" * 6
 HEAD = struct.Struct("!5sBI4sH")
 """Magic, version, cluster, sender, and how many addresses follow: those that the sender hears."""
 MAGIC, VERSION = b"knarr", 1
@@ -32,20 +36,36 @@ HEARD_MAX = 350
 FRAME_BYTES = 1500
 
 
+class View(NamedTuple):
+    """What this machine concludes about the machines on the link, itself included."""
+
+    lost: frozenset[str] = frozenset()
+    """Those that must not answer for service addresses."""
+    silent: frozenset[str] = frozenset()
+    """Those whose pods cannot be reached from here. One that was never heard, or that said farewell, may be reached."""
+    deaf: frozenset[str] = frozenset()
+    """Those that hear nobody, and so may believe that they are the last."""
+    is_cut_off: bool = False
+    """Several machines fell silent at once, and none is left: more likely this one is cut off than they all failed."""
+
+
 class Hearsay:
     """Whom this machine hears, and whom those hear. Pure: the caller passes the time."""
 
     def __init__(self) -> None:
         self._heard: dict[str, tuple[float, frozenset[str]]] = {}
+        self._deaf_for: Counter[str] = Counter()  # machine -> how many messages in a row said that it hears nobody
         self._listens_since = float("inf")
 
     def hear(self, sender: str, heard: Collection[str], now: float) -> None:
         """Take the message of another machine."""
         self._heard[sender] = now, frozenset(heard)
+        self._deaf_for[sender] = 0 if heard else self._deaf_for[sender] + 1
 
     def leave(self, sender: str) -> None:
         """Take the farewell of another machine."""
         self._heard[sender] = GONE, frozenset()
+        del self._deaf_for[sender]
 
     def slept(self, now: float) -> None:
         """Forgive the silence until now: this machine itself stood still, or did not listen yet."""
@@ -57,20 +77,29 @@ class Hearsay:
         """The machines that we hear."""
         return {each for each, (at, _) in self._heard.items() if now - at <= SILENCE_S}
 
-    def lost(self, mine: str, now: float, others: Collection[str] = ()) -> frozenset[str]:
-        """The machines that nobody hears, of those that we have ever heard, of ``others``, and of ourselves."""
+    def view(self, mine: str, now: float, others: Collection[str] = ()) -> View:
+        """Judge the machines that we have ever heard, ``others``, and ourselves."""
         fresh = self.fresh(now)
+        deaf = {each for each in fresh if not self._heard[each][1]}
         known = {each for one in fresh for each in self._heard[one][1]}
         expected = others if now - self._listens_since > SILENCE_S else ()
-        lost = (self._heard.keys() | set(expected)) - fresh - known - {mine}
-        return frozenset(lost | {mine} if fresh and mine not in known else lost)
+        lost = ((self._heard.keys() | set(expected)) - fresh - known | deaf) - {mine}
+        last_words = {each: at for each, (at, _) in self._heard.items() if at > GONE and each not in fresh}
+        latest = max(last_words.values(), default=GONE)
+        long_deaf = {each for each in deaf if self._deaf_for[each] * INTERVAL_S >= SILENCE_S}  # each begins deaf
+        return View(
+            lost=frozenset(lost | {mine} if fresh - deaf and mine not in known else lost),
+            silent=frozenset((last_words.keys() | long_deaf) - {mine}),
+            deaf=frozenset(deaf),
+            is_cut_off=not fresh and sum(latest - at < SILENCE_S for at in last_words.values()) > 1,
+        )
 
 
 class Neighbours:
     """Speaks with the other machines of one cluster on the link."""
 
     def __init__(self, cluster: str, devices: Callable[[], Iterable[str]], changed: Callable[[], None]) -> None:
-        """``cluster`` tells several clusters on a link apart. ``changed`` is called when ``lost`` is another."""
+        """``cluster`` tells several clusters on a link apart. ``changed`` is called when ``view`` is another."""
         self._cluster = zlib.crc32(cluster.encode())
         self._find_devices, self._changed = devices, changed
         self._devices: set[str] = set()
@@ -79,8 +108,7 @@ class Neighbours:
         self.mine = ""
         """The address of this machine; empty while it is unknown."""
         self._others: frozenset[str] = frozenset()
-        self.lost: frozenset[str] = frozenset()
-        """The machines that count as lost."""
+        self.view = View()
 
     def expect(self, machines: Iterable[str]) -> None:
         """Count those of ``machines`` as lost, too, that were never heard: they are on another link, or have no proxy.
@@ -126,10 +154,10 @@ class Neighbours:
         self._settle()
 
     def _settle(self) -> None:
-        lost = self._hearsay.lost(self.mine, asyncio.get_running_loop().time(), self._others)
-        if lost != self.lost:
-            log.info("other machines on the link", extra={"lost": sorted(lost), "before": sorted(self.lost)})
-            self.lost = lost
+        view = self._hearsay.view(self.mine, asyncio.get_running_loop().time(), self._others)
+        if view != self.view:
+            log.info("other machines on the link", extra={"lost": sorted(view.lost), "silent": sorted(view.silent)})
+            self.view = view
             self._changed()
 
     def _say(self, heard: Collection[str] | None) -> None:

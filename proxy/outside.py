@@ -5,6 +5,8 @@ the machines' own network is answered for by one that has.
 """
 
 from collections.abc import Collection, Sequence
+from contextlib import suppress
+from pathlib import Path
 
 from protos.k8s.core_v1_pb2 import Endpoints, Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
@@ -13,13 +15,15 @@ from proxy.lan import LanAddresses
 from proxy.outsidetable import OutsideTable
 from proxy.services import count_ready, plan_listeners, plan_outside
 
+FORWARDING = Path("/proc/sys/net/ipv4/ip_forward")
+
 
 class Outside:
     """Clients from outside, on one machine. ``node``: the first of its nodes. ``near``: see ``outsidetable.py``."""
 
     def __init__(self, table: str, addresses: LanAddresses, node: str, near: Sequence[str] = ()) -> None:
         self._table = OutsideTable(table, near)
-        self._addresses = addresses
+        self._addresses, self._routes_pods = addresses, bool(near)
         self._ports = HealthPorts()
         self._nodes = frozenset({node})
 
@@ -38,10 +42,12 @@ class Outside:
         ready = count_ready(service, slices, endpoints, self._nodes) if service is not None and port else 0
         self._ports.replace(key, port, ready)
         holders: dict[str, set[str]] = {}
-        if service is not None and listeners:
-            for each in plan_listeners(service, slices, endpoints):
-                if each.role != "ClusterIP":
-                    holders.setdefault(each.address, set()).update(backend.node for backend in each.backends)
+        silent = self._addresses.silent
+        for each in plan_listeners(service, slices, endpoints) if service is not None and (listeners or silent) else ():
+            nodes = {backend.node for backend in each.backends}
+            is_out_of_reach = bool(nodes) and nodes <= silent  # we would answer in vain, and another machine may serve
+            if each.role != "ClusterIP" and (listeners or is_out_of_reach):
+                holders.setdefault(each.address, set()).update(nodes)
         self._addresses.confine(key, holders)
 
     @property
@@ -56,6 +62,12 @@ class Outside:
     def keep(self) -> bool:
         """Update the kernel's table. Returns False if the kernel refuses; try again."""
         return self._table.keep()
+
+    def keep_forwarding(self) -> None:
+        """Turn ``net.ipv4.ip_forward`` on for the pods of another runtime. Our own runtime does that itself."""
+        with suppress(OSError):
+            if self._routes_pods and FORWARDING.read_text().strip() == "0":
+                FORWARDING.write_text("1")
 
     def close(self) -> None:
         """Remove the table, and close the ports."""

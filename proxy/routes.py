@@ -131,6 +131,12 @@ def read() -> list[Route]:
     return routes
 
 
+def own_addresses() -> list[str]:
+    """Return the IPv4 addresses of this machine's devices."""
+    own = (route.network for route in read() if route.is_local and route.protocol == RTPROT_KERNEL)
+    return sorted({network.removesuffix("/32") for network in own if network.endswith("/32")})
+
+
 async def follow(*changed: Callable[[], None]) -> None:
     """Call each of ``changed`` when the routes have changed, as they do with addresses and links. Until cancelled."""
     loop, seen = asyncio.get_running_loop(), _dump()

@@ -66,6 +66,7 @@ async def serve(
     pods: Sequence[str] = (),
     near: Sequence[str] = (),
     kubeconfig: Path | None = None,
+    host_ports: bool = False,
 ) -> None:
     """Run the node's proxy until cancelled; then stop accepting, drain, and remove the routes.
 
@@ -84,6 +85,7 @@ async def serve(
         dns: the cluster DNS to serve; None if another program serves it. Needs ``server``.
         kernel_path: let the kernel balance the connections of this machine's pods.
         pods: with ``services``, the ranges of this machine's pods. An apiserver knows them.
+        host_ports: let ingresses also answer at the machine's own addresses, where their ports are free.
     Raises:
         RouteError, AddressInUse, manifests.ManifestError: it cannot start; nothing is left behind.
     """
@@ -95,7 +97,7 @@ async def serve(
     kernel = KernelTable(table_of(networks, "pods"), kernel_path)
     with AnyIPRoutes(networks) as routes, ServiceFilter(networks) as opened:
         opened.others[kernel.name] = kernel.renew
-        addresses = LanAddresses(lan, routes, is_local)
+        addresses = LanAddresses(lan, routes, is_local, ",".join(networks))
         async with dataplane.running(drain_s, addresses.cover) as plane:
             plane.kernel_counts = kernel.counts
             window = measured_server(partial(describe, plane))
@@ -110,7 +112,7 @@ async def serve(
                 else:
                     client = chosen or Client(server, tls=tls, more_servers=more_servers)
                     source = _follow_apiserver(
-                        client, node, plane, ready, dns, networks, opened, addresses, key, kernel, near
+                        client, node, plane, ready, dns, networks, opened, addresses, key, kernel, near, host_ports
                     )
                 try:
                     async with asyncio.TaskGroup() as tasks:
@@ -140,16 +142,29 @@ async def _follow_apiserver(
     key: Key | None,
     kernel: KernelTable,
     near: Sequence[str],
+    host_ports: bool,
 ) -> None:
     async with client, asyncio.TaskGroup() as tasks:
         enforcer = Enforcer(client, networks)
         outside = Outside(table_of(networks, "outside"), addresses, node, near)
-        watch = ServiceWatch(client, plane, enforcer, node, dns.address if dns else "", outside=outside, kernel=kernel)
+        names = dns or ClusterDNS("")
+        watch = ServiceWatch(
+            client,
+            plane,
+            enforcer,
+            node,
+            names.address,
+            outside=outside,
+            kernel=kernel,
+            zone=names.zone,
+            host_ports=host_ports,
+        )
+        addresses.on_silent = watch.avoid
         opened.others[enforcer.table] = watch.renew_policies
         opened.others[outside.table] = watch.renew_outside
         tasks.create_task(watch.run(ready), name="watch")
         machines = MachineRoutes(client, ",".join(networks), addresses, watch.place, key, node)
-        tasks.create_task(follow_routes(machines.renew), name="routes to pods")
+        tasks.create_task(follow_routes(machines.renew, watch.renew_addresses), name="routes and addresses")
         tasks.create_task(machines.run(), name="machines")
         tasks.create_task(_answer(addresses, ready), name="addresses")
         if dns is not None:

@@ -149,6 +149,11 @@ def backends_of(
     return _usable(_candidates(service, port, slices, endpoints), ANY_IPV4, ())
 
 
+def without_silent(backends: tuple[Backend, ...], silent: Collection[str]) -> tuple[Backend, ...]:
+    """Return the backends whose node or address is not ``silent``; all of them if none would be left."""
+    return tuple(each for each in backends if each.node not in silent and each.address not in silent) or backends
+
+
 def count_ready(
     service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None, nodes: Collection[str]
 ) -> int:

@@ -45,3 +45,14 @@ def descriptor_limit() -> int:
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     return hard if hard != resource.RLIM_INFINITY else 1 << 20
+
+
+def is_for_machine_only(host: str) -> bool:
+    """Whether ``host`` is a loopback, link-local or unspecified address. What listens there trusts this machine, so a
+    service must not lead others to it."""
+    try:
+        address = ip_address(host)
+    except ValueError:
+        return False
+    address = getattr(address, "ipv4_mapped", None) or address
+    return address.is_loopback or address.is_link_local or address.is_unspecified

@@ -47,6 +47,7 @@ LAST_WORDS = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
 OUT, READABLE = select.EPOLLOUT, ~select.EPOLLOUT
 
 EXHAUSTED = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
+UNANSWERED = {errno.EHOSTUNREACH, errno.ETIMEDOUT}
 RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
 
@@ -94,7 +95,7 @@ class DataPath:
         self._watchdog = None
         now = self.reactor.clock()
         for connection in [c for c, due in self._connecting.items() if due <= now]:
-            connection.next_backend()
+            connection.next_backend(is_silent=True)
         if self._connecting and self._watchdog is None:
             oldest = next(iter(self._connecting.values()))
             self._watchdog = self.reactor.call_later(oldest - now, self._give_up_late)
@@ -392,7 +393,7 @@ class Connection:
         if upstream is None or not events & (LAST_WORDS | OUT):
             return
         if events & (select.EPOLLERR | select.EPOLLHUP):
-            return self.next_backend()
+            return self.next_backend(upstream.sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) in UNANSWERED)
         self.path.answered(self)
         if self.slot is not None and self.slot.is_new:
             self.slot.is_new = False
@@ -406,18 +407,18 @@ class Connection:
         if events & READABLE:  # a server that speaks first
             upstream.pump(1)
 
-    def next_backend(self) -> None:
-        """Give up this backend and try another."""
+    def next_backend(self, is_silent: bool) -> None:
+        """Give up this backend and try another. ``is_silent``: it has not even refused."""
         self.path.answered(self)
         if self.upstream is not None:
             self.upstream.close()
             self.upstream = None
-        self._count_failure()
+        self._count_failure(is_silent)
         self.connect()
 
-    def _count_failure(self) -> None:
+    def _count_failure(self, is_silent: bool = False) -> None:
         if self.slot is not None:
-            self.listener.balancer.failed(self.slot)
+            self.listener.balancer.failed(self.slot, is_silent)
             self.tried = (*self.tried, self.slot)
             self.slot = None
 

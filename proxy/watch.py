@@ -8,21 +8,25 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 from control.api import meta
 from control.client import Client, Informer
 from protos.k8s.core_v1_pb2 import Endpoints, Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
+from proxy import routes
 from proxy.dataplane import DataPlane
+from proxy.dns.records import addresses_of_name
 from proxy.dns.turn import Turn
 from proxy.firsts import FirstConnections
+from proxy.ingress.plan import SERVICE as GATEWAY
 from proxy.ingress.plan import is_gateway
 from proxy.ingress.watch import IngressWatch
-from proxy.kerneltable import KernelTable
+from proxy.kerneltable import KernelTable, bridge_filtering
 from proxy.outside import Outside
 from proxy.policy.enforcer import Enforcer
-from proxy.services import backends_of, is_for_others, service_of
+from proxy.services import addresses_of, backends_of, is_for_others, service_of, without_silent
 from proxy.sites import Site, plan_here
 
 log = logging.getLogger(__name__)
@@ -39,7 +43,8 @@ class ServiceWatch:
 
     ``dns``: the address of the cluster DNS if this node serves it. Once its service has a selector and ready pods, they
     answer instead. ``outside`` leads clients from outside to the services that ask for their addresses. ``kernel``
-    balances the connections of this machine's pods.
+    balances the connections of this machine's pods. ``zone``: the domain of the cluster's names. With ``host_ports``,
+    ingresses also answer at the machine's own addresses.
     """
 
     def __init__(
@@ -52,7 +57,12 @@ class ServiceWatch:
         *,
         outside: Outside,
         kernel: KernelTable,
+        zone: str = "cluster.local",
+        host_ports: bool = False,
     ) -> None:
+        self._zone, self._has_host_ports = zone, host_ports
+        self.silent: Collection[str] = ()
+        self.host_addresses: list[str] = []
         self._plane = plane
         self._enforcer = enforcer
         self._outside = outside
@@ -93,6 +103,8 @@ class ServiceWatch:
             await policies_known.wait()
             await self._placed.wait()
             tasks.create_task(self._ingresses.run(), name="ingresses")
+            tasks.create_task(self._follow_sysctls(), name="sysctls")
+            self.renew_addresses()
             while True:
                 self._wake.clear()
                 if self._enforcer.refresh():
@@ -116,6 +128,27 @@ class ServiceWatch:
         if is_moved or self._sites != before:
             self._plan_all()
         self._placed.set()
+
+    def avoid(self, silent: Collection[str]) -> None:
+        """Set the names of the nodes, and the addresses of the machines, that do not answer."""
+        self.silent = silent
+        self._plan_all()
+
+    async def _follow_sysctls(self) -> None:
+        """Restore or follow the kernel's settings when somebody changes them, as ``sysctl --system`` does."""
+        while True:
+            await asyncio.sleep(routes.LOOK_S)
+            self._outside.keep_forwarding()
+            if bridge_filtering() == "0":
+                self.renew_policies()
+            if self._kernel.is_stale:
+                self._wake.set()
+
+    def renew_addresses(self) -> None:
+        """Look at the machine's own addresses again."""
+        if self._has_host_ports:
+            self.host_addresses = routes.own_addresses()
+            self._ingresses.wake()
 
     def _plan_all(self) -> None:
         self._dirty.update(meta.key(service) for service in self._services.list())
@@ -145,10 +178,14 @@ class ServiceWatch:
             if is_dns and service is not None:
                 await self.dns_turn.give(not _has_pods(service, slices, endpoints))
             is_ours = is_dns and self.dns_turn.is_ours
+            if key == GATEWAY:
+                self._plane.hold(_gateway_addresses(service))
             if service is not None and (is_ours or is_gateway(service) or is_for_others(service)):
                 service = None  # others serve it
             if service is not None:
                 listeners = plan_here(service, slices, endpoints, self._sites)
+            if self.silent:
+                listeners = [replace(each, backends=without_silent(each.backends, self.silent)) for each in listeners]
             self._outside.replace(key, service, slices, endpoints)
             self._plane.replace(key, self._kernel.replace(key, self._enforcer.close(key, listeners)))
             if count % TURN == 0:
@@ -168,6 +205,10 @@ class ServiceWatch:
         """The endpoints of a service that has no slices."""
         return self._endpoints.get(key)
 
+    def resolve(self, name: str) -> list[str]:
+        """See ``ingress.plan.Directory``."""
+        return addresses_of_name(name, self._zone, self)
+
     def has_namespace(self, namespace: str) -> bool:
         """Whether the namespace has any services."""
         return bool(self._services.by_index("namespace", namespace))
@@ -179,6 +220,13 @@ class ServiceWatch:
     def slices_at(self, address: str) -> list[EndpointSlice]:
         """The slices that have an endpoint with this address."""
         return self._slices.by_index("address", address)
+
+
+def _gateway_addresses(service: Service | None) -> set[str]:
+    """The addresses on which the HTTP server listens for the service of the ingresses."""
+    if service is None or not is_gateway(service):
+        return set()
+    return {address for port in service.spec.ports for address, _ in addresses_of(service, port)}
 
 
 def _has_pods(service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None) -> bool:

@@ -17,6 +17,8 @@ from proxy.services import service_of
 TTL_S = 5
 """How long clients may cache an answer, seconds. Short, because endpoints change."""
 SPECIFICATION = "1.1.0"
+ALIASES_MAX = 8
+"""How many ExternalName services in a row are followed. They may form a circle."""
 REVERSE = (".in-addr.arpa", ".ip6.arpa")
 
 
@@ -75,6 +77,19 @@ def resolve(name: str, kind: int, zone: str, directory: Directory) -> Answer | N
     return NO_NAME
 
 
+def addresses_of_name(name: str, zone: str, directory: Directory) -> list[str]:
+    """Return the IPv4 addresses of one of the cluster's names, or the external name that it stands for."""
+    for _ in range(ALIASES_MAX):
+        name = name.lower().rstrip(".")
+        answer = resolve(f"{name}.{zone}" if name.endswith(".svc") else name, QTYPE.A, zone, directory)
+        if answer is None:
+            return [name]
+        if not answer.alias:
+            return sorted(str(record.rdata) for record in answer.records)
+        name = answer.alias
+    return []
+
+
 def authority(zone: str) -> RR:
     """Return the zone's SOA record, which says how long clients may cache that a name does not exist."""
     times = (1, 7200, 1800, 86400, TTL_S)  # serial, refresh, retry, expire, negative answers
@@ -116,6 +131,8 @@ def _service(name: str, front: list[str], kind: int, service: Service, zone: str
     key = f"{service.metadata.namespace}/{service.metadata.name}"
     hosts = dict(_hosts(directory.slices(key)))
     match front:
+        case [] if _is_headless(service) and not hosts:
+            return NO_NAME
         case []:
             if kind == QTYPE.SRV:
                 return _ports(name, service, zone, directory.slices(key))

@@ -4,11 +4,12 @@ import asyncio
 import logging
 import random
 import struct
+from bisect import bisect_right
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
-from dnslib import OPCODE, QTYPE, RCODE, DNSError, DNSHeader, DNSQuestion, DNSRecord
+from dnslib import EDNS0, OPCODE, QTYPE, RCODE, DNSError, DNSHeader, DNSQuestion, DNSRecord
 
 from proxy.dns.records import NO_NAME, Answer, Directory, authority, resolve
 from proxy.dns.upstream import NoAnswer, Upstream
@@ -22,6 +23,7 @@ UDP_BYTES = 512
 UDP_BYTES_MAX = 1232
 """The largest response over UDP, whatever the client allows: no network fragments it (DNS flag day 2020)."""
 TCP_BYTES = 65535
+RECORD_BYTES_MIN = 12
 IDLE_S = 10.0
 RETRY_S = 5.0
 PENDING_MAX = 1000
@@ -89,25 +91,41 @@ class Resolver:
         reply = self._reply(query, found)
         further = DNSRecord(DNSHeader(id=random.getrandbits(16), rd=1), q=DNSQuestion(found.alias, query.q.qtype))
         inside = self.answer(further.pack(), tcp=True)
-        reply.add_answer(*DNSRecord.parse(inside or await self.upstream.ask(further.pack())).rr)
+        answer = DNSRecord.parse(inside or await self.upstream.ask(further.pack()))
+        if answer.header.tc:
+            answer = DNSRecord.parse(await self.upstream.ask(further.pack(), tcp=True))
+        reply.add_answer(*answer.rr)
         return reply
 
 
 def _packed(reply: DNSRecord, query: DNSRecord, tcp: bool) -> bytes:
-    """Encode a response. If it is too long for the client, truncate it, which tells the client to retry over TCP."""
-    said = next((record.edns_len for record in query.ar if record.rtype == QTYPE.OPT), UDP_BYTES)
-    room = TCP_BYTES if tcp else max(UDP_BYTES, min(said, UDP_BYTES_MAX))
+    """Encode a response. If it is too long for the client, keep the question and the answers that fit (RFC 2181, 9).
+
+    The flag TC then tells the client to ask again over TCP. Additional records are left out without it.
+    """
+    offer = next((record for record in query.ar if record.rtype == QTYPE.OPT), None)
+    room = TCP_BYTES if tcp else max(UDP_BYTES, min(offer.edns_len if offer else 0, UDP_BYTES_MAX))
+    options = [EDNS0(udp_len=UDP_BYTES_MAX)] if offer else []  # RFC 6891, 6.1.1
+    reply.add_ar(*options)
     message: bytes = reply.pack()
-    if len(message) > room:
-        message = reply.truncate().pack()
-    return message
+    if len(message) <= room:
+        return message
+    answers, reply.ar = reply.rr, options
+
+    def size(count: int) -> int:
+        reply.rr = answers[:count]
+        return len(reply.pack())
+
+    most = min(len(answers), room // RECORD_BYTES_MIN)
+    reply.rr = answers[: bisect_right(range(1, most + 1), room, key=size)]
+    reply.header.tc = int(len(reply.rr) < len(answers) and not tcp)
+    return bytes(reply.pack())
 
 
 def _failed(query: DNSRecord, code: int) -> bytes:
     reply = query.reply(ra=1, aa=0)
     reply.header.rcode = code
-    message: bytes = reply.pack()
-    return message
+    return _packed(reply, query, tcp=False)
 
 
 def _malformed(message: bytes) -> bytes:

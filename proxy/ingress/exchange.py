@@ -15,6 +15,7 @@ from proxy.ingress.gateway import Gateway
 from proxy.ingress.messages import Answer, Refusal, Request, value_of
 from proxy.ingress.routes import without_port
 from proxy.ingress.upstream import Address
+from proxy.tcp import UNANSWERED
 
 REPEATABLE = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))
 """Methods that may be sent again if a backend has closed its connection (RFC 9110, 9.2.2)."""
@@ -136,8 +137,8 @@ class Exchange:
     async def _connect(self, address: Address, slot: Slot) -> None:
         try:
             upstream = await self.client.gateway.pool.connect(address)
-        except OSError:  # TimeoutError is one
-            self._give_back(has_failed=True)
+        except OSError as err:  # TimeoutError is one
+            self._give_back(err)
             self._tried = (*self._tried, slot)
             self._choose()
         else:
@@ -254,10 +255,14 @@ class Exchange:
         if self.is_whole:
             self._done()
 
-    def _give_back(self, has_failed: bool = False) -> None:
+    def _give_back(self, failure: OSError | None = None) -> None:
         slot, self._slot = self._slot, None
-        if slot is not None and self._balancer is not None:
-            (self._balancer.failed if has_failed else self._balancer.closed)(slot)
+        if slot is None or self._balancer is None:
+            return
+        if failure is None:
+            self._balancer.closed(slot)
+        else:
+            self._balancer.failed(slot, isinstance(failure, TimeoutError) or failure.errno in UNANSWERED)
 
     # -- to the client -------------------------------------------------------------------------------------------
 

@@ -1,7 +1,7 @@
 """Derive the plan for the HTTP server from the cluster's objects. Pure."""
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Protocol
 
 from control.api import meta
@@ -10,7 +10,8 @@ from protos.k8s.core_v1_pb2 import Endpoints, Secret, Service, ServicePort
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from protos.k8s.networking_v1_pb2 import Ingress, IngressBackend, IngressClass
 from proxy.ingress.routes import is_host
-from proxy.services import addresses_of, affinity_of, backends_of, policy_of
+from proxy.services import addresses_of, affinity_of, backends_of, is_port, policy_of, without_silent
+from proxy.sockets import is_for_machine_only
 
 SERVICE = f"{NAMESPACE}/{NAME}"
 HTTPS = "https"
@@ -38,7 +39,18 @@ Plan = dict[str, Any]
 
 
 class Directory(Protocol):
-    """Looks up services by key."""
+    """Looks up services by key, and knows this machine."""
+
+    @property
+    def silent(self) -> Collection[str]:
+        """The nodes and addresses that do not answer."""
+
+    @property
+    def host_addresses(self) -> Sequence[str]:
+        """The addresses of this machine at which ingresses answer, too."""
+
+    def resolve(self, name: str) -> list[str]:
+        """The addresses of one of the cluster's names. Another name is returned as it is."""
 
     def service(self, key: str) -> Service | None:
         """A service."""
@@ -73,7 +85,10 @@ def plan(
         "listeners": [
             [address, number, port.name == HTTPS]
             for port in gateway.spec.ports
-            for address, number in addresses_of(gateway, port)
+            for address, number in (
+                *addresses_of(gateway, port),
+                *((own, port.port) for own in directory.host_addresses),
+            )
         ],
         "routes": routes,
         "default": next(iter(defaults), ""),
@@ -142,11 +157,17 @@ class _Targets:
     def _describe(self, key: str, wanted: Any, protocol: str) -> Plan:
         service = self._directory.service(key)
         port = _port(service, wanted) if service else None
+        if service is not None and service.spec.type == "ExternalName":
+            number = port.port if port is not None else wanted.number
+            hosts = self._directory.resolve(service.spec.externalName) if is_port(number) else []
+            backends = [[host, number] for host in hosts if not is_for_machine_only(host)]
+            return {"backends": backends, "policy": "", "affinity_s": 0, "protocol": protocol}
         if service is None or port is None:
             return {"backends": [], "policy": "", "affinity_s": 0}
         slices, endpoints = self._directory.slices(key), self._directory.endpoints(key)
+        pods = without_silent(backends_of(service, port, slices, endpoints), self._directory.silent)
         return {
-            "backends": [[each.address, each.port] for each in backends_of(service, port, slices, endpoints)],
+            "backends": [[each.address, each.port] for each in pods],
             "policy": policy_of(service).value,
             "affinity_s": affinity_of(service),
             "protocol": protocol or ("h2c" if port.appProtocol == H2C else ""),

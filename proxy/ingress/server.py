@@ -28,7 +28,8 @@ import uvloop
 from proxy.ingress.certificates import Certificates
 from proxy.ingress.client import ClientConnection
 from proxy.ingress.gateway import Gateway
-from proxy.sockets import descriptor_limit, let_in
+from proxy.sockets import descriptor_limit
+from proxy.tcp import BACKLOG, listen
 
 log = logging.getLogger("proxy.ingress")
 
@@ -39,7 +40,6 @@ RETRY_S = 1.0
 
 IDLE = 0.05
 """A smaller share of a processor is none."""
-BACKLOG = 4096
 LINE_BYTES_MAX = 64 << 20
 
 Address = tuple[str, int, bool]
@@ -52,6 +52,7 @@ class Listeners:
     def __init__(self, gateway: Gateway, certificates: Certificates) -> None:
         self._gateway, self._certificates = gateway, certificates
         self._open: dict[Address, asyncio.Server] = {}
+        self._refused: set[Address] = set()
 
     async def replace(self, wanted: set[Address], is_shared: bool = False) -> bool:
         """Listen on these addresses and no others. Returns False if some are in use; try again. ``is_shared``: other
@@ -65,17 +66,16 @@ class Listeners:
             try:
                 self._open[address] = await self._listen(*address, is_shared)
             except OSError as err:
-                log.warning("cannot listen", extra={"address": "{}:{}".format(*address), "cause": str(err)})
-        return wanted == self._open.keys()
+                if address not in self._refused:
+                    log.warning("cannot listen on %s:%d, trying again: %s", *address[:2], err.strerror)
+        self._refused = wanted - self._open.keys()
+        return not self._refused
 
     async def _listen(self, host: str, port: int, is_tls: bool, is_shared: bool) -> asyncio.Server:
         context, scheme = (self._certificates.context, b"https") if is_tls else (None, b"http")
         loop = asyncio.get_running_loop()
         made = lambda: ClientConnection(self._gateway, scheme)  # noqa: E731
-        server = await loop.create_server(made, host, port, ssl=context, backlog=BACKLOG, reuse_port=is_shared)
-        for sock in server.sockets:
-            let_in(sock)
-        return server
+        return await loop.create_server(made, sock=listen(host, port, is_shared), ssl=context, backlog=BACKLOG)
 
 
 class Load:
@@ -103,20 +103,24 @@ async def serve(channel: socket.socket) -> None:
     gateway.on_first = lambda address: writer.write(f"first {address}\n".encode())
     listeners = Listeners(gateway, certificates)
     sweeping = asyncio.create_task(gateway.sweep(Load(writer).tell))
-    line = await reader.readline()
-    while line:
-        plan = json.loads(line)
-        gateway.follow(plan)
-        certificates.update(plan["certificates"])
-        wanted = {(host, port, is_tls) for host, port, is_tls in plan["listeners"]}
-        is_complete = await listeners.replace(wanted, plan.get("shared", False))
+    wanted: set[Address] = set()
+    is_complete, is_shared = True, False
+    while True:
         try:
             async with asyncio.timeout(None if is_complete else RETRY_S):
                 line = await reader.readline()
+            if not line:
+                break
+            plan = json.loads(line)
+            gateway.follow(plan)
+            certificates.update(plan["certificates"])
+            wanted = {(host, port, is_tls) for host, port, is_tls in plan["listeners"]}
+            is_shared = plan.get("shared", False)
         except TimeoutError:
-            continue  # retry the same plan
+            pass  # retry the addresses that were in use
         except ConnectionResetError:  # the control process was killed before it read all that we said
             break
+        is_complete = await listeners.replace(wanted, is_shared)
     await listeners.replace(set())
     await gateway.drain(GRACE_S)
     sweeping.cancel()

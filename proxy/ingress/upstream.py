@@ -1,10 +1,13 @@
 """Connections to backends, which are kept for the next request, and what is said on them in HTTP/1.1."""
 
 import asyncio
+import socket
 import ssl
 from collections import defaultdict
 from collections.abc import Sequence
-from functools import cached_property
+from contextlib import suppress
+from functools import cached_property, partial
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
@@ -21,7 +24,7 @@ from proxy.ingress.messages import (
     request_head,
     value_of,
 )
-from proxy.sockets import keep_alive
+from proxy.sockets import is_for_machine_only, keep_alive
 
 if TYPE_CHECKING:
     from proxy.ingress.http2.upstream import Call, Shared
@@ -32,6 +35,7 @@ CONNECT_TIMEOUT_S = 5.0
 IDLE_MAX = 64
 """Idle connections kept per backend."""
 
+NO_CONTENT = 204
 HTTP2 = frozenset(("h2c", "h2"))
 TLS = frozenset(("https", "h2"))
 
@@ -176,13 +180,18 @@ class Upstream(asyncio.Protocol):
         exchange, status = self.exchange, self._parser.get_status_code()
         if exchange.is_answered or status == SWITCHING:  # see ``_read``
             return
+        announced = value_of(self._headers, b"content-length") or b"0"
+        is_chunked = value_of(self._headers, b"transfer-encoding") is not None
+        if status == NO_CONTENT:  # clients of HTTP/2 refuse it with a length
+            self._headers = [each for each in self._headers if each[2] not in (b"content-length", b"transfer-encoding")]
         answer = self._answer = Answer(status, self._reason, self._headers)
         if status < 200:
             return exchange.interim(answer)
         self._has_head = True
-        self._keeps_alive = self._parser.should_keep_alive()
         has_body = status not in WITHOUT_BODY and exchange.request.method != b"HEAD"
-        is_chunked = value_of(self._headers, b"transfer-encoding") is not None
+        # A careless backend sends a body that it announces, even if it must not. The next response would begin with it.
+        may_send_more = not has_body and (is_chunked or announced.strip() != b"0")
+        self._keeps_alive = self._parser.should_keep_alive() and not may_send_more
         self._ends_with_connection = has_body and not is_chunked and answer.length is None
         exchange.head(answer)
 
@@ -254,9 +263,24 @@ async def _open(address: Address, protocol: Any) -> Any:
     """Connect to a backend. Raises OSError, TimeoutError."""
     host, port, kind = address
     secure = _trusting_all("h2" if kind in HTTP2 else "http/1.1") if kind in TLS else None
+    name = host if secure else None
     async with asyncio.timeout(CONNECT_TIMEOUT_S):
-        _, made = await asyncio.get_running_loop().create_connection(protocol, host, port, ssl=secure)
-    return made
+        *others, last = await _resolve(host)
+        connect = partial(asyncio.get_running_loop().create_connection, protocol, ssl=secure, server_hostname=name)
+        for each in others:
+            with suppress(OSError):
+                return (await connect(each, port))[1]
+        return (await connect(last, port))[1]
+
+
+async def _resolve(host: str) -> list[str]:
+    """Return the addresses of a backend, which is a name for ExternalName services. Raises OSError."""
+    with suppress(ValueError):
+        return [str(ip_address(host))]
+    entries = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    if addresses := [str(entry[4][0]) for entry in entries if not is_for_machine_only(str(entry[4][0]))]:
+        return addresses
+    raise OSError(f"{host} has only addresses that are not for ingresses")
 
 
 def _trusting_all(protocol: str) -> ssl.SSLContext:

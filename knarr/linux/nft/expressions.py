@@ -8,6 +8,7 @@ from knarr.linux.netlink import (
 )
 from knarr.linux.nft.values import (
     CT_ESTABLISHED,
+    CT_INVALID,
     CT_NEW,
     CT_RELATED,
     CT_STATUS_DNAT,
@@ -93,9 +94,7 @@ def match_flags(mask: int, flags: int) -> list[bytes]:
 
 def match_closed_port() -> list[bytes]:
     """``ct state related icmp type destination-unreachable icmp code port-unreachable``"""
-    load = _expression("ct", attr(1, be32(R0)), attr(2, be32(0)))
-    related = [load, _mask(R0, struct.pack("=I", CT_RELATED)), _compare(R0, bytes(4), equal=False)]
-    return [*match_protocol(1), *related, _payload(2, 0, 2, R0), _compare(R0, bytes([3, 3]))]
+    return [*match_protocol(1), *_match_state(CT_RELATED), _payload(2, 0, 2, R0), _compare(R0, bytes([3, 3]))]
 
 
 def _match_status(bit: int) -> list[bytes]:
@@ -103,16 +102,24 @@ def _match_status(bit: int) -> list[bytes]:
     return [load, _mask(R0, struct.pack("=I", bit)), _compare(R0, bytes(4), equal=False)]
 
 
+def _match_state(bits: int) -> list[bytes]:
+    load = _expression("ct", attr(1, be32(R0)), attr(2, be32(0)))
+    return [load, _mask(R0, struct.pack("=I", bits)), _compare(R0, bytes(4), equal=False)]
+
+
 def match_underway() -> list[bytes]:
     """``ct state established,related``: not the first packet of its connection."""
-    load = _expression("ct", attr(1, be32(R0)), attr(2, be32(0)))
-    return [load, _mask(R0, struct.pack("=I", CT_ESTABLISHED | CT_RELATED)), _compare(R0, bytes(4), equal=False)]
+    return _match_state(CT_ESTABLISHED | CT_RELATED)
 
 
 def match_new() -> list[bytes]:
     """``ct state new``: nobody has answered yet."""
-    load = _expression("ct", attr(1, be32(R0)), attr(2, be32(0)))
-    return [load, _mask(R0, struct.pack("=I", CT_NEW)), _compare(R0, bytes(4), equal=False)]
+    return _match_state(CT_NEW)
+
+
+def match_invalid() -> list[bytes]:
+    """``ct state invalid``: the packet fits no connection, so the kernel does not translate its addresses."""
+    return _match_state(CT_INVALID)
 
 
 def match_mark(number: int, equal: bool = True) -> list[bytes]:

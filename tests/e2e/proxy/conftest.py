@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -51,6 +52,14 @@ class Namespace:
         """Run a program in the namespace; its output."""
         done = self.call(subprocess.run, command, check=True, capture_output=True, text=True)
         return str(done.stdout)
+
+    def connect_to(self, other: "Namespace", device: str, address: str) -> None:
+        """Lay a cable from our ``device`` to ``eth0`` of the other, which has ``address`` and is no host of pods."""
+        there = f"/proc/{os.getpid()}/task/{other.call(threading.get_native_id)}/ns/net"
+        self.run("ip", "link", "add", device, "up", "type", "veth", "peer", "name", "eth0", "netns", there)
+        other.run("ip", "route", "flush", "table", "local", PODS)
+        other.run("ip", "address", "add", address, "dev", "eth0")
+        other.run("ip", "link", "set", "eth0", "up")
 
     def new_socket(self) -> socket.socket:
         """A non-blocking TCP socket of the namespace."""

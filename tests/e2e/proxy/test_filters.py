@@ -1,10 +1,8 @@
 """Services behind the packet filters of others: a neighbour of the node asks for them."""
 
 import asyncio
-import os
 import shutil
 import socket
-import threading
 from collections.abc import Iterator
 from typing import Any
 
@@ -23,12 +21,8 @@ VIP, NODE, NEIGHBOUR = "10.96.0.10", "192.168.77.1", "192.168.77.2"
 def neighbour(ns: Any) -> Iterator[Any]:
     """A machine whose way to the services is the node."""
     other = type(ns)()
-    other.run("ip", "route", "flush", "table", "local", "10.244.0.0/24")
-    there = f"/proc/{os.getpid()}/task/{other.call(threading.get_native_id)}/ns/net"
-    ns.run("ip", "link", "add", "uplink0", "type", "veth", "peer", "name", "eth0", "netns", there)
-    for each, address, device in ((ns, NODE, "uplink0"), (other, NEIGHBOUR, "eth0")):
-        each.run("ip", "address", "add", f"{address}/24", "dev", device)
-        each.run("ip", "link", "set", device, "up")
+    ns.connect_to(other, "uplink0", f"{NEIGHBOUR}/24")
+    ns.run("ip", "address", "add", f"{NODE}/24", "dev", "uplink0")
     other.run("ip", "route", "add", "default", "via", NODE)
     yield other
     other.close()

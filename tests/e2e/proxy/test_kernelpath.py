@@ -1,8 +1,8 @@
 """Pods reach services through the kernel: what the called pod sees, and what nobody loses by it."""
 
 import asyncio
-import os
-import threading
+import socket
+import struct
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
@@ -31,13 +31,9 @@ def node(ns: Any) -> Iterator[Callable[[str], Any]]:
     def add(address: str) -> Any:
         pod = type(ns)()
         made.append(pod)
-        pod.run("ip", "route", "flush", "table", "local", "10.244.0.0/24")
-        there = f"/proc/{os.getpid()}/task/{pod.call(threading.get_native_id)}/ns/net"
         name = "pod" + address.rpartition(".")[2]
-        ns.run("ip", "link", "add", name, "master", "knarr0", "type", "veth", "peer", "name", "eth0", "netns", there)
-        ns.run("ip", "link", "set", name, "up")
-        pod.run("ip", "address", "add", f"{address}/24", "dev", "eth0")
-        pod.run("ip", "link", "set", "eth0", "up")
+        ns.connect_to(pod, name, f"{address}/24")
+        ns.run("ip", "link", "set", name, "master", "knarr0")
         pod.run("ip", "route", "add", "default", "via", "10.244.0.1")
         return pod
 
@@ -125,6 +121,36 @@ async def test_a_pod_that_refuses_costs_no_connection(
     ns.run("nft", f"add table t; {chain}; {lead}")
     with pytest.raises(ConnectionRefusedError):
         await stranger.connect(VIP, 80)
+
+
+@pytest.mark.parametrize("is_from_client", [False, True])
+async def test_a_segment_that_fits_no_connection_does_not_end_one(
+    is_from_client: bool, node: Any, serving: Start, start_proxy: Any, service: Any, slices: Any
+) -> None:
+    client, server = (node(f"10.244.0.{number}") for number in (2, 3))
+    await serving(server, "10.244.0.3")
+    await start_proxy(service(), slices("10.244.0.3"), flags=FLAGS)
+    reader, writer = await client.connect(VIP, 80)
+    await reader.read(99)
+    near = writer.get_extra_info("sockname")
+    source, target = (near, (VIP, 80)) if is_from_client else (("10.244.0.3", 8080), near)
+    for end in (client, server):
+        chain = "add chain t c { type filter hook input priority 0; }"
+        end.run("nft", f"add table t; {chain}; add rule t c tcp flags & rst == rst counter")
+    with (client if is_from_client else server).call(socket.socket, socket.AF_INET, socket.SOCK_RAW, 6) as raw:
+        raw.sendto(invalid_segment(source, target), (target[0], 0))
+    assert await client.ask(VIP, 80)  # a reset would have come by now
+    for end in (client, server):
+        assert "counter packets 0" in end.run("nft", "list", "table", "t")
+    writer.close()
+
+
+def invalid_segment(source: tuple[str, int], target: tuple[str, int]) -> bytes:
+    """A segment that the kernel's table of connections rejects, as kernels before 6.1 do with late ones."""
+    fin_without_ack = 1
+    segment = struct.pack("!HHIIBBH", source[1], target[1], 1, 1, 5 << 4, fin_without_ack, 1000)
+    summed = socket.inet_aton(source[0]) + socket.inet_aton(target[0]) + struct.pack("!HH", 6, 20) + segment
+    return segment + struct.pack("!HH", -int.from_bytes(summed) % 0xFFFF, 0)
 
 
 async def test_a_pod_that_is_silent_is_passed_over(

@@ -13,10 +13,11 @@ from claims import free_port
 from dnslib import DNSRecord
 from podservers import named
 
+from control.api.ingress import CONTROLLER
 from control.client import Client, errors
-from protos.k8s.core_v1_pb2 import Service
+from protos.k8s.core_v1_pb2 import Node, Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
-from protos.k8s.networking_v1_pb2 import NetworkPolicy
+from protos.k8s.networking_v1_pb2 import Ingress, IngressClass, NetworkPolicy
 
 pytestmark = pytest.mark.root
 
@@ -205,3 +206,82 @@ async def test_policies_that_the_kernel_refuses_are_tried_again(ns, start_proxy,
         return "chain forward" in ns.run("nft", "list", "ruleset")
 
     await eventually(is_kept)
+
+
+async def test_what_other_software_does_to_the_network_is_repaired(ns, start_proxy, apiserver, client, eventually):
+    """The node ``here`` has an address that the machine has lost."""
+    for number, name in enumerate(("here", "there"), 1):
+        node = await client.create(Node(metadata={"name": name}, spec={"podCIDR": f"10.1.{number}.0/24"}))
+        node.status.addresses.add(type="InternalIP", address=f"192.0.2.{number}")
+        await client.update_status(node)
+    await client.create(NetworkPolicy(metadata={"name": "deny", "namespace": "default"}, spec={"podSelector": {}}))
+    ns.run("sh", "-ec", "ip link add eth0 up type bridge; ip address add 192.0.2.77/24 dev eth0")
+    await start_proxy(flags=("--server", apiserver.address, "--node-name=here", "--pods-masqueraded-beyond=10.0.0.0/8"))
+    look = "ip route show proto 76; ip route show table local proto 75; nft list tables; "
+    look += "sysctl net.ipv4.ip_forward net.bridge.bridge-nf-call-iptables"
+    right = ("10.1.2.0/24 via 192.0.2.2", "local 10.96.0.0/16", "knarr_policy", "ip_forward = 1", "iptables = 1")
+
+    async def is_right():
+        state = ns.run("sh", "-ec", look)
+        return all(each in state for each in right) and "10.1.1.0" not in state
+
+    for damage in (
+        "true",
+        "ip link set eth0 down; ip link set eth0 up",
+        "ip address flush eth0; ip address add 192.0.2.78/24 dev eth0",
+        "ip route flush proto 76; ip route flush table local proto 75",
+        "nft flush ruleset",
+        "sysctl net.ipv4.ip_forward=0 net.bridge.bridge-nf-call-iptables=0",
+    ):
+        ns.run("sh", "-ec", damage)
+        async with asyncio.timeout(10):
+            await eventually(is_right)
+
+
+async def test_ingresses_answer_on_the_link_and_on_free_ports_of_the_machine(
+    ns, pods, start_proxy, apiserver, client, eventually
+):
+    async def page(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nweb")
+
+    def answers(address, path, expected):
+        async def check():
+            with contextlib.suppress(OSError):
+                reader, writer = await ns.connect(address, 80)
+                writer.write(f"GET {path} HTTP/1.0\r\n\r\n".encode())
+                with contextlib.closing(writer):
+                    return expected in await reader.read()
+            return False
+
+        return eventually(check)
+
+    await pods("10.244.0.2", page)
+    ns.run("sh", "-ec", "ip link add eth0 up type bridge; ip address add 192.0.2.1/24 dev eth0")
+    node = await client.create(Node(metadata={"name": "here"}))
+    node.status.addresses.add(type="InternalIP", address="192.0.2.1")
+    node.status.conditions.add(type="Ready", status="True")
+    await client.update_status(node)
+    await client.create(web_service())
+    await client.create(web_slice("10.244.0.2"))
+    spec = {"type": "LoadBalancer", "ports": [{"name": "http", "port": 80}]}
+    gateway = await client.create(Service(metadata={"name": "ingress", "namespace": "kube-system"}, spec=spec))
+    gateway.status.loadBalancer.ingress.add(ip="192.0.2.241")
+    await client.update_status(gateway)
+    await client.create(IngressClass(metadata={"name": "ours"}, spec={"controller": CONTROLLER}))
+    ingress = Ingress(metadata={"name": "web", "namespace": "default"}, spec={"ingressClassName": "ours"})
+    paths = ingress.spec.rules.add().ingressRuleValue.http.paths
+    for name, external in {"alias": "web.default.svc.cluster.local", "inward": "localhost"}.items():
+        spec = {"type": "ExternalName", "externalName": external}
+        await client.create(Service(metadata={"name": name, "namespace": "default"}, spec=spec))
+        paths.add(path=f"/{name}", pathType="Prefix", backend={"service": {"name": name, "port": {"number": 80}}})
+    await client.create(ingress)
+    with ns.listen("192.0.2.1", 80):  # another program was first
+        flags = ("--node-name=here", "--lan-cidr=192.0.2.240/28", "--ingress-host-ports")
+        await start_proxy(flags=("--server", apiserver.address, *flags))
+        await answers("192.0.2.241", "/alias", b"200 OK")
+        await answers("127.0.0.1", "/alias", b"200 OK")
+        await answers("127.0.0.1", "/inward", b"502 ")
+    await answers("192.0.2.1", "/alias", b"200 OK")
+    ns.run("ip", "address", "add", "198.51.100.1/24", "dev", "eth0")
+    await answers("198.51.100.1", "/alias", b"200 OK")

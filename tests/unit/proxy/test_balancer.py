@@ -215,6 +215,14 @@ def test_a_backend_that_is_silent_for_others_is_avoided():
     assert set(picks(balancer, 4)) == {POD_A, POD_B}
 
 
+def test_a_backend_that_did_not_answer_is_avoided_for_longer_than_one_that_refused():
+    balancer, clock = make(POD_A, POD_B)
+    slot = balancer.pick("c")
+    balancer.failed(slot, is_silent=True)
+    clock.now += 20
+    assert slot.backend not in picks(balancer, 4)
+
+
 def test_a_backend_that_the_kernel_sent_to_itself_gets_itself():
     balancer, _ = make()
     balancer.returns_selves = True

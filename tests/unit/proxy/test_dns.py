@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from dnslib import QTYPE, RCODE, DNSHeader, DNSLabel, DNSQuestion, DNSRecord
+from dnslib import EDNS0, QTYPE, RCODE, DNSHeader, DNSLabel, DNSQuestion, DNSRecord
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -17,7 +17,7 @@ from control.api.codec import from_json
 from protos.k8s.core_v1_pb2 import Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from proxy.dns import upstream
-from proxy.dns.records import resolve
+from proxy.dns.records import addresses_of_name, resolve
 from proxy.dns.server import UDP_BYTES, Resolver, serving
 from proxy.dns.turn import Turn
 from proxy.dns.upstream import Upstream
@@ -70,6 +70,7 @@ CLUSTER = Cluster(
         service("web", "10.96.0.7"),
         service("db"),
         service("empty"),
+        service("circle", "", type="ExternalName", externalName="circle.default.svc.cluster.local"),
         service("far", "", type="ExternalName", externalName="db.example.com."),
         service("alias", "", type="ExternalName", externalName="web.default.svc.cluster.local"),
     ],
@@ -99,7 +100,8 @@ def ask(name: str, kind: str = "A") -> list[str] | str | None:
         ("web.default.svc.cluster.local", "AAAA", []),
         ("web.other.svc.cluster.local", "A", "no such name"),
         ("db.default.svc.cluster.local", "A", ["10.244.0.5", "10.244.0.6"]),
-        ("empty.default.svc.cluster.local", "A", []),
+        ("empty.default.svc.cluster.local", "A", "no such name"),
+        ("db.default.svc.cluster.local", "AAAA", []),
         ("db-0.db.default.svc.cluster.local", "A", ["10.244.0.5"]),
         ("10-244-0-6.db.default.svc.cluster.local", "A", ["10.244.0.6"]),
         ("db-2.db.default.svc.cluster.local", "A", "no such name"),
@@ -132,6 +134,20 @@ def ask(name: str, kind: str = "A") -> list[str] | str | None:
 )
 def test_what_names_mean(name: str, kind: str, answer: Any) -> None:
     assert ask(name, kind) == answer
+
+
+@pytest.mark.parametrize(
+    ("name", "addresses"),
+    [
+        ("alias.default.svc.cluster.local.", ["10.96.0.7"]),
+        ("db-0.db.default.svc", ["10.244.0.5"]),
+        ("far.default.svc.cluster.local", ["db.example.com"]),
+        ("circle.default.svc.cluster.local", []),
+        ("none.default.svc.cluster.local", []),
+    ],
+)
+def test_external_names_are_followed_as_far_as_the_cluster_knows(name: str, addresses: list[str]) -> None:
+    assert addresses_of_name(name, ZONE, CLUSTER) == addresses
 
 
 def in_pods(labels: list[bytes]) -> bytes:
@@ -201,6 +217,29 @@ async def test_what_is_too_long_for_udp_comes_over_tcp() -> None:
         short = await query(port, "big.default.svc.cluster.local")
         assert short.header.tc and len(short.pack()) <= UDP_BYTES
         assert len((await query(port, "big.default.svc.cluster.local", tcp=True)).rr) == 200
+
+
+@pytest.mark.parametrize(
+    ("name", "kind", "pods", "offered", "answers", "is_cut"),
+    [
+        ("big", "A", 30, 0, 29, True),
+        ("big", "A", 30, 4096, 30, False),
+        ("big", "A", 200, 4096, 73, True),
+        ("_http._tcp.big", "SRV", 6, 0, 6, False),  # only the addresses of the targets are left out
+    ],
+)
+def test_a_long_response_has_the_question_and_the_answers_that_fit(
+    name: str, kind: str, pods: int, offered: int, answers: int, is_cut: bool
+) -> None:
+    ends = ({"addresses": [f"10.244.1.{n}"], "hostname": f"mongo-{n}"} for n in range(pods))
+    resolver = Resolver(ZONE, Cluster([service("big")], [slice_of("big", *ends)]), Upstream(Path("/none")))
+    question = DNSRecord.question(f"{name}.default.svc.{ZONE}", kind)
+    question.add_ar(*[EDNS0(udp_len=offered)] * bool(offered))
+    message = resolver.answer(question.pack()) or b""
+    reply = DNSRecord.parse(message)
+    assert (reply.questions, len(reply.rr), reply.header.tc) == (question.questions, answers, is_cut)
+    assert [record.rtype for record in reply.ar] == [QTYPE.OPT] * bool(offered)
+    assert len(message) <= (1232 if offered else 512)
 
 
 async def test_a_silent_or_odd_client_harms_nobody(servers: int) -> None:

@@ -2,7 +2,9 @@
 
 import socket
 
-from proxy.neighbours import HEAD, SILENCE_S, Hearsay, decode, encode
+import pytest
+
+from proxy.neighbours import HEAD, SILENCE_S, Hearsay, View, decode, encode
 
 A, B, C = "192.0.2.1", "192.0.2.2", "192.0.2.3"
 LATER = SILENCE_S + 1
@@ -10,25 +12,51 @@ LATER = SILENCE_S + 1
 
 def test_a_machine_is_lost_when_nobody_hears_it_any_more() -> None:
     a = Hearsay()
-    assert a.lost(A, 0) == frozenset(), "nobody else has ever spoken"
+    assert a.view(A, 0).lost == frozenset(), "nobody else has ever spoken"
     a.hear(B, [A, C], 0)
     a.hear(C, [A, B], 0)
-    assert a.lost(A, SILENCE_S) == frozenset()
+    assert a.view(A, SILENCE_S).lost == frozenset()
     a.hear(B, [A, C], LATER)
-    assert a.lost(A, LATER) == frozenset(), "another one hears it still"
+    assert a.view(A, LATER).lost == frozenset(), "another one hears it still"
     a.hear(B, [A], LATER)
-    assert a.lost(A, LATER) == {C}
-    assert a.lost(A, 3 * LATER) == {B, C}, "alone: all others are lost, not this one"
+    assert a.view(A, LATER).lost == {C}
+    assert a.view(A, 3 * LATER).lost == {B, C}, "alone: all others are lost, not this one"
     a.hear(C, [A], 3 * LATER)
-    assert a.lost(A, 3 * LATER) == {B}
+    assert a.view(A, 3 * LATER).lost == {B}
 
 
-def test_a_machine_that_only_hears_is_the_lost_one() -> None:
-    a, b = Hearsay(), Hearsay()
-    a.hear(B, [A], 0)
-    b.hear(A, [B], 0)
-    b.hear(A, [], LATER)  # what b says does not arrive any more
-    assert a.lost(A, LATER) == {B} and b.lost(B, LATER) == {B}
+def test_a_machine_that_others_do_not_hear_is_the_lost_one() -> None:
+    b = Hearsay()
+    b.hear(A, [C], 0)
+    b.hear(C, [A], 0)
+    assert b.view(B, 0).lost == {B}
+
+
+def test_a_machine_that_hears_nobody_is_lost_and_soon_silent() -> None:
+    b = Hearsay()
+    b.hear(A, [], 0)
+    assert b.view(B, 0) == View(lost=frozenset({A}), deaf=frozenset({A})), "it may just have started"
+    for now in (1, 2):
+        b.hear(A, [], now)
+    assert b.view(B, 2).silent == {A}
+    b.hear(A, [B], 3)
+    assert b.view(B, 3) == View()
+
+
+@pytest.mark.parametrize(("last_word_of_c", "is_cut_off"), [(100.5, True), (50, False)])
+def test_a_machine_is_cut_off_if_all_others_fall_silent_at_once(last_word_of_c: float, is_cut_off: bool) -> None:
+    a = Hearsay()
+    a.hear(B, [A], 100)
+    a.hear(C, [A], last_word_of_c)
+    view = a.view(A, 101 + LATER)
+    assert (view.silent, view.is_cut_off) == ({B, C}, is_cut_off)
+
+
+def test_a_machine_that_left_or_never_spoke_is_not_silent() -> None:
+    a = Hearsay()
+    a.slept(0)
+    a.leave(B)
+    assert a.view(A, LATER, [B, C]) == View(lost=frozenset({B, C})), "their pods may answer all the same"
 
 
 def test_who_leaves_is_lost_at_once_and_who_slept_blames_nobody() -> None:
@@ -36,21 +64,21 @@ def test_who_leaves_is_lost_at_once_and_who_slept_blames_nobody() -> None:
     a.hear(B, [A], 0)
     a.hear(C, [A], 0)
     a.leave(C)
-    assert a.lost(A, 0) == {C}
+    assert a.view(A, 0).lost == {C}
     a.slept(100)
-    assert a.lost(A, 100) == {C}
+    assert a.view(A, 100).lost == {C}
 
 
 def test_a_machine_that_was_never_heard_is_lost_once_it_had_time_to_speak() -> None:
     a = Hearsay()
-    assert a.lost(A, LATER, [A, B]) == frozenset(), "a does not listen yet"
+    assert a.view(A, LATER, [A, B]).lost == frozenset(), "a does not listen yet"
     a.slept(0)
-    assert a.lost(A, SILENCE_S, [A, B]) == frozenset()
-    assert a.lost(A, LATER, [A, B]) == {B}, "alone: others may be lost, not this one"
+    assert a.view(A, SILENCE_S, [A, B]).lost == frozenset()
+    assert a.view(A, LATER, [A, B]).lost == {B}, "alone: others may be lost, not this one"
     a.hear(B, [A], LATER)
-    assert a.lost(A, LATER, [A, B, C]) == {C}
+    assert a.view(A, LATER, [A, B, C]).lost == {C}
     a.hear(B, [A, C], LATER)
-    assert a.lost(A, LATER, [A, B, C]) == frozenset(), "another one hears it"
+    assert a.view(A, LATER, [A, B, C]).lost == frozenset(), "another one hears it"
 
 
 def test_messages_survive_the_link() -> None:

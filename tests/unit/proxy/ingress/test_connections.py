@@ -93,6 +93,21 @@ async def test_a_head_cannot_take_away_where_its_body_ends() -> None:
     assert b"Content-Length: 2\r\n" in asked[0] and b"Host: a.test\r\n" in asked[0]
 
 
+@pytest.mark.parametrize(("method", "status"), [(b"GET", 204), (b"GET", 304), (b"HEAD", 200)])
+async def test_a_body_that_must_not_be_sent_reaches_no_other_client(method: bytes, status: int) -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if b"/none" in await reader.readuntil(b"\r\n\r\n"):
+            writer.write(b"HTTP/1.1 %d None\r\nContent-Length: 5\r\n\r\n" % status)
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"body\n")  # as late as it can be
+        writer.write(OK)
+
+    async with site(respond) as at:
+        first = await at.talk(LAST_GET.replace(b"GET /", method + b" /none"))
+        assert first.startswith(b"HTTP/1.1 %d" % status) and (b"Content-Length" in first) == (status != 204)
+        assert (await at.talk(LAST_GET)).endswith(b"ok")
+
+
 async def test_a_response_says_once_how_its_body_ends() -> None:
     chunked = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"
     counted = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: content-length\r\n\r\nok"

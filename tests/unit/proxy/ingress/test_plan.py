@@ -2,6 +2,8 @@
 
 from typing import Any
 
+import pytest
+
 from control.api.codec import from_json
 from control.api.ingress import CONTROLLER
 from proxy.ingress.plan import plan
@@ -30,6 +32,9 @@ def rule(host: str, name: str, port: Any, path_type: str = "Prefix") -> dict[str
 class Directory:
     """Two services, and the gateway's."""
 
+    silent: tuple[str, ...] = ()
+    host_addresses: tuple[str, ...] = ()
+
     def __init__(self) -> None:
         ports = [{"name": "http", "port": 80, "targetPort": 8080}]
         gate = [{"name": "http", "port": 80}, {"name": "https", "port": 443, "nodePort": 30443}]
@@ -48,6 +53,9 @@ class Directory:
         ports = [{"name": "http", "port": 8080}]
         slice_ = make("EndpointSlice", "web", "discovery.k8s.io/v1", addressType="IPv4", endpoints=found, ports=ports)
         return [slice_] if key == "default/web" else []
+
+    def resolve(self, name: str) -> list[str]:
+        return [name]
 
     def endpoints(self, key: str) -> Any:
         return None
@@ -154,3 +162,23 @@ def test_nothing_is_served_without_ingresses_or_when_somebody_else_is_the_gatewa
     assert plan([ingress("x", ingressClassName="theirs")], CLASSES, {}, directory) == {}
     directory.services["kube-system/ingress"].spec.selector["app"] = "nginx"
     assert plan([ingress("x")], CLASSES, {}, directory) == {}
+
+
+@pytest.mark.parametrize(
+    ("external", "backends"), [("shop.example", [["shop.example", 81]]), ("127.0.0.1", []), ("169.254.0.7", [])]
+)
+def test_an_external_name_is_a_backend_unless_it_is_for_the_machine_only(external: str, backends: Any) -> None:
+    directory = Directory()
+    directory.services["default/far"] = make("Service", "far", spec={"type": "ExternalName", "externalName": external})
+    planned = plan([ingress("one", rules=[rule("a.test", "far", 81)])], CLASSES, {}, directory)
+    assert planned["targets"]["default/far:81"]["backends"] == backends
+
+
+def test_pods_of_a_silent_machine_get_no_requests_while_others_are_left() -> None:
+    directory = Directory()
+    pods = directory.slices("default/web")
+    pods[0].endpoints.add(addresses=["10.244.1.2"], nodeName="b")
+    directory.slices = lambda key: pods  # type: ignore[method-assign]
+    for directory.silent, left in ((("b",), 1), (("b", "10.244.0.2"), 2)):
+        planned = plan([ingress("one", rules=[rule("a.test", "web", 80)])], CLASSES, {}, directory)
+        assert planned["targets"]["default/web:80"]["backends"] == [["10.244.0.2", 8080], ["10.244.1.2", 8080]][:left]
