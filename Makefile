@@ -9,7 +9,7 @@ PROTOS := $(wildcard protos/*/*.proto)
 # Where this is set, every process that is started here would compile its modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo check test test-versions judges test-guest test-machine test-kernels test-upgrade test-browser lint bench sim differential differential-cri chaos chaos-cri soak soak-machines protos clean
+.PHONY: help demo check test test-versions judges test-guest test-machine test-kernels test-upgrade test-browser test-why lint bench sim differential differential-cri chaos chaos-cri soak soak-machines protos clean
 
 help:
 	@echo 'make demo          install everything and run the demo (root)'
@@ -22,6 +22,7 @@ help:
 	@echo 'make test-kernels  let a virtual machine with another kernel join a cluster, and others encrypt (root)'
 	@echo 'make test-upgrade  upgrade three machines from the commit OLD=HEAD~1 under load (root)'
 	@echo 'make test-browser  test the page of ctl ui in Chromium, and install it if it is missing (root)'
+	@echo 'make test-why      break a cluster in many ways, and check what ctl why says and suggests (root)'
 	@echo 'make sim           simulate Raft clusters, SEEDS=1000 from FROM=0'
 	@echo 'make differential  compare the store with etcd by random requests, SEEDS=1000 times'
 	@echo 'make differential-cri  the same for the node runtime and containerd (root)'
@@ -92,6 +93,10 @@ test-kernels: $(VENV)/tests judges
 test-browser: $(VENV)/tests
 	command -v chromium >/dev/null || { apt-get update -qq && apt-get install -y -qq --no-install-recommends chromium >/dev/null; }
 	$(BIN)/python -m pytest -v tests/e2e/cluster/test_page.py
+
+# Each answer has to name the cause in its first line, and its first step is run. The steps wait for back-offs: minutes.
+test-why: $(VENV)/tests
+	KNARR_TEST_WHY=1 $(BIN)/python -m pytest -s tests/e2e/cluster/test_why.py
 
 # Each seed decides one cluster's life; a failing one replays exactly.
 SEEDS ?= 1000

@@ -1,26 +1,29 @@
 """Explains the objects of clusters whose API server cannot: those of any other Kubernetes cluster.
 
 The functions of ``control.insight`` do the work, with the objects that the user may list. What they cannot know there
-is the past: why an object is gone, and in which situation the scheduler chose a node.
+is why an object is gone, in which situation the scheduler chose a node, and the sockets and callers of pods.
 """
 
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any
 
 from control.api.kind import Kind
 from control.api.kinds import KNOWN, by_kind
 from control.client import Client, errors
+from control.insight.overview import overview
 from control.insight.tree import tree as grow
 from control.insight.why import why as explain
-from control.insight.world import World
+from control.insight.world import World, log_lines, log_request
 from knarr.rpc.calls import finish
 from protos.knarr import insight_pb2 as pb
 
 PAGE = 500
 AT_ONCE = 8
 """How many kinds are listed at the same time."""
+LOGS_MAX = 50
 WITHOUT_OWNER = ("Event", "Lease", "Endpoints")
 LEADING = ("Service", "Ingress")
 """The kinds whose tree shows the way of a request, not what they own."""
@@ -48,10 +51,22 @@ def _may_be_owned(kind: Kind, namespace: str) -> bool:
 
 
 async def why(client: Client, wanted: pb.ObjectRef) -> pb.WhyResponse:
-    """Why an object is as it is. ``client`` blocks. Raises ApiError."""
-    obj = await client.get(by_kind(wanted.api_version, wanted.kind).message, wanted.name, wanted.namespace)
+    """Why an object is as it is; without a name, all problems. ``client`` blocks. Raises ApiError."""
     world = World(lambda kind, namespace: _read(client, kind, namespace), time.time())
-    return explain(obj, world, None, (kind.resource for kind in KNOWN.stored() if kind.namespaced))
+    kind = by_kind(wanted.api_version, wanted.kind) if wanted.kind else None
+    obj = await client.get(kind.message, wanted.name, wanted.namespace) if kind and wanted.name else None
+
+    def explained() -> pb.WhyResponse:
+        if obj is None:
+            return overview(world, wanted.namespace, kind.resource if kind else "")
+        return explain(obj, world, None, [each.resource for each in KNOWN.stored() if each.namespaced])
+
+    explained()
+    for question in [each for each in world.questions if each.topic.endswith("log")][:LOGS_MAX]:
+        with suppress(errors.ApiError):
+            chunks = [chunk.data async for chunk in client.log(log_request(question))]
+            world.answers[question] = log_lines(b"".join(chunks))
+    return explained()
 
 
 async def tree(client: Client, wanted: pb.ObjectRef) -> pb.TreeResponse:

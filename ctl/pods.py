@@ -1,17 +1,37 @@
 """Finds the pod and the container that a user names (``x``, ``pod/x``, ``rc/kubia``, ``svc/web``)."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 from control.api.selectors import selector_of
-from control.client import Client
+from control.client import Client, errors
 from ctl import cli
 from ctl.errors import CtlError
-from ctl.resources import named, one_object
+from ctl.resources import by_name, full_name, one_object
 from ctl.verbs.get import list_all
 from protos.k8s import core_v1_pb2 as core
 
 DEFAULT_CONTAINER = "kubectl.kubernetes.io/default-container"
+WORKLOADS = ("deployments", "statefulsets", "daemonsets", "replicationcontrollers", "jobs")
+
+
+async def object_named(client: Client, word: str, namespace: str, others: Sequence[str] = WORKLOADS) -> Any:
+    """The object that ``TYPE/NAME`` names. A name alone means the pod or, if there is none, the first object of the
+    kinds ``others``; that choice is printed on stderr.
+
+    Raises NotFound.
+    """
+    kind, name = one_object([word], default="pods")
+    try:
+        return await client.get(kind.message, name, namespace=namespace)
+    except errors.NotFound:
+        for other in map(by_name, others if "/" not in word else ()):
+            with suppress(errors.NotFound, errors.Forbidden):
+                obj = await client.get(other.message, name, namespace=namespace if other.namespaced else "")
+                cli.echo(f"No pod is named {name}: using {other.singular}/{name}", err=True)
+                return obj
+        raise
 
 
 async def pod_named(client: Client, word: str, namespace: str, announce: bool = False) -> core.Pod:
@@ -20,13 +40,12 @@ async def pod_named(client: Client, word: str, namespace: str, announce: bool = 
 
     Raises NotFound, and CtlError if the object selects no pod.
     """
-    kind, name = one_object([word], default="pods")
-    obj = await client.get(kind.message, name, namespace=namespace)
+    obj = await object_named(client, word, namespace)
     if isinstance(obj, core.Pod):
         return obj
     pods = await pods_of(client, obj)
     if not pods:
-        raise CtlError(f"{named(kind, name)} has no pods")
+        raise CtlError(f"{full_name(obj)} has no pods")
     chosen = min(pods, key=_usefulness)
     if announce and len(pods) > 1:
         cli.echo(f"Found {len(pods)} pods, using pod/{chosen.metadata.name}", err=True)

@@ -106,6 +106,8 @@ def _with_hint(err: UsageError, command: Any, path: Sequence[str]) -> UsageError
     """The error with the command for help, and the exit code of ``command``."""
     if isinstance(err, UnknownOption) and (hint := _instead(path, err.name)):
         err = UnknownOption(err.name, hint)
+    if path == ["run"] and str(err).startswith(("Missing option '--image'", "No such option")):
+        err = UsageError(f"{err}\nTo run an image as 'docker run' does, use 'ctl container run'")
     flag = "--help" if "-h" in _names(command.parameters) else "-h"
     hinted = UsageError(f"{err}\nSee '{' '.join(['ctl', *path])} {flag}' for help and examples")
     hinted.code = getattr(command, "usage_code", 1)

@@ -5,6 +5,8 @@ from typing import Any
 from control.api.kinds import by_message
 from protos.k8s import core_v1_pb2 as core
 
+REFUSED = "ConnectionRefused"
+"""The reason of the event with which a proxy reports that no pod of a service took a connection."""
 FIRST_CONNECTION = "FirstConnection"
 """A proxy has made the first connection to a pod; ``eventTime`` is when. ``ctl trace`` shows it."""
 SCHEDULED = "Scheduled"

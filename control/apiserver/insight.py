@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from control.api import errors
 from control.api.kind import Kind
-from control.api.kinds import UnknownKind
+from control.api.kinds import UnknownKind, stored_kind
 from control.apiserver import history
 from control.apiserver.authorization import Attributes, authorize, is_allowed
 from control.apiserver.identity import AUTHENTICATED, User
@@ -45,19 +45,39 @@ async def why(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyR
     if request.verb:
         return _access(registry, user, request)
     from control.apiserver import view
+    from control.apiserver.observing import observed
     from control.insight.gone import why_gone
     from control.insight.why import why as explain
 
+    namespace, name = request.object.namespace, request.object.name
+    if not name:
+        return await _problems(registry, user, request.object)
     kind = _readable(registry, user, request.object)
     await registry.feed.reach(await registry.revision(), FRESH_S)
-    world, namespace, name = view.present(registry, user), request.object.namespace, request.object.name
     try:
         obj = await registry.get(kind, namespace, name)
     except errors.NotFound:
         past = await history.history(registry, kind, pb.HistoryRequest(object=request.object, with_objects=True))
-        return why_gone(kind.message.FromString(past.versions[0].content.value), past.versions, world)
+        last = kind.message.FromString(past.versions[0].content.value)
+        return why_gone(last, past.versions, view.present(registry, user))
     then = await _when_placed(registry, user, obj) if kind.native == "Pod" and obj.spec.nodeName else None
-    return explain(obj, world, then, (each.resource for each in registry.feed.kinds.stored() if each.namespaced))
+    namespaced = [each.resource for each in registry.feed.kinds.stored() if each.namespaced]
+    return await observed(registry, user, lambda world: explain(obj, world, then, namespaced))
+
+
+async def _problems(registry: Registry, user: User, wanted: pb.ObjectRef) -> pb.WhyResponse:
+    """All problems of a namespace, for those who may list its pods; or all of one kind."""
+    from control.apiserver.observing import observed
+    from control.apiserver.pods import PODS
+    from control.insight.overview import overview
+
+    kind = _kind(registry, wanted) if wanted.kind else PODS
+    namespace, plural = wanted.namespace if kind.namespaced else "", kind.resource if wanted.kind else ""
+    authorize(user, Attributes.of("list", kind, namespace), registry.feed)
+    if stored_kind(kind) not in registry.feed.kinds.stored():
+        raise errors.BadRequest(f"{kind.resource} are not stored, so they have no problems to list")
+    await registry.feed.reach(await registry.revision(), FRESH_S)
+    return await observed(registry, user, lambda world: overview(world, namespace, plural))
 
 
 async def _when_placed(registry: Registry, user: User, pod: Any) -> "World | None":

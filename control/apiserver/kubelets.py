@@ -89,17 +89,18 @@ class GrpcKubelet:
 
     async def stats(self, timeout_s: float) -> pb.StatsResponse:
         """See Kubelet."""
-        try:
-            answer: pb.StatsResponse = await self.stub.Stats(pb.StatsRequest(), timeout=timeout_s)
-            return answer
-        except grpc.aio.AioRpcError as err:
-            raise _failure(err) from err
+        answer: pb.StatsResponse = await self.call("Stats", pb.StatsRequest(), timeout_s)
+        return answer
 
     async def spans(self, uid: str, timeout_s: float) -> Sequence[Span]:
         """See Kubelet."""
+        answer: pb.SpansResponse = await self.call("Spans", pb.SpansRequest(uid=uid), timeout_s)
+        return answer.spans
+
+    async def call(self, rpc: str, request: Any, timeout_s: float | None = None) -> Any:
+        """The answer of an rpc of node.proto that has no streams. Raises ApiError."""
         try:
-            answer: pb.SpansResponse = await self.stub.Spans(pb.SpansRequest(uid=uid), timeout=timeout_s)
-            return answer.spans
+            return await getattr(self.stub, rpc)(request, timeout=timeout_s)
         except grpc.aio.AioRpcError as err:
             raise _failure(err) from err
 

@@ -272,7 +272,7 @@ async def serve_options(options: Options, ready: asyncio.Event | None = None) ->
     async with apiserver(options) as registry:
         relay = NodeRelay(registry, options.kubelet_tls)
         registry.measure = Usage(registry.feed, relay).objects
-        registry.spans = relay.spans
+        registry.spans, registry.kubelet_of = relay.spans, relay.kubelet_of
 
         async def describe(text: Text) -> None:
             registry.auditor.requests.write(text)

@@ -3,7 +3,7 @@
 import asyncio
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from control.api import errors, meta, times
 from control.api.kind import Kind
@@ -18,6 +18,12 @@ from control.apiserver.writing import NOW, WRITE_TRIES, DeleteOptions, WriteOpti
 from knarr.offload import compute
 from protos.k8s.autoscaling_v1_pb2 import Scale
 
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from control.apiserver.kubelets import Kubelet
+    from protos.k8s.core_v1_pb2 import Node
+
 DELETIONS_AT_ONCE = 16
 """How many objects of a collection are deleted at once: the store writes them to its disk together."""
 _SCALE = replace(by_kind("apps/v1", "Deployment"), group="autoscaling", version="v1", kind="Scale", plural="scales")
@@ -25,6 +31,9 @@ _SCALE = replace(by_kind("apps/v1", "Deployment"), group="autoscaling", version=
 
 class Registry(Writer):
     """Every verb on every kind, over one store and its watch caches."""
+
+    kubelet_of: "Callable[[Node], Kubelet] | None" = None
+    """Returns the kubelet of a node. ``main.py`` sets it."""
 
     async def update(
         self,

@@ -8,7 +8,7 @@ from control.api import errors
 from control.api.kind import Kind
 from control.api.kinds import by_name
 from control.apiserver.authorization import Attributes, is_allowed
-from control.apiserver.identity import User
+from control.apiserver.identity import AUTHENTICATED, User
 from control.apiserver.reading import select
 from control.apiserver.registry import Registry
 from control.apiserver.storage import prefix_of
@@ -22,15 +22,23 @@ def _sees(registry: Registry, user: User, kind: Kind, namespace: str) -> bool:
     return is_allowed(user, Attributes.of("list", kind, namespace), registry.feed)
 
 
-def present(registry: Registry, user: User) -> World:
-    """The cluster as it is."""
+def present(registry: Registry, user: User | None) -> World:
+    """The cluster as it is. Without a user it has every object, which no answer may show."""
 
     def read(kind: Kind, namespace: str) -> Sequence[Any] | None:
-        if not _sees(registry, user, kind, namespace):
+        if user is not None and not _sees(registry, user, kind, namespace):
             return None
         return [entry.obj for entry in registry.feed.cache(kind).items(prefix_of(kind, namespace))]
 
-    return World(read, time.time(), registry.feed.kinds)
+    def allows(account: str, verb: str, group: str, resource: str, namespace: str) -> bool:
+        """Only those who may ask for the rights of others learn that a service account has one."""
+        review = Attributes("create", "subjectaccessreviews", "authorization.k8s.io", "")
+        groups = (AUTHENTICATED, "system:serviceaccounts", f"system:serviceaccounts:{account.split(':')[2]}")
+        if user is not None and not is_allowed(user, review, registry.feed):
+            return False
+        return is_allowed(User(account, groups), Attributes(verb, resource, group, namespace), registry.feed)
+
+    return World(read, time.time(), registry.feed.kinds, allows)
 
 
 async def past(registry: Registry, user: User, revision: int, then: float) -> World | None:

@@ -44,7 +44,10 @@ class ReplicationBase(PodOwner):
         if failure is not None and not isinstance(failure, errors.Conflict | errors.Unavailable):
             less = counts is not None and counts.replicas < wanted(owner)
             reason = "FailedCreate" if less else "FailedDelete"
-            meta.set_condition(status.conditions, "ReplicaFailure", "True", reason, failure.message)
+            # The first message stays. Each has another pod's name, and a new status would start the next try at once.
+            known = meta.find_condition(status.conditions, "ReplicaFailure")
+            if known is None or known.reason != reason or owner.status.observedGeneration != status.observedGeneration:
+                meta.set_condition(status.conditions, "ReplicaFailure", "True", reason, failure.message)
         elif failure is None:
             kept = [condition for condition in status.conditions if condition.type != "ReplicaFailure"]
             del status.conditions[:]

@@ -6,6 +6,7 @@ from typing import Any
 
 from control.api import claims, meta
 from control.controllers.claims import plan
+from control.insight import remedies
 from control.insight.words import ago, answer, because, count, kind_name, listed, named, sentence, within
 from control.insight.world import World
 from protos.k8s import core_v1_pb2 as core
@@ -19,7 +20,7 @@ BAD_IF_TRUE = ("Pressure", "Unavailable", "Failure", "Failed", "Remaining")
 
 def why_claim(claim: core.PersistentVolumeClaim, world: World) -> pb.WhyResponse:
     """Explain a claim with the plan of its controller."""
-    name, flag = f"Claim {claim.metadata.name}", within(claim)
+    name = f"Claim {claim.metadata.name}"
     if claims.is_bound(claim) and claim.status.phase == "Bound":
         return answer(claim, f"{name} is bound to volume {claim.spec.volumeName}.", is_problem=False)
     volumes = list(world.list("persistentvolumes"))
@@ -34,10 +35,12 @@ def why_claim(claim: core.PersistentVolumeClaim, world: World) -> pb.WhyResponse
         if not users:
             text = f"{name} is not bound yet, because no pod uses it: its storage class waits for the first one."
             return answer(claim, text, is_problem=False)
-        steps = [(f"ctl why {named(users[0])}{flag}", "see why this pod has no node")]
-        return answer(claim, f"{name} waits until {named(users[0])} has a node.", steps=steps)
+        return answer(claim, f"{name} waits until {named(users[0])} has a node.", cause=users[0])
     steps = [("ctl get storageclasses", "see the classes; the default one makes volumes by itself")]
-    return answer(claim, f"{name} is not bound: {sentence(found.message)}", misfits[:5], steps)
+    wanted, cause = claim.spec.storageClassName, sentence(found.message)
+    if found.reason == "ProvisioningFailed" and storage_class is None:
+        cause = f"its storage class {wanted} does not exist." if world.lacks("storageclasses", wanted) else ""
+    return answer(claim, f"{name} is not bound" + (f": {cause}" if cause else "."), misfits[:5], steps)
 
 
 def _reach(claim: core.PersistentVolumeClaim, world: World) -> Callable[[core.PersistentVolume], bool]:
@@ -70,8 +73,9 @@ def why_node(node: core.Node, world: World) -> pb.WhyResponse:
         text = f"{name} is ready, but closed for new pods (cordoned)."
         return answer(node, text, reasons, [(f"ctl uncordon {node.metadata.name}", "open it again")])
     if pressed:
+        short = listed([each.type.removesuffix("Pressure").lower() for each in pressed])
         steps = [("ctl top pods -A", "see which pods use most"), ("ctl top nodes", "see how full the nodes are")]
-        return answer(node, f"{name} is ready, but short of a resource, so it takes fewer pods.", reasons, steps)
+        return answer(node, f"{name} is short of {short}, so it takes fewer pods.", reasons, steps)
     return answer(node, f"{name} is ready.", told, is_problem=False)
 
 
@@ -106,9 +110,12 @@ def why_anything(obj: Any, world: World) -> pb.WhyResponse:
     name = f"{kind_name(obj)} {obj.metadata.name}"
     if meta.is_deleting(obj):
         waits = listed(list(obj.metadata.finalizers))
-        why = [f"It has the finalizer {waits}. Whoever set that removes it after cleaning up."]
-        steps = [(f"ctl get {named(obj)}{within(obj)} -o yaml", "see the finalizers; to give up, 'ctl edit' them away")]
-        return answer(obj, f"{name} is being deleted.", why if obj.metadata.finalizers else [], steps)
+        why = ["Whoever set a finalizer removes it after cleaning up."]
+        if not obj.metadata.finalizers:
+            return answer(obj, f"{name} is being deleted.")
+        look = f"ctl get {named(obj)}{within(obj)} -o yaml", "see its finalizers"
+        text = f"{name} is being deleted, and waits for the finalizer {waits}."
+        return answer(obj, text, why, [look, remedies.without_finalizers(obj)])
     conditions = getattr(getattr(obj, "status", None), "conditions", ())
     bad = [
         because(f"{condition.type}: {sentence(condition.message or condition.reason or condition.status)}")

@@ -1,15 +1,19 @@
 """Why a pod has no node, or why it has this one: the result of the scheduler's own functions, in words. Pure."""
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from shlex import quote
+from typing import TYPE_CHECKING, Any
 
-from control.api import claims, meta
-from control.insight.words import amount, because, count, listed, sentence, within
+from control.api import claims, meta, resources
+from control.api.codec import to_json
+from control.insight import remedies
+from control.insight.words import Step, amount, because, count, listed, named, sentence, within
 from control.insight.world import World
 from control.scheduler.cache import Cache, NodeInfo, PodRecord, record_of
 from control.scheduler.decision import Decision, decide, surroundings
+from control.scheduler.filters import FILTERS, affinity
 from control.scheduler.preemption import plan_preemption
 from control.scheduler.scores import SCORES
 from control.scheduler.storage import NO_STORAGE, storage_of
@@ -27,6 +31,8 @@ SCORE_WORDS = {
     "preferred-neighbours": "the neighbours that the pod prefers",
     "preferred-taints": "few taints that ask pods to stay away",
 }
+OWN_TAINTS = "node.kubernetes.io/"
+"""The beginning of the taints that follow from a node's conditions. Whoever removes one sees it come back."""
 
 
 class Placement:
@@ -118,7 +124,7 @@ class Placement:
             if not verdict.fits:
                 same[self._words(verdict.refused_by, verdict.reasons, self.infos[verdict.node])].append(verdict.node)
         return [
-            because(f"{'Node' if len(names) == 1 else 'Nodes'} {listed(names)}: {text}")
+            because(f"{'Node' if len(names) == 1 else 'Each of the nodes'} {listed(names)} {text}")
             for text, names in sorted(same.items(), key=lambda item: -len(item[1]))
         ]
 
@@ -127,15 +133,19 @@ class Placement:
         if filter_ == "fit":
             return "; ".join(self._missing(reason, info) for reason in reasons)
         if filter_ == "unschedulable":
-            return "closed for new pods (cordoned)."
+            return "is closed for new pods (cordoned)."
         if filter_ == "taints":
-            told = reasons[0].partition("{")[2].rstrip("}").replace(": ", "=").rstrip("=")
-            return f"has the taint {told}, which the pod does not tolerate."
+            taint = _taint(reasons[0])
+            if taint.startswith(OWN_TAINTS):
+                return f"takes no new pods while its state is {taint.removeprefix(OWN_TAINTS)}."
+            return f"has the taint {taint}, which the pod does not tolerate."
         if filter_ == "affinity" and (wanted := dict(self.pod.spec.nodeSelector)):
             lacks = [f"{key}={value}" for key, value in wanted.items() if info.labels.get(key) != value]
             if lacks:
                 return f"lacks the label {listed(lacks)}, which the pod's nodeSelector asks for."
-        return sentence(reasons[0].removeprefix("node(s) "))
+        if not reasons[0].startswith("node(s) "):
+            return sentence(f"is refused: {reasons[0]}")
+        return sentence(reasons[0].removeprefix("node(s) ").replace("were ", "is ").replace("didn't", "does not"))
 
     def _missing(self, reason: str, info: NodeInfo) -> str:
         name = reason.removeprefix("Insufficient ")
@@ -143,31 +153,80 @@ class Placement:
             return f"already has {count(len(info.pods), 'pod')}, as many as it takes."
         has, used = info.allocatable.get(name, 0), info.requested.get(name, 0)
         wanted, free = amount(name, self.record.requests[name]), amount(name, max(has - used, 0))
-        return f"not enough {name}: the pod asks for {wanted}, and {free} of {amount(name, has)} is free."
+        return f"has not enough {name}: the pod asks for {wanted}, and {free} of {amount(name, has)} is free."
 
-    def steps(self) -> Iterable[tuple[str, str]]:
-        """What may give the pod a node."""
-        refused, flag = self.decision.refused_by, within(self.pod)
-        owner = meta.controller_of(self.pod)
-        what = f"{owner.kind.lower()}/{owner.name}" if owner else f"pod/{self.pod.metadata.name}"
-        for verdict in self.decision.verdicts:
-            if verdict.refused_by == "unschedulable":
-                yield f"ctl uncordon {verdict.node}", "open the node for new pods"
-                break
-        if "fit" in refused:
-            yield "ctl top nodes", "see what the nodes really use; only requests count for the scheduler"
-            yield f"ctl get {what}{flag} -o yaml", "see what its containers request, and lower it if it is too much"
-        if "taints" in refused:
-            yield (
-                "ctl describe nodes",
-                "see the taints; the pod needs a toleration for one, or remove it with ctl taint",
-            )
-        if "affinity" in refused:
-            yield "ctl get nodes --show-labels", "see the labels; 'ctl label node NODE KEY=VALUE' adds one"
-        if "volumes" in refused and (names := claims.used_by(self.pod)):
-            yield f"ctl why pvc/{names[0]}{flag}", "see what its volume waits for"
-        if "ready" in refused:
-            yield "ctl get nodes", "see which nodes are not ready, and ask 'ctl why node/NODE'"
+    def obstacle(self) -> tuple[str, list[Step], Any | None]:
+        """What keeps the pod from the node that fits best: a sentence, the steps, and the object that is the cause."""
+        order = [each.__name__ for each in FILTERS]
+
+        def nearness(verdict: Any) -> tuple[bool, int]:
+            is_wanted = not affinity(self.pod, self.record, self.infos[verdict.node])
+            return is_wanted, order.index(verdict.refused_by)
+
+        verdict = max(self.decision.verdicts, key=nearness)
+        info = self.infos[verdict.node]
+        filter_, reasons = verdict.refused_by, verdict.reasons
+        if mismatch := affinity(self.pod, self.record, info):  # no node is one that the pod wants
+            filter_, reasons = "affinity", tuple(mismatch)
+        if filter_ == "ready" or (filter_ == "taints" and _taint(reasons[0]).startswith(OWN_TAINTS)):
+            return "", [], self.world.get("nodes", info.name)
+        if filter_ == "volumes" and (claim := self._claim_obstacle()):
+            return claim
+        return f"Node {info.name} {self._words(filter_, reasons, info)}", [*self._steps(filter_, reasons, info)], None
+
+    def _claim_obstacle(self) -> tuple[str, list[Step], Any | None] | None:
+        for name in claims.used_by(self.pod):
+            key = f"{self.pod.metadata.namespace}/{name}"
+            claim = self.world.get("persistentvolumeclaims", key)
+            if self.world.lacks("persistentvolumeclaims", key):
+                spec = "{accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}"
+                text = f"{{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {{name: {name}}}, spec: {spec}}}"
+                step = f"echo {quote(text)} | ctl create{within(self.pod)} -f -", "create it, with a new, empty volume"
+                return f"Its claim {name} does not exist.", [step], None
+            if claim is not None and not claims.is_bound(claim) and "unbound" in self.record.storage.missing:
+                return "", [], claim
+        return None
+
+    def _steps(self, filter_: str, reasons: tuple[str, ...], info: NodeInfo) -> Iterator[Step]:
+        pod, world = self.pod, self.world
+        lacks = [f"{key}={value}" for key, value in pod.spec.nodeSelector.items() if info.labels.get(key) != value]
+        if filter_ == "unschedulable":
+            yield f"ctl uncordon {info.name}", "open the node for new pods"
+        elif filter_ == "taints":
+            key = _taint(reasons[0]).partition("=")[0]
+            kept = to_json(pod)["spec"].get("tolerations", [])  # a patch replaces this list
+            wanted = [*(each for each in kept if "tolerationSeconds" not in each), {"key": key, "operator": "Exists"}]
+            yield remedies.patch(pod, world, {"tolerations": wanted}, "let it run there")
+            yield f"ctl taint node {info.name} {key}-", "or open the node for all pods"
+        elif filter_ == "affinity":
+            if lacks and not any(each.partition("=")[0] in info.labels for each in lacks):
+                yield f"ctl label node {info.name} {' '.join(lacks)}", "give the node the label, if it is true of it"
+            yield "ctl get nodes --show-labels", "compare the labels with what the pod asks for"
+        elif filter_ == "fit":
+            yield from self._smaller(reasons, info)
+            yield f"ctl describe node/{info.name}", "see what its pods have reserved; only requests count"
+        elif filter_ in ("ports", "neighbours"):
+            top = remedies.top_owner(pod, world)
+            pods = world.list("pods", pod.metadata.namespace)
+            placed = sum(bool(each.spec.nodeName) and remedies.top_owner(each, world) is top for each in pods)
+            if placed and hasattr(top.spec, "replicas") and placed < top.spec.replicas:
+                yield f"ctl scale {named(top)}{within(top)} --replicas={placed}", "ask for as many pods as fit"
+        yield remedies.manifest(pod, world, "see what it asks for")
+
+    def _smaller(self, reasons: tuple[str, ...], info: NodeInfo) -> Iterator[Step]:
+        """The step that lowers the largest container's requests to a quarter of what is free."""
+        free = {name: info.allocatable.get(name, 0) - info.requested.get(name, 0) for name in ("cpu", "memory")}
+        less = {
+            name: (free[name] // 4 >> bits) << bits
+            for name, bits in (("cpu", 0), ("memory", 20))
+            if f"Insufficient {name}" in reasons
+        }
+        if less and min(less.values()) > 0:
+            first = next(iter(less))
+            largest = max(self.pod.spec.containers, key=lambda c: resources.amounts(c.resources.requests).get(first, 0))
+            requests = ",".join(f"{name}={resources.text_of(name, value)}" for name, value in less.items())
+            arguments = f"-c {largest.name} --requests={requests}"
+            yield remedies.change(self.pod, self.world, "set resources", arguments, "ask for less, if it needs less")
 
     def preemption(self) -> str:
         """Which pods could go for this one; "" if that does not help."""
@@ -207,3 +266,8 @@ class Placement:
         else:
             text = "Other nodes have more points now: several pods got their nodes at the same time."
         return [because(text, found), *([because("Other nodes did not fit.", self.refusals())] if refused else [])]
+
+
+def _taint(reason: str) -> str:
+    """The taint in a reason of the scheduler, as ``key=value``."""
+    return reason.partition("{")[2].rstrip("}").replace(": ", "=").rstrip("=")

@@ -3,34 +3,22 @@
 The kubelet's decisions are in the pod's status and events, so this only reads them, and says what they mean.
 """
 
-from collections.abc import Iterator
-from typing import Any
+import re
 
-from control.api import meta, times
-from control.api.printers.pods import status_of
+from control.api import meta, resources, times
+from control.insight import remedies, running
 from control.insight.placement import Placement
 from control.insight.serving import traffic
-from control.insight.words import ago, answer, because, count, listed, named, sentence, within
+from control.insight.starting import why_stuck
+from control.insight.words import Step, ago, answer, because, count, listed, named, sentence, within
 from control.insight.world import World
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import insight_pb2 as pb
 
-SIGNALS = {
-    1: "SIGHUP",
-    2: "SIGINT",
-    6: "SIGABRT: it aborted itself",
-    9: "SIGKILL: somebody killed it, or it did not end in time after SIGTERM",
-    11: "SIGSEGV: it used memory that is not its own, which is an error in the program",
-    15: "SIGTERM: it was asked to end",
-}
-CODES = {
-    126: "the file is there, but cannot be executed",
-    127: "the command was not found in the image",
-}
-"""What exit codes mean by convention. 128 and more is a signal."""
-
-IMAGE = ("ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull")
-CONFIG = ("CreateContainerConfigError", "CreateContainerError", "RunContainerError")
+ORDINARY = ("", "ContainerCreating", "PodInitializing", "CrashLoopBackOff")
+"""The reasons of a waiting container that do not say that it cannot start."""
+SETTLED_S = 10
+"""A container that has run so long after a restart does not count as crashing, seconds."""
 
 
 def why_pod(pod: core.Pod, world: World, placement: Placement | None) -> pb.WhyResponse:
@@ -50,22 +38,20 @@ def _name(pod: core.Pod) -> str:
     return f"Pod {pod.metadata.name}"
 
 
-def _logs(pod: core.Pod, container: str = "", previous: bool = False) -> str:
-    which = f" -c {container}" if container and len(pod.spec.containers) > 1 else ""
-    return f"ctl logs {pod.metadata.name}{which}{' --previous' if previous else ''}{within(pod)}"
-
-
 # -- no node ----------------------------------------------------------------------------------------------------------
 
 
 def _waiting_for_node(pod: core.Pod, world: World, placement: Placement | None) -> pb.WhyResponse:
     if gates := [gate.name for gate in pod.spec.schedulingGates]:
         text = f"{_name(pod)} is pending: it has the scheduling gate {listed(gates)}."
-        return answer(pod, text, ["Whoever set the gate has to remove it. Until then, nobody looks for a node."])
+        command = f"ctl patch {named(pod)}{within(pod)} {remedies.as_patch({'spec': {'schedulingGates': None}})}"
+        why = ["Whoever set the gate has to remove it. Until then, nobody looks for a node."]
+        return answer(pod, text, why, [(command, "remove it yourself")])
     scheduler = pod.spec.schedulerName or "default-scheduler"
     if scheduler != "default-scheduler":
         text = f"{_name(pod)} is pending: it asks for the scheduler {scheduler}, which has not given it a node."
-        return answer(pod, text, ["knarr's own scheduler leaves such pods alone."])
+        step = remedies.patch(pod, world, {"schedulerName": "default-scheduler"}, "use the cluster's own")
+        return answer(pod, text, ["knarr's own scheduler leaves such pods alone."], [step])
     if placement is None:
         condition = meta.find_condition(pod.status.conditions, "PodScheduled")
         told = condition.message if condition is not None else "the scheduler has not decided yet"
@@ -80,11 +66,10 @@ def _waiting_for_node(pod: core.Pod, world: World, placement: Placement | None) 
         why = ["The scheduler tries again within seconds. If this lasts, the scheduler does not run."]
         found = answer(pod, text, why, [("ctl status", "see whether the scheduler runs")])
     else:
-        nodes = count(len(decision.verdicts), "node")
-        only = len(decision.verdicts) == 1
-        text = f"{_name(pod)} is pending: {'the only node cannot take it' if only else f'none of {nodes} can take it'}."
-        more = [placement.preemption()]
-        found = answer(pod, text, [*placement.refusals(), *filter(None, more)], placement.steps())
+        obstacle, steps, cause = placement.obstacle()
+        text = f"{_name(pod)} is pending: no node can take it. {obstacle}".strip()
+        reasons = [each for each in placement.refusals() if each.text != obstacle]
+        found = answer(pod, text, [*reasons, *filter(None, [placement.preemption()])], steps, cause=cause)
     found.nodes.extend(placement.verdicts(""))
     return found
 
@@ -93,142 +78,108 @@ def _waiting_for_node(pod: core.Pod, world: World, placement: Placement | None) 
 
 
 def _blocked(pod: core.Pod, world: World) -> pb.WhyResponse | None:
-    """Why the containers of a pod do not start; None if they have."""
-    node = world.get("nodes", pod.spec.nodeName)
+    """Why the containers of a pod do not run; None if they do."""
+    name = pod.spec.nodeName
+    node = world.get("nodes", name)
     if node is not None and not meta.condition_is(node.status.conditions, "Ready"):
-        text = f"{_name(pod)} is on node {node.metadata.name}, which is not ready, so nobody looks after it."
-        return answer(pod, text, steps=[(f"ctl why node/{node.metadata.name}", "see what is wrong with the node")])
+        return answer(pod, f"{_name(pod)} is on a node that does not look after it.", cause=node)
+    if world.lacks("nodes", name):
+        steps = [("ctl get nodes", "see which nodes there are; the cluster deletes the pods of others after a while")]
+        return answer(pod, f"{_name(pod)} is on node {name}, which does not exist.", steps=steps)
     for status in (*pod.status.initContainerStatuses, *pod.status.containerStatuses):
-        waiting = status.state.waiting
-        if not status.state.HasField("waiting"):
-            continue
-        if waiting.reason in IMAGE:
-            text = f"{_name(pod)} cannot start: the image {status.image} of container {status.name} cannot be pulled."
-            steps = [
-                ("ctl image ls", "see which images this node has"),
-                (f"ctl image pull {status.image}", "try it by hand"),
-            ]
-            return answer(pod, text, [sentence(waiting.message or waiting.reason)], steps)
-        if waiting.reason == "CrashLoopBackOff":
-            return _crashing(pod, world, status)
-        if waiting.reason in CONFIG:
-            text = f"{_name(pod)} cannot start: container {status.name} cannot be created."
-            steps = [(f"ctl describe pod {pod.metadata.name}{within(pod)}", "see the events and the configuration")]
-            return answer(pod, text, [sentence(waiting.message or waiting.reason)], steps)
-    if pod.status.phase in ("", "Pending"):
+        if status.state.waiting.reason not in ORDINARY:
+            return why_stuck(pod, status.name, status.state.waiting.reason, status.state.waiting.message, world)
+        if _is_crashing(pod, status, world.now):
+            return _ended(pod, status, world)
+    if pod.status.phase in ("", "Pending") or any(s.state.HasField("waiting") for s in pod.status.containerStatuses):
         return _starting(pod, world)
+    if world.is_absent(pod):
+        text = f"{_name(pod)} does not run: its status is out of date, and node {name} runs no container of it."
+        why = ["After a restore or a reboot the kubelet starts it again, and then reports what is missing."]
+        return answer(pod, text, why, [(f"ctl why {named(pod)}{within(pod)}", "ask again in some seconds")])
     return None
 
 
+def _is_crashing(pod: core.Pod, status: core.ContainerStatus, now: float) -> bool:
+    """Whether a container waits for its restart, or is in the first seconds after several short runs."""
+    state, last = status.state, status.lastState.terminated
+    if state.HasField("terminated"):
+        is_kept = pod.spec.restartPolicy == "Always" and not remedies.is_init(pod, status.name)
+        return is_kept or state.terminated.exitCode != 0
+    was_short = last.finishedAt.seconds - last.startedAt.seconds < SETTLED_S
+    is_fresh = status.restartCount > 1 and was_short and now - state.running.startedAt.seconds < SETTLED_S
+    return is_fresh or state.waiting.reason == "CrashLoopBackOff"
+
+
+def _ended(pod: core.Pod, status: core.ContainerStatus, world: World) -> pb.WhyResponse:
+    last = running.last_end(status)
+    if last.reason in ("StartError", "ContainerCannotRun"):
+        return why_stuck(pod, status.name, last.reason, last.message, world)
+    return running.why_ended(pod, status, world)
+
+
 def _starting(pod: core.Pod, world: World) -> pb.WhyResponse:
-    running = [status for status in pod.status.initContainerStatuses if status.state.HasField("running")]
-    if running:
-        name = running[0].name
-        text = f"{_name(pod)} is starting: its init container {name} runs, and the others wait until it has ended."
-        return answer(pod, text, steps=[(_logs(pod, name), "see what it does")], is_problem=False)
-    failed = world.last_event(pod, "FailedMount", "FailedAttachVolume", "FailedCreatePodSandBox", "Failed")
+    if name := next((each.name for each in pod.status.initContainerStatuses if each.state.HasField("running")), ""):
+        text = f"{_name(pod)} is starting: its init container {name} runs, and the others wait for it."
+        explanation = answer(pod, text, steps=[remedies.logs(pod, name, "see what it does")], is_problem=False)
+        explanation.last_line = running.last_line(pod, name, world)
+        return explanation
+    events = world.events(pod)
+    if events and events[-1].reason in ("FailedMount", "FailedAttachVolume", "FailedCreatePodSandBox", "Failed"):
+        return why_stuck(pod, pod.spec.containers[0].name, events[-1].reason, events[-1].message, world)
     text = f"{_name(pod)} is starting on node {pod.spec.nodeName}."
-    if failed is not None:
-        steps = [(f"ctl describe pod {pod.metadata.name}{within(pod)}", "see all events")]
-        text = f"{_name(pod)} cannot start on node {pod.spec.nodeName} yet."
-        return answer(pod, text, [f"{ago(failed.lastTimestamp, world.now)}: {sentence(failed.message)}"], steps)
-    seen = list(world.events(pod))[-1:]
-    return answer(pod, text, [sentence(event.message) for event in seen], is_problem=False)
-
-
-def _crashing(pod: core.Pod, world: World, status: core.ContainerStatus) -> pb.WhyResponse:
-    last = status.lastState.terminated
-    text = f"{_name(pod)} restarts again and again: container {status.name} ends soon after its start."
-    reasons = [how_it_ended(last), *_killed(pod, world)]
-    reasons.append(
-        f"It has restarted {count(status.restartCount, 'time')}. The kubelet waits longer before each restart."
-    )
-    return answer(pod, text, reasons, _after_crash(pod, status, last))
-
-
-def _after_crash(pod: core.Pod, status: Any, last: Any) -> Iterator[tuple[str, str]]:
-    yield _logs(pod, status.name, previous=True), "read the last words of the container that ended"
-    if last.reason == "OOMKilled":
-        yield f"ctl top pod {pod.metadata.name}{within(pod)}", "see how much memory it uses, and raise its limit"
-
-
-def how_it_ended(last: Any) -> str:
-    """What an exit code means."""
-    when = f"It ended with exit code {last.exitCode}"
-    if last.reason == "OOMKilled":
-        return f"{when}: the kernel killed it, because it used more memory than its limit."
-    if last.message:
-        return f"{when}: {sentence(last.message)}"
-    if last.exitCode == 0:
-        return "It ended without an error (exit code 0), but the pod's restartPolicy wants it to run."
-    if last.exitCode > 128:
-        return f"{when}, which is signal {SIGNALS.get(last.exitCode - 128, last.exitCode - 128)}."
-    return f"{when}, {CODES.get(last.exitCode, 'which the program chose: its log says why')}."
-
-
-def _killed(pod: core.Pod, world: World) -> Iterator[str]:
-    """What the kubelet said when it killed a container."""
-    probe = world.last_event(pod, "Unhealthy")
-    killing = world.last_event(pod, "Killing")
-    if killing is not None and "probe" in killing.message:
-        yield sentence(killing.message)
-        if probe is not None:
-            yield sentence(probe.message)
+    return answer(pod, text, [sentence(event.message) for event in events[-1:]], is_problem=False)
 
 
 # -- running ----------------------------------------------------------------------------------------------------------
 
 
 def _running(pod: core.Pod, world: World, placement: Placement | None) -> pb.WhyResponse:
-    reasons: list[str | pb.Reason] = []
-    steps: dict[str, str] = {}
-    unready = not meta.pod_is_ready(pod)
-    if unready:
-        for text, command, purpose in _unready(pod, world):
-            reasons.append(text)
-            steps[command] = purpose
-    text = f"{_name(pod)} runs, but is not ready, so services send it nothing." if unready else ""
+    trouble, steps, container = _trouble(pod, world)
+    reasons: list[pb.Reason] = []
     for status in pod.status.containerStatuses:
         if status.restartCount and status.lastState.HasField("terminated"):
             last = status.lastState.terminated
-            why = [how_it_ended(last), *_killed(pod, world)]
-            told = f"Container {status.name} has restarted {count(status.restartCount, 'time')}"
-            reasons.append(because(f"{told}, the last time {ago(last.finishedAt, world.now)}.", why))
-            steps.update(_after_crash(pod, status, last))
+            text = f"Container {status.name} has restarted {count(status.restartCount, 'time')}"
+            text += f", the last time {ago(last.finishedAt, world.now)}."
+            reasons.append(because(text, [running.how_it_ended(last)]))
+            steps.append(remedies.logs(pod, status.name, "read the last words before the restart", previous=True))
     reasons += traffic(pod, world)
     if placement is not None:
         node = pod.spec.nodeName
         reasons.append(because(f"It is on node {node}.", placement.choice(node)))
-    found = answer(pod, text or f"{_name(pod)} runs and is ready.", reasons, steps.items(), is_problem=unready)
+    text = sentence(f"{_name(pod)} runs, but {trouble}") if trouble else f"{_name(pod)} runs and is ready."
+    explanation = answer(pod, text, reasons, steps, is_problem=bool(trouble))
+    explanation.last_line = running.last_line(pod, container, world) if container else ""
     if placement is not None:
-        found.nodes.extend(placement.verdicts(pod.spec.nodeName))
-    return found
+        explanation.nodes.extend(placement.verdicts(pod.spec.nodeName))
+    return explanation
 
 
-def _unready(pod: core.Pod, world: World) -> Iterator[tuple[str, str, str]]:
-    """Reasons, each with a command to try and its purpose."""
-    describe = f"ctl describe pod {pod.metadata.name}{within(pod)}"
+def _trouble(pod: core.Pod, world: World) -> tuple[str, list[Step], str]:
+    """What is wrong with a pod that runs, as the end of a sentence; the steps; the container that it is about."""
     for status in pod.status.containerStatuses:
-        if status.ready:
-            continue
-        spec = next((each for each in pod.spec.containers if each.name == status.name), core.Container())
+        name, spec = status.name, remedies.container_named(pod, status.name)
         if not status.state.HasField("running"):
-            last = status.state.terminated
-            yield f"Container {status.name} does not run. {how_it_ended(last)}", _logs(pod, status.name), "read its log"
             continue
-        kind = "startup" if spec.HasField("startupProbe") and not status.started else "readiness"
-        event = world.last_event(pod, "Unhealthy")
-        told = f" {sentence(event.message)}" if event is not None else ""
-        yield f"The {kind} probe of container {status.name} does not succeed.{told}", describe, "see how it is probed"
-        yield (
-            "The program may need longer to start, or answer on another port or path.",
-            _logs(pod, status.name),
-            ("see what the program says"),
-        )
-    for gate in pod.spec.readinessGates:
-        if not meta.condition_is(pod.status.conditions, gate.conditionType):
-            text = f"The readiness gate {gate.conditionType} is not true yet: another program has to set it."
-            yield text, describe, "see the conditions"
+        look = [remedies.logs(pod, name, "see what the program says"), remedies.describe(pod, "see how it is probed")]
+        if refused := running.missing_role(pod, name, world):
+            return refused[0], [*refused[1], look[0]], name
+        if not status.ready:
+            kind = "startup" if spec.HasField("startupProbe") and not status.started else "readiness"
+            cause, steps = running.failing_probe(pod, name, kind, world)
+            return f"is not ready: {cause}", [*steps, *look], name
+        event = running.probe_event(pod, "liveness", world) if spec.HasField("livenessProbe") else None
+        if event is not None and world.now - event.lastTimestamp.seconds < running.RECENT_S:
+            cause, steps = running.failing_probe(pod, name, "liveness", world)
+            if steps:  # otherwise the program may only have been slow once
+                return f"will be restarted: {cause}", [*steps, *look], name
+    if meta.pod_is_ready(pod):
+        return "", [], ""
+    gates = [each.conditionType for each in pod.spec.readinessGates]
+    closed = [each for each in gates if not meta.condition_is(pod.status.conditions, each)]
+    cause = f": another program has to set its readiness gate {listed(closed)}" if closed else ""
+    return f"is not ready{cause}", [remedies.describe(pod, "see the conditions")], ""
 
 
 # -- over -------------------------------------------------------------------------------------------------------------
@@ -237,18 +188,31 @@ def _unready(pod: core.Pod, world: World) -> Iterator[tuple[str, str, str]]:
 def _over(pod: core.Pod, world: World) -> pb.WhyResponse:
     if pod.status.phase == "Succeeded":
         text = f"{_name(pod)} has done its work: all its containers ended without an error."
-        return answer(pod, text, steps=[(_logs(pod), "read what it wrote")], is_problem=False)
+        return answer(pod, text, steps=[remedies.logs(pod, "", "read what it wrote")], is_problem=False)
     if pod.status.reason == "Evicted":
-        text = f"{_name(pod)} was evicted: node {pod.spec.nodeName} had too little left of a resource."
-        why = [sentence(pod.status.message), "Pods that use more than they requested go first."]
-        steps = [("ctl top pods -A", "see which pods use most"), ("ctl top nodes", "see how full the nodes are")]
-        return answer(pod, text, why, steps)
-    ended = [s for s in pod.status.containerStatuses if s.state.terminated.exitCode]
-    why = [f"Container {status.name}: {how_it_ended(status.state.terminated)}" for status in ended]
-    if pod.status.message or pod.status.reason:
-        why.insert(0, sentence(pod.status.message or pod.status.reason))
-    steps = [(_logs(pod, ended[0].name if ended else ""), "read the last words of the container")]
-    return answer(pod, f"{_name(pod)} has failed, and its restartPolicy does not restart it.", why, steps)
+        return _evicted(pod, world)
+    statuses = (*pod.status.initContainerStatuses, *pod.status.containerStatuses)
+    failed = next((each for each in statuses if each.state.terminated.exitCode), None)
+    if failed is not None and not pod.status.reason:
+        return _ended(pod, failed, world)
+    text = f"{_name(pod)} has failed: {sentence(pod.status.message or pod.status.reason or 'its node gave no reason')}"
+    return answer(pod, text, steps=[remedies.describe(pod, "see its events")])
+
+
+def _evicted(pod: core.Pod, world: World) -> pb.WhyResponse:
+    start, message = f"{_name(pod)} was evicted:", pod.status.message
+    if match := re.search(r'EmptyDir volume "(.+)" exceeds the limit "(\d+(?:[KMGT]i|[kMGT])?)"', message):
+        double = resources.text_of("memory", 2 * resources.amount("memory", match[2]))
+        volume = {"name": match[1], "emptyDir": {"sizeLimit": double}}
+        step = remedies.patch(pod, world, {"volumes": [volume]}, "double the limit")
+        return answer(pod, f"{start} its emptyDir {match[1]} grew beyond its own limit of {match[2]}.", steps=[step])
+    if re.search("exceeds the (total )?limit|exceeded its local", message):
+        step = remedies.manifest(pod, world, "see its limits of storage, and raise them")
+        return answer(pod, f"{start} it wrote more than its own limit allows.", [sentence(message)], [step])
+    node = pod.spec.nodeName
+    steps = [(f"ctl why node/{node}", "see how the node is now"), ("ctl top pods -A", "see which pods use most")]
+    why = [sentence(message), "Pods that use more than they requested go first."]
+    return answer(pod, f"{start} node {node} had too little left of a resource.", why, steps)
 
 
 def _ending(pod: core.Pod, world: World) -> pb.WhyResponse:
@@ -256,11 +220,12 @@ def _ending(pod: core.Pod, world: World) -> pb.WhyResponse:
     node = world.get("nodes", pod.spec.nodeName) if pod.spec.nodeName else None
     target = meta.find_condition(pod.status.conditions, "DisruptionTarget")
     why: list[str | pb.Reason] = [sentence(target.message)] if target is not None and target.message else []
-    steps: list[tuple[str, str]] = []
+    steps: list[Step] = []
     if pod.metadata.finalizers:
         why.append(
             f"It has the finalizer {listed(list(pod.metadata.finalizers))}, which another program has to remove."
         )
+        steps.append(remedies.without_finalizers(pod))
     if node is not None and not meta.condition_is(node.status.conditions, "Ready"):
         why.append(f"Node {node.metadata.name} is not ready, so nobody confirms that the containers have ended.")
         steps.append((f"ctl why node/{node.metadata.name}", "see what is wrong with the node"))
@@ -274,8 +239,3 @@ def _ending(pod: core.Pod, world: World) -> pb.WhyResponse:
     return answer(
         pod, f"{_name(pod)} is being deleted.", why, steps, is_problem=due < -5 or bool(pod.metadata.finalizers)
     )
-
-
-def state(pod: core.Pod) -> str:
-    """The word for its state that ``ctl get`` shows."""
-    return status_of(pod)

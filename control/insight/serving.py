@@ -1,16 +1,36 @@
 """Which pods a service reaches and why not others, with the functions of the endpoint controllers. Pure."""
 
+import json
+import re
+from collections import Counter
 from collections.abc import Iterable, Iterator
+from difflib import get_close_matches
+from shlex import quote
+from typing import Any
 
 from control.api import meta
-from control.api.ingress import is_served
-from control.api.selectors import from_labels
-from control.controllers.serving import ports_of, serves
-from control.insight.words import answer, because, count, listed, within
+from control.api.events import REFUSED
+from control.api.ingress import CLASS, is_served
+from control.api.selectors import from_labels, from_message
+from control.controllers.serving import ports_of, serves, target_port
+from control.insight import remedies, running
+from control.insight.words import Finding, Step, ago, answer, because, count, listed, named, within
 from control.insight.world import World
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.networking_v1_pb2 import Ingress
 from protos.knarr import insight_pb2 as pb
+
+EXAMINED_MAX = 3
+"""Of how many pods of a service the sockets and policies are examined."""
+BUILT_IN = {
+    "default/kubernetes": "the API server",
+    **dict.fromkeys(("kube-system/kube-dns", "kube-system/ingress"), "the proxy of each node"),
+}
+CLIENTS_MAX = 10
+REFUSALS_S = 600
+"""For how long a refused connection is mentioned, seconds."""
+SIMILARITY = 0.85
+"""How similar, from 0 to 1, the labels of other pods have to be to count as what a selector meant."""
 
 
 def selected(service: core.Service, world: World) -> list[core.Pod]:
@@ -68,7 +88,7 @@ def _near(service: core.Service, pod: core.Pod) -> str:
 
 def why_service(service: core.Service, world: World) -> pb.WhyResponse:
     """Explain why a service has no endpoints, or which it has."""
-    name, flag = f"Service {service.metadata.name}", within(service)
+    name = f"Service {service.metadata.name}"
     if service.spec.type == "ExternalName":
         text = f"{name} is only another name for {service.spec.externalName}: it has no pods, and needs none."
         return answer(service, text, is_problem=False)
@@ -81,17 +101,16 @@ def why_service(service: core.Service, world: World) -> pb.WhyResponse:
         for pod in pods
         if (why := obstacle(service, pod))
     ]
-    labels = ",".join(f"{key}={value}" for key, value in sorted(service.spec.selector.items()))
-    steps = [(f"ctl get pods{flag} --show-labels", "compare the labels of the pods with the selector")]
     if not pods:
-        near = [text for pod in world.list("pods", service.metadata.namespace) if (text := _near(service, pod))]
-        told = [f"It selects pods with {labels}, and there are none.", *dict.fromkeys(near)]
-        return answer(service, f"{name} has no endpoints: no pod has its labels.", told[:6], steps)
+        return _without_pods(service, world)
+    examined = [pod for pod in pods if meta.pod_is_ready(pod) and not meta.is_deleting(pod)][:EXAMINED_MAX]
+    if wrong := [each for pod in examined if (each := _wrong_port(service, pod, world))]:
+        return wrong[0]
     if not ready:
-        first = next(pod for pod in pods if obstacle(service, pod))
-        steps = [(f"ctl why pod/{first.metadata.name}{flag}", "see why this pod gets nothing")]
-        text = f"{name} has no endpoints: it selects {count(len(pods), 'pod')}, and none can take requests."
-        return answer(service, text, reasons[:10], steps)
+        return answer(service, f"{name} has no endpoints.", reasons[:10], cause=pods[0])
+    walls = [_walls(pod, world) for pod in ready[:EXAMINED_MAX]]
+    if all(walls):
+        return _walled(service, walls[0][0])
     text = f"{name} sends requests to {count(len(ready), 'pod')}."
     if service.spec.type == "LoadBalancer" and not service.status.loadBalancer.ingress:
         text = f"{name} works inside the cluster, but has no external address yet."
@@ -100,10 +119,116 @@ def why_service(service: core.Service, world: World) -> pb.WhyResponse:
     return answer(service, text, reasons[:10], is_problem=False)
 
 
+def calls(service: core.Service, world: World) -> Iterator[pb.Reason]:
+    """Who has connected to a service lately, and whom the proxies have refused."""
+    callers, events = world.callers(service), world.events(service)
+    refusals = [e for e in events if e.reason == REFUSED and world.now - e.lastTimestamp.seconds < REFUSALS_S]
+    if not callers and not refusals:
+        yield from [because("No connection to it was seen in the last two minutes.")] if callers is not None else ()
+        return
+    everywhere = list(world.list("pods")) or world.list("pods", service.metadata.namespace)
+    pods = {pod.status.podIP: pod for pod in everywhere if serves(pod) and not pod.spec.hostNetwork}
+
+    def client(address: str, text: str) -> pb.Reason:
+        pod = pods.get(address)
+        who = f"Pod {pod.metadata.name} in {pod.metadata.namespace}" if pod is not None else address
+        return because(f"{who}: {text}.", about=pod)
+
+    counts = Counter[str]()
+    for each in callers or ():
+        counts[each.address] += each.connections
+    if counts:
+        clients = [client(address, count(number, "connection")) for address, number in counts.most_common(CLIENTS_MAX)]
+        yield because(f"It was called by {count(len(counts), 'client')} in the last two minutes.", clients)
+    clients = [
+        client(match[1], f"port {match[2]}, the last time {ago(event.lastTimestamp, world.now)}")
+        for event in reversed(refusals)
+        if (match := re.search(r"from (\S+) to port (\d+)", event.message))
+    ]
+    if clients:
+        yield because("Connections were refused, because no pod took them.", clients[:CLIENTS_MAX])
+
+
+def _without_pods(service: core.Service, world: World) -> pb.WhyResponse:
+    name, flag, wanted = f"Service {service.metadata.name}", within(service), dict(service.spec.selector)
+    if "pods" in world.hidden:
+        return answer(service, f"{name} selects pods, which you may not list.", is_problem=False)
+    for plural in ("deployments", "statefulsets", "daemonsets", "replicationcontrollers"):
+        for owner in world.list(plural, service.metadata.namespace):
+            if from_labels(wanted).matches(owner.spec.template.metadata.labels):
+                return answer(service, f"{name} has no endpoints.", cause=owner)
+    pods = list(world.list("pods", service.metadata.namespace))
+    steps = [(f"ctl get pods{flag} --show-labels", "compare the labels of the pods with the selector")]
+    theirs = {_text({key: pod.metadata.labels[key] for key in wanted if key in pod.metadata.labels}) for pod in pods}
+    for similar in get_close_matches(_text(wanted), sorted(theirs - {""}), 1, SIMILARITY):
+        steps.insert(0, (f"ctl set selector {named(service)}{flag} {similar}", "select the pods with similar labels"))
+    text = f"{name} has no endpoints: no pod has the label{'s' * (len(wanted) > 1)} {_text(wanted)}."
+    near = dict.fromkeys(each for pod in pods if (each := _near(service, pod)))
+    return answer(service, text, list(near)[:5], steps)
+
+
+def _text(labels: dict[str, str]) -> str:
+    return ",".join(f"{key}={value}" for key, value in sorted(labels.items()))
+
+
+def _wrong_port(service: core.Service, pod: core.Pod, world: World) -> pb.WhyResponse | None:
+    """The explanation if a target port of the service leads to nothing in a ready pod."""
+    for place, port in enumerate(service.spec.ports):
+        number, protocol = target_port(port, pod), port.protocol or "TCP"
+        if number is None:
+            cause = f"pod {pod.metadata.name} has no port named {port.targetPort.strVal}"
+        elif protocol != "SCTP" and (deaf := running.deafness(pod, number, protocol, world)):
+            cause = f"it sends them to port {number}, and in pod {pod.metadata.name} {deaf}"
+        else:
+            continue
+        used = [target_port(each, pod) for each in service.spec.ports]
+        steps = [
+            _replacing(service, f"/spec/ports/{place}/targetPort", other, "send them to the port that it has")
+            for other in running.open_ports(pod, protocol, world)
+            if other not in used
+        ][:2]
+        steps.append(remedies.manifest(pod, world, "see how the program is started: it has to listen on 0.0.0.0"))
+        steps.append(remedies.logs(pod, "", "see what the program says"))
+        text = f"Service {service.metadata.name} refuses connections to its port {port.port}: {cause}."
+        return answer(service, text, steps=steps)
+    return None
+
+
+def _replacing(obj: Any, path: str, value: Any, purpose: str) -> Step:
+    patch = remedies.as_patch([{"op": "add", "path": path, "value": value}])
+    return f"ctl patch {named(obj)}{within(obj)} --type=json {patch}", purpose
+
+
+def _walls(pod: core.Pod, world: World) -> list[Any]:
+    """The network policies that isolate a pod, if none of them lets anybody in."""
+    policies = [
+        each
+        for each in world.list("networkpolicies", pod.metadata.namespace)
+        if "Ingress" in each.spec.policyTypes and from_message(each.spec.podSelector).matches(pod.metadata.labels)
+    ]
+    return [] if any(each.spec.ingress for each in policies) else policies
+
+
+def _walled(service: core.Service, policy: Any) -> pb.WhyResponse:
+    name = service.metadata.name
+    text = f"No pod reaches service {name}: network policy {policy.metadata.name} lets nobody in to its pods."
+    spec = {"podSelector": {"matchLabels": dict(service.spec.selector)}, "ingress": [{"from": [{"podSelector": {}}]}]}
+    more = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": f"to-{name}"}}
+    command = f"echo {quote(json.dumps(more | {'spec': spec}))} | ctl create{within(service)} -f -"
+    return answer(service, text, steps=[(command, "let the pods of this namespace in, if they should reach it")])
+
+
 def _by_hand(service: core.Service, world: World) -> pb.WhyResponse:
     name = f"Service {service.metadata.name}"
     endpoints = world.get("endpoints", meta.key(service))
+    if server := BUILT_IN.get(meta.key(service)):
+        return answer(service, f"{name} needs no pods: {server} answers.", is_problem=False)
+    if "endpoints" in world.hidden:
+        return answer(service, f"{name} has no selector, and you may not list its Endpoints.", is_problem=False)
     addresses = [address.ip for subset in (endpoints.subsets if endpoints else ()) for address in subset.addresses]
+    for each in world.list("endpointslices", service.metadata.namespace) if not addresses else ():
+        if each.metadata.labels.get("kubernetes.io/service-name") == service.metadata.name:
+            addresses += [address for endpoint in each.endpoints for address in endpoint.addresses]
     if addresses:
         text = f"{name} sends requests to {listed(addresses)}, as its Endpoints say, which were made by hand."
         return answer(service, text, is_problem=False)
@@ -112,35 +237,60 @@ def _by_hand(service: core.Service, world: World) -> pb.WhyResponse:
     return answer(service, f"{name} has no endpoints: it has no selector.", why, steps)
 
 
+def _routes(ingress: Ingress) -> Iterator[tuple[str, str, Any]]:
+    """Host and path of each route, the JSON pointer of its backend's service, and that service's name and port."""
+    if ingress.spec.HasField("defaultBackend"):
+        yield "everything else", "/spec/defaultBackend/service", ingress.spec.defaultBackend.service
+    for place, rule in enumerate(ingress.spec.rules):
+        for number, path in enumerate(rule.ingressRuleValue.http.paths):
+            pointer = f"/spec/rules/{place}/http/paths/{number}/backend/service"
+            yield f"{rule.host or '*'}{path.path or '/'}", pointer, path.backend.service
+
+
 def targets(ingress: Ingress, world: World) -> Iterator[tuple[str, str, core.Service | None]]:
     """Host and path of each route, the name of its service, and the service if it exists."""
-    namespace = ingress.metadata.namespace
-    routes = [("everything else", ingress.spec.defaultBackend)] if ingress.spec.HasField("defaultBackend") else []
-    for rule in ingress.spec.rules:
-        for path in rule.ingressRuleValue.http.paths:
-            routes.append((f"{rule.host or '*'}{path.path or '/'}", path.backend))
-    for route, backend in routes:
-        yield route, backend.service.name, world.get("services", f"{namespace}/{backend.service.name}")
+    for route, _, backend in _routes(ingress):
+        yield route, backend.name, world.get("services", f"{ingress.metadata.namespace}/{backend.name}")
 
 
 def why_ingress(ingress: Ingress, world: World) -> pb.WhyResponse:
     """Explain where an ingress sends requests."""
     classes = {each.metadata.name: each for each in world.list("ingressclasses")}
-    name = f"Ingress {ingress.metadata.name}"
-    if not is_served(ingress, classes):
-        text = f"{name} is not served here: its class is {ingress.spec.ingressClassName or 'not set'}."
-        served_by = [("ctl get ingressclasses", "see the classes; 'knarr' is the cluster's own")]
-        return answer(ingress, text, ["Another ingress controller may serve it."], served_by)
-    found: list[pb.Reason] = []
-    steps: dict[str, str] = {}
-    for path, service_name, service in targets(ingress, world):
-        if service is None:
-            found.append(because(f"{path} leads to service {service_name}, which does not exist."))
-            steps[f"ctl get services{within(ingress)}"] = "see which services there are"
-            continue
-        below = why_service(service, world)
-        found.append(because(f"{path}: {below.summary}", below.reasons, about=service))
-        if below.is_problem:
-            steps[f"ctl why service/{service_name}{within(ingress)}"] = "see what is wrong with this service"
-    text = f"{name} does not reach all its pods." if steps else f"{name} sends requests to its services."
-    return answer(ingress, text, found, steps.items(), is_problem=bool(steps))
+    name, wanted = f"Ingress {ingress.metadata.name}", ingress.spec.ingressClassName
+    if wanted not in classes and "ingressclasses" not in world.hidden:
+        text = f"{name} is not served: " + (f"its class {wanted} does not exist." if wanted else "it has no class.")
+        steps = [("ctl get ingressclasses", "see the classes")]
+        if CLASS in classes:
+            steps.insert(0, _replacing(ingress, "/spec/ingressClassName", CLASS, "use the cluster's own"))
+        return answer(ingress, text, steps=steps)
+    reasons: list[pb.Reason] = []
+    if wanted in classes and not is_served(ingress, classes):
+        reasons.append(because(f"The controller {classes[wanted].spec.controller} has to serve it."))
+    services = {each.metadata.name: each for each in world.list("services", ingress.metadata.namespace)}
+    if "services" in world.hidden:
+        return answer(ingress, f"{name} leads to services, which you may not list.", reasons, is_problem=False)
+    cause = None
+    for route, pointer, backend in _routes(ingress):
+        if wrong := _wrong_backend(ingress, pointer, backend, services):
+            return answer(ingress, f"{name} sends {route} to {wrong[0]}.", reasons, wrong[1])
+        below = why_service(service := services[backend.name], world)
+        reasons.append(because(f"{route}: {below.summary}", about=service))
+        cause = cause or (service if below.is_problem else None)
+    text = f"{name} does not reach all its pods." if cause else f"{name} sends requests to its services."
+    return answer(ingress, text, reasons, is_problem=cause is not None, cause=cause)
+
+
+def _wrong_backend(ingress: Ingress, pointer: str, backend: Any, services: dict[str, core.Service]) -> Finding | None:
+    service = services.get(backend.name)
+    if service is None:
+        similar = get_close_matches(backend.name, sorted(services), 1)
+        steps = [_replacing(ingress, f"{pointer}/name", each, "use the one with a similar name") for each in similar]
+        steps.append((f"ctl get services{within(ingress)}", "see which services there are"))
+        return f"service {backend.name}, which does not exist", steps
+    ports, port = service.spec.ports, backend.port.name or backend.port.number
+    if service.spec.type == "ExternalName" or not ports or any(port in (each.name, each.port) for each in ports):
+        return None
+    has = listed([f"{each.port} ({each.name})" if each.name else str(each.port) for each in ports])
+    meant = next((each for each in ports if each.targetPort.intVal == port), ports[0])
+    step = _replacing(ingress, f"{pointer}/port", {"number": meant.port}, "name the service's port, not the pod's")
+    return f"port {port} of service {backend.name}, which has only {has}", [step]

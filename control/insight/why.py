@@ -4,10 +4,11 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from control.api import meta
+from control.api.kinds import by_kind
 from control.insight import others, serving, workloads
 from control.insight.placement import Placement
 from control.insight.pods import why_pod
-from control.insight.words import native
+from control.insight.words import because, native
 from control.insight.world import World
 from protos.knarr import insight_pb2 as pb
 
@@ -16,6 +17,7 @@ WORKLOADS = ("Deployment", "ReplicaSet", "ReplicationController", "StatefulSet",
 EXPLAINED: dict[str, Callable[[Any, World], pb.WhyResponse]] = {
     **dict.fromkeys(WORKLOADS, workloads.why_workload),
     "Job": workloads.why_job,
+    "CronJob": workloads.why_cronjob,
     "HorizontalPodAutoscaler": workloads.why_autoscaler,
     "Service": serving.why_service,
     "Ingress": serving.why_ingress,
@@ -33,6 +35,35 @@ def why(obj: Any, world: World, then: World | None = None, namespaced: Iterable[
         then: for a pod with a node: the world in which the scheduler chose it, if that is still known.
         namespaced: the plurals of the kinds that live in namespaces.
     """
+    whole = followed(obj, world, then, namespaced)
+    if native(obj) == "Service":
+        whole.reasons.extend(serving.calls(obj, world))
+    return whole
+
+
+def followed(obj: Any, world: World, then: World | None = None, namespaced: Iterable[str] = ()) -> pb.WhyResponse:
+    """The explanation of an object, continued by those of its causes. The steps of the last cause come first."""
+    chain = [_own(obj, world, then, namespaced)]
+    while chain[-1].HasField("cause") and all(each.object != chain[-1].cause for each in chain):
+        ref = chain[-1].cause
+        key = f"{ref.namespace}/{ref.name}".removeprefix("/")
+        chain.append(_own(world.get(by_kind(ref.api_version, ref.kind).plural, key), world, None, ()))
+    if len(chain) == 1:
+        return chain[0]
+    first, *between, last = chain
+    return pb.WhyResponse(
+        object=first.object,
+        summary=f"{first.summary} {last.summary}",
+        reasons=[*first.reasons, *(because(each.summary) for each in between), *last.reasons],
+        next={step.command: step for each in reversed(chain) for step in each.next}.values(),
+        nodes=first.nodes,
+        is_problem=last.is_problem or native(obj) != "Job",  # a job whose pod only starts is well
+        cause=last.object,
+        last_line=last.last_line,
+    )
+
+
+def _own(obj: Any, world: World, then: World | None, namespaced: Iterable[str]) -> pb.WhyResponse:
     kind = native(obj)
     if kind == "Pod":
         return why_pod(obj, world, _placement(obj, world, then))

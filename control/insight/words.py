@@ -8,6 +8,14 @@ from control.api.kinds import by_class, type_name
 from control.api.resources import text_of
 from protos.knarr import insight_pb2 as pb
 
+Step = tuple[str, str]
+"""A command to try next, and its purpose. Words in capitals are for the user to replace."""
+Finding = tuple[str, list[Step]]
+"""A cause, as the end of a sentence, and the steps against it."""
+
+NAME = r"[a-z0-9][-a-z0-9.]*"
+"""The pattern of an object's name."""
+
 
 def kind_name(obj: Any) -> str:
     """The kind of an object, also of a custom one: ``Pod``."""
@@ -47,16 +55,18 @@ def answer(
     obj: Any,
     summary: str,
     reasons: Iterable[str | pb.Reason] = (),
-    steps: Iterable[tuple[str, str]] = (),
+    steps: Iterable[Step] = (),
     is_problem: bool = True,
+    cause: Any | None = None,
 ) -> pb.WhyResponse:
-    """An explanation. ``steps``: commands to try next, each with its purpose."""
+    """An explanation. ``cause`` is the object whose own explanation continues this one."""
     return pb.WhyResponse(
         object=reference(obj),
         summary=summary,
         reasons=[each if isinstance(each, pb.Reason) else pb.Reason(text=each) for each in reasons],
         next=[pb.Step(command=command, purpose=purpose) for command, purpose in dict(steps).items()],
         is_problem=is_problem,
+        cause=reference(cause) if cause is not None else None,
     )
 
 

@@ -9,24 +9,22 @@ from typing import Any
 from control.api import meta
 from control.api.printers.pods import status_of
 from control.controllers.rollout import newest
-from control.insight.words import ago, answer, because, count, kind_name, named, sentence, within
+from control.insight import remedies
+from control.insight.pods import why_pod
+from control.insight.refusals import why_refused
+from control.insight.words import Step, ago, answer, because, count, kind_name, named, sentence, within
 from control.insight.world import World
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import autoscaling_v2_pb2 as autoscaling
 from protos.knarr import insight_pb2 as pb
 
 
-def owned(owner: Any, plural: str, world: World) -> list[Any]:
-    """The objects of a kind that ``owner`` controls."""
-    return [obj for obj in world.list(plural, owner.metadata.namespace) if meta.is_controlled_by(obj, owner)]
-
-
 def pods_of(owner: Any, world: World) -> list[Any]:
     """The pods of a workload, also those of its ReplicaSets or Jobs."""
     between = {"Deployment": "replicasets", "CronJob": "jobs"}.get(kind_name(owner))
     if between is None:
-        return owned(owner, "pods", world)
-    return [pod for middle in owned(owner, between, world) for pod in owned(middle, "pods", world)]
+        return list(world.of(owner, "pods"))
+    return [pod for middle in world.of(owner, between) for pod in world.of(middle, "pods")]
 
 
 def wanted(owner: Any) -> int:
@@ -47,57 +45,77 @@ def why_workload(owner: Any, world: World) -> pb.WhyResponse:
     """Explain a Deployment, ReplicaSet, ReplicationController, StatefulSet or DaemonSet."""
     kind, pods = kind_name(owner), pods_of(owner, world)
     name, number, good = f"{kind} {owner.metadata.name}", wanted(owner), ready(pods)
-    reasons, steps = list(_refused(owner, world)), dict[str, str]()
-    if kind == "Deployment":
-        reasons += _rollout(owner, world)
-        if owner.spec.paused:
-            steps[f"ctl rollout resume {named(owner)}{within(owner)}"] = "let the rollout go on"
-    steps |= _quota_steps(owner, reasons)
+    if "pods" in world.hidden or (kind == "Deployment" and "replicasets" in world.hidden):
+        good = owner.status.numberReady if kind == "DaemonSet" else owner.status.readyReplicas
+        text = f"{name} has {good} of {count(number, 'pod')} ready. You may not list them."
+        return answer(owner, text, is_problem=good < number)
+    text = f"{name} has {good} of {count(number, 'pod')} ready."
+    reasons, steps = list(_rollout(owner, world)) if kind == "Deployment" else [], list[Step]()
     bad = [pod for pod in pods if not meta.pod_is_ready(pod) and not meta.is_deleting(pod)]
-    reasons += _troubles(bad, world)
+    if good >= number:  # pods that were evicted or rejected stay after they are replaced
+        bad = [pod for pod in bad if not meta.pod_is_finished(pod)]
+    if kind == "Deployment" and owner.spec.paused:
+        steps.append((f"ctl rollout resume {named(owner)}{within(owner)}", "let the rollout go on"))
+    elif kind == "Deployment" and bad and ready(_old_pods(owner, world)):
+        text = f"{name} is in a rollout, with {good} of {count(number, 'pod')} ready."
+        steps.append((f"ctl rollout undo {named(owner)}{within(owner)}", "go back to the version that works"))
+    reasons += _troubles(bad)
+    if refusal := _refusal(owner, world):
+        cause, first = why_refused(owner, refusal, world)
+        return answer(owner, sentence(f"{text[:-1]}: {cause}"), [sentence(refusal), *reasons], [*first, *steps])
     if bad:
-        steps[f"ctl why pod/{bad[0].metadata.name}{within(owner)}"] = "see what is wrong with this pod"
+        return answer(owner, text, reasons, steps, cause=_worst(bad))
     if number == 0 and not pods:
         return answer(owner, f"{name} has no pods, because it is scaled to 0.", reasons, is_problem=False)
-    if good >= number and not reasons:
-        return answer(owner, f"{name} has all its {count(number, 'pod')}.", is_problem=False)
-    if len(pods) < number:
-        steps.setdefault(f"ctl describe {named(owner)}{within(owner)}", "see the events")
-        if not reasons:
-            reasons.append(
-                because(f"There are {count(len(pods), 'pod')}, and the controller has not made the others yet.")
-            )
-            steps["ctl status"] = "see whether the controllers run"
-    text = f"{name} has {good} of {count(number, 'pod')} ready."
-    return answer(owner, text, reasons, steps.items(), is_problem=good < number)
+    if good < number:
+        reasons.append(because(f"It has {count(len(pods), 'pod')}, and the controller has not made the others yet."))
+        steps.append((f"ctl describe {named(owner)}{within(owner)}", "see the events"))
+        return answer(owner, text, reasons, [*steps, ("ctl status", "see whether the controllers run")])
+    alive = [pod for pod in pods if meta.pod_is_ready(pod) and not meta.is_deleting(pod)]
+    sample = max(alive, key=_restarts, default=None)  # its log and its sockets stand for those of all
+    if sample is not None and why_pod(sample, world, None).is_problem:
+        return answer(owner, text, reasons, steps, cause=sample)
+    return answer(owner, f"{name} has all its {count(number, 'pod')}.", reasons, steps, is_problem=False)
 
 
-def _refused(owner: Any, world: World) -> Iterator[pb.Reason]:
-    """Why the controller cannot create pods."""
-    for each in (owner, *(owned(owner, "replicasets", world) if kind_name(owner) == "Deployment" else ())):
-        failure = meta.find_condition(getattr(each.status, "conditions", ()), "ReplicaFailure")
-        event = world.last_event(each, "FailedCreate")
-        if failure is not None and failure.status == "True":
-            yield because("The API server refuses its pods.", [sentence(failure.message)], about=each)
-            return
-        if event is not None and world.now - event.lastTimestamp.seconds < 120 and not owned(each, "pods", world):
-            yield because("Its pods cannot be created.", [sentence(event.message)], about=each)
-            return
+def _restarts(pod: Any) -> int:
+    return sum(status.restartCount for status in pod.status.containerStatuses)
 
 
-def _quota_steps(owner: Any, refused: Iterable[pb.Reason]) -> dict[str, str]:
-    if any("exceeded quota" in told.text for reason in refused for told in reason.because):
-        return {f"ctl get resourcequotas{within(owner)}": "see the limits of the namespace, and what is used"}
-    return {}
+def _worst(pods: Iterable[Any]) -> Any:
+    """The pod that says most about a failure: not one that is over or only starting, and of the others the newest."""
+
+    def rank(pod: Any) -> tuple[bool, bool, int]:
+        is_starting = status_of(pod) in ("ContainerCreating", "PodInitializing")
+        return not is_starting, not meta.pod_is_finished(pod), pod.metadata.creationTimestamp.seconds
+
+    return max(pods, key=rank)
+
+
+def _refusal(owner: Any, world: World) -> str:
+    """The message with which the API server refuses the controller's pods; "" if it does not."""
+    for each in world.of(owner, "replicasets") if kind_name(owner) == "Deployment" else [owner]:
+        event = world.last_event(each, "FailedCreate", "SuccessfulCreate")
+        message = event.message if event is not None and event.reason == "FailedCreate" else ""
+        if failure := meta.find_condition(each.status.conditions, "ReplicaFailure"):
+            return (message or str(failure.message)).removeprefix("Error creating: ")
+        is_short = sum(not meta.pod_is_finished(pod) for pod in world.of(each, "pods")) < wanted(each)
+        if message and is_short and kind_name(each) in ("Job", "StatefulSet", "DaemonSet"):  # they have no condition
+            return message.removeprefix("Error creating: ")
+    return ""
+
+
+def _old_pods(deployment: apps.Deployment, world: World) -> list[Any]:
+    current = newest(deployment, world.of(deployment, "replicasets"))
+    return [pod for pod in pods_of(deployment, world) if current and not meta.is_controlled_by(pod, current)]
 
 
 def _rollout(deployment: apps.Deployment, world: World) -> Iterator[pb.Reason]:
     if deployment.spec.paused:
         yield because("Its rollout is paused: changes of the template wait until it is resumed.")
-    current = newest(deployment, owned(deployment, "replicasets", world))
-    old = [pod for pod in pods_of(deployment, world) if current and not meta.is_controlled_by(pod, current)]
-    if current is not None and old:
-        new = owned(current, "pods", world)
+    current = newest(deployment, world.of(deployment, "replicasets"))
+    if current is not None and (old := _old_pods(deployment, world)):
+        new = world.of(current, "pods")
         text = f"A rollout is going on: {count(len(new), 'pod')} of the new template, {len(old)} of the old one."
         yield because(text, ["Old pods go when new ones are ready (maxUnavailable, maxSurge)."], about=current)
     progress = meta.find_condition(deployment.status.conditions, "Progressing")
@@ -106,37 +124,55 @@ def _rollout(deployment: apps.Deployment, world: World) -> Iterator[pb.Reason]:
         yield because(text, [sentence(progress.message)])
 
 
-def _troubles(pods: Sequence[Any], world: World) -> Iterator[pb.Reason]:
+def _troubles(pods: Sequence[Any]) -> Iterator[pb.Reason]:
     """The pods that are not ready, by their state."""
     by_state: dict[str, list[Any]] = {}
     for pod in pods:
         by_state.setdefault(status_of(pod), []).append(pod)
     for state, same in by_state.items():
-        event = next((e for e in reversed(world.events(same[0])) if e.type == "Warning"), None)
-        why = [f"{same[0].metadata.name}: {sentence(event.message)}"] if event is not None else []
         text = f"{count(len(same), 'pod')} {'is' if len(same) == 1 else 'are'} not ready: {state}."
-        yield because(text, why, about=same[0])
+        yield because(text, about=same[0])
 
 
 def why_job(job: Any, world: World) -> pb.WhyResponse:
-    """Explain a Job."""
-    name = f"Job {job.metadata.name}"
-    logs = (f"ctl logs job/{job.metadata.name}{within(job)}", "read what its pods wrote")
-    for condition in job.status.conditions:
-        if condition.type == "Complete" and condition.status == "True":
-            return answer(job, f"{name} has done its work.", steps=[logs], is_problem=False)
-        if condition.type == "Failed" and condition.status == "True":
-            return answer(job, f"{name} has failed.", [sentence(condition.message or condition.reason)], [logs])
-    if job.spec.suspend:
-        return answer(job, f"{name} is suspended: it makes no pods until spec.suspend is false.")
-    pods = owned(job, "pods", world)
+    """Explain a Job. Its logs are a step only while it has pods."""
+    name, pods = f"Job {job.metadata.name}", world.of(job, "pods")
+    logs = [(f"ctl logs {named(job)}{within(job)}", "read what its pods wrote")] if pods else []
     bad = [pod for pod in pods if not meta.pod_is_ready(pod) and pod.status.phase != "Succeeded"]
+    if meta.condition_is(job.status.conditions, "Complete"):
+        return answer(job, f"{name} has done its work.", steps=logs, is_problem=False)
+    if refusal := _refusal(job, world):
+        cause, steps = why_refused(job, refusal, world)
+        return answer(job, sentence(f"{name} gets no pod: {cause}"), [sentence(refusal)], steps)
+    failure = meta.find_condition(job.status.conditions, "Failed")
+    if failure is not None and failure.status == "True":
+        why, look = [sentence(failure.message or failure.reason)], remedies.manifest(job, world, "see its limits")
+        if failure.reason == "DeadlineExceeded":
+            text = f"{name} has failed: it ran longer than its deadline of {job.spec.activeDeadlineSeconds} s."
+            return answer(job, text, why, [look])
+        if not bad:
+            return answer(job, f"{name} has failed, and has no pod left whose log could say why.", why, [look])
+        return answer(job, f"{name} has failed.", why, cause=_worst(bad))
+    if job.spec.suspend:
+        step = f"ctl patch {named(job)}{within(job)} {remedies.as_patch({'spec': {'suspend': False}})}", "let it run"
+        return answer(job, f"{name} is suspended, so it makes no pods.", steps=[step])
     text = f"{name} runs: {job.status.succeeded} succeeded, {job.status.failed} failed, {job.status.active} active."
-    steps, refused = [logs] if pods else [], list(_refused(job, world))
     if bad:
-        steps = [(f"ctl why pod/{bad[0].metadata.name}{within(job)}", "see what this pod does")]
-    steps += _quota_steps(job, refused).items()
-    return answer(job, text, [*refused, *_troubles(bad, world)], steps, is_problem=bool(job.status.failed or refused))
+        return answer(job, text, _troubles(bad), cause=_worst(bad))
+    return answer(job, text, steps=logs, is_problem=False)
+
+
+def why_cronjob(cronjob: Any, world: World) -> pb.WhyResponse:
+    """Explain a CronJob by its newest job."""
+    name = f"CronJob {cronjob.metadata.name}"
+    job = max(world.of(cronjob, "jobs"), key=lambda each: each.metadata.creationTimestamp.seconds, default=None)
+    if cronjob.spec.suspend:
+        return answer(cronjob, f"{name} is suspended, so it makes no jobs.", is_problem=False)
+    if job is not None and why_job(job, world).is_problem:
+        return answer(cronjob, f"The last job of {name} has not succeeded.", cause=job)
+    if job is None and (warning := world.last_event(cronjob, "FailedCreate")):
+        return answer(cronjob, f"{name} gets no job: {sentence(warning.message)}")
+    return answer(cronjob, f"{name} makes jobs by the schedule '{cronjob.spec.schedule}'.", is_problem=False)
 
 
 def why_autoscaler(autoscaler: autoscaling.HorizontalPodAutoscaler, world: World) -> pb.WhyResponse:
@@ -150,7 +186,7 @@ def why_autoscaler(autoscaler: autoscaling.HorizontalPodAutoscaler, world: World
         steps = [("ctl top pods" + flag, "see whether usage is measured")]
         if "missing request" in bad[0].message:
             steps = [(f"ctl set resources {what}{flag} --requests=cpu=100m", "give its containers the missing request")]
-        return answer(autoscaler, f"{name} does not scale {what}.", [sentence(c.message) for c in bad], steps)
+        return answer(autoscaler, f"{name} does not scale {what}: {sentence(bad[0].message)}", steps=steps)
     if not status.conditions:
         return answer(autoscaler, f"{name} has not decided yet: it looks every 15 seconds.", is_problem=False)
     reasons = [sentence(condition.message) for condition in status.conditions if condition.message]

@@ -1,21 +1,56 @@
 """The objects that an explanation may use: those that the caller may read, now or at a moment in the past. Pure."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from control.api import meta
 from control.api.kind import Kind
 from control.api.kinds import KNOWN, Kinds
+from protos.knarr.stream_pb2 import ContainerRef, LogRequest
 
 Read = Callable[[Kind, str], Sequence[Any] | None]
 """Returns the objects of a kind in a namespace ("" is all); None if the caller may not read them."""
 
+Allows = Callable[[str, str, str, str, str], bool]
+"""Whether a user may do something, given user, verb, API group, resource and namespace. False if it is not known."""
+
+
+class Question(NamedTuple):
+    """A question to the nodes: ``log``, ``previous log`` or ``sockets`` of a container, or ``callers`` of a service."""
+
+    topic: str
+    namespace: str
+    name: str
+    container: str
+
+
+def log_request(question: Question) -> LogRequest:
+    """The request that answers a question for a log."""
+    target = ContainerRef(namespace=question.namespace, pod=question.name, container=question.container)
+    return LogRequest(target=target, previous=question.topic == "previous log", tail_lines=20, limit_bytes=64 << 10)
+
+
+def log_lines(data: bytes) -> list[str]:
+    """The answer to a question for a log, from the response to that request."""
+    return data.decode(errors="replace").splitlines()
+
+
+ABSENT = "absent"
+"""The answer to a question for sockets if the node runs no such container."""
+
 
 class World:
-    """Looks up objects by the plural of their kind. ``now`` is the time, in seconds since 1970."""
+    """Looks up objects by the plural of their kind. ``now`` is the time, in seconds since 1970.
 
-    def __init__(self, read: Read, now: float, kinds: Kinds = KNOWN) -> None:
-        self._read, self.now, self._kinds = read, now, kinds
+    Only nodes know logs and sockets. An explanation that asks for them gets nothing at first, and the question is added
+    to ``questions``. The caller may ask the nodes, put the results into ``answers``, and run the explanation again.
+    """
+
+    def __init__(self, read: Read, now: float, kinds: Kinds = KNOWN, allows: Allows = lambda *_: False) -> None:
+        self._read, self.now, self._kinds, self.allows = read, now, kinds, allows
+        self.questions: dict[Question, None] = {}
+        self.answers: dict[Question, Any] = {}
+        self._groups: dict[tuple[str, str], dict[str, Any]] = {}
         self._known: dict[tuple[str, str], dict[str, Any]] = {}
         self.hidden: set[str] = set()
         """The plurals of kinds that an explanation needed and the caller may not read."""
@@ -28,6 +63,49 @@ class World:
         """The object with a key: ``namespace/name``, or the name for kinds without namespaces."""
         return self._objects(plural, meta.split_key(key)[0]).get(key)
 
+    def lacks(self, plural: str, key: str) -> bool:
+        """Whether an object is known not to exist. A hidden object may exist."""
+        return self.get(plural, key) is None and plural not in self.hidden
+
+    def of(self, obj: Any, plural: str) -> Sequence[Any]:
+        """The objects of a kind that ``obj`` controls; for events, those about it."""
+        namespace = obj.metadata.namespace
+        if (plural, namespace) not in self._groups:
+            groups = self._groups[plural, namespace] = {}
+            for each in self.list(plural, namespace):
+                if above := each.involvedObject if plural == "events" else meta.controller_of(each):
+                    groups.setdefault(above.uid, []).append(each)
+        members: Sequence[Any] = self._groups[plural, namespace].get(obj.metadata.uid, ())
+        return members
+
+    def log(self, pod: Any, container: str, previous: bool = False) -> Sequence[str]:
+        """The last lines of a container's log; none if they are not known."""
+        return self._ask("previous log" if previous else "log", pod, container) or ()
+
+    def sockets(self, pod: Any) -> Sequence[Any] | None:
+        """The sockets that listen in a pod's own network (``Socket`` of node.proto); None if they are not known."""
+        sockets = self._sockets(pod)
+        return None if sockets is ABSENT or pod.spec.hostNetwork else sockets
+
+    def is_absent(self, pod: Any) -> bool:
+        """Whether the pod's node denies that a container runs, although the pod's status says so."""
+        return self._sockets(pod) is ABSENT
+
+    def callers(self, service: Any) -> Sequence[Any] | None:
+        """Who has connected to a service lately (``Caller`` of node.proto); None if that is not known."""
+        callers: Sequence[Any] | None = self._ask("callers", service, "")
+        return callers
+
+    def _sockets(self, pod: Any) -> Any:
+        running = (each.name for each in pod.status.containerStatuses if each.state.HasField("running"))
+        return self._ask("sockets", pod, name) if (name := next(running, "")) else None
+
+    def _ask(self, topic: str, obj: Any, container: str) -> Any:
+        question = Question(topic, obj.metadata.namespace, obj.metadata.name, container)
+        if question not in self.answers:
+            self.questions[question] = None
+        return self.answers.get(question)
+
     def _objects(self, plural: str, namespace: str) -> Mapping[str, Any]:
         known = self._known.get((plural, namespace))
         if known is None:
@@ -39,9 +117,7 @@ class World:
 
     def events(self, obj: Any) -> Sequence[Any]:
         """The events about an object, the oldest first."""
-        uid = obj.metadata.uid
-        about = [each for each in self.list("events", obj.metadata.namespace) if each.involvedObject.uid == uid]
-        return sorted(about, key=lambda event: event.lastTimestamp.seconds or event.eventTime.seconds)
+        return sorted(self.of(obj, "events"), key=lambda event: event.lastTimestamp.seconds or event.eventTime.seconds)
 
     def last_event(self, obj: Any, *reasons: str) -> Any | None:
         """The newest event with one of some reasons."""

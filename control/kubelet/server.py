@@ -3,6 +3,7 @@
 Only this module maps exceptions to gRPC status codes.
 """
 
+import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing
@@ -120,6 +121,33 @@ class NodeService(node_pb2_grpc.NodeServicer):
         """The last calls to the runtime for one pod."""
         await self._authorise(context)
         return node_pb2.SpansResponse(spans=self.runtime.spans.of(request.uid))
+
+    async def Sockets(self, request: pb.ContainerRef, context: grpc.aio.ServicerContext) -> node_pb2.SocketsResponse:
+        """The sockets that listen in a container's network."""
+        from control.kubelet import traffic
+
+        await self._authorise(context)
+        try:
+            container = targets.running(worker_of(self.kubelet, request.namespace, request.pod), request.container)
+            pid = await traffic.process_of(self.runtime, container.id)
+            return node_pb2.SocketsResponse(sockets=await asyncio.to_thread(traffic.sockets, pid))
+        except OSError as err:  # the runtime gives no pid, or one of another namespace
+            await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"the container's process is not visible: {err}")
+        except CAUGHT as err:
+            await _abort(context, err)
+            raise
+
+    async def Callers(
+        self, request: node_pb2.CallersRequest, context: grpc.aio.ServicerContext
+    ) -> node_pb2.CallersResponse:
+        """Who has connected to some addresses lately."""
+        from control.kubelet import traffic
+
+        await self._authorise(context)
+        try:
+            return node_pb2.CallersResponse(callers=await asyncio.to_thread(traffic.callers, request))
+        except OSError as err:
+            await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"the kernel does not list its connections: {err}")
 
     async def Image(
         self, request: node_pb2.ImageRequest, context: grpc.aio.ServicerContext

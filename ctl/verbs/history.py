@@ -1,6 +1,7 @@
 """``ctl history``: the versions of an object, or the last changes in the cluster: who did what, and when."""
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING
 
@@ -21,6 +22,10 @@ if TYPE_CHECKING:
 LAB = "lab"
 """Who cuts, kills and pauses machines (``ctl.lab.machines.news``)."""
 COMPONENTS = "system:"
+BOOKKEEPING = ("status", "metadata.annotations.deployment.kubernetes.io/", "and ")
+"""The beginnings of changes that nobody has decided. The last is that of "and 3 more"."""
+SEARCHED = 500
+"""How many versions of an object are searched for those that are no status updates."""
 SHOWN = 4
 """How many changes of a version fit into a line; '-o json' has all."""
 
@@ -29,7 +34,7 @@ SHOWN = 4
 @cli.argument("words", nargs=-1, metavar="[TYPE/NAME]")
 @all_namespaces
 @cli.option("--limit", type=cli.at_least(1), default=20, metavar="N", help="At most this many lines; default 20.")
-@cli.option("--all", "with_components", is_flag=True, help="Without a name: also what the cluster itself changed.")
+@cli.option("--all", "with_components", is_flag=True, help="Also show what the cluster itself changed.")
 @cli.option("-o", "--output", "output_format", type=cli.choice("json"), default="", help="One of: json.")
 async def history(
     context: Context,
@@ -43,28 +48,51 @@ async def history(
     """Show who changed an object, when and how: 'ctl history deployment/web'. It may be gone already.
 
     Without a name: the last changes by people, the newest first. 'ctl undo' takes them back. What 'ctl lab' did to
-    machines is there, too.
+    machines is there, too. Only --all shows the status updates of controllers and kubelets.
     """
     found: pb.HistoryResponse | pb.ChangesResponse
     if words:
-        found = await client.history(pb.HistoryRequest(object=reference(context, words), limit=limit))
+        is_filtered = not with_components and not output_format
+        request = pb.HistoryRequest(object=reference(context, words), limit=max(limit, is_filtered * SEARCHED))
+        found = await client.history(request)
+        kept = [each for each in found.versions if not is_filtered or not is_bookkeeping(each)]
+        if left_out := len(found.versions) - len(kept):
+            cli.echo(f"Status updates by the cluster itself: {left_out}; --all shows them.", err=True)
     else:
         namespace = "" if all_namespaces else context.current_namespace()
         found = await client.changes(
             pb.ChangesRequest(namespace=namespace, limit=limit, with_components=with_components)
         )
+        kept = list(found.versions)
+        if not output_format:
+            await _add_changes(client, kept)
     if output_format:
         from google.protobuf.json_format import MessageToDict
 
         return cli.echo(json_text(MessageToDict(found), indent=4), raw=True)
     now = datetime.now().astimezone()
-    versions = with_machines(found.versions, await _of_machines(context, client, words, all_namespaces), limit)
+    versions = with_machines(kept, await _of_machines(context, client, words, all_namespaces), limit)
     rows = [_row(version, now, with_name=not words) for version in versions]
     if not rows:
         return cli.echo("Nobody has changed anything here, as far back as the history goes.", err=True)
     cli.echo(render(("VERSION", "TIME", "AGE", "WHO", "WHAT"), rows), nl=False)
     if isinstance(found, pb.HistoryResponse) and found.is_cut and len(found.versions) < limit:
         cli.echo(f"Older versions are gone: the history begins at {local(found.oldest_time, now)}.", err=True)
+
+
+async def _add_changes(client: Client, versions: Sequence[pb.Version]) -> None:
+    """Add to each update what it changed, as far as the history of its object still has it."""
+    from control.client import errors
+
+    known: dict[str, dict[str, pb.Version]] = {}
+    for version in (each for each in versions if each.verb.startswith("update")):
+        key = str(version.object)
+        if key not in known:
+            known[key] = {}
+            with suppress(errors.ApiError):
+                past = await client.history(pb.HistoryRequest(object=version.object, limit=SEARCHED))
+                known[key] = {each.resource_version: each for each in past.versions}
+        version.changes[:] = known[key].get(version.resource_version, pb.Version()).changes
 
 
 async def _of_machines(
@@ -118,7 +146,8 @@ def _row(version: pb.Version, now: datetime, with_name: bool) -> tuple[str, ...]
     if with_name and version.user != LAB:
         named = version.object
         verb = "delete" if version.verb == "update deletion" else version.verb
-        what = f"{verb} {kind_named(named.kind).singular}/{named.name}"
+        changed = f": {what}" if verb.startswith("update") and shown else ""
+        what = f"{verb} {kind_named(named.kind).singular}/{named.name}{changed}"
     when = (local(version.time, now), age(version.time, now)) if version.time else ("<unknown>", "")
     return (version.resource_version, *when, who(version), what)
 
@@ -126,6 +155,12 @@ def _row(version: pb.Version, now: datetime, with_name: bool) -> tuple[str, ...]
 def is_component(version: pb.Version) -> bool:
     """Whether a part of the cluster wrote this version, and not a person. People's commands carry a trace id."""
     return version.user.startswith(COMPONENTS) and not version.trace_id
+
+
+def is_bookkeeping(version: pb.Version) -> bool:
+    """Whether a part of the cluster only reported a status, or counted a deployment's revisions."""
+    is_report = all(change.startswith(BOOKKEEPING) for change in version.changes)
+    return is_component(version) and version.verb.startswith("update") and is_report
 
 
 def who(version: pb.Version) -> str:

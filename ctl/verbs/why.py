@@ -4,36 +4,53 @@ import textwrap
 from collections.abc import Iterator, Sequence
 from shutil import get_terminal_size
 
-from control.api.kinds import by_kind
-from control.client import Client
+from control.api.kinds import UnknownKind
+from control.client import Client, errors
 from ctl import cli
-from ctl.command import cluster_command
+from ctl.command import all_namespaces, cluster_command
 from ctl.context import Context
 from ctl.errors import CtlError
 from ctl.output import json_text
-from ctl.resources import parse_requests
+from ctl.pods import WORKLOADS, object_named
+from ctl.resources import full_name, parse_requests
 from ctl.verbs.history import reference
 from protos.knarr import insight_pb2 as pb
 
+NAMED = (*WORKLOADS, "cronjobs", "services", "ingresses", "persistentvolumeclaims", "nodes")
+"""The kinds that a name alone may mean, after pods."""
 WIDTH_MAX = 100
 """Longer lines are hard to read."""
 
 
 @cluster_command()
-@cli.argument("words", nargs=-1, required=True, metavar="TYPE/NAME")
+@cli.argument("words", nargs=-1, metavar="[NAME|TYPE|TYPE/NAME]")
+@all_namespaces
 @cli.option("--verb", default="", metavar="VERB", help="Explain whether you, or the user of --as, may do this.")
 @cli.option("--subresource", default="", metavar="NAME", help="With --verb: the subresource, such as log or scale.")
 @cli.option("-o", "--output", "output_format", type=cli.choice("json"), default="", help="One of: json.")
 async def why(
-    context: Context, client: Client, words: Sequence[str], verb: str, subresource: str, output_format: str
+    context: Context,
+    client: Client,
+    words: Sequence[str],
+    all_namespaces: bool,
+    verb: str,
+    subresource: str,
+    output_format: str,
 ) -> None:
-    """Explain why an object is as it is, and what to try next: 'ctl why pod/web-1'. It may be gone already.
+    """Explain why an object is as it is, and what to try next: 'ctl why pod/web-1', 'ctl why web'. It may be gone.
 
-    'ctl why --as ann --verb delete pod/web-1' explains which role a user lacks.
+    'ctl why' alone lists everything in the namespace that is not as wanted, the worst first, and 'ctl why pods' the
+    same of one kind. 'ctl why --as ann --verb delete pod/web-1' explains which role a user lacks.
     """
     if subresource and not verb:
         raise CtlError("--subresource needs --verb, which says what you want to do")
-    wanted = reference(context, words) if len(words) > 1 or "/" in words[0] else _all(context, words[0], verb)
+    if verb and not words:
+        raise CtlError(f"name a kind or an object, as in 'ctl why --verb {verb} pods'")
+    wanted = await _wanted(context, client, words, verb)
+    if all_namespaces and wanted.name:
+        raise CtlError("--all-namespaces is for lists: name the object's namespace with -n")
+    if all_namespaces:
+        wanted.namespace = ""
     if client.is_http and not verb:
         from ctl import explaining
 
@@ -44,24 +61,49 @@ async def why(
         from google.protobuf.json_format import MessageToDict
 
         return cli.echo(json_text(MessageToDict(found), indent=4), raw=True)
-    for line in render(found, min(get_terminal_size((WIDTH_MAX, 0)).columns, WIDTH_MAX)):
+    for line in render(found, min(get_terminal_size((WIDTH_MAX, 0)).columns, WIDTH_MAX), all_namespaces):
         cli.echo(line)
 
 
-def _all(context: Context, word: str, verb: str) -> pb.ObjectRef:
-    """All objects of a kind, which only makes sense for permissions."""
-    kind = parse_requests([word])[0].kind
-    if not verb:
-        raise CtlError(f"name one object, as {word}/NAME")
-    namespace = context.current_namespace() if kind.namespaced else ""
-    return pb.ObjectRef(api_version=kind.api_version, kind=kind.kind, namespace=namespace)
+async def _wanted(context: Context, client: Client, words: Sequence[str], verb: str) -> pb.ObjectRef:
+    """The object that the words name; without a name in it, all objects of a kind or of the namespace."""
+    if len(words) > 1 or (words and "/" in words[0]):
+        return reference(context, words)
+    namespace = context.current_namespace()
+    if not words:
+        return pb.ObjectRef(namespace=namespace)
+    try:
+        if not verb:  # 'db' or 'job' may be the name of both an object and a kind
+            return reference(context, [full_name(await object_named(client, words[0], namespace, NAMED))])
+    except (errors.NotFound, errors.Forbidden):
+        pass
+    try:
+        kind = parse_requests(words)[0].kind
+    except (CtlError, UnknownKind):
+        if verb:
+            raise
+        return reference(context, ["pod", words[0]])  # it may be gone
+    return pb.ObjectRef(api_version=kind.api_version, kind=kind.kind, namespace=namespace if kind.namespaced else "")
 
 
-def render(found: pb.WhyResponse, width: int) -> Iterator[str]:
-    """The lines of an explanation."""
-    yield from textwrap.wrap(found.summary, width)
+def render(found: pb.WhyResponse, width: int, with_namespaces: bool = False) -> Iterator[str]:
+    """The lines of an explanation. The summary stays one line, so that it has the cause for those who read no more."""
+    yield found.summary
+    names = [
+        f"{each.object.kind.lower()}/{each.object.name}"
+        + (f" -n {each.object.namespace}" if with_namespaces and each.object.namespace else "")
+        for each in found.problems
+    ]
+    for name, each in zip(names, found.problems, strict=True):
+        text = each.summary.removeprefix(f"{each.object.kind} {each.object.name} ")
+        log = f" Its last line: {each.last_line}" if each.last_line not in text else ""
+        yield f"{name:{max(map(len, names))}}   {text}{log}"
+    if found.last_line not in found.summary:
+        yield from _lines(pb.Reason(text=f"The last line of its log: {found.last_line}"), 0, width)
     for reason in found.reasons:
         yield from _lines(reason, 0, width)
+    if names:
+        yield from ("", f"For reasons and next steps: ctl why {names[0]}")
     if found.next:
         yield ""
         yield "Try next:"
@@ -77,8 +119,3 @@ def _lines(reason: pb.Reason, depth: int, width: int) -> Iterator[str]:
     )
     for each in reason.because:
         yield from _lines(each, depth + 1, width)
-
-
-def type_and_name(ref: pb.ObjectRef) -> str:
-    """``pod/web-1``."""
-    return f"{by_kind(ref.api_version, ref.kind).singular}/{ref.name}"

@@ -51,7 +51,7 @@ async def test_answers_show_what_the_caller_may_read(server: Any, client: Client
             stored.status.CopyFrom(obj.status)
             await client.update_status(stored)
     found = await client.why(pb.WhyRequest(object=WEB))
-    assert found.reasons[0].text == "Node n1: not enough cpu: the pod asks for 3, and 2 of 2 is free."
+    assert found.summary.endswith("Node n1 has not enough cpu: the pod asks for 3, and 2 of 2 is free.")
     async with Client(server.address, act_as=("ann", ())) as ann:
         found = await ann.why(pb.WhyRequest(object=WEB))
         assert found.reasons[0].text == "You may not list nodes, so the reasons for each are left out."
@@ -64,6 +64,12 @@ async def test_answers_show_what_the_caller_may_read(server: Any, client: Client
             await ann.why(pb.WhyRequest(object=WEB, verb="get", user="bob"))
         with pytest.raises(errors.Forbidden):
             await ann.why(pb.WhyRequest(object=pb.ObjectRef(kind="node", name="n1")))
+        assert [
+            each.object.name for each in (await ann.why(pb.WhyRequest(object={"namespace": "default"}))).problems
+        ] == ["web"]
+        for others in ({}, {"namespace": "kube-system"}, {"namespace": "default", "kind": "secrets"}):
+            with pytest.raises(errors.Forbidden):
+                await ann.why(pb.WhyRequest(object=others))
         names = {
             version.object.kind for version in (await ann.changes(pb.ChangesRequest(with_components=True))).versions
         }

@@ -5,9 +5,11 @@ from typing import Any
 
 import pytest
 
+from control.insight.overview import overview
 from control.insight.why import why
-from control.insight.world import World
+from control.insight.world import ABSENT, Question, World
 from protos.knarr import insight_pb2 as pb
+from protos.knarr.node_pb2 import Caller, Socket
 
 MakeWorld = Callable[..., World]
 
@@ -51,14 +53,14 @@ def test_each_node_has_its_reason(make_world: MakeWorld, node: Callable[..., str
     text = "---".join(nodes) + used + pod(container=", resources: {requests: {memory: 5Gi}}")
     found = explain(make_world(text), "pods", "default/web-1")
     assert found.is_problem
-    assert told(found).splitlines()[:5] == [
-        "Pod web-1 is pending: none of 4 nodes can take it.",
-        "Node n1: not enough memory: the pod asks for 5Gi, and 4Gi of 4Gi is free.",
-        "Node n2: closed for new pods (cordoned).",
-        "Node n3: has the taint gpu=only, which the pod does not tolerate.",
-        "Node n4: not enough memory: the pod asks for 5Gi, and 1Gi of 4Gi is free.",
+    assert told(found).splitlines()[:4] == [
+        "Pod web-1 is pending: no node can take it. "
+        "Node n1 has not enough memory: the pod asks for 5Gi, and 4Gi of 4Gi is free.",
+        "Node n2 is closed for new pods (cordoned).",
+        "Node n3 has the taint gpu=only, which the pod does not tolerate.",
+        "Node n4 has not enough memory: the pod asks for 5Gi, and 1Gi of 4Gi is free.",
     ]
-    assert "ctl uncordon n2" in told(found)
+    assert found.next[0].command.endswith("--requests=memory=1Gi --dry-run=client -o yaml | ctl replace --force -f -")
     assert [(n.node, n.refused_by) for n in found.nodes] == [
         ("n1", "fit"),
         ("n2", "unschedulable"),
@@ -70,7 +72,7 @@ def test_each_node_has_its_reason(make_world: MakeWorld, node: Callable[..., str
 def test_the_label_that_is_missing_is_named(make_world: MakeWorld, node: Callable[..., str]) -> None:
     text = node("n1", "disk: hdd") + pod(spec=", nodeSelector: {disk: ssd}")
     found = explain(make_world(text), "pods", "default/web-1")
-    assert found.reasons[0].text == "Node n1: lacks the label disk=ssd, which the pod's nodeSelector asks for."
+    assert found.summary.endswith("Node n1 lacks the label disk=ssd, which the pod's nodeSelector asks for.")
 
 
 def test_who_may_not_see_nodes_gets_the_summary_only(make_world: MakeWorld, node: Callable[..., str]) -> None:
@@ -113,11 +115,11 @@ CRASH = (
         ("phase: Succeeded", "has done its work"),
         (
             "phase: Pending, containerStatuses: [{name: main, image: a, state: {waiting: {reason: ImagePullBackOff}}}]",
-            "the image a of container main cannot be pulled",
+            "image a cannot be pulled from Docker Hub",
         ),
         (
             "phase: Running, containerStatuses: [{name: main, state: {running: {}}}]",
-            "The readiness probe of container main does not succeed.",
+            "its readiness probe does not succeed.",
         ),
     ],
 )
@@ -143,7 +145,7 @@ READY = "phase: Running, podIP: 10.0.0.1, conditions: [{type: Ready, status: '%s
     [
         ("app: web", "8080", "True", "Service web sends requests to 1 pod."),
         ("app: web", "8080", "False", "Pod web-1 gets nothing: it is not ready."),
-        ("app: web", "http", "True", "Pod web-1 gets nothing: it has no port named http."),
+        ("app: web", "http", "True", "pod web-1 has no port named http."),
         ("app: api", "8080", "True", "Service web asks for app=api (it has web)."),
     ],
 )
@@ -213,3 +215,138 @@ def test_why_other_objects_do_not_do_what_they_should(
     make_world: MakeWorld, plural: str, name: str, words: str
 ) -> None:
     assert words in told(explain(make_world(OTHERS), plural, name, namespaced=["configmaps", "pods"]))
+
+
+# -- what nodes observe -----------------------------------------------------------------------------------------------
+
+RUNS = READY % "True" + ", containerStatuses: [{name: main, ready: true, state: {running: {}}}]"
+SOCKETS, LOG = Question("sockets", "default", "web-1", "main"), Question("log", "default", "web-1", "main")
+
+
+@pytest.mark.parametrize(
+    ("spec", "sockets", "words"),
+    [
+        ("", [("TCP", "::", 8080)], "Service web sends requests to 1 pod."),
+        ("", None, "Service web sends requests to 1 pod."),
+        (", hostNetwork: true", [("TCP", "0.0.0.0", 22)], "Service web sends requests to 1 pod."),
+        ("", [("TCP", "0.0.0.0", 3000)], """"path":"/spec/ports/0/targetPort","value":3000"""),
+        ("", [("TCP", "127.0.0.1", 8080)], "listens only on 127.0.0.1:8080"),
+        ("", [("UDP", "0.0.0.0", 8080)], "listens on no TCP port"),
+    ],
+)
+def test_a_service_is_judged_by_the_sockets_of_its_pods(
+    make_world: MakeWorld, spec: str, sockets: Any, words: str
+) -> None:
+    world = make_world(pod(spec=spec, status=RUNS) + SERVICE % ("app: web", "8080"))
+    explain(world, "services", "default/web")
+    assert SOCKETS in world.questions
+    world.answers[SOCKETS] = sockets and [Socket(protocol=p, address=a, port=n) for p, a, n in sockets]
+    assert words in told(explain(world, "services", "default/web"))
+
+
+def test_callers_are_named_only_by_pods_that_the_user_may_see(make_world: MakeWorld) -> None:
+    for hidden, words in [((), "Pod web-1 in default: 5 connections."), (("pods",), "10.0.0.1: 5 connections.")]:
+        world = make_world(pod(status=RUNS) + SERVICE % ("app: web", "8080"), hidden)
+        callers = [Caller(address="10.0.0.1", connections=number) for number in (2, 3)]
+        world.answers[Question("callers", "default", "web", "")] = callers
+        assert words in told(explain(world, "services", "default/web"))
+
+
+REFUSAL = 'User "system:serviceaccount:%s" cannot get resource "%s" in API group "apps" at the cluster scope'
+
+
+@pytest.mark.parametrize(
+    ("line", "is_allowed", "command"),
+    [
+        (REFUSAL % ("default:default", "deployments/scale"), False, "--verb=get --resource=deployments.apps/scale &&"),
+        (REFUSAL % ("default:default", "deployments"), True, ""),
+        (REFUSAL % ("other:default", "deployments"), False, ""),
+        (REFUSAL % ("default:default", "x;reboot"), False, ""),
+    ],
+)
+def test_a_log_suggests_only_a_right_that_the_own_account_lacks(
+    make_world: MakeWorld, node: Callable[..., str], line: str, is_allowed: bool, command: str
+) -> None:
+    world = make_world(node("n1") + pod(spec=", nodeName: n1", status=RUNS))
+    world.answers[LOG], world.allows = [line, "trying again"], lambda *_: is_allowed
+    found = explain(world, "pods", "default/web-1")
+    assert (found.is_problem, len(found.next)) == ((True, 2) if command else (False, 0))
+    assert command in told(found)
+
+
+WAITS = "phase: Running, containerStatuses: [{name: main, state: {waiting: {reason: %s, message: '%s'}}}]"
+
+
+@pytest.mark.parametrize(
+    ("status", "words"),
+    [
+        (RUNS, "does not run: its status is out of date"),
+        (WAITS % ("ContainerCreating", ""), "is starting on node n1"),
+        (WAITS % ("ErrImagePull", "no such host"), "ctl image build -t kubia:v1 DIRECTORY"),
+        (WAITS % ("CreateContainerConfigError", "persistent volume v: /a b is not on this node"), "COPY/. '/a b'"),
+    ],
+)
+def test_after_a_restore_a_pod_without_containers_does_not_count_as_running(
+    make_world: MakeWorld, node: Callable[..., str], status: str, words: str
+) -> None:
+    world = make_world(node("n1") + pod(spec=", nodeName: n1", status=status).replace("image: a", "image: 'kubia:v1'"))
+    world.answers[SOCKETS] = ABSENT
+    assert words in told(explain(world, "pods", "default/web-1"))
+
+
+# -- steps, and all problems ------------------------------------------------------------------------------------------
+
+OWNED = ", ownerReferences: [{apiVersion: x/v1, kind: %s, name: %s, uid: %s, controller: true}]"
+OWNER = "\n---\n{apiVersion: %s, kind: %s, metadata: {name: %s, uid: %s%s}}"
+
+
+def owners(*kinds: str) -> str:
+    """Objects of these kinds, named after them, each the owner of the one before it."""
+    versions = {"Job": "batch/v1", "CronJob": "batch/v1", "ReplicationController": "v1"}
+    above = [*(OWNED % (kind, kind.lower(), kind) for kind in kinds[1:]), ""]
+    return "".join(
+        OWNER % (versions.get(kind, "apps/v1"), kind, kind.lower(), kind, owner)
+        for kind, owner in zip(kinds, above, strict=True)
+    )
+
+
+@pytest.mark.parametrize(
+    ("kinds", "start", "end"),
+    [
+        (("ReplicaSet", "Deployment"), "ctl set resources deployment/deployment ", "memory=128Mi"),
+        (("ReplicationController",), "ctl set resources replicationcontroller/", " && ctl delete pod/web-1"),
+        (("Job", "CronJob"), "ctl set resources cronjob/cronjob ", "memory=128Mi"),
+        (("Job",), "ctl get job/job", " -o yaml"),
+    ],
+)
+def test_a_change_goes_to_the_workload_that_can_take_it(
+    make_world: MakeWorld, node: Callable[..., str], kinds: tuple[str, ...], start: str, end: str
+) -> None:
+    owner, limit = OWNED % (kinds[0], kinds[0].lower(), kinds[0]), ", resources: {limits: {memory: 64Mi}}"
+    text = node("n1") + pod(owner, limit, ", nodeName: n1", CRASH % "exitCode: 137, reason: OOMKilled") + owners(*kinds)
+    command = explain(make_world(text), "pods", "default/web-1").next[0].command
+    assert command.startswith(start) and command.endswith(end), command
+
+
+def test_a_taint_that_the_node_sets_itself_leads_to_the_nodes_condition(
+    make_world: MakeWorld, node: Callable[..., str]
+) -> None:
+    full = node("n1", spec="taints: [{key: node.kubernetes.io/disk-pressure, effect: NoSchedule}]")
+    full = full.replace("conditions: [", "conditions: [{type: DiskPressure, status: 'True'}, ")
+    found = explain(make_world(full + pod()), "pods", "default/web-1")
+    assert "Node n1 is short of disk" in found.summary and "taint" not in told(found)
+
+
+def test_the_overview_has_a_workload_for_its_pods_with_their_last_line(
+    make_world: MakeWorld, node: Callable[..., str]
+) -> None:
+    crashing = pod(OWNED % ("ReplicaSet", "replicaset", "ReplicaSet"), "", ", nodeName: n1", CRASH % "exitCode: 1")
+    text = node("n1") + SERVICE % ("app: web", "80") + crashing + owners("ReplicaSet", "Deployment")
+    world = make_world(text, hidden=("ingresses",))
+    world.answers[LOG] = ["\x1b[31mno\x07database\x1b[0m", " "]
+    found = overview(world, "default")
+    assert [(each.object.kind, each.cause.name, each.last_line) for each in found.problems] == [
+        ("Deployment", "web-1", "no database"),
+        ("Service", "web-1", "no database"),
+    ]
+    assert found.reasons[0].text == "You may not list ingresses, so they are left out."

@@ -1,0 +1,97 @@
+"""The commands that explanations suggest for a pod. A change goes to the workload that makes the pod. Pure."""
+
+import json
+from shlex import quote
+from typing import Any
+
+from control.api import meta
+from control.insight.words import Step, kind_name, named, within
+from control.insight.world import World
+from protos.k8s import core_v1_pb2 as core
+
+OWNERS = {
+    kind: f"{kind.lower()}s"
+    for kind in ("ReplicaSet", "Deployment", "ReplicationController", "StatefulSet", "DaemonSet", "Job", "CronJob")
+}
+"""The kinds with a template of pods, and their plurals."""
+KEEPS_PODS = ("ReplicaSet", "ReplicationController", "StatefulSet")
+"""These kinds do not replace a broken pod when their template changes."""
+
+
+def top_owner(obj: Any, world: World) -> Any:
+    """The topmost workload above an object that the caller may see; the object itself if there is none."""
+    for _ in range(2):  # a Deployment's ReplicaSet, or a CronJob's Job, is between it and its pods
+        owner = meta.controller_of(obj)
+        plural = OWNERS.get(owner.kind) if owner is not None else None
+        above = world.get(plural, f"{obj.metadata.namespace}/{owner.name}") if owner and plural else None
+        if above is None:
+            break
+        obj = above
+    return obj
+
+
+def change(obj: Any, world: World, verb: str, arguments: str, purpose: str) -> Step:
+    """The step ``ctl VERB WORKLOAD ARGUMENTS`` for a pod or a workload, with what else its kind needs."""
+    top, flag = top_owner(obj, world), within(obj)
+    kind, command = kind_name(top), f"ctl {verb} {named(top)}{flag} {arguments}"
+    if (owner := meta.controller_of(top)) is not None:
+        what = quote(f"{owner.kind.lower()}/{owner.name}")
+        return f"ctl edit {what}{flag}", f"{purpose}; this owner would take back a change of {named(top)}"
+    if kind == "Job":
+        return manifest(obj, world, f"a job is immutable: {purpose} in your file, then 'ctl replace --force -f FILE'")
+    if kind == "Pod" and verb != "set image":
+        return f"{command} --dry-run=client -o yaml | ctl replace --force -f -", f"{purpose}; this replaces the pod"
+    if kind in KEEPS_PODS and obj is not top:
+        return f"{command} && ctl delete {named(obj)}{flag}", f"{purpose}; only new pods get the change"
+    return command, purpose
+
+
+def patch(obj: Any, world: World, spec: dict[str, Any], purpose: str) -> Step:
+    """The step that merges ``spec`` into the spec of a pod, or into the template that it comes from."""
+    kind, data = kind_name(top_owner(obj, world)), dict[str, Any](spec=spec)
+    for field in {"Pod": (), "CronJob": ("template", "jobTemplate")}.get(kind, ("template",)):
+        data = {"spec": {field: data}}
+    return change(obj, world, "patch", as_patch(data), purpose)
+
+
+def patch_container(pod: core.Pod, world: World, name: str, fields: dict[str, Any], purpose: str) -> Step:
+    """The step that merges ``fields`` into one container."""
+    group = "initContainers" if is_init(pod, name) else "containers"
+    return patch(pod, world, {group: [{"name": name, **fields}]}, purpose)
+
+
+def as_patch(data: Any) -> str:
+    """The flag of ``ctl patch`` that carries ``data``."""
+    return f"-p {quote(json.dumps(data, separators=(',', ':')))}"
+
+
+def without_finalizers(obj: Any) -> Step:
+    """The step that lets the deletion of an object end."""
+    command = f"ctl patch {named(obj)}{within(obj)} --type=merge {as_patch({'metadata': {'finalizers': None}})}"
+    return command, "only if the finalizer's program is gone for good: this skips its cleaning up"
+
+
+def manifest(obj: Any, world: World, purpose: str) -> Step:
+    """The step that shows the manifest which a user has written for an object."""
+    return f"ctl get {named(top_owner(obj, world))}{within(obj)} -o yaml", purpose
+
+
+def describe(pod: core.Pod, purpose: str) -> Step:
+    """The step that shows a pod with its events."""
+    return f"ctl describe {named(pod)}{within(pod)}", purpose
+
+
+def logs(pod: core.Pod, container: str, purpose: str, previous: bool = False) -> Step:
+    """The step that prints a container's log."""
+    which = f" -c {container}" if container and (len(pod.spec.containers) > 1 or is_init(pod, container)) else ""
+    return f"ctl logs {pod.metadata.name}{which}{' --previous' if previous else ''}{within(pod)}", purpose
+
+
+def is_init(pod: core.Pod, name: str) -> bool:
+    """Whether the container of this name is an init container."""
+    return any(each.name == name for each in pod.spec.initContainers)
+
+
+def container_named(pod: core.Pod, name: str) -> core.Container:
+    """The spec of a container; an empty one if the pod has none of this name."""
+    return next((c for c in (*pod.spec.containers, *pod.spec.initContainers) if c.name == name), core.Container())
