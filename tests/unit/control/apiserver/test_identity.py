@@ -66,7 +66,8 @@ async def test_a_revocation_ends_the_watches_of_that_user_alone(secure: Any, aut
         await admin.create(listed)
         await admin.patch(core.Service, "kubernetes", {"metadata": {"labels": {"a": "b"}}}, "default")
         with pytest.raises(errors.Unauthorized, match="is revoked: run 'ctl join --again'"):
-            await anext(events)
+            async for event in events:
+                assert event.type != "MODIFIED"
         with pytest.raises(errors.Unauthorized):
             await lost.create(node("n1"))
         await other.create(node("n2"))
