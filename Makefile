@@ -9,7 +9,7 @@ PROTOS := $(wildcard protos/*/*.proto)
 # Where this is set, every process that is started here would compile its modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo check test test-versions judges test-guest test-machine test-kernels test-upgrade test-browser test-why lint bench sim differential differential-cri chaos chaos-cri soak soak-machines protos clean
+.PHONY: help demo check test test-versions judges test-guest test-machine test-kernels test-upgrade test-lessons test-browser test-why lint bench sim differential differential-cri chaos chaos-cri soak soak-machines protos clean
 
 help:
 	@echo 'make demo          install everything and run the demo (root)'
@@ -21,6 +21,7 @@ help:
 	@echo 'make test-machine  test the first steps of a user in a virtual machine with Docker, a firewall and systemd-resolved (root)'
 	@echo 'make test-kernels  let a virtual machine with another kernel join a cluster, and others encrypt (root)'
 	@echo 'make test-upgrade  upgrade three machines from the commit OLD=HEAD~1 under load (root)'
+	@echo 'make test-lessons  run the commands of all lessons, also of those with several machines (root)'
 	@echo 'make test-browser  test the page of ctl ui in Chromium, and install it if it is missing (root)'
 	@echo 'make test-why      break a cluster in many ways, and check what ctl why says and suggests (root)'
 	@echo 'make sim           simulate Raft clusters, SEEDS=1000 from FROM=0'
@@ -88,6 +89,9 @@ test-kernels: $(VENV)/tests judges
 	@$(COMPILE)
 	KNARR_TEST_KERNELS=1 $(BIN)/python -m pytest -v tests/guest/test_cluster.py
 	$(BIN)/python -m tests.guest --seconds 7200 -- $(BIN)/python -m pytest -v tests/e2e/cluster/test_encryption.py
+
+test-lessons: $(VENV)/tests
+	KNARR_TEST_LESSONS=1 $(BIN)/python -m pytest -v tests/e2e/cluster/test_lessons.py
 
 # Chromium takes longer to install than make test may take more.
 test-browser: $(VENV)/tests

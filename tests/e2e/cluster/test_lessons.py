@@ -20,6 +20,8 @@ from ctl.lab.offset import free_offset, give_back
 pytestmark = pytest.mark.timeout(400)
 LEARN = Path(__file__).resolve().parents[3] / "docs" / "learn"
 LESSONS = sorted(LEARN.glob("[0-9]*.md"))
+IN_A_LAB = ("14", "15")
+"""These lessons take minutes, so only ``make test-lessons`` runs them."""
 BLOCK = re.compile(r"(?<=^```console\n).*?(?=^```$)", re.M | re.S)
 WORD = re.compile(r"(?<![\w./:-])[A-Za-z]{3,}(?![\w./-])")
 """A word that stands alone: names, numbers, addresses and times differ each time."""
@@ -54,6 +56,7 @@ class Shell:
     def __init__(self, directory: Path) -> None:
         self.directory, self.state_dir = directory, directory / "s"
         self.offset = free_offset(Layout(self.state_dir), range(3000, 20000, 100))
+        (directory / "examples").symlink_to(LEARN.parents[1] / "examples")  # as in a checkout
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"  # as after 'activate'
         self._environment = {
             **os.environ,
@@ -77,7 +80,7 @@ class Shell:
                 start_new_session=True,
             )
             try:
-                bash.wait(120)
+                bash.wait(300)
             except subprocess.TimeoutExpired:
                 os.killpg(bash.pid, signal.SIGKILL)  # also what the lesson started itself; a cluster has its own group
                 bash.wait()
@@ -94,13 +97,15 @@ def shell() -> Iterator[Shell]:
     directory = Path(tempfile.mkdtemp(prefix="kl", dir="/tmp"))
     found = Shell(directory)
     yield found
-    found.run(["ctl container rm -f hello web", "ctl down --purge"])
+    found.run(["ctl container rm -f hello web", "ctl down --purge", "ctl lab down"])
     give_back(found.offset)
     shutil.rmtree(directory)
 
 
 @pytest.mark.parametrize("lesson", LESSONS, ids=lambda path: path.stem)
 def test_a_lesson_does_what_it_shows(shell: Shell, lesson: Path) -> None:
+    if lesson.name.startswith(IN_A_LAB) and not os.environ.get("KNARR_TEST_LESSONS"):
+        pytest.skip("make test-lessons runs it")
     text = lesson.read_text()
     wanted = steps(text)
     done = shell.run([step.command for step in wanted])
