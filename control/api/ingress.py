@@ -1,7 +1,8 @@
 """Which ingresses the cluster's own proxies serve, and at which service. Controller and proxies share this."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
 
+from protos.k8s.core_v1_pb2 import Secret
 from protos.k8s.networking_v1_pb2 import Ingress, IngressClass
 
 CONTROLLER = "knarr.dev/ingress"
@@ -24,3 +25,17 @@ def is_served(ingress: Ingress, classes: Mapping[str, IngressClass]) -> bool:
     """Whether the class of the ingress, looked up in ``classes``, is one that the cluster's proxies serve."""
     found = classes.get(ingress.spec.ingressClassName)
     return found is not None and found.spec.controller == CONTROLLER
+
+
+def certificate_faults(ingress: Ingress, secret_of: Callable[[str], Secret | None]) -> Iterator[tuple[str, str]]:
+    """The name of each secret in ``spec.tls`` that the proxies cannot use, and why. ``secret_of`` takes a key."""
+    for name in dict.fromkeys(entry.secretName for entry in ingress.spec.tls if entry.secretName):
+        secret = secret_of(f"{ingress.metadata.namespace}/{name}")
+        if secret is None:
+            yield name, "does not exist"
+        elif secret.type != TLS_SECRET:
+            yield name, f"has the type {secret.type}, not {TLS_SECRET}"
+        elif b"BEGIN CERTIFICATE" not in secret.data.get("tls.crt", b""):
+            yield name, "has no certificate in tls.crt"
+        elif b"PRIVATE KEY" not in secret.data.get("tls.key", b""):
+            yield name, "has no private key in tls.key"

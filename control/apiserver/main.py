@@ -48,6 +48,7 @@ from knarr.metrics import Text
 from knarr.rpc.measured import measured_server
 from knarr.rpc.measured import page as page_of
 from knarr.rpc.serving import TLS, running
+from knarr.rpc.tls import default_context
 from protos.etcd.rpc_pb2_grpc import add_MaintenanceServicer_to_server
 from protos.knarr.cluster_pb2_grpc import add_ClusterServicer_to_server
 from raftstore.client import Client
@@ -330,7 +331,7 @@ def _gateway(options: Options, registry: Registry, relay: NodeRelay) -> Callable
 
 def _server_context(tls: TLS) -> ssl.SSLContext:
     """The TLS context for HTTP. Client certificates are optional: clients may send a token, or get Unauthorized."""
-    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=str(tls.ca))
+    context = default_context(ssl.Purpose.CLIENT_AUTH, cafile=str(tls.ca))
     context.load_cert_chain(tls.cert, tls.key)
     context.verify_mode = ssl.CERT_OPTIONAL
     context.set_alpn_protocols(["http/1.1"])

@@ -8,6 +8,7 @@ from typing import Any
 from control.api.scalars import JSON
 from control.apiserver.backends import ready_endpoint
 from control.apiserver.feed import Feed
+from knarr.rpc.tls import default_context
 
 REVIEW = "admission.k8s.io/v1"
 ANSWER_BYTES_MAX = 16 << 20
@@ -82,7 +83,7 @@ class Line:
 def _trust(bundle: bytes) -> ssl.SSLContext:
     """The TLS context for a CA bundle, or for the machine's CAs if it is empty. Raises ValueError."""
     try:
-        return ssl.create_default_context(cadata=bundle.decode("ascii") if bundle else None)
+        return default_context(cadata=bundle.decode("ascii") if bundle else None)
     except (ssl.SSLError, UnicodeDecodeError) as err:
         raise ValueError(f"unable to load root certificates: {err}") from err
 

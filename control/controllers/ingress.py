@@ -1,10 +1,10 @@
 """Ingresses: report the address that serves them. It belongs to a service that is created for the first ingress."""
 
 from control.api import meta
-from control.api.ingress import NAME, NAMESPACE, is_served
+from control.api.ingress import NAME, NAMESPACE, certificate_faults, is_served
 from control.client import errors
 from control.controllers.controller import Controller, Environment
-from protos.k8s.core_v1_pb2 import Service
+from protos.k8s.core_v1_pb2 import Secret, Service
 from protos.k8s.networking_v1_pb2 import Ingress, IngressClass, IngressLoadBalancerIngress
 
 SERVICE = f"{NAMESPACE}/{NAME}"
@@ -12,14 +12,15 @@ PORTS = {"http": 80, "https": 443}
 
 
 class IngressController(Controller):
-    """Writes to each ingress's status where it can be reached. The proxies do the routing."""
+    """Writes to each ingress's status where it can be reached, and warns of missing certificates."""
 
     name = "ingress"
 
     def __init__(self, env: Environment) -> None:
         super().__init__(env)
         self.ingresses, self.classes = env.informer(Ingress), env.informer(IngressClass)
-        self.services = env.informer(Service)
+        self.services, self.secrets = env.informer(Service), env.informer(Secret)
+        self.secrets.add_handler(self._secret_changed)
         self.ingresses.add_handler(self.enqueue_either)
         self.classes.add_handler(lambda old, new: self._enqueue_all())
         self.services.add_handler(self._service_changed)
@@ -27,6 +28,12 @@ class IngressController(Controller):
     def _service_changed(self, old: Service | None, new: Service | None) -> None:
         if any(service is not None and meta.key(service) == SERVICE for service in (old, new)):
             self._enqueue_all()
+
+    def _secret_changed(self, old: Secret | None, new: Secret | None) -> None:
+        for about in (secret.metadata for secret in (old, new) if secret is not None):
+            for ingress in self.env.in_namespace(Ingress, about.namespace):
+                if any(entry.secretName == about.name for entry in ingress.spec.tls):
+                    self.queue.add(meta.key(ingress))
 
     def _enqueue_all(self) -> None:
         for ingress in self.ingresses.list():
@@ -38,6 +45,9 @@ class IngressController(Controller):
         if ingress is None:
             return
         is_ours = is_served(ingress, {each.metadata.name: each for each in self.classes.list()})
+        for name, fault in certificate_faults(ingress, self.secrets.get) if is_ours else ():
+            message = f"Secret {name} {fault}: clients get the certificate of another host, or none"
+            self.recorder.warning(ingress, "MissingCertificate", message)
         service = self.services.get(SERVICE)
         if service is None:
             service = await self._make_service() if is_ours else Service()

@@ -83,9 +83,10 @@ class ServiceLBController(Controller):
                 self.queue.add(meta.key(service))
 
     async def sync(self, key: str) -> None:
-        """Assign or release the address of service ``key``."""
+        """Assign or release the address of service ``key``. A service with ``spec.loadBalancerClass`` is another
+        controller's."""
         service = self.services.get(key)
-        if service is None:
+        if service is None or service.spec.loadBalancerClass:
             return
         taken = self._taken(key)
         plan = plan_address(service, taken, self.network)

@@ -237,7 +237,8 @@ async def _tcp(host: str, port: int) -> Answer:
 
 
 async def _grpc_health(ip: str, action: core.GRPCAction) -> Answer:
-    async with grpc.aio.insecure_channel(f"{ip}:{action.port}") as channel:
+    host = f"[{ip}]" if ":" in ip else ip
+    async with grpc.aio.insecure_channel(f"{host}:{action.port}", [("grpc.enable_http_proxy", 0)]) as channel:
         try:
             answer = await health_pb2_grpc.HealthStub(channel).Check(
                 health_pb2.HealthCheckRequest(service=action.service)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Mapping
-from functools import cached_property
+from functools import cache, cached_property
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urljoin, urlsplit
 
@@ -87,12 +87,13 @@ class Session:
         import aiohttp
 
         for _ in range(_REDIRECTS_MAX):
+            trust = tls(url) if callable(tls) else tls
             response = await self._direct.request(
                 method,
                 exactly(url),
                 headers={**AS_IT_IS, **((headers(url) if callable(headers) else headers) or {})},
                 data=data() if callable(data) else data,
-                ssl=tls(url) if callable(tls) else tls,
+                ssl=_system_trust() if trust is True and url.startswith("https:") else trust,
                 proxy=_proxy(url),
                 allow_redirects=False,
             )
@@ -117,6 +118,13 @@ class Session:
             self._tokens.pop(key, None)
         else:
             self._tokens[key] = token
+
+
+@cache
+def _system_trust() -> Any:
+    from knarr.rpc.tls import default_context
+
+    return default_context()
 
 
 def _client(**options: Any) -> aiohttp.ClientSession:

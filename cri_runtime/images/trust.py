@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
 
+from knarr.rpc.tls import default_context
 from knarr.text import reason
 
 
@@ -54,7 +55,7 @@ def stamp(file: Path) -> tuple[int, int, int]:
 @lru_cache(maxsize=64)
 def _context(trust: Trust, stamps: tuple[tuple[int, int, int], ...]) -> ssl.SSLContext:
     """Create a context, or reuse it while its files are unchanged: aiohttp reuses connections per context."""
-    context = ssl.create_default_context()
+    context = default_context()
     if trust.insecure:
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     for authority in trust.authorities:

@@ -9,6 +9,7 @@ from typing import Any
 
 from ctl.errors import CtlError
 from ctl.terminal import raw_terminal, read_input, window_sizes, write_all
+from knarr.rpc.tls import default_context
 from knarr.streams.channels import CLOSE, ERROR, RESIZE, STDERR, STDIN, STDOUT, V4, V5
 from knarr.streams.websocket.connection import Broken, WebSocket
 from knarr.streams.websocket.opening import Refused, connect
@@ -26,7 +27,7 @@ class StreamTLS:
             raise CtlError("--tls-cert and --tls-key go together; --tls-ca needs both")
         self.server_name = tls_sni
         if tls_cert:
-            self.context = ssl.create_default_context(cafile=tls_ca or None)
+            self.context = default_context(cafile=tls_ca or None)
             self.context.load_cert_chain(tls_cert, tls_key)
         else:
             self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

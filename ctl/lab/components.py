@@ -231,6 +231,8 @@ def proxy(layout: Layout, settings: Settings) -> Component:
     ]
     if settings.lan:
         argv.append(f"--lan-cidr={settings.lan}")
+    elif not settings.port_offset:  # the ports are the machine's: further clusters on it leave them alone
+        argv.append("--ingress-host-ports")
     if not settings.kernel_path:
         argv.append("--no-kernel-path")
     if settings.runtime:

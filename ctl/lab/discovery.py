@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from control.api import jointokens, nodecertificates
 from control.api.codec import from_json, to_json, yaml_documents
 from ctl.lab.errors import LabError
+from knarr.rpc.tls import default_context
 
 REQUESTS = "/apis/certificates.k8s.io/v1/certificatesigningrequests"
 TIMEOUT_S = 10.0
@@ -100,7 +101,7 @@ class Found:
 def find(address: str, token: jointokens.Token, ca_hash: str) -> Found:
     """The cluster at ``address``, if it knows the token and its CA has the hash. Raises LabError."""
     host, port = split_address(address)
-    blind = ssl.create_default_context()
+    blind = default_context()
     blind.check_hostname, blind.verify_mode = False, ssl.CERT_NONE  # what it answers is signed by the token
     path = f"/api/v1/namespaces/{jointokens.INFO_NAMESPACE}/configmaps/{jointokens.INFO}"
     try:
@@ -117,7 +118,7 @@ def find(address: str, token: jointokens.Token, ca_hash: str) -> Found:
     ca = base64.b64decode(cluster["certificate-authority-data"])
     if (found := jointokens.hash_of_ca(ca)) != ca_hash:
         raise LabError(f"the cluster's CA has the hash {found}, not {ca_hash}: do not join, or copy the hash again")
-    trusting = ssl.create_default_context(cadata=ca.decode())
+    trusting = default_context(cadata=ca.decode())
     return Found(Door(host, port, trusting, str(token)), ca, str(cluster.get("server") or ""))
 
 

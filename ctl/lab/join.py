@@ -3,7 +3,6 @@ planes, and undo that."""
 
 import asyncio
 import os
-import ssl
 import time
 from contextlib import suppress
 from dataclasses import replace
@@ -37,6 +36,7 @@ from ctl.lab.settings import (
 )
 from ctl.lab.up import bring_up
 from ctl.trees import set_aside
+from knarr.rpc.tls import default_context
 
 if TYPE_CHECKING:
     from control.client import Client
@@ -210,7 +210,7 @@ def _get_certificates(layout: Layout, settings: Settings, found: Found, told: ku
         _write_pair(layout, node.kubelet, keys[node.kubelet], mine)
         for suffix in ("crt", "key"):  # commands on this machine have the rights of its node
             (layout.pki / f"admin.{suffix}").symlink_to(f"{node.kubelet}.{suffix}")
-        tls = ssl.create_default_context(cadata=found.ca.decode())
+        tls = default_context(cadata=found.ca.decode())
         tls.load_cert_chain(layout.tls(node.kubelet).cert, layout.tls(node.kubelet).key)
         door = discovery.Door(found.door.host, found.door.port, tls)
         if told is not None:

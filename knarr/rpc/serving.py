@@ -55,6 +55,10 @@ CHANNEL_OPTIONS: list[tuple[str, Any]] = [
     ("grpc.enable_http_proxy", 0),
 ]
 
+BY_FILE: tuple[tuple[str, Any], ...] = (("grpc.default_authority", "localhost"), ("grpc.keepalive_time_ms", 310_000))
+"""Options of a channel to a Unix socket. Servers in Go, such as containerd and CSI drivers, end the calls of a client
+that pings more often than every five minutes. Pings are not needed there: the kernel reports the end of the server."""
+
 CONNECT_TIMEOUT_MS, CONNECT_TIMEOUT_HERE_MS = 3_000, 20_000
 """How long one attempt to connect may take, TLS included. A program on this machine has longer: if it is gone, the
 kernel says so at once, and if it is slow, each further attempt would make it slower."""
@@ -95,9 +99,8 @@ def open_channel(
     is_here = target.startswith(("unix:", "127.", "localhost:", "[::1]:"))
     timeout_ms = CONNECT_TIMEOUT_HERE_MS if is_here else CONNECT_TIMEOUT_MS
     # Despite its name, this option is the timeout of one attempt to connect.
-    chosen = later_wins(CHANNEL_OPTIONS, [("grpc.min_reconnect_backoff_ms", timeout_ms)], options)
-    if target.startswith("unix:"):
-        chosen.append(("grpc.default_authority", "localhost"))
+    usual = [("grpc.min_reconnect_backoff_ms", timeout_ms), *(BY_FILE if target.startswith("unix:") else ())]
+    chosen = later_wins(CHANNEL_OPTIONS, usual, options)
     if tls is None:
         return grpc.aio.insecure_channel(target, options=chosen)
     if server_name is not None:

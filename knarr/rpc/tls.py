@@ -56,6 +56,18 @@ class TLS:
         return grpc.ssl_channel_credentials(self.ca.read_bytes(), self.key.read_bytes(), self.cert.read_bytes())
 
 
+def default_context(
+    purpose: ssl.Purpose = ssl.Purpose.SERVER_AUTH, cafile: str | None = None, cadata: str | None = None
+) -> ssl.SSLContext:
+    """Like ``ssl.create_default_context``, but it takes the authorities that Go's programs take, on every Python.
+
+    Python 3.13 refuses those without key usage or key identifiers, as the recipes of Harbor and Kubernetes make them.
+    """
+    context = ssl.create_default_context(purpose, cafile=cafile, cadata=cadata)
+    context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context
+
+
 class Renewing(ssl.SSLContext):
     """A server's TLS context. Once its files have changed, new connections get a new context."""
 

@@ -32,7 +32,7 @@ from control.apiserver.rest.proxying import ADDED, CONNECT_S, OF_ONE_CONNECTION,
 from control.apiserver.storage import key_of, prefix_of
 from control.client.http.messages import JSON, Reply
 from control.tunnel import Unreachable, tunnel, wants_upgrade
-from knarr.rpc.tls import TLS
+from knarr.rpc.tls import TLS, default_context
 from protos.k8s.apiregistration_v1_pb2 import APIService
 
 log = logging.getLogger(__name__)
@@ -324,7 +324,7 @@ def attributes(method: str, url: URL) -> Attributes | None:
 def _context(bundle: bytes, insecure: bool, tls: TLS | None) -> ssl.SSLContext:
     """The TLS context for a server. Raises ValueError for a bundle that cannot be read."""
     try:
-        context = ssl.create_default_context(cadata=bundle.decode("ascii") if bundle else None)
+        context = default_context(cadata=bundle.decode("ascii") if bundle else None)
     except (ssl.SSLError, UnicodeDecodeError) as err:
         raise ValueError(f"unable to load root certificates: {err}") from err
     if insecure:

@@ -1,7 +1,6 @@
 """The proxy between a client and its API server: an HTTP, HTTPS or SOCKS5 proxy, with or without a login."""
 
 import os
-import ssl
 from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import unquote, urlsplit
@@ -9,6 +8,7 @@ from urllib.parse import unquote, urlsplit
 from control.client.http.login import Login
 from control.client.http.messages import lost
 from knarr.proxies import proxy_of
+from knarr.rpc.tls import default_context
 
 PORTS = {"http": 80, "https": 443, "socks5": 1080, "socks5h": 1080}
 """The kinds of proxy that kubectl knows, with their default ports."""
@@ -39,7 +39,7 @@ class Proxy:
             "username": self.username,
             "password": self.password,
             "rdns": True,
-            "proxy_ssl": ssl.create_default_context() if self.scheme == "https" else None,
+            "proxy_ssl": default_context() if self.scheme == "https" else None,
         }
 
 

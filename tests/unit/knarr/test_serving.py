@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+import ssl
 import subprocess
 import sys
 from contextlib import aclosing, suppress
@@ -13,6 +14,7 @@ from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from knarr.release import release
 from knarr.rpc.serving import AddressInUse, new_server, open_channel, running
+from knarr.rpc.tls import default_context
 
 
 async def test_reflection_lists_the_services(tmp_path: Path) -> None:
@@ -84,3 +86,37 @@ async def test_a_server_that_is_slow_to_answer_is_waited_for(tmp_path: Path) -> 
 def test_every_service_tells_its_version(module: str) -> None:
     done = subprocess.run([sys.executable, "-m", *module.split(), "--version"], capture_output=True, text=True)
     assert (done.returncode, done.stdout) == (0, f"knarr {release()}\n")
+
+
+def test_a_server_behind_a_file_gets_one_ping_in_five_minutes_at_most(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Servers in Go end the connection after the third ping that comes earlier."""
+    monkeypatch.setattr("grpc.aio.insecure_channel", lambda target, options: dict(options))
+    assert open_channel("unix:///run/runtime.sock")["grpc.keepalive_time_ms"] > 300_000
+
+
+def test_an_authority_without_extensions_is_trusted_where_python_is_strict(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    recipe = """
+    openssl req -x509 -newkey ed25519 -nodes -subj /CN=ca -keyout ca.key -out ca.crt
+    openssl req -newkey ed25519 -nodes -subj /CN=a.test -keyout a.key |
+        openssl x509 -req -CA ca.crt -CAkey ca.key -CAcreateserial -out a.crt
+    """
+    subprocess.run(["sh", "-ec", recipe], cwd=tmp_path, check=True, capture_output=True)
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server.load_cert_chain(tmp_path / "a.crt", tmp_path / "a.key")
+
+    def shake_hands(client: ssl.SSLContext) -> None:
+        there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+        asking = client.wrap_bio(back, there, server_hostname="a.test")
+        for end in (asking, server.wrap_bio(there, back, server_side=True)):
+            with suppress(ssl.SSLWantReadError):
+                end.do_handshake()
+        asking.do_handshake()
+
+    strict = ssl.create_default_context(cafile=tmp_path / "ca.crt")
+    strict.verify_flags |= ssl.VERIFY_X509_STRICT  # the default from Python 3.13 on
+    with pytest.raises(ssl.SSLCertVerificationError):
+        shake_hands(strict)
+    monkeypatch.setattr(ssl, "create_default_context", lambda *_, **__: strict)
+    shake_hands(default_context())

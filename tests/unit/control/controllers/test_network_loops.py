@@ -17,6 +17,11 @@ async def test_service_gets_endpoints_slices_and_address(
     web = service(type="LoadBalancer")
     web.metadata.ClearField("uid")
     web.spec.ClearField("clusterIP")
+    theirs = core.Service(metadata={"name": "theirs", "namespace": "default"}, spec=web.spec)
+    theirs.spec.loadBalancerClass = "metallb.io/metallb"
+    theirs = await client.create(theirs)
+    theirs.status.loadBalancer.ingress.add(ip="192.0.2.240")
+    theirs = await client.update_status(theirs)
     await client.create(web)
     fresh = pod("p1", on="")
     for name in ("uid", "creationTimestamp"):
@@ -38,6 +43,7 @@ async def test_service_gets_endpoints_slices_and_address(
         return [entry.ip for entry in status.loadBalancer.ingress] == ["10.98.0.1"]
 
     await until(addressed)
+    assert await client.get(core.Service, "theirs", "default") == theirs, "a service of another class was changed"
     await client.delete(core.Service, "web", "default")
 
     async def gone() -> bool:
@@ -103,3 +109,14 @@ async def test_an_ingress_gets_its_address_and_that_of_another_class_keeps_its_o
     await create("ours", "knarr")
     await until(lambda: addresses("ours"))
     assert await addresses("foreign") == ["192.0.2.1"]
+
+    async def is_warned(fault: str) -> bool:
+        events = (await client.list(core.Event, "default")).items
+        return any(each.reason == "MissingCertificate" and fault in each.message for each in events)
+
+    ours = await client.get(networking.Ingress, "ours", "default")
+    ours.spec.tls.add(hosts=["shop.test"], secretName="shop")
+    await client.update(ours)
+    await until(lambda: is_warned("Secret shop does not exist"))
+    await client.create(core.Secret(metadata={"name": "shop", "namespace": "default"}))
+    await until(lambda: is_warned("Secret shop has the type Opaque, not kubernetes.io/tls"))

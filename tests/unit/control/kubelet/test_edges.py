@@ -8,6 +8,7 @@ from typing import Any
 import aiohttp
 import pytest
 from aiohttp import web as http
+from claims import free_port
 
 from control.api.codec import from_json
 from control.kubelet.hooks import HookFailed, run_hook
@@ -15,9 +16,11 @@ from control.kubelet.http import Http
 from control.kubelet.images import credentials, pull_policy
 from control.kubelet.machine import Machine
 from control.kubelet.nodestatus import Identity, RuntimeHealth, health_of, node_status, same_but_heartbeat
-from control.kubelet.probes import Prober, Streak, port_number
+from control.kubelet.probes import Prober, Streak, _grpc_health, port_number
 from control.kubelet.stats import Sample, rate_nano_cores
 from control.relay import exit_of
+from knarr.rpc.serving import new_server
+from knarr.rpc.serving import running as serving
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 
@@ -78,6 +81,15 @@ async def test_http_probe_follows_a_real_server(pod: Any, container: Any) -> Non
             assert prober.results == {}
     assert told[0] == "HTTP probe failed with statuscode: 503"
     await runner.cleanup()
+
+
+async def test_a_grpc_probe_asks_the_pod_and_no_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
+    port = free_port()
+    monkeypatch.setenv("grpc_proxy", f"http://127.0.0.1:{free_port()}")
+    for name in ("no_grpc_proxy", "no_proxy"):
+        monkeypatch.delenv(name, raising=False)
+    async with serving(new_server(), [f"127.0.0.1:{port}"]):
+        assert (await _grpc_health("127.0.0.1", core.GRPCAction(port=port))).ok
 
 
 @pytest.mark.parametrize(
