@@ -3,12 +3,19 @@
 Source: Kubernetes' page "Pod Security Standards".
 """
 
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, NamedTuple
 
+from control.api.references import containers_of
+from control.api.validation.faults import Faults
+from control.api.validation.pod import APPARMOR
 from protos.k8s import core_v1_pb2 as core
 
+LABEL = "pod-security.kubernetes.io/"
+MODES = ("enforce", "audit", "warn")
 LEVELS = ("privileged", "baseline", "restricted")
+VERSION = re.compile(r"latest|v1\.(0|[1-9][0-9]{0,8})")
 Containers = list[Any]
 
 DEFAULT_CAPABILITIES = frozenset(
@@ -32,14 +39,54 @@ RESTRICTED_VOLUMES = (
 )
 
 
-def violations(spec: core.PodSpec, level: str) -> list[str]:
-    """What a pod does that a level forbids, in Kubernetes' words."""
-    added = [each.ephemeralContainerCommon for each in spec.ephemeralContainers]
-    containers = [*spec.initContainers, *spec.containers, *added]
-    checks = {"baseline": (*BASELINE, UNCONFINED), "restricted": (*BASELINE, *RESTRICTED)}.get(level, ())
-    found = [text for check in checks for text in check(spec, containers)]
-    # The stricter check of the same field says more.
-    return [text for text in found if not (level == "restricted" and text.startswith("non-default capabilities"))]
+class Standard(NamedTuple):
+    """A level, as a version of Kubernetes defines it."""
+
+    level: str
+    version: str = "latest"
+
+    def __str__(self) -> str:
+        return f"{self.level}:{self.version}"
+
+    def is_since(self, minor: int) -> bool:
+        """Whether the version is 1.``minor`` or later."""
+        return self.version == "latest" or int(self.version.removeprefix("v1.")) >= minor
+
+
+def standard_of(labels: Mapping[str, str], mode: str) -> Standard:
+    """The standard that a namespace's labels give to a mode. Without its own level, ``warn`` has that of ``enforce``.
+
+    A stored label that cannot be read stands for the strictest level and the latest version.
+    """
+    level, version = labels.get(LABEL + mode), labels.get(f"{LABEL}{mode}-version", "latest")
+    if level is None:
+        return standard_of(labels, "enforce") if mode == "warn" else Standard("privileged")
+    return Standard(level if level in LEVELS else "restricted", version if VERSION.fullmatch(version) else "latest")
+
+
+def validate_labels(new: Mapping[str, str], old: Mapping[str, str], faults: Faults) -> None:
+    """Report the levels and versions that are none, unless the namespace had them before."""
+    for mode in MODES:
+        level, version = LABEL + mode, f"{LABEL}{mode}-version"
+        if level in new and new[level] != old.get(level) and new[level] not in LEVELS:
+            faults.invalid(f"metadata.labels[{level}]", new[level], f"must be one of {', '.join(LEVELS)}")
+        if version in new and new[version] != old.get(version) and not VERSION.fullmatch(new[version]):
+            faults.invalid(f"metadata.labels[{version}]", new[version], 'must be "latest" or "v1.x"')
+
+
+def violations(spec: core.PodSpec, standard: Standard, annotations: Mapping[str, str]) -> list[str]:
+    """What a pod does that a standard forbids, in Kubernetes' words."""
+    if standard.level == "privileged":
+        return []
+    checks = [*BASELINE, *(RESTRICTED if standard.level == "restricted" else ())]
+    waived = [_capabilities] if standard.level == "restricted" else []  # the stricter check of the field says more
+    if not standard.is_since(34):
+        waived.append(_probe_hosts)
+    if spec.HasField("hostUsers") and not spec.hostUsers and standard.is_since(35):  # its root is not the node's
+        waived += [_non_root, _root_user] if standard.level == "restricted" else [_proc_mount]
+    containers = containers_of(spec)
+    found = [text for check in checks if check not in waived for text in check(spec, containers)]
+    return [*_apparmor_annotations(annotations), *found]
 
 
 def _named(containers: Iterable[Any]) -> str:
@@ -80,6 +127,36 @@ def _host_ports(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
         ports = sorted({port.hostPort for each in bad for port in each.ports if port.hostPort})
         word = f"hostPort{'s' if len(ports) > 1 else ''} {', '.join(map(str, ports))}"
         yield f"hostPort ({_named(bad)} {'use' if len(bad) > 1 else 'uses'} {word})"
+
+
+def _probe_hosts(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
+    """The kubelet calls these hosts from the node's network."""
+
+    def hosts(each: Any) -> set[str]:
+        handlers = [probe.handler for probe in (each.livenessProbe, each.readinessProbe, each.startupProbe)]
+        handlers += [each.lifecycle.postStart, each.lifecycle.preStop]
+        return {f'"{action.host}"' for one in handlers for action in (one.httpGet, one.tcpSocket) if action.host}
+
+    if bad := [each for each in containers if hosts(each)]:
+        used = sorted({host for each in bad for host in hosts(each)})
+        word = f"probe or lifecycle host{'s' if len(used) > 1 else ''} {', '.join(used)}"
+        yield f"probe or lifecycle host ({_named(bad)} {'use' if len(bad) > 1 else 'uses'} {word})"
+
+
+def _host_process(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
+    bad = [each for each in containers if each.securityContext.windowsOptions.hostProcess]
+    who = [*(["pod"] if spec.securityContext.windowsOptions.hostProcess else []), *([_named(bad)] if bad else [])]
+    if who:
+        yield f"hostProcess ({' and '.join(who)} must not set securityContext.windowsOptions.hostProcess=true)"
+
+
+def _apparmor_annotations(annotations: Mapping[str, str]) -> Iterator[str]:
+    profiles = sorted((key, value) for key, value in annotations.items() if key.startswith(APPARMOR))
+    safe = ("", "runtime/default")
+    if bad := [
+        f'{key}="{value}"' for key, value in profiles if value not in safe and not value.startswith("localhost/")
+    ]:
+        yield f"forbidden AppArmor profile (annotation must not set {', '.join(bad)})"
 
 
 def _profiles(field: str, told: str) -> Callable[[core.PodSpec, Containers], Iterator[str]]:
@@ -193,10 +270,12 @@ BASELINE: tuple[Check, ...] = (
     _capabilities,
     _host_paths,
     _host_ports,
+    _probe_hosts,
     _profiles("appArmorProfile", "forbidden AppArmor profile"),
     _selinux,
     _proc_mount,
     _sysctls,
+    _profiles("seccompProfile", "seccompProfile"),
+    _host_process,
 )
 RESTRICTED: tuple[Check, ...] = (_volume_types, _escalation, _few_capabilities, _non_root, _root_user, _seccomp)
-UNCONFINED = _profiles("seccompProfile", "seccompProfile")

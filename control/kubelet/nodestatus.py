@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from control.api import meta, quantity, times
-from control.api.nodes import MACHINE, RELEASE, TUNNEL
+from control.api.nodes import LEASE_NAMESPACE, MACHINE, RELEASE, RESTRICTED, TUNNEL
 from control.client import Client, errors
 from control.kubelet.housekeeping.thresholds import DISK, MEMORY, PIDS
 from control.kubelet.hugepages import PREFIX
@@ -25,7 +25,6 @@ from protos.k8s.coordination_v1_pb2 import Lease
 
 log = logging.getLogger(__name__)
 
-LEASE_NAMESPACE = "kube-node-lease"
 LEASE_S = 40
 HEARTBEAT_S = 10.0
 STATUS_EVERY_S = 300.0
@@ -282,6 +281,7 @@ class NodeReporter:
         node.spec.taints.extend(self.identity.taints)
         told = {MACHINE: self.identity.machine_ip, RELEASE: self.identity.release, TUNNEL: self.identity.tunnel}
         node.metadata.annotations.update({name: text for name, text in told.items() if text})
+        node.metadata.annotations[RESTRICTED] = "true"
         _give_range(node, self.identity.pod_cidr)
         now, health = self.now(), await self._health()
         try:

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from control.api.codec import from_json
-from control.api.podsecurity import violations
+from control.api.podsecurity import Standard, standard_of, violations
 
 SAFE = {
     "allowPrivilegeEscalation": False,
@@ -19,7 +19,7 @@ def told(level: str, security: dict[str, Any] | None = None, **spec: Any) -> lis
     container = {"name": "c", "image": "i", "securityContext": security or {}}
     body = {"containers": [container], **spec}
     head = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}}
-    return violations(from_json({**head, "spec": body}).spec, level)
+    return violations(from_json({**head, "spec": body}).spec, Standard(*level.split(":")), {})
 
 
 def test_a_plain_pod_meets_baseline_only() -> None:
@@ -83,3 +83,25 @@ def test_restricted_names_what_a_container_asks_for() -> None:
     assert told("restricted", SAFE, volumes=nfs) == [
         'restricted volume types (volume "v" uses restricted volume type "nfs")'
     ]
+
+
+def test_probes_may_not_name_a_host_since_1_34() -> None:
+    probing = [{"name": "c", "image": "i", "readinessProbe": {"httpGet": {"host": "router", "port": 80}}}]
+    why = 'probe or lifecycle host (container "c" uses probe or lifecycle host "router")'
+    assert told("baseline", containers=probing) == told("baseline:v1.34", containers=probing) == [why]
+    assert told("baseline:v1.33", containers=probing) == []
+
+
+def test_a_pod_with_users_of_its_own_may_be_root_there() -> None:
+    root = {**SAFE, "runAsNonRoot": False, "runAsUser": 0}
+    assert told("restricted", root, hostUsers=False) == []
+    assert len(told("restricted", root, hostUsers=True)) == len(told("restricted:v1.34", root, hostUsers=False)) == 2
+    assert told("baseline", {"procMount": "Unmasked"}, hostUsers=False) == []
+    assert told("restricted", {**SAFE, "procMount": "Unmasked"}, hostUsers=False)
+
+
+def test_warnings_follow_the_enforced_level_and_unknown_stored_levels_are_strict() -> None:
+    label = "pod-security.kubernetes.io/"
+    assert standard_of({label + "enforce": "baseline"}, "warn") == Standard("baseline")
+    assert standard_of({label + "warn": "restricted"}, "enforce") == Standard("privileged")
+    assert standard_of({label + "enforce": "x", label + "enforce-version": "y"}, "enforce") == Standard("restricted")

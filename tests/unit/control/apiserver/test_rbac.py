@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from control.apiserver.rbac import allows, covers
-from control.apiserver.roles import built_in
+from control.apiserver.roles import AUTOUPDATE, EDIT, VIEW, built_in, restored
 from protos.k8s.rbac_v1_pb2 import ClusterRole, PolicyRule
 
 
@@ -63,3 +63,31 @@ def test_servers_may_ask_who_their_clients_are() -> None:
         assert any(allows(rule, *request) for rule in roles["system:auth-delegator"])
         assert not any(allows(rule, *request) for rule in roles["edit"])
     assert not any(allows(rule, "update", "events.k8s.io", "events") for rule in roles["edit"])
+
+
+def test_a_rule_of_a_hundred_million_requests_is_judged_without_listing_them() -> None:
+    words = " ".join(f"w{number}" for number in range(100))
+    huge = rule(words, words, words, words)
+    assert covers([rule("*", "*", "*")], huge)
+    assert not covers([rule("*", "*", words.removesuffix(" w99"))], huge)
+
+
+def test_an_upgrade_takes_too_wide_rules_from_a_role_and_keeps_added_ones() -> None:
+    writes = "get list watch create delete deletecollection patch update"
+    former = [
+        rule(writes, "core", "pods pods/status secrets podtemplates"),
+        rule(writes, "apps", "deployments deployments/status controllerrevisions"),
+        rule("get list watch", "storage.k8s.io", "csistoragecapacities"),
+    ]
+    added = rule("get list watch", "core", "nodes")
+    upgraded = restored(ClusterRole(metadata={"name": "edit"}, rules=[*former, added]))
+    assert [*upgraded.rules] == [added, *EDIT]
+    upgraded.rules.append(former[2])  # an administrator wants it back
+    assert restored(upgraded) == upgraded
+
+
+def test_missing_rules_come_back_unless_the_role_says_no() -> None:
+    emptied = ClusterRole(metadata={"name": "view", "annotations": {AUTOUPDATE: "true"}})
+    assert [*restored(emptied).rules] == [*VIEW]
+    emptied.metadata.annotations[AUTOUPDATE] = "false"
+    assert not restored(emptied).rules

@@ -416,7 +416,7 @@ async def test_over_tls_the_certificate_names_the_user(
     for tls, code in (
         (authority.issue("kubernetes-admin", "system:masters"), 200),
         (authority.issue("alice"), 403),
-        (None, 401),
+        (None, 403),
     ):
         context = ssl.create_default_context(cafile=str(server.tls.ca))
         if tls is not None:

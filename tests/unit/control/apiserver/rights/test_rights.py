@@ -1,0 +1,278 @@
+"""Who may do what: tables of requests get their codes from knarr, and from kube-apiserver if it is on PATH."""
+
+import asyncio
+import base64
+import json
+import re
+import shutil
+import ssl
+import subprocess
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import grpc
+import pytest
+import yaml
+from claims import free_port
+from google.protobuf.message_factory import GetMessageClass
+
+from control.api import nodecertificates
+from control.api.kinds import SERVED, by_kind
+from control.apiserver.handling import SERVICE
+from control.apiserver.rest import gateway, insight, paths
+from knarr.rpc.serving import open_channel
+from protos.k8s import core_v1_pb2 as core
+from protos.knarr import cluster_pb2
+
+HERE = Path(__file__).parent
+RBAC = "rbac.authorization.k8s.io"
+SUBJECTS = {
+    "root": ("root", "system:masters"),
+    "scheduler": ("system:kube-scheduler",),
+    "proxy": ("system:kube-proxy",),
+    "impostor": ("system:node:n1", "people"),
+    **{node: (f"system:node:{node}", "system:nodes") for node in ("n1", "n3", "old")},
+}
+IN_A = {"viewer": "view", "editor": "edit", "admin": "admin", "owner": "cluster-admin", "keeper": "one-secret"}
+EVERYWHERE = {"roler": "role-writer", "trusted": "trusted-writer", "actor": "actor"}
+PATHS = {
+    "A/": "/api/v1/namespaces/a/",
+    "B/": "/api/v1/namespaces/b/",
+    "RBAC": f"/apis/{RBAC}/v1",
+    "LEASES": "/apis/coordination.k8s.io/v1/namespaces",
+    "NETWORK": "/apis/networking.k8s.io/v1",
+    "SLICES": "/apis/resource.k8s.io/v1/resourceslices",
+    "CSRS": "/apis/certificates.k8s.io/v1/certificatesigningrequests",
+}
+COLUMNS = ("nobody", "viewer", "editor", "admin", "n1", "scheduler")
+LETTERS = {"get": "g", "list": "l", "create": "c", "update": "u", "patch": "p", "delete": "d", "deletecollection": "D"}
+
+
+@pytest.fixture
+def store_kind() -> str:
+    return "etcd"
+
+
+def rows(name: str) -> list[str]:
+    return [line for line in (HERE / name).read_text().splitlines() if line and not line.startswith("#")]
+
+
+class Cluster:
+    """An API server, and a certificate for each user."""
+
+    def __init__(self, http: aiohttp.ClientSession, authority: Any, is_kubernetes: bool) -> None:
+        self.http, self.authority, self.is_kubernetes = http, authority, is_kubernetes
+        self.contexts = {"anonymous": ssl.create_default_context(cafile=authority.ca)}
+        self.contexts["anonymous"].verify_flags &= ~ssl.VERIFY_X509_STRICT
+        self.uids: dict[str, str] = {}
+
+    def expected(self, cell: str) -> str:
+        return cell.split("/")[-1 if self.is_kubernetes else 0]
+
+    async def send(self, user: str, method: str, path: str, body: Any = None, **headers: str) -> tuple[int, str]:
+        if user not in self.contexts:
+            self.contexts[user] = self.authority.issue(*SUBJECTS.get(user, (user,))).client_context(["http/1.1"])
+        headers["Content-Type"] = "application/merge-patch+json" if method == "PATCH" else "application/json"
+        data = json.dumps(body) if body is not None else None
+        async with self.http.request(method, path, data=data, headers=headers, ssl=self.contexts[user]) as answer:
+            return answer.status, await answer.text()
+
+    async def create(self, obj: dict[str, Any]) -> None:
+        about = obj["metadata"]
+        path = paths.path_of(by_kind(obj["apiVersion"], obj["kind"]), about.get("namespace", ""))
+        code, text = await self.send("root", "POST", path, obj)
+        assert code in (201, 409), text  # knarr makes the default accounts by itself
+        self.uids[about["name"]] = json.loads(text)["metadata"].get("uid", "")
+
+    async def fill(self) -> None:
+        for obj in yaml.safe_load((HERE / "objects.yaml").read_text()):
+            await self.create(obj)
+        for user, role in {**IN_A, **EVERYWHERE}.items():
+            kind, where = ("RoleBinding", {"namespace": "a"}) if user in IN_A else ("ClusterRoleBinding", {})
+            binding = {"roleRef": {"kind": "ClusterRole", "name": role}, "subjects": [{"kind": "User", "name": user}]}
+            await self.create(
+                {"apiVersion": f"{RBAC}/v1", "kind": kind, "metadata": {"name": user, **where}, **binding}
+            )
+
+    def body(self, text: str) -> Any:
+        """The object that a row describes."""
+        match [*filter(None, re.split(r"[(,)]", text))] if re.fullmatch(r"[A-Z]+\(.*\)", text) else text:
+            case ["CSR", user]:
+                node, key = user.rpartition(":")[2], nodecertificates.make_key()
+                spec = nodecertificates.request_for(node, nodecertificates.CLIENT, key).spec
+                request = base64.b64encode(spec.request).decode()
+                wish = {"request": request, "signerName": spec.signerName, "usages": [*spec.usages]}
+                return {"metadata": {"name": node}, "spec": wish}
+            case ["TOKEN", pod, *audiences]:
+                bound = {"apiVersion": "v1", "kind": "Pod", "name": pod, "uid": self.uids[pod]}
+                spec = {"boundObjectRef": bound, "audiences": audiences}
+                return {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec}
+            case ["VOLUME", node, claim]:
+                text = f"""{{
+                    metadata: {{name: of-{claim},
+                        annotations: {{pv.kubernetes.io/provisioned-by: knarr.io/node-disk}}}},
+                    spec: {{capacity: {{storage: 1Gi}}, accessModes: [ReadWriteOnce], local: {{path: /v}},
+                        claimRef: {{namespace: a, name: {claim}, uid: {self.uids[claim]}}},
+                        nodeAffinity: {{required: {{nodeSelectorTerms: [{{matchExpressions: [
+                            {{key: kubernetes.io/hostname, operator: In, values: [{node}]}}]}}]}}}}}}}}"""
+        owner = f"{{apiVersion: v1, kind: Node, name: n1, uid: {self.uids['n1']}, controller: true}}"
+        mirror = f"annotations: {{kubernetes.io/config.mirror: x}}, ownerReferences: [{owner}]"
+        return yaml.safe_load(text.replace("POD", "{name: c, image: i}").replace("MIRROR", mirror))
+
+    async def settle(self) -> None:
+        """Give the authorizers of kube-apiserver the time to see the last write. knarr's need none to allow."""
+        await asyncio.sleep(0.3 if self.is_kubernetes else 0)
+        await self.send("root", "GET", "/api/v1/namespaces")
+
+
+@pytest.fixture(params=["knarr", "kubernetes"])
+async def cluster(
+    request: pytest.FixtureRequest, store: Any, authority: Any, make_server: Any, tmp_path: Path
+) -> AsyncIterator[Cluster]:
+    is_kubernetes, port, tls = request.param == "kubernetes", free_port(), authority.issue("kube-apiserver")
+    if is_kubernetes and shutil.which("kube-apiserver") is None:
+        pytest.skip("kube-apiserver is not on PATH")
+    async with aiohttp.ClientSession(f"https://127.0.0.1:{port}") as http:
+        made = Cluster(http, authority, is_kubernetes)
+        if not is_kubernetes:
+            server = make_server(store.url, tls, rest_listen=f"127.0.0.1:{port}", signing_key=tls.key)
+            await server.start()
+            try:
+                await made.fill()
+                yield made
+            finally:
+                await server.stop()
+            return
+        flags = f"""--etcd-servers={store.url} --bind-address=127.0.0.1 --advertise-address=127.0.0.1
+            --secure-port={port} --permit-address-sharing --endpoint-reconciler-type=none
+            --tls-cert-file={tls.cert} --tls-private-key-file={tls.key} --client-ca-file={tls.ca} --allow-privileged
+            --service-account-key-file={tls.cert} --service-account-signing-key-file={tls.key}
+            --service-account-issuer=https://kubernetes.default.svc --service-cluster-ip-range=10.96.0.0/24
+            --authorization-mode=Node,RBAC --enable-admission-plugins=NodeRestriction"""
+        with (tmp_path / "log").open("wb") as log:
+            process = subprocess.Popen(["kube-apiserver", *flags.split()], stdout=log, stderr=log)  # noqa: ASYNC220
+        try:
+            await prepare_kubernetes(made)
+            yield made
+        finally:
+            process.kill()
+            process.wait()
+
+
+async def prepare_kubernetes(cluster: Cluster) -> None:
+    """Wait for the server, and aggregate view, edit and admin, as its controllers would."""
+    async with asyncio.timeout(100):
+        while True:
+            try:
+                if (await cluster.send("root", "GET", "/readyz"))[0] == 200:
+                    break
+            except aiohttp.ClientError:
+                pass
+            await asyncio.sleep(0.2)
+    rules, roles = [], f"/apis/{RBAC}/v1/clusterroles"
+    for name in ("view", "edit", "admin"):
+        rules += json.loads((await cluster.send("root", "GET", f"{roles}/system:aggregate-to-{name}"))[1])["rules"]
+        await cluster.send("root", "PATCH", f"{roles}/{name}", {"rules": rules})
+    await cluster.fill()
+    await cluster.settle()
+
+
+async def test_each_request_gets_its_code(cluster: Cluster) -> None:
+    wrong = []
+    for row in rows("requests.txt"):
+        codes, user, method, path, rest = [*row.split(maxsplit=4), ""][:5]
+        path = re.sub(f"^({'|'.join(PATHS)})", lambda found: PATHS[found[0]], path)
+        if method == "GET":
+            code, text = await cluster.send(user, method, path, **dict(each.split("=") for each in rest.split()))
+        else:
+            code, text = await cluster.send(user, method, path, cluster.body(rest))
+            if code < 300:
+                await cluster.settle()
+        if str(code) != cluster.expected(codes):
+            wrong.append(f"{row[:150]}\n    {code} {text[:300]}")
+    assert not wrong, "\n".join(wrong)
+
+
+def routes() -> dict[str, list[tuple[str, str, str]]]:
+    """For each resource and subresource, its verbs with their methods and paths. No object has the name."""
+    found: dict[str, list[tuple[str, str, str]]] = {}
+    for kind in SERVED:
+        for (method, level), (verb, _) in gateway.ROUTES.items():
+            is_part = level in kind.subresources
+            if (is_part or level in ("collection", "object")) and method not in ("HEAD", "OPTIONS"):
+                path = paths.path_of(kind, "a", "" if level == "collection" else "none") + is_part * f"/{level}"
+                if (verb, kind.native) not in gateway.NOT_SERVED:
+                    found.setdefault(kind.resource + is_part * f"/{level}", []).append((verb, method, path))
+    return found
+
+
+async def verbs_of(cluster: Cluster, user: str, ways: list[tuple[str, str, str]]) -> str:
+    """The letters of the verbs for which authorization lets the user through. Each body is one that no kind takes."""
+    allowed = set()
+    for verb, method, path in ways:
+        code, text = await cluster.send(user, method, path, None if method == "GET" else 1)
+        if code != 403 or " cannot " not in text:
+            allowed.add(verb)
+    return "".join(letter for verb, letter in LETTERS.items() if verb in allowed) or "-"
+
+
+async def test_each_user_has_the_listed_verbs_on_each_resource(cluster: Cluster) -> None:
+    table = {resource: cells for resource, *cells in map(str.split, rows("resources.txt"))}
+    wrong = []
+    for resource, ways in routes().items():
+        found = await asyncio.gather(*(verbs_of(cluster, user, ways) for user in COLUMNS))
+        if found != [cluster.expected(cell) for cell in table.get(resource, ())]:
+            wrong.append(" ".join((resource, *found)))
+    assert not wrong, "these rows are missing in resources.txt, or differ from it:\n" + "\n".join(wrong)
+
+
+def test_each_of_knarrs_own_routes_has_a_row() -> None:
+    asked = {path.partition("?")[0] for row in rows("requests.txt") for path in row.split()[3:4]}
+    assert {insight.ROOT + name for name in insight.ROUTES} <= asked
+
+
+FOR_ALL = {"Resources", "Definitions", "Version", "Moment", "Changes", "OpenPage", "ReadElsewhere"}
+"""Calls that show no object, or authorize each one that they show."""
+SECRETS = {"api_version": "v1", "kind": "Secret"}
+NAMED = {"namespace": "a", "name": "s"}
+OF_POD = {"namespace": "a", "pod": "p"}
+PACKED = {
+    "type_url": "/k8s.io.api.core.v1.Secret",
+    "value": core.Secret(metadata=NAMED).SerializeToString(),
+}
+WANTED = {"namespace": "a", "wanted": [{"type": "secrets", "names": ["s"]}]}
+MANIFEST = {"namespace": "a", "manifests": [json.dumps({"apiVersion": "v1", "kind": "Secret", "metadata": NAMED})]}
+CALLS: dict[str, dict[str, Any]] = {
+    **{name: {"type": SECRETS, **NAMED} for name in ("Get", "Patch", "Delete")},
+    **{name: {"type": SECRETS} for name in ("List", "Watch", "DeleteCollection")},
+    **{name: {"object": PACKED} for name in ("Create", "Update")},
+    **{name: {"object": {**SECRETS, **NAMED}} for name in ("History", "Why", "Tree", "Trace")},
+    **dict.fromkeys(("Tables", "WatchTables", "Documents", "Describe"), WANTED),
+    **dict.fromkeys(("Apply", "Remove"), MANIFEST),
+    **dict.fromkeys(("Bind", "Evict"), OF_POD),
+    **{name: {"start": {"target": OF_POD}} for name in ("Exec", "Attach")},
+    "Log": {"target": OF_POD},
+    "PortForward": {"start": OF_POD},
+    "CreateToken": {"namespace": "a", "request": {"type_url": "/k8s.io.api.authentication.v1.TokenRequest"}},
+}
+
+
+async def test_each_call_over_grpc_refuses_a_user_without_a_role(store: Any, authority: Any, make_server: Any) -> None:
+    server = make_server(store.url, authority.issue("kube-apiserver"))
+    await server.start()
+    try:
+        answers = {}
+        async with open_channel(server.address, authority.issue("nobody")) as channel:
+            for method in cluster_pb2.DESCRIPTOR.services_by_name["Cluster"].methods:
+                if method.name not in FOR_ALL:
+                    request = GetMessageClass(method.input_type)(**CALLS[method.name]).SerializeToString()
+                    call = channel.stream_stream(f"/{SERVICE}/{method.name}")(iter([request]))
+                    try:
+                        answers[method.name] = str(await call.read())
+                    except grpc.aio.AioRpcError as err:
+                        answers[method.name] = err.details()
+        assert {name: text for name, text in answers.items() if 'User "nobody" cannot' not in text} == {}
+    finally:
+        await server.stop()
