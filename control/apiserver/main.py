@@ -6,6 +6,7 @@ import contextlib
 import logging
 import os
 import re
+import socket
 import ssl
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
@@ -283,7 +284,8 @@ async def serve_options(options: Options, ready: asyncio.Event | None = None) ->
 
         registry.metrics = partial(page_of, describe)
         server = measured_server(describe)
-        page = Page(options.ui_listen, _gateway(options, registry, relay)) if options.ui_listen else None
+        gateway, own_name = _gateway(options, registry, relay), f"{socket.gethostname()}/{options.listen}"
+        page = Page(options.ui_listen, gateway, registry.store, own_name) if options.ui_listen else None
         add_ClusterServicer_to_server(Cluster(registry, relay, page), server)
         add_MaintenanceServicer_to_server(StoreStatus(registry, options.store_apart), server)
         insecure = [options.insecure_listen] if options.insecure_listen else []
@@ -295,6 +297,8 @@ async def serve_options(options: Options, ready: asyncio.Event | None = None) ->
             if ready is not None:
                 ready.set()
             try:
+                if page is not None:
+                    await page.resume()
                 await asyncio.Event().wait()
             finally:
                 await registry.leave()  # before the connections end
@@ -353,6 +357,7 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
         line = Line(feed)
         storage = ConvertingStorage(etcd, sealer, line)
         registry = VersionedRegistry(storage, feed, allocator, EventLeases(storage), signer)
+        registry.store = etcd
         registry.auditor, registry.kept_s = options.auditor, max(options.kept.history_s, INTERVAL_S)
         registry.auditor.fairness = Fairness(feed, options.seats) if options.seats else None
         background = [

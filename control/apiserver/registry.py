@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
     from control.apiserver.kubelets import Kubelet
     from protos.k8s.core_v1_pb2 import Node
+    from raftstore.client import Client
 
 DELETIONS_AT_ONCE = 16
 """How many objects of a collection are deleted at once: the store writes them to its disk together."""
@@ -34,6 +35,8 @@ class Registry(Writer):
 
     kubelet_of: "Callable[[Node], Kubelet] | None" = None
     """Returns the kubelet of a node. ``main.py`` sets it."""
+    store: "Client"
+    """The store, for keys that are no objects. ``main.py`` sets it."""
 
     async def update(
         self,

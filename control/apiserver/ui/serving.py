@@ -21,6 +21,8 @@ from control.api import errors
 from control.apiserver.identity import User
 from control.apiserver.ui.sessions import SESSION_S, Sessions
 from knarr.linux.peers import owner_of
+from raftstore.client import Client
+from raftstore.client import errors as etcd_errors
 
 if TYPE_CHECKING:
     from aiohttp import web
@@ -35,6 +37,9 @@ log = logging.getLogger(__name__)
 FILES = Path(__file__).parent / "page"
 PREFIX = "/ui/"
 SESSION = PREFIX + "session"
+STORED = b"/registry/.page/"
+STORE_S = 2.0
+"""How long the store may take to read or write the sessions, seconds."""
 NAMES = frozenset(["127.0.0.1", "localhost"])
 """The host names in requests that were meant for this address."""
 
@@ -76,8 +81,10 @@ class HttpApi(Protocol):
 class Page:
     """The listener. It starts with the first invitation, so a cluster whose page nobody opens does not pay for it."""
 
-    def __init__(self, listen: str, gateway: Callable[[Authenticate], HttpApi]) -> None:
-        """``listen`` is ``host:port``; port 0 is any. ``gateway`` makes the HTTP API for users that we know."""
+    def __init__(self, listen: str, gateway: Callable[[Authenticate], HttpApi], store: Client, server: str) -> None:
+        """``listen`` is ``host:port``; port 0 is any. ``gateway`` makes the HTTP API for users that we know. ``store``
+        keeps the port and the sessions, under the name of this API ``server``."""
+        self._store, self._key = store, STORED + server.encode()
         host, _, port = listen.rpartition(":")
         self._host, self._port = host, int(port)
         self._gateway = gateway
@@ -93,8 +100,28 @@ class Page:
         host, port = self._runner.addresses[0][:2]
         return f"http://{host}:{port}{PREFIX}", self._sessions.invite(user, owner)
 
+    async def resume(self) -> None:
+        """Serve on the former port if sessions of an earlier process are open, so that their pages come back."""
+        try:
+            async with asyncio.timeout(STORE_S):
+                stored = (await self._store.range(self._key)).kvs
+            port, _, sessions = stored[0].value.decode().partition(" ") if stored else ("", "", "{}")
+            async with self._starting:
+                if self._sessions.load(sessions) and self._runner is None:
+                    self._port = self._port or int(port)
+                    self._runner = await self._start()
+        except (etcd_errors.EtcdError, TimeoutError, ValueError, TypeError, KeyError, errors.InternalError) as err:
+            log.warning("the page's former sessions are lost", extra={"cause": str(err)})
+
+    async def _save(self, port: int) -> None:
+        try:
+            async with self._starting, asyncio.timeout(STORE_S):
+                await self._store.put(self._key, f"{port} {self._sessions.dump()}".encode())
+        except (etcd_errors.EtcdError, TimeoutError) as err:  # the page has to work when the store takes no writes
+            log.warning("the page's sessions are not stored", extra={"cause": str(err)})
+
     async def aclose(self) -> None:
-        """Stop serving; all sessions end."""
+        """Stop serving."""
         if self._runner is not None:
             await self._runner.cleanup()
 
@@ -142,24 +169,29 @@ class Page:
         return await handler(request)
 
     async def _session(self, request: "web.Request") -> "web.StreamResponse":
-        """POST a secret to sign in, DELETE to sign out. Raises Unauthorized, Forbidden, MethodNotAllowed."""
+        """POST a secret or ticket to sign in, DELETE to sign out. Raises Unauthorized, Forbidden, MethodNotAllowed."""
         from aiohttp import web
 
+        port = self._runner.addresses[0][1] if self._runner is not None else 0
         if request.method == "DELETE":
-            self._sessions.leave(request.headers.get("Authorization", "").removeprefix("Bearer "))
+            if self._sessions.leave(request.headers.get("Authorization", "").removeprefix("Bearer ")):
+                await self._save(port)
             return web.Response(status=204)
         if request.method != "POST":
             raise errors.MethodNotAllowed("use POST to sign in and DELETE to sign out")
         if request.headers.get("Origin", "") not in ("", f"http://{request.host}"):
             raise errors.Forbidden("another website sent this request")
-        secret = await request.text()
+        secret, owner = await request.text(), await asyncio.to_thread(_owner, request)
         invitation = self._sessions.invited(secret)
-        if invitation is not None and invitation.owner not in (None, await asyncio.to_thread(_owner, request)):
+        if invitation is not None and invitation.owner not in (None, owner):
             raise errors.Forbidden("this address was made for the browser of another user of this machine")
-        token = self._sessions.enter(secret)
-        if invitation is None or token is None:
+        ticket = self._sessions.enter(secret, owner) or secret
+        token = self._sessions.token_for(ticket, owner)
+        if token is None:
             raise errors.Unauthorized("this address was used before, or is older than a minute: run 'ctl ui' again")
-        told = {"token": token, "user": invitation.user.name, "seconds": SESSION_S}
+        if invitation is not None:
+            await self._save(port)
+        told = {"token": token, "ticket": ticket, "user": self._user(token).name, "seconds": SESSION_S}
         return web.json_response(told, headers={"Cache-Control": "no-store"})
 
 

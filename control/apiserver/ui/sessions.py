@@ -1,13 +1,19 @@
-"""Who is signed in to the page. ``ctl ui`` gets a secret for one sign-in; the browser exchanges it for a token.
+"""Who is signed in to the page.
 
-Both are known only by their hash and only to this process, so a restart of the apiserver ends all sessions.
+``ctl ui`` gets a *secret* for one sign-in. The browser exchanges it for a *ticket*, which stands for the session, and
+the ticket for the *tokens* that its requests carry. The server knows all three only by their hashes.
+
+Sessions outlive the process, and tokens do not. While the server is down, another user of the machine may listen on its
+port and collect both. Such a token is void, and a ticket works only for the Linux user whose browser signed in.
 """
 
 import hashlib
+import json
 import secrets
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
+from typing import Any
 
 from control.apiserver.identity import User
 
@@ -19,8 +25,8 @@ SESSIONS_MAX = 1000
 
 
 @dataclass(frozen=True)
-class Invitation:
-    """``owner`` is the number of the Linux user whose browser may use it; None for any."""
+class Pass:
+    """An invitation or a session. ``owner`` is the number of the Linux user whose browser may use it; None for any."""
 
     user: User
     ends_at: float
@@ -28,52 +34,76 @@ class Invitation:
 
 
 class Sessions:
-    """Invitations that are still open, and the users of the tokens."""
+    """Invitations that are still open, sessions, and their tokens. ``clock`` gives the seconds since 1970."""
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, clock: Callable[[], float] = time.time) -> None:
         self._clock = clock
-        self._invitations: dict[bytes, Invitation] = {}
-        self._users: dict[bytes, tuple[User, float]] = {}
+        self._invitations: dict[str, Pass] = {}
+        self._sessions: dict[str, Pass] = {}
+        self._tickets: dict[str, str] = {}  # by token
 
     def invite(self, user: User, owner: int | None = None) -> str:
         """A secret with which one browser can sign in as ``user``."""
         self._forget()
-        secret = secrets.token_urlsafe(32)
-        self._invitations[_hash(secret)] = Invitation(user, self._clock() + INVITATION_S, owner)
-        return secret
+        return _add(self._invitations, Pass(user, self._clock() + INVITATION_S, owner))
 
-    def invited(self, secret: str) -> Invitation | None:
+    def invited(self, secret: str) -> Pass | None:
         """The invitation of a secret, if it can still be used."""
         self._forget()
         return self._invitations.get(_hash(secret))
 
-    def enter(self, secret: str) -> str | None:
-        """Exchange a secret for a token. None if it was used before, has expired, or never existed."""
+    def enter(self, secret: str, owner: int | None) -> str | None:
+        """Exchange a secret for a ticket of the Linux user ``owner``. None if it is used, expired or unknown."""
         self._forget()
         invitation = self._invitations.pop(_hash(secret), None)
-        if invitation is None:
-            return None
-        while len(self._users) >= SESSIONS_MAX:
-            del self._users[next(iter(self._users))]  # the oldest
-        token = secrets.token_urlsafe(32)
-        self._users[_hash(token)] = invitation.user, self._clock() + SESSION_S
-        return token
+        return _add(self._sessions, Pass(invitation.user, self._clock() + SESSION_S, owner)) if invitation else None
+
+    def token_for(self, ticket: str, owner: int | None) -> str | None:
+        """A new token. None if the session has ended, or is that of another Linux user."""
+        self._forget()
+        session = self._sessions.get(_hash(ticket))
+        return _add(self._tickets, _hash(ticket)) if session is not None and session.owner == owner else None
 
     def user_of(self, token: str) -> User | None:
         """The user who is signed in with a token."""
-        user, ends_at = self._users.get(_hash(token), (None, 0.0))
-        return user if self._clock() < ends_at else None
+        session = self._sessions.get(self._tickets.get(_hash(token), ""))
+        return session.user if session is not None and self._clock() < session.ends_at else None
 
-    def leave(self, token: str) -> None:
-        """End a session. Unknown tokens are ignored."""
-        self._users.pop(_hash(token), None)
+    def leave(self, token: str) -> bool:
+        """End a token's session, with all its tokens. False if the token is unknown."""
+        return self._sessions.pop(self._tickets.get(_hash(token), ""), None) is not None
+
+    def dump(self) -> str:
+        """The sessions that may outlive the process, as JSON: those whose browser's owner is known."""
+        self._forget()
+        return json.dumps({key: asdict(each) for key, each in self._sessions.items() if each.owner is not None})
+
+    def load(self, text: str) -> bool:
+        """Take the sessions of ``dump``; True if one has not ended yet. Raises ValueError, TypeError, KeyError."""
+        for key, fields in json.loads(text).items():
+            self._sessions[key] = Pass(_user(fields["user"]), fields["ends_at"], fields["owner"])
+        self._forget()
+        return bool(self._sessions)
 
     def _forget(self) -> None:
         now = self._clock()
         self._invitations = {key: each for key, each in self._invitations.items() if now < each.ends_at}
-        self._users = {key: (user, ends_at) for key, (user, ends_at) in self._users.items() if now < ends_at}
+        self._sessions = {key: each for key, each in self._sessions.items() if now < each.ends_at}
 
 
-def _hash(secret: str) -> bytes:
+def _user(fields: dict[str, Any]) -> User:
+    return User(**fields | {"groups": tuple(fields["groups"]), "asker": fields["asker"] and _user(fields["asker"])})
+
+
+def _add(table: dict[str, Any], value: Any) -> str:
+    """Store a value under the hash of a new secret, and return the secret. The oldest entry makes room."""
+    while len(table) >= SESSIONS_MAX:
+        del table[next(iter(table))]
+    secret = secrets.token_urlsafe(32)
+    table[_hash(secret)] = value
+    return secret
+
+
+def _hash(secret: str) -> str:
     """The form in which a secret is looked up: the time that this takes says nothing about the secret."""
-    return hashlib.sha256(secret.encode(errors="surrogatepass")).digest()
+    return hashlib.sha256(secret.encode(errors="surrogatepass")).hexdigest()

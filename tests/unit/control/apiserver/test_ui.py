@@ -24,11 +24,11 @@ def test_a_secret_works_once_and_not_for_long() -> None:
     now = [0.0]
     sessions = Sessions(lambda: now[0])
     secret, late = sessions.invite(ANN), sessions.invite(ANN)
-    token = sessions.enter(secret)
+    token = sessions.token_for(sessions.enter(secret, 7) or "", 7)
     assert token is not None and sessions.user_of(token) == ANN
-    assert sessions.enter(secret) is None and sessions.user_of(secret) is None
+    assert sessions.enter(secret, 7) is None and sessions.user_of(secret) is None
     now[0] = INVITATION_S
-    assert sessions.enter(late) is None
+    assert sessions.enter(late, 7) is None
     now[0] = SESSION_S - 1
     assert sessions.user_of(token) == ANN
     now[0] = SESSION_S
@@ -37,10 +37,23 @@ def test_a_secret_works_once_and_not_for_long() -> None:
 
 def test_a_session_ends_when_its_user_leaves() -> None:
     sessions = Sessions()
-    token = sessions.enter(sessions.invite(ANN)) or ""
+    ticket = sessions.enter(sessions.invite(ANN), 7) or ""
+    token, other_tab = (sessions.token_for(ticket, 7) or "" for _ in range(2))
     sessions.leave(token)
     sessions.leave("never there")
-    assert sessions.user_of(token) is None
+    assert (sessions.user_of(token), sessions.user_of(other_tab), sessions.token_for(ticket, 7)) == (None, None, None)
+    assert not Sessions().load(sessions.dump())
+
+
+def test_after_a_restart_only_the_same_linux_user_gets_a_token_for_a_ticket() -> None:
+    before, after, user = Sessions(), Sessions(), User("bob", ("staff",), asker=ANN, valid_from_s=5.0)
+    ticket, ownerless = (before.enter(before.invite(user), owner) or "" for owner in (7, None))
+    token = before.token_for(ticket, 7) or ""
+    assert ticket not in before.dump() and after.load(before.dump())
+    assert after.user_of(token) is None and after.user_of(ticket) is None
+    assert (after.token_for(ticket, 8), after.token_for(ticket, None), after.token_for(ownerless, None)) == (None,) * 3
+    resumed = after.user_of(after.token_for(ticket, 7) or "")
+    assert resumed == user and (resumed.asker, resumed.valid_from_s) == (ANN, 5.0)
 
 
 def test_a_token_stands_beside_the_protocols_of_a_websocket() -> None:
