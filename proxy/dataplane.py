@@ -79,6 +79,8 @@ class DataPlane:
         self._keys = itertools.count(1)
         self._workers = Workers(self._greet, self._on_message, processes)
         self.started = asyncio.Event()
+        self.on_refusal: Callable[[Listener, str], None] | None = None
+        """Called with a listener and the address of a client whose connection no backend has taken."""
         self.on_first: Callable[[str], None] | None = None
         """Called with the address of a backend that has got its first TCP connection of a process."""
         self.kernel_counts: Callable[[], Counts] = dict
@@ -199,6 +201,10 @@ class DataPlane:
     def _on_message(self, message: dict[str, Any]) -> None:
         if "first" in message:
             return self.note_first(message["first"])
+        if "refused" in message:
+            if (refusing := self._entries.get(message["refused"])) is not None and self.on_refusal is not None:
+                self.on_refusal(refusing.listener, message["client"])
+            return
         entry = self._entries.get(message["id"])
         if entry is None or not entry.sent:
             return

@@ -64,6 +64,7 @@ class DataPath:
         self.connections_max = connections_max
         self.on_idle: Callable[[], None] | None = None
         self.on_first: Callable[[Slot], None] | None = None  # called when a backend has got its first connection
+        self.on_refusal: Callable[[Listener, str], None] | None = None  # called when no backend has taken a client
         self.on_accept: Callable[[], None] | None = None  # called when there are new connections
         self.flows = self.flows_max = 0  # UDP flows: their number and its limit
         self.datagram_listeners: set[Any] = set()  # the UDP listeners, to which the flows belong
@@ -371,6 +372,8 @@ class Connection:
         while True:
             self.slot = self.listener.balancer.pick(self.client_address, self.tried)
             if self.slot is None:
+                if self.path.on_refusal is not None:
+                    self.path.on_refusal(self.listener, self.client_address)
                 return self.reset()
             try:
                 sock = open_socket(self.slot.backend.address)

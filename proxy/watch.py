@@ -12,7 +12,9 @@ from dataclasses import replace
 from typing import Any
 
 from control.api import meta
+from control.api.events import REFUSED
 from control.client import Client, Informer
+from control.client.events import EventRecorder
 from protos.k8s.core_v1_pb2 import Endpoints, Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from proxy import routes
@@ -26,7 +28,7 @@ from proxy.ingress.watch import IngressWatch
 from proxy.kerneltable import KernelTable, bridge_filtering
 from proxy.outside import Outside
 from proxy.policy.enforcer import Enforcer
-from proxy.services import addresses_of, backends_of, is_for_others, service_of, without_silent
+from proxy.services import Listener, addresses_of, backends_of, is_for_others, service_of, without_silent
 from proxy.sites import Site, plan_here
 
 log = logging.getLogger(__name__)
@@ -80,7 +82,8 @@ class ServiceWatch:
         self._slices.add_index("service", lambda each: [service_of(each)])
         self._slices.add_index("address", lambda each: {ip for end in each.endpoints for ip in end.addresses})
         self._firsts = FirstConnections(client, node, self.slices_at)
-        plane.on_first = self._firsts.note
+        self._events = EventRecorder(client, "proxy", node)
+        plane.on_first, plane.on_refusal = self._firsts.note, self._report_refusal
         self._ingresses = IngressWatch(client, self, self._firsts.note)
         self._dirty: set[str] = set()
         self._wake = asyncio.Event()
@@ -100,6 +103,7 @@ class ServiceWatch:
                 await informer.synced()
             self._firsts.begin(self._slices.list())
             tasks.create_task(self._firsts.run(), name="first connections")
+            tasks.create_task(self._events.run(), name="events")
             await policies_known.wait()
             await self._placed.wait()
             tasks.create_task(self._ingresses.run(), name="ingresses")
@@ -118,6 +122,10 @@ class ServiceWatch:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(None if is_done else RETRY_S):
                         await self._wake.wait()
+
+    def _report_refusal(self, listener: Listener, client: str) -> None:
+        if (service := self._services.get(f"{listener.namespace}/{listener.service}")) is not None:
+            self._events.warning(service, REFUSED, f"No pod took a connection from {client} to port {listener.port}")
 
     def place(self, sites: Sequence[Site], others: Collection[str]) -> None:
         """Set the nodes of this machine, and the ranges of other machines' pods. Nothing is served before that is

@@ -34,6 +34,9 @@ ORPHAN_GRACE_S = 60.0
 
 RESERVED_DESCRIPTORS = 64
 
+REFUSALS_MAX, REFUSALS_S = 10, 30.0
+"""At most so many refused clients are reported in so many seconds, each once. Every report becomes an event."""
+
 LOAD_S = 1.0
 """The time for which the use of the processor is measured, seconds."""
 IDLE = 0.05
@@ -73,6 +76,7 @@ class Worker:
     - ``{"op": "report"}``: response ``{"report": {id: {"accepted", "backends": [[address, port, pod, node, ready, open,
       total]]}}}``.
     - no message: ``{"first": address}`` tells that a backend has got its first TCP connection.
+    - no message: ``{"refused": id, "client"}`` tells that no backend of a listener has taken a client's connection.
     - ``{"op": "share"}``: let other processes of this program listen on the addresses of TCP listeners.
     - no message: ``{"load": 0.7}`` tells every second which share of a processor it uses, while it is busy.
     - ``{"op": "drain", "grace_s"}``: close every listener; exit when the last connection has ended or the time is up.
@@ -83,6 +87,8 @@ class Worker:
         self.descriptors = descriptor_limit()
         self.path = DataPath(self.reactor, 0)
         self.path.on_first = lambda slot: self._send({"first": slot.backend.address})
+        self.path.on_refusal = self._report_refusal
+        self._refused: set[tuple[Listener, str]] = set()
         self.path.on_accept = Load(self.reactor, lambda share: self._send({"load": share})).begin
         self.listeners: dict[int, Listener | DatagramListener] = {}
         self._is_shared = False
@@ -117,6 +123,15 @@ class Worker:
             listener.drop_draining()
         self._send({"id": key, "error": ""})
         return None
+
+    def _report_refusal(self, listener: Listener, client: str) -> None:
+        if (listener, client) in self._refused or len(self._refused) >= REFUSALS_MAX:
+            return
+        if not self._refused:
+            self.reactor.call_later(REFUSALS_S, self._refused.clear)
+        self._refused.add((listener, client))
+        for key in (key for key, each in self.listeners.items() if each is listener):
+            self._send({"refused": key, "client": client})
 
     def _new_listener(self, message: dict[str, Any]) -> Listener | DatagramListener:
         balancer = Balancer(time.monotonic, self._rng)

@@ -199,7 +199,7 @@ class Workers:
             if "load" in message:
                 worker.load = message["load"]
                 self._grow(tasks)
-            elif worker is self._first or "first" in message:
+            elif worker is self._first or "first" in message or "refused" in message:
                 self._hear(message)
 
     def _grow(self, tasks: asyncio.TaskGroup) -> None:
