@@ -24,7 +24,7 @@ SECTIONS = {
         "down": ("ctl.lab.down:down", "Stop the cluster, and remove its network, mounts and cgroups"),
         "token": ("ctl.verbs.token:token", "Manage the tokens with which other machines join the cluster"),
         "join": ("ctl.lab.join:join", "Add this machine to a cluster on others, as a node or control plane"),
-        "leave": ("ctl.lab.join:leave", "Remove this machine from its cluster"),
+        "leave": ("ctl.lab.leave:leave", "Remove this machine from its cluster"),
         "ui": ("ctl.ui.command:ui", "Open the cluster's page in the browser, or show its picture in the terminal"),
         "status": ("ctl.lab.status:status", "Show the health, uptime and memory of all components"),
         "upgrade": ("ctl.lab.rolling:upgrade", "Restart this machine's components with the installed version"),

@@ -15,13 +15,12 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
+from knarr.linux.constants import RTPROT_PODS
 from proxy import routes
 from proxy.wireguard import Key, Tunnel, mtu_towards, own_address, peers_of
 
 log = logging.getLogger(__name__)
 
-RTPROT_PODS = 76
-"""``rtm_protocol`` of our routes. Those that a killed predecessor made are adopted or removed by it."""
 VXLAN_PORT = 8472
 NTF_SELF = 2
 """The forwarding entry is one of the tunnel, not of a bridge that it may be in."""

@@ -28,13 +28,16 @@ def ranges(facts: Facts) -> Iterator[Finding]:
         yield ok("nobody else has the cluster's address ranges")
         return
     free = [number for number in range(NETWORKS) if not _overlaps(Settings("", "", network=number), taken)]
-    move = f"{facts.ctl} down; {facts.ctl} up --network {free[0]}" if free else ""
+    move = f"a new cluster can have other ranges: {facts.ctl} up --network {free[0]}" if free else ""
+    if facts.settings.joined or facts.settings.members:  # all machines have the same ranges
+        move = ""
     for theirs, ours in found.items():
         what = f"{theirs}, reached by {taken[theirs]}, has addresses of the cluster ({', '.join(map(str, ours))})"
+        renumber = f"give the network of {taken[theirs]} other addresses"
         if all(network.prefixlen > theirs.prefixlen for network in ours):  # the kernel prefers the more specific route
             yield note(f"{what}: who has them there is not reached from here", move)
         else:
-            yield warning(f"{what}: pods or services that have them are not reached", move or f"ip route del {theirs}")
+            yield warning(f"{what}: pods or services that have them are not reached", move or renumber)
 
 
 def _overlaps(settings: Settings, taken: Iterable[IPv4Network]) -> dict[IPv4Network, list[IPv4Network]]:

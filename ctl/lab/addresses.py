@@ -1,16 +1,28 @@
-"""The IPv4 addresses, network cards and gateways of this machine, and whether it reaches a port of another."""
+"""The IPv4 addresses, network cards and routes of this machine, and whether it reaches a port of another."""
 
 import socket
 import struct
+import sys
 from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, ip_address
-from pathlib import Path
+from typing import NamedTuple
 
+from knarr.linux.constants import RTPROT_PODS
 from knarr.linux.netlink import NLM_F_DUMP, Netlink, Request, parse_attrs
 
-RTM_GETADDR, IFA_LOCAL = 22, 2
+RTM_GETADDR, RTM_GETROUTE, RT_TABLE_MAIN = 22, 26, 254
+IFA_LOCAL, RTA_DST, RTA_OIF, RTA_GATEWAY = 2, 1, 4, 5
 IFADDRMSG = struct.Struct("=BBBBi")  # family, prefix length, flags, scope, index of the device
+RTMSG = struct.Struct("=8BI")  # family, two prefix lengths, type of service, table, protocol, scope, type, flags
 CONNECT_S = 5.0
+
+
+class Route(NamedTuple):
+    """A route. ``gateway`` is None for a network on the link of the card."""
+
+    network: IPv4Network
+    card: str
+    gateway: IPv4Address | None
 
 
 def cards() -> dict[IPv4Interface, str]:
@@ -27,10 +39,25 @@ def cards() -> dict[IPv4Interface, str]:
     return addresses
 
 
-def gateways() -> set[IPv4Address]:
-    """The routers in the main routing table."""
-    rows = [line.split() for line in Path("/proc/net/route").read_text().splitlines()[1:]]
-    return {IPv4Address(socket.ntohl(int(row[2], 16))) for row in rows if int(row[2], 16)}
+def card_of(address: str) -> str:
+    """The name of the network card with ``address``; empty if there is none."""
+    return next((name for each, name in cards().items() if str(each.ip) == address), "")
+
+
+def routes() -> list[Route]:
+    """The routes of the main table, without those that knarr has made."""
+    with Netlink() as kernel:
+        dump = Request(RTM_GETROUTE, NLM_F_DUMP, RTMSG.pack(socket.AF_INET, *[0] * 8), "list the routes")
+        messages = kernel.request(dump)
+    names, foreign = dict(socket.if_nameindex()), []
+    for message in messages:
+        _, length, _, _, table, protocol, *_ = RTMSG.unpack_from(message.payload)
+        parts = parse_attrs(message.payload[RTMSG.size :])
+        card = names.get(int.from_bytes(parts.get(RTA_OIF, b""), sys.byteorder), "*")
+        if table == RT_TABLE_MAIN and protocol != RTPROT_PODS and card != "lo" and not card.startswith("knarr"):
+            gateway = IPv4Address(parts[RTA_GATEWAY]) if RTA_GATEWAY in parts else None
+            foreign.append(Route(IPv4Network((parts.get(RTA_DST, 0), length)), card, gateway))
+    return foreign
 
 
 def source_for(host: str) -> str:

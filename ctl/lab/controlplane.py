@@ -17,6 +17,8 @@ from ctl.lab.settings import Settings, check, read_settings
 from raftstore import errors
 from raftstore.peerclient import Report, leader_of
 
+CALL_S = 25.0
+"""How long the store's members may take to call a new one."""
 HOW = "run 'ctl token create --control-plane' on a control plane, and copy the whole command that it prints"
 
 
@@ -62,16 +64,35 @@ async def _add(layout: Layout, settings: Settings) -> None:
     async with members.own_members(layout, settings) as store:
         try:
             for member in await store.list():
-                if settings.store_peer in member.peerURLs and member.isLearner:  # left by an attempt that was killed
+                if settings.store_peer in member.peerURLs and not member.isLearner:
+                    raise LabError(
+                        f"the store has the member {member.name} at {settings.store_peer} already: if that machine is "
+                        f"lost for good, run 'ctl delete node {member.name}' on another control plane"
+                    )
+                if settings.store_peer in member.peerURLs:  # left by an attempt that was killed
                     await store.remove(member.ID)
             await store.add_learner(settings.store_peer)
-        except errors.PeerURLExists as err:
-            raise LabError(
-                f"the store has a member at {settings.store_peer} already: "
-                f"remove it on another control plane, with 'ctl delete node {settings.node_name}'"
-            ) from err
         except errors.EtcdError as err:
             raise LabError(f"the store takes no further member: {err}") from err
+    await _await_call(settings.node_ip, settings.port("store-peer"))
+
+
+async def _await_call(host: str, port: int) -> None:
+    """Raise LabError unless the store's members reach the port of a new one. They call it at once."""
+    called = asyncio.Event()
+
+    def note_call(_: asyncio.StreamReader, caller: asyncio.StreamWriter) -> None:
+        called.set()
+        caller.close()
+
+    async with await asyncio.start_server(note_call, host, port):
+        try:
+            await asyncio.wait_for(called.wait(), CALL_S)
+        except TimeoutError:
+            raise LabError(
+                f"the control planes do not reach {host}:{port}: let this port through the firewall, or choose another "
+                "address of this machine with --node-ip"
+            ) from None
 
 
 def withdraw(layout: Layout, settings: Settings) -> None:
@@ -79,7 +100,9 @@ def withdraw(layout: Layout, settings: Settings) -> None:
 
     async def undo() -> None:
         async with members.connect(layout, settings) as store:
-            await members.remove(store, settings.node_name, settings.store_peer)
+            for member in await store.list():
+                if members.is_own(member, settings) and (member.isLearner or member.name == settings.node_name):
+                    await store.remove(member.ID)
 
     with suppress(errors.EtcdError, OSError):
         asyncio.run(undo())
@@ -114,7 +137,7 @@ def obstacle(reports: Sequence[Report], name: str, is_apart: bool = False) -> st
     voters = [each for each in reports if not each.member.isLearner]
     others = [each for each in voters if each.member.name != name]
     if not others:
-        return "it is the last control plane: 'ctl down --purge' removes the whole cluster"
+        return "it is the last control plane: 'ctl down --purge' removes the whole cluster, with all its data"
     if len(others) == len(voters) or is_apart:
         return ""
     silent = [each.member.name for each in others if not each.url]
@@ -129,17 +152,23 @@ def obstacle(reports: Sequence[Report], name: str, is_apart: bool = False) -> st
     )
 
 
-def check_departure(layout: Layout, settings: Settings, force: bool) -> None:
-    """Raise LabError if the cluster could not go on without this machine. ``force``: only if it has no others."""
+def check_departure(layout: Layout, settings: Settings, force: bool) -> bool:
+    """Whether the store still has this machine's member.
+
+    Raises LabError if the cluster could not go on without it. ``force``: only if it has no others.
+    """
     try:
         known = asyncio.run(_reports(layout, settings))
-    except LabError:
+    except LabError as err:
         if force:
-            return
-        raise
+            return False
+        raise LabError(f"{err}: start a control plane, or leave with --force") from err
+    if not any(members.is_own(each.member, settings) for each in known):
+        return False
     is_last = all(each.member.name == settings.node_name for each in known)
     if (why := obstacle(known, settings.node_name, bool(settings.store))) and (is_last or not force):
         raise LabError(f"this machine cannot leave: {why}")
+    return True
 
 
 def others(layout: Layout, settings: Settings) -> list[str]:

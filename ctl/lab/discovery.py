@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from control.api import jointokens, nodecertificates
 from control.api.codec import from_json, to_json, yaml_documents
 from ctl.lab.errors import LabError
+from ctl.lab.patience import waiting_for
 from knarr.rpc.tls import default_context
 
 REQUESTS = "/apis/certificates.k8s.io/v1/certificatesigningrequests"
@@ -26,6 +27,7 @@ TIMEOUT_S = 10.0
 SIGNING_S = 60.0
 SKEW_S = 60.0
 """How far the clocks of two machines may differ: more, and a new certificate is not valid yet."""
+OTHER_CARD = "If this machine reaches it at another address, run 'ctl up --node-ip ADDRESS' there, and make a new token"
 REMEDY = "'ctl token create' (or, if kubeadm made the cluster, 'kubeadm token create --print-join-command')"
 
 
@@ -70,9 +72,9 @@ class Door:
         if isinstance(err, ssl.SSLCertVerificationError):
             return f"{where} does not have the certificate of this cluster: {err.verify_message}"
         if isinstance(err, TimeoutError):
-            return f"{where} does not answer: is the address right, and does a firewall there let port {self.port} in?"
+            return f"{where} does not answer: does a firewall there let port {self.port} in? {OTHER_CARD}"
         if isinstance(err, ConnectionRefusedError):
-            return f"nothing listens on {where}: is the cluster up, and the port that of 'ctl token create'?"
+            return f"nothing listens on {where}: is the cluster up, and is the port right? {OTHER_CARD}"
         if isinstance(err, socket.gaierror):
             return f"there is no host {self.host}: check the address that 'ctl token create' printed"
         return f"{where} does not answer as an API server: {err}"
@@ -132,6 +134,7 @@ def split_address(address: str, usual: int = 6443) -> tuple[str, int]:
     return host.strip("[]"), int(port)
 
 
+@waiting_for("the controllers to sign a certificate for this node")
 def certificate(
     door: Door, signer: str, key: ec.EllipticCurvePrivateKey, node: str, hosts: Sequence[str] = ()
 ) -> bytes:

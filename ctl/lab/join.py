@@ -1,21 +1,19 @@
-"""``ctl join`` and ``ctl leave``: make this machine a node of a cluster on other machines, or also one of its control
-planes, and undo that."""
+"""``ctl join``: make this machine a node of a cluster on other machines, or also one of its control planes."""
 
-import asyncio
 import os
 import time
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from ipaddress import ip_address, ip_network
 
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from control.api import jointokens, nodecertificates
 from ctl import cli
 from ctl.context import Context
-from ctl.lab import controlplane, discovery, foreign, kubeadm, kubectl, processes, supervision
-from ctl.lab.components import SERVING, components, kubelet
-from ctl.lab.converge import STOP_GRACE_S
+from ctl.lab import controlplane, discovery, foreign, kubeadm, kubectl
+from ctl.lab.addresses import card_of, reachable, source_for
+from ctl.lab.components import SERVING, components
 from ctl.lab.discovery import Found, Refused
 from ctl.lab.down import bring_down, purge_state
 from ctl.lab.errors import LabError, NotRoot, NotWritable
@@ -23,8 +21,9 @@ from ctl.lab.filters import warned_of
 from ctl.lab.invitation import SETTINGS, SETTINGS_NAMESPACE, Shared, read_shared
 from ctl.lab.layout import Layout
 from ctl.lab.lock import exclusive
-from ctl.lab.nodes import Node, nodes
+from ctl.lab.nodes import nodes
 from ctl.lab.ports import check_room
+from ctl.lab.servers import peer_of
 from ctl.lab.settings import (
     Settings,
     check,
@@ -37,12 +36,6 @@ from ctl.lab.settings import (
 from ctl.lab.up import bring_up
 from ctl.trees import set_aside
 from knarr.rpc.tls import default_context
-
-if TYPE_CHECKING:
-    from control.client import Client
-
-DELETION_S = 25.0
-"""How long a machine that leaves waits for the controller that deletes its node, seconds."""
 
 
 @cli.command()
@@ -61,7 +54,7 @@ DELETION_S = 25.0
     "--node-ip",
     type=own_address,
     metavar="ADDRESS",
-    help="Address of this machine for other machines; default that of its default route.",
+    help="Address of this machine for other machines; default the one from which it reaches ADDRESS.",
 )
 @cli.option("--port-offset", type=int, default=0, metavar="N", help="Add N to every port of this machine.")
 @cli.option("--control-plane", is_flag=True, help="Make it a control plane, too, with a copy of the store.")
@@ -69,6 +62,7 @@ DELETION_S = 25.0
     "--certificate-key", metavar="KEY", help="Key from 'ctl token create --control-plane', for the cluster's own keys."
 )
 @cli.option("--again", is_flag=True, help="This machine was in the cluster before: keep its volumes and images.")
+@kubectl.options
 def join(
     context: Context,
     address: str,
@@ -80,6 +74,8 @@ def join(
     control_plane: bool = False,
     certificate_key: str | None = None,
     again: bool = False,
+    kubeconfig: bool | None = None,
+    keep_context: bool | None = None,
 ) -> None:
     """Make this machine a node of the cluster at ADDRESS. 'ctl token create' there prints the whole command.
 
@@ -98,16 +94,13 @@ def join(
         before = read_settings(layout)
         node_name, port_offset = node_name or before.node_name, port_offset or before.port_offset
     if before and not (again and (before.joined or before.members)):
-        what = "has a cluster: 'ctl down --purge'"
-        if not before.began_here:
-            cluster = f"the cluster of {before.joined}" if before.joined else "a cluster"
-            what = f"has joined {cluster}: add --again, or run 'ctl leave'"
-        raise LabError(f"this machine {what} first, or choose another --state-dir")
+        raise LabError(_in_the_way(before))
     if (parsed := jointokens.parse(token)) is None:
         raise LabError(f"{token!r} is no token: copy the whole of what 'ctl token create' prints")
     name = node_name or node_name_of(os.uname().nodename)
     found = discovery.find(address, parsed, ca_hash)
-    machine = Settings(node_name=name, node_ip=node_ip or node_address(), port_offset=port_offset)
+    machine = Settings(node_name=name, node_ip=node_ip or _address_for(found.door.host), port_offset=port_offset)
+    machine = replace(machine, card=card_of(machine.node_ip))
     told: kubeadm.Told | None = None
     if shared := _shared(found):
         settings = check(_with(machine, shared))
@@ -120,6 +113,8 @@ def join(
         foreign.check(runtime)
         settings = replace(settings, runtime=runtime)
     parcel = controlplane.fetch(found, parsed, certificate_key) if control_plane else None
+    if shared:
+        _check_network(settings, needs_store=parcel is not None and not parcel.settings.get("store"))
     if parcel is not None:
         settings = controlplane.settings_of(settings, parcel)
     with warned_of(layout), exclusive(layout):
@@ -144,9 +139,40 @@ def join(
             raise
     cli.echo(f"joined in {time.monotonic() - began:.1f} s; node {name} is Ready")
     if parcel is not None:
+        for line in kubectl.tell(layout, settings, kubeconfig, keep_context):
+            cli.echo(line)
         cli.echo(controlplane.advice(layout, settings))
     for line in kubeadm.advice(told) if told else ():
         cli.echo(line)
+
+
+def _in_the_way(before: Settings) -> str:
+    """Why a machine with these settings cannot join, and what to do. Pure."""
+    if before.began_here:
+        return (
+            "this machine has a cluster: choose another --state-dir, or remove that cluster with all its objects, "
+            "volumes and images ('ctl down --purge')"
+        )
+    cluster = f"the cluster of {before.joined}" if before.joined else "a cluster"
+    return f"this machine has joined {cluster}: add --again, or run 'ctl leave' first, or choose another --state-dir"
+
+
+def _address_for(server: str) -> str:
+    """This machine's address in the cluster: the one from which it reaches ``server``, unless that is on loopback."""
+    address = source_for(server)
+    return node_address() if ip_address(address).is_loopback else address
+
+
+def _check_network(node: Settings, needs_store: bool) -> None:
+    """Raise LabError if this machine does not reach the ports of the control planes, or its address is a service's."""
+    if node.lan and ip_address(node.node_ip) in ip_network(node.lan):
+        raise LabError(f"the cluster gives {node.lan} to load balancers: this machine needs an address outside of that")
+    servers = node.joined.split(",")
+    if not (running := reachable(servers)):
+        raise LabError(f"the gRPC API does not answer at {' or '.join(servers)}: let this port through the firewall")
+    peers = [peer_of(server).removeprefix("https://") for server in running] if needs_store else []
+    if closed := sorted({*peers} - {*reachable(peers)}):
+        raise LabError(f"the store does not answer at {' and '.join(closed)}: let this port through the firewall")
 
 
 def _forget_cluster(layout: Layout) -> None:
@@ -156,6 +182,7 @@ def _forget_cluster(layout: Layout) -> None:
         set_aside(layout.state_dir / "store")
         set_aside(layout.pki)
         layout.servers.unlink(missing_ok=True)
+        layout.lan.unlink(missing_ok=True)
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
 
@@ -236,85 +263,3 @@ def _write(layout: Layout, name: str, content: bytes) -> None:
     path = layout.pki / name
     path.touch(mode=0o600)
     path.write_bytes(content)
-
-
-@cli.command()
-@cli.option("--force", is_flag=True, help="Also leave if the cluster does not answer, or cannot go on.")
-def leave(context: Context, force: bool) -> None:
-    """Take this machine out of its cluster: its pods go elsewhere, its files are removed.
-
-    A control plane also takes its copy of the store out, unless the others could not go on then.
-    """
-    layout = context.layout
-    if os.geteuid() != 0:
-        raise NotRoot("ctl leave")
-    settings = read_settings(layout)
-    if not settings.joined and not settings.members:
-        raise LabError("this machine has joined no cluster: 'ctl down --purge' removes its own")
-    if settings.members:
-        controlplane.check_departure(layout, settings, force)
-    is_deleted = False
-    try:
-        is_deleted = asyncio.run(_depart(context, settings))
-        if settings.members:
-            controlplane.depart(layout, settings, settings.node_name)
-    except Exception as err:
-        if isinstance(err, LabError) and not force:
-            raise
-        if not force:
-            raise LabError(f"the cluster does not let the node go ({err}): try again, or leave with --force") from err
-    with exclusive(layout):
-        bring_down(layout, cli.echo, keep=False)
-        for trouble in kubectl.take_back(layout, is_purged=True):
-            cli.echo(f"warning: {trouble}", err=True)
-        purge_state(layout)
-    cli.echo(f"left; nothing of node {settings.node_name} stays here")
-    if not is_deleted:
-        program = "kubectl" if settings.is_guest else "ctl"
-        cli.echo(f"its object is left in the cluster: run '{program} delete node {settings.node_name}' there")
-
-
-async def _depart(context: Context, settings: Settings) -> bool:
-    """Keep new pods off this machine's node, evict its pods, and delete the node. Returns whether it is deleted."""
-    from control.client import errors
-    from ctl.verbs.drain import empty
-
-    is_deleted = True
-    async with context.client() as client:
-        for node in nodes(settings):
-            with suppress(errors.NotFound):
-                await empty(client, node.name)
-                await _end_kubelet(context.layout, settings, node)
-                is_deleted &= not settings.is_guest and await _delete_node(client, node.name)
-    return is_deleted
-
-
-async def _delete_node(client: "Client", name: str) -> bool:
-    """Delete a node, or ask the node controller to, since a node may not delete itself. Returns whether it is gone."""
-    from control.api.kinds import by_message
-    from control.api.nodes import LEFT, administered_taints
-    from control.client import errors
-    from ctl.verbs.delete import wait_until_gone
-    from ctl.verbs.targets import Target
-    from protos.k8s import core_v1_pb2 as core
-
-    with suppress(errors.Forbidden):
-        await client.delete(core.Node, name)
-        return True
-    node = await client.patch(core.Node, name, {"metadata": {"annotations": {LEFT: "true"}}})
-    if administered_taints(node):
-        return False
-    try:
-        await wait_until_gone(
-            client, Target(by_message(node), name, ""), node.metadata.uid, time.monotonic() + DELETION_S
-        )
-    except TimeoutError:
-        return False
-    return True
-
-
-async def _end_kubelet(layout: Layout, settings: Settings, node: Node) -> None:
-    """Stop the kubelet, which would register its node again, and first the supervisor, which would start it again."""
-    supervision.stop(layout)
-    if (process := processes.find(kubelet(layout, settings, node), layout)) is not None:
-        await processes.stop(process, STOP_GRACE_S)

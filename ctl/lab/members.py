@@ -33,6 +33,10 @@ LEADER_S = 300.0
 CATCH_UP_S = 300.0
 """How long a new member may take to copy the store."""
 RETRY_S = 1.0
+DELETED = (
+    "this control plane was deleted from its cluster. To bring it back with its volumes, run what 'ctl token create "
+    "--control-plane' prints on another, with --again; 'ctl leave' removes its files"
+)
 IF_MOVED = ". If a control plane has a new address, run 'ctl up --control-plane-ip ADDRESS' here"
 
 
@@ -55,6 +59,11 @@ def own_members(layout: Layout, settings: Settings) -> Members:
 def named(members: Iterable["Member"]) -> str:
     """The members as NAME=URL, comma-separated. Pure."""
     return ",".join(f"{member.name}={url}" for member in members for url in member.peerURLs)
+
+
+def is_own(member: "Member", settings: Settings) -> bool:
+    """Whether it is this machine's member. The address decides, since a replacement may have the same name. Pure."""
+    return any(f"https://{settings.at(host, 'store-peer')}" in member.peerURLs for host in settings.addresses)
 
 
 def api_servers(members: Iterable["Member"]) -> list[str]:
@@ -189,6 +198,8 @@ async def _with_leader(members: Members, settings: Settings, say: Callable[[str]
             own = next((each for each in reports if each.url == settings.store_peer), None)
             if own is not None and leader_of(reports) is not None:
                 return own.member
+            if leader_of(reports) is not None and not any(is_own(each.member, settings) for each in reports):
+                raise LabError(DELETED)
             silent = " and ".join(each.member.name for each in reports if not each.url)
             if asyncio.get_running_loop().time() >= end:
                 raise LabError(f"the store has no leader: there is no answer from {silent or 'its members'}")

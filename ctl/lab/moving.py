@@ -104,7 +104,7 @@ def lan_objection(layout: Layout, settings: Settings) -> str:
         return "" if is_shared else "--load-balancer-range is for the whole cluster: set it on a control plane"
     if not settings.lan:
         return ""
-    taken = dict.fromkeys(addresses.gateways(), "a router")
+    taken = {route.gateway: "a router" for route in addresses.routes() if route.gateway}
     for host in {server.rpartition(":")[0] for server in api_servers(layout, settings)} - {settings.node_ip}:
         with suppress(ValueError):  # an IPv6 address
             taken[IPv4Address(host)] = "a control plane"

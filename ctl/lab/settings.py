@@ -10,7 +10,7 @@ from ipaddress import IPv4Network, ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ctl.lab.addresses import cards, is_local, source_for
+from ctl.lab.addresses import card_of, cards, is_local, source_for
 from ctl.lab.errors import LabError
 from ctl.lab.layout import ETCD, STORE_CLIENT, Layout
 from ctl.lab.lock import claim
@@ -134,6 +134,11 @@ class Settings:
     def at(self, host: str, listener: str) -> str:
         """``host:port`` of one listener on the address ``host``."""
         return f"[{host}]:{self.port(listener)}" if ":" in host else f"{host}:{self.port(listener)}"
+
+    @property
+    def addresses(self) -> list[str]:
+        """The addresses by which the cluster may know this machine."""
+        return [each for each in (*self.moved_from.split(","), self.node_ip) if each]
 
     @property
     def wireguard_port(self) -> int:
@@ -276,8 +281,11 @@ def settle(layout: Layout, **asked: Any) -> Settings:
     if asked.get("hollow") == 0 < settings.hollow and layout.run.exists():
         raise LabError(f"there are {settings.hollow} hollow nodes: take the cluster down first ('ctl down')")
     is_placed = is_stored and asked.get("port_offset") in (None, settings.port_offset)
-    if asked.get("network") not in (None, settings.network) and (settings.joined or layout.servers.exists()):
-        raise LabError(f"all machines of this cluster use --network {settings.network}: one alone cannot change it")
+    if asked.get("network") not in (None, settings.network) and layout.config.exists():
+        raise LabError(
+            f"the nodes and services of this cluster have addresses of --network {settings.network}: only a new "
+            "cluster can have another"
+        )
     settings = _located(layout, _as_published(layout, settings), asked.pop("node_ip", None))
     settings = replace(settings, **{key: value for key, value in asked.items() if value is not None})
     if not is_placed:
@@ -300,11 +308,10 @@ def _located(layout: Layout, settings: Settings, asked: str | None) -> Settings:
     """The settings with the address that this machine has now, or with ``asked``."""
     before, has_others = settings.node_ip, bool(settings.joined) or layout.servers.exists()
     address = asked or _address_now(settings, has_others, layout.run.exists())
-    card = next((name for each, name in cards().items() if str(each.ip) == address), settings.card)
-    now = replace(settings, node_ip=address, card=card)
+    now = replace(settings, node_ip=address, card=card_of(address) or settings.card)
     if address == before:
         return now
-    former = [each for each in (*settings.moved_from.split(","), before) if each not in ("", address)]
+    former = [each for each in settings.addresses if each != address]
     members = settings.members.replace(f"={settings.store_peer}", f"={now.store_peer}")
     return replace(now, members=members, moved_from=",".join(former) if has_others else "")
 

@@ -157,3 +157,6 @@ CAPABILITIES = (
     "CHECKPOINT_RESTORE",
 )
 """Capability names without ``CAP_``; the index is the number."""
+
+RTPROT_PODS = 76
+"""``rtm_protocol`` of the routes to pods on other machines. No routing daemon uses this number."""

@@ -8,7 +8,7 @@ from ctl.doctor.facts.disk import Disk, DiskAndClock
 from ctl.doctor.facts.kernel import LOGIND, PROC, SYS, Groups
 from ctl.doctor.facts.limits import Limits
 from ctl.doctor.facts.network import CNI, Network
-from ctl.doctor.facts.parsing import Mount, Unseen, mount_of, parse_config, parse_mounts, parse_routes
+from ctl.doctor.facts.parsing import Mount, Unseen, mount_of, parse_config, parse_mounts
 
 __all__ = [
     "CNI",
@@ -24,7 +24,6 @@ __all__ = [
     "mount_of",
     "parse_config",
     "parse_mounts",
-    "parse_routes",
 ]
 
 

@@ -7,7 +7,7 @@ from ipaddress import IPv4Network
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ctl.lab import ports
+from ctl.lab import addresses, ports
 from ctl.lab.components import components
 from ctl.lab.errors import AddressTaken
 from knarr.linux import resolver
@@ -15,8 +15,6 @@ from knarr.linux import resolver
 if TYPE_CHECKING:
     from knarr.linux.firewall.plan import Obstacle
 
-from ctl.doctor.facts.kernel import PROC
-from ctl.doctor.facts.parsing import parse_routes
 from ctl.doctor.facts.program import Program
 
 CNI = Path("/etc/cni/net.d")
@@ -45,8 +43,8 @@ class Network(Program):
 
     @cached_property
     def routes(self) -> dict[IPv4Network, str]:
-        """The routes to networks, see :func:`parse_routes`."""
-        return parse_routes((PROC / "net/route").read_text())
+        """The routes to networks that are not the cluster's own, each with its card."""
+        return {route.network: route.card for route in addresses.routes()}
 
     @cached_property
     def obstacles(self) -> "list[Obstacle]":

@@ -1,8 +1,7 @@
-"""Decodes what the kernel says of mounts, routes and its configuration. Pure."""
+"""Decodes what the kernel says of mounts and its configuration. Pure."""
 
 import re
 from collections.abc import Iterable
-from ipaddress import IPv4Address, IPv4Network
 from typing import NamedTuple
 
 
@@ -45,14 +44,3 @@ def _unescaped(text: str) -> str:
 def parse_config(text: str) -> dict[str, str]:
     """The options of a kernel configuration, without ``CONFIG_``. Values are y, m, or others."""
     return dict(re.findall(r"^CONFIG_(\w+)=(.*)$", text, re.MULTILINE))
-
-
-def parse_routes(table: str) -> dict[IPv4Network, str]:
-    """The networks in /proc/net/route, and their devices. Those of knarr's own devices are left out."""
-    found = {}
-    for line in table.splitlines()[1:]:
-        device, destination, _, _, _, _, _, mask, *_ = line.split()
-        address, netmask = (IPv4Address(int.from_bytes(bytes.fromhex(each), "little")) for each in (destination, mask))
-        if device != "lo" and not device.startswith("knarr"):
-            found[IPv4Network(f"{address}/{netmask}")] = device
-    return found

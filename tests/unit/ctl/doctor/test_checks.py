@@ -21,7 +21,6 @@ from ctl.doctor.facts import (
     mount_of,
     parse_config,
     parse_mounts,
-    parse_routes,
 )
 from ctl.doctor.finding import Check, Finding, Level, examine, ok
 from ctl.lab.errors import AddressTaken, LabError
@@ -173,6 +172,16 @@ def disk_with(**changes: Any) -> Any:
             WARNING,
             "pods or services that have them are not reached",
             "ctl up --network 1",
+        ),
+        (
+            network.ranges,
+            {
+                "settings": Settings("b", "192.0.2.8", joined="192.0.2.7:7443"),
+                "routes": {IPv4Network("10.96.4.0/24"): "x"},
+            },
+            WARNING,
+            "pods or services that have them are not reached",
+            "give the network of x other addresses",
         ),
         (network.firewall, {"obstacles": []}, OK, "no packet filter", ""),
         (network.firewall, {"obstacles": [DROPS]}, WARNING, "FORWARD", "nft insert rule x"),
@@ -330,12 +339,6 @@ def test_tables_of_the_kernel_are_read() -> None:
     assert mount_of("/my disks", mounts).filesystem == "ext4"
     config = parse_config("CONFIG_VETH=m\n# CONFIG_DUMMY is not set\nCONFIG_HZ=250\n")
     assert config == {"VETH": "m", "HZ": "250"}
-    table = (
-        "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n"
-        "tun0\t0000F40A\t00000000\t0001\t0\t0\t0\t0000FFFF\t0\t0\t0\n"
-        "knarr0\t0000F40A\t00000000\t0001\t0\t0\t0\t00FFFFFF\t0\t0\t0\n"
-    )
-    assert parse_routes(table) == {IPv4Network("10.244.0.0/16"): "tun0"}
 
 
 @pytest.mark.root
