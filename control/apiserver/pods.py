@@ -32,6 +32,7 @@ async def bind(
     uid: str = "",
     user: User = LOCAL,
     with_event: bool = False,
+    dry_run: bool = False,
 ) -> bool:
     """Assign a pod to a node. Raises Conflict when it has one already or is being deleted.
 
@@ -66,7 +67,7 @@ async def bind(
         key = key_of(EVENTS, namespace, event.metadata.name)
         return Basis(companions=(Companion(EVENTS, key, event, revision=0, lease=lease),))
 
-    await registry.change(PODS, namespace, pod, bound, WriteOptions("binding", user, beside=told))
+    await registry.change(PODS, namespace, pod, bound, WriteOptions("binding", user, dry_run, beside=told))
     return with_event
 
 

@@ -354,11 +354,14 @@ class Gateway:
 
     async def _bind(self, request: web.Request, target: Target, user: User) -> web.Response:
         binding: core.Binding = (await read_body(request, target.kind, core.Binding)).obj
-        await pods.bind(self._registry, target.namespace, target.name, binding.target.name, binding.metadata.uid, user)
+        what = (target.namespace, target.name, binding.target.name, binding.metadata.uid)
+        await pods.bind(self._registry, *what, user, dry_run=is_dry_run(request.query, "CreateOptions"))
         return answers.success(target.kind, target.name, code=201)
 
     async def _evict(self, request: web.Request, target: Target, user: User) -> web.Response:
         eviction: policy.Eviction = (await read_body(request, target.kind, policy.Eviction)).obj
+        if is_dry_run(request.query, "CreateOptions"):
+            eviction.deleteOptions.dryRun.append("All")
         await pods.evict(self._registry, target.namespace, target.name, delete_options(eviction.deleteOptions), user)
         return answers.success(target.kind, target.name, code=201)
 
