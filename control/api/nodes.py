@@ -19,6 +19,8 @@ HOLLOW = "knarr.dev/hollow"
 """Label and taint of nodes that run no containers (``control/hollow``)."""
 
 LEASE_NAMESPACE = "kube-node-lease"
+UPGRADE_LEASE = ("kube-system", "knarr-upgrade")
+"""Namespace and name of the Lease that a machine holds while it is upgraded."""
 
 OURS = "-knarr"
 """The end of the version that our kubelets report."""

@@ -47,6 +47,11 @@ def _own_name(node: str, request: Request, feed: Feed) -> Iterator[str]:
         yield f"may write only the {request.kind.kind} of its own name"
 
 
+def _lease(node: str, request: Request, feed: Feed) -> Iterator[str]:
+    if (request.namespace, request.name) not in ((nodes.LEASE_NAMESPACE, node), nodes.UPGRADE_LEASE):
+        yield "may write only the Lease of its own name, and that of upgrades"
+
+
 def _node(node: str, request: Request, feed: Feed) -> Iterator[str]:
     yield from _own_name(node, request, feed)
     new, old = request.obj, request.old or core.Node()
@@ -156,7 +161,7 @@ def _certificate_request(node: str, request: Request, feed: Feed) -> Iterator[st
 CHECKS: dict[str, Callable[[str, Request, Feed], Iterator[str]]] = {
     "Node": _node,
     "Pod": _pod,
-    "Lease": _own_name,
+    "Lease": _lease,
     "CSINode": _own_name,
     "PersistentVolumeClaim": _claim,
     "PersistentVolume": _volume,

@@ -10,7 +10,7 @@ from typing import Any
 
 from control.api import apiservers, claims, ingress, references
 from control.api.kinds import by_name
-from control.api.nodes import LEASE_NAMESPACE, is_unrestricted
+from control.api.nodes import LEASE_NAMESPACE, UPGRADE_LEASE, is_unrestricted
 from control.api.selectors import required_value
 from control.apiserver import rbac
 from control.apiserver.feed import Feed
@@ -146,8 +146,10 @@ def _volume(node: str, request: Attributes, feed: Feed) -> bool:
 
 
 def _lease(node: str, request: Attributes, feed: Feed) -> bool:
-    is_own = request.verb == "create" or (request.verb in CHANGES and request.name == node)
-    return is_own and request.namespace == LEASE_NAMESPACE
+    names = dict([(LEASE_NAMESPACE, node), UPGRADE_LEASE])
+    if request.verb == "create":
+        return request.namespace in names
+    return request.verb in CHANGES and request.name == names.get(request.namespace)
 
 
 def _slice(node: str, request: Attributes, feed: Feed) -> bool:

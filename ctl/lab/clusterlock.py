@@ -10,6 +10,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
 from control.api import times
+from control.api.nodes import UPGRADE_LEASE
 from ctl.lab.errors import LabError
 from ctl.lab.layout import Layout
 from ctl.lab.servers import api_servers
@@ -18,7 +19,7 @@ from ctl.lab.settings import Settings
 if TYPE_CHECKING:
     from protos.k8s.coordination_v1_pb2 import Lease
 
-NAMESPACE, NAME = "kube-system", "knarr-upgrade"
+NAMESPACE, NAME = UPGRADE_LEASE
 LEASE_S, RENEW_S = 180, 20.0
 """After how long a silent machine has lost the Lease, which is longer than clocks differ, and how often it is renewed.
 A cluster with one control plane takes no renewals while that restarts."""
