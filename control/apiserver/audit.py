@@ -55,6 +55,7 @@ class Entry:
     about: "Attributes | None" = None
     sent: Any = None
     answered: Any = None
+    annotations: dict[str, str] = field(default_factory=dict)
     fairness: Fairness | None = None
     seat: Seat | None = None
     """Its place among the requests that are answered now."""
@@ -174,6 +175,12 @@ def carried(sent: Any = None, answered: Any = None) -> None:
         entry.sent, entry.answered = sent or entry.sent, answered or entry.answered
 
 
+def annotate(key: str, value: str) -> None:
+    """Add an annotation to the event of the current request. The first value of a key stays."""
+    if (entry := _current.get()) is not None:
+        entry.annotations.setdefault(key, value)
+
+
 def _event(entry: Entry, user: "User", about: "Attributes", level: str, code: int) -> dict[str, Any]:
     plural, _, part = about.resource.partition("/")
     if code == 200 and about.verb == "create" and part not in STREAMED:
@@ -195,6 +202,7 @@ def _event(entry: Entry, user: "User", about: "Attributes", level: str, code: in
         "responseStatus": {"metadata": {}, "code": code},
         "requestReceivedTimestamp": _text(entry.began),
         "stageTimestamp": _text(datetime.now(UTC)),
+        **({"annotations": entry.annotations} if entry.annotations else {}),
     }
     if level in (REQUEST, RESPONSE) and entry.sent is not None:
         event["requestObject"] = _plain(entry.sent)

@@ -92,30 +92,36 @@ class ConvertingStorage(Storage):
         ]
 
     async def convert(self, kind: Kind, objs: Sequence[Any]) -> list[Any]:
-        """The objects in the version of ``kind``. Asks the webhook once for all that are in others."""
-        others = [document(kind, obj) for obj in objs if not isinstance(obj, kind.message)]
-        answers = iter(await self._ask(kind, others, kind.api_version) if others else ())
-        return [obj if isinstance(obj, kind.message) else _read(kind, next(answers)) for obj in objs]
+        """The objects in the version of ``kind``."""
+        return await convert(self._line, kind, objs)
 
     async def _to_store(self, kind: Kind, obj: Message) -> Message:
         if kind.custom is None or not has_webhook(kind) or kind.version == kind.custom.storage:
             return obj
         wanted = f"{kind.group}/{kind.custom.storage}"
-        answers = await self._ask(kind, [document(kind, obj)], wanted)
+        answers = await _ask(self._line, kind, [document(kind, obj)], wanted)
         stored: Message = from_json(answers[0], kind.custom.versions[wanted], unknown=[])
         return stored
 
-    async def _ask(self, kind: Kind, objects: list[dict[str, Any]], wanted: str) -> list[dict[str, Any]]:
-        """The objects in another version. Raises InternalError."""
-        assert kind.custom is not None
-        webhook = kind.custom.conversion
-        review = question(webhook.conversionReviewVersions, wanted, str(uuid.uuid4()), objects)
-        try:
-            return converted(review, await self._line.send(webhook.clientConfig, TIMEOUT_S, review))
-        except (OSError, ValueError, errors.ApiError) as err:
-            why = err.message if isinstance(err, errors.ApiError) else str(err) or type(err).__name__
-            given = f"{objects[0]['apiVersion']}, Kind={kind.kind}"
-            raise errors.InternalError(f"conversion webhook for {given} failed: {why}") from err
+
+async def convert(line: Line, kind: Kind, objs: Sequence[Any]) -> list[Any]:
+    """The objects in the version of ``kind``. Asks the webhook once for all that are in others."""
+    others = [document(kind, obj) for obj in objs if not isinstance(obj, kind.message)]
+    answers = iter(await _ask(line, kind, others, kind.api_version) if others else ())
+    return [obj if isinstance(obj, kind.message) else _read(kind, next(answers)) for obj in objs]
+
+
+async def _ask(line: Line, kind: Kind, objects: list[dict[str, Any]], wanted: str) -> list[dict[str, Any]]:
+    """The objects in another version. Raises InternalError."""
+    assert kind.custom is not None
+    webhook = kind.custom.conversion
+    review = question(webhook.conversionReviewVersions, wanted, str(uuid.uuid4()), objects)
+    try:
+        return converted(review, await line.send(webhook.clientConfig, TIMEOUT_S, review))
+    except (OSError, ValueError, errors.ApiError) as err:
+        why = err.message if isinstance(err, errors.ApiError) else str(err) or type(err).__name__
+        given = f"{objects[0]['apiVersion']}, Kind={kind.kind}"
+        raise errors.InternalError(f"conversion webhook for {given} failed: {why}") from err
 
 
 def _read(kind: Kind, data: dict[str, Any]) -> Any:

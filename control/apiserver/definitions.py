@@ -1,13 +1,14 @@
 """Delete custom kinds: when a definition is marked for deletion, delete its objects first.
 
 Level-triggered: read the caches, delete what is there, and repeat after the next change. Definitions whose names were
-taken are also tried again, because the names may be free by now.
+taken are also tried again, because the names may be free by now. So are those that name rules as not evaluated.
 """
 
 import logging
 
 from control.api import errors, meta
 from control.api.custom.definitions import kind_of
+from control.api.custom.status import warnings_of
 from control.apiserver.deletion import CLEANUP
 from control.apiserver.feed import DEFINITIONS
 from control.apiserver.reading import select
@@ -31,7 +32,7 @@ async def run_definition_lifecycle(registry: Registry) -> None:
                 if meta.is_deleting(item.obj):
                     going = True
                     await _empty(registry, item.obj)
-                elif not meta.condition_is(item.obj.status.conditions, "NamesAccepted"):
+                elif not meta.condition_is(item.obj.status.conditions, "NamesAccepted") or warnings_of(item.obj):
                     await registry.update(_unpinned(item.obj), "status")
             except errors.NotFound:
                 continue

@@ -32,6 +32,7 @@ from control.apiserver.handling import SERVICE
 from control.apiserver.issuer import read_issuer
 from control.apiserver.measures import write_objects
 from control.apiserver.namespaces import run_namespace_lifecycle
+from control.apiserver.policystatus import run_policy_status
 from control.apiserver.presence import Presence
 from control.apiserver.quotas import run_quota_counting
 from control.apiserver.ranges import run_ranges
@@ -364,6 +365,7 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
             tasks.create_task(feed.run(), name="feed"),
             tasks.create_task(run_namespace_lifecycle(registry), name="namespaces"),
             tasks.create_task(run_definition_lifecycle(registry), name="definitions"),
+            tasks.create_task(run_policy_status(registry), name="policies"),
             tasks.create_task(run_quota_counting(registry), name="quotas"),
             tasks.create_task(storage.journal.run(), name="journal"),
             tasks.create_task(run_compaction(etcd, journal=storage.journal, kept=options.kept), name="compaction"),

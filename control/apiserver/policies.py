@@ -4,102 +4,141 @@ A policy is in force once a binding names it. Source: Kubernetes' pages "Validat
 Admission Policy".
 """
 
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
-from typing import Any
+import json
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from control.api import errors, patch, structure
-from control.api.celtext import without_types
-from control.api.codec import DecodeError, from_json, to_json
-from control.api.custom.settling import settle
+from control.api.cel.budget import Failed
+from control.api.codec import DecodeError, to_json
 from control.api.kind import Kind
 from control.api.kinds import UnknownKind, by_name
-from control.api.matching import EXEMPT, Resource, concerns, selects
+from control.api.matching import EXEMPT, Resource, concerns
 from control.api.scalars import JSON
 from control.api.selectors import from_message
-from control.api.validation.rules import RESERVED, RuleFailed, escape, evaluate
-from control.apiserver.admission import NAMESPACES, Request
-from control.apiserver.admissionreview import review_of
+from control.apiserver import audit
+from control.apiserver.admission import Request
+from control.apiserver.admissionreview import matched_kind, namespace_of, replace_object, review_of
 from control.apiserver.feed import Feed
 from control.apiserver.remarks import add
 from control.apiserver.storage import key_of, prefix_of
+from control.apiserver.webhookline import Line
+
+if TYPE_CHECKING:
+    from control.apiserver.expressions import Expressions
+
+T = TypeVar("T")
 
 VALIDATING = by_name("validatingadmissionpolicies"), by_name("validatingadmissionpolicybindings")
 MUTATING = by_name("mutatingadmissionpolicies"), by_name("mutatingadmissionpolicybindings")
 CODES = {"Invalid": 422, "Forbidden": 403, "Unauthorized": 401, "RequestEntityTooLarge": 413}
+FAILURES, ANNOTATION_MAX = "validation.policy.admission.k8s.io/validation_failure", 10 * 1024
 
 
 @dataclass(frozen=True)
 class Bound:
-    """A policy in force for a request. ``params``: the object with its parameters, or None."""
+    """A policy in force for a request. It sees the version ``kind``, and the object ``params`` or None."""
 
     policy: Any
     binding: Any
-    params: JSON
+    kind: Kind
+    params: Any
 
 
-class Refused(Exception):
-    """A policy refuses a request. ``reason`` is that of the error."""
+@dataclass
+class Verdict:
+    """What a validating policy says. A failure is the index of a validation, its message and its reason."""
 
-    def __init__(self, message: str, reason: str = "Invalid") -> None:
-        super().__init__(message)
-        self.reason = reason or "Invalid"
+    failures: list[tuple[int, str, str]] = field(default_factory=list)
+    annotations: dict[str, str] = field(default_factory=dict)
 
 
-def validate(request: Request, feed: Feed) -> None:
+async def _run(work: Callable[["Expressions"], T], bound: Bound, request: Request, feed: Feed, line: Line) -> T:
+    """Call ``work`` with the expressions of a policy. Raises Failed."""
+    from control.apiserver.expressions import run
+
+    inputs = {"params": bound.params, "namespaceObject": namespace_of(request, feed)}
+    inputs = {name: None if obj is None else to_json(obj) for name, obj in inputs.items()}
+    inputs["request"] = await review_of(request, bound.kind, line)
+    return await run(work, inputs, request, feed, bound.policy.spec.variables)
+
+
+async def validate(request: Request, feed: Feed, line: Line) -> None:
     """Check a request against all validating policies. Raises ApiError."""
     for bound in _in_force(VALIDATING, request, feed):
-        spec, actions = bound.policy.spec, bound.binding.spec.validationActions
+        spec = bound.policy.spec
         try:
-            scope = _scope(bound, feed, request)
-            if not _applies(spec, scope):
-                continue
-            for rule in spec.validations:
-                _check(rule, scope)
-        except RuleFailed as err:
-            if spec.failurePolicy == "Ignore":
-                continue
-            _act(bound, request, actions, Refused(str(err)))
-        except Refused as refused:
-            _act(bound, request, actions, refused)
+            verdict = await _run(partial(_verdict, bound), bound, request, feed, line)
+        except Failed as err:
+            verdict = Verdict([] if spec.failurePolicy == "Ignore" else [(0, str(err), "")])
+        _act(bound, request, verdict)
 
 
-def _check(rule: Any, scope: dict[str, Any]) -> None:
-    """Raise Refused unless a validation holds, RuleFailed if it cannot be evaluated."""
-    if _value(rule.Expression, scope) is True:
-        return
-    told = rule.message or f"failed expression: {rule.Expression.strip()}"
-    if rule.messageExpression:
-        told = str(_value(rule.messageExpression, scope)) or told
-    raise Refused(told, rule.reason)
+def _verdict(bound: Bound, expressions: "Expressions") -> Verdict:
+    """Raises Failed if a match condition has no value."""
+    spec, verdict = bound.policy.spec, Verdict()
+    if not expressions.match(spec.matchConditions):
+        return verdict
+    unevaluated = [] if spec.failurePolicy == "Ignore" else verdict.failures
+    for index, rule in enumerate(spec.validations):
+        try:
+            if expressions.value(rule.Expression) is not True:
+                message = expressions.message(rule.messageExpression) or rule.message.strip()
+                verdict.failures.append(
+                    (index, message or f"failed expression: {rule.Expression.strip()}", rule.reason)
+                )
+        except Failed as err:
+            unevaluated.append((index, str(err), ""))
+        if verdict.failures and "Deny" in bound.binding.spec.validationActions:
+            break
+    for annotation in spec.auditAnnotations:
+        try:
+            if isinstance(value := expressions.value(annotation.valueExpression), str) and value.strip():
+                verdict.annotations[annotation.key] = value.strip()[:ANNOTATION_MAX]
+        except Failed as err:
+            unevaluated.append((0, str(err), ""))
+    return verdict
 
 
-def _act(bound: Bound, request: Request, actions: Any, refused: Refused) -> None:
-    """Deny or warn, as the binding says. Raises ApiError."""
-    names = f"'{bound.policy.metadata.name}' with binding '{bound.binding.metadata.name}'"
-    if "Warn" in actions:
-        add(f"Validation failed for ValidatingAdmissionPolicy {names}: {refused}")
-    if "Deny" in actions:
-        why = f"ValidatingAdmissionPolicy {names} denied request: {refused}"
-        error = errors.forbidden(request.kind, request.name, why)
-        error.code, error.reason = CODES.get(refused.reason, 422), refused.reason
-        raise error
+def _act(bound: Bound, request: Request, verdict: Verdict) -> None:
+    """Log, warn or deny, as the binding says. Raises ApiError."""
+    policy, binding, actions = (
+        bound.policy.metadata.name,
+        bound.binding.metadata.name,
+        bound.binding.spec.validationActions,
+    )
+    names = f"ValidatingAdmissionPolicy '{policy}' with binding '{binding}'"
+    for key, value in verdict.annotations.items():
+        audit.annotate(f"{policy}/{key}", value)
+    if "Audit" in actions and verdict.failures:
+        about = {"policy": policy, "binding": binding, "validationActions": [*actions]}
+        failures = [{"message": message, "expressionIndex": index, **about} for index, message, _ in verdict.failures]
+        audit.annotate(FAILURES, json.dumps(failures))
+    for _, message, reason in verdict.failures:
+        if "Warn" in actions:
+            add(f"Validation failed for {names}: {message}")
+        if "Deny" in actions:
+            error = errors.forbidden(request.kind, request.name, f"{names} denied request: {message}")
+            error.code, error.reason = CODES.get(reason, 422), reason or "Invalid"
+            raise error
 
 
-def mutate(request: Request, feed: Feed) -> bool:
+async def mutate(request: Request, feed: Feed, line: Line) -> bool:
     """Apply all mutating policies to ``request.obj``. Returns whether one changed it. Raises ApiError."""
-    changed, obj = False, request.obj
-    if obj is None:
-        return False
+    changed = False
     for bound in _in_force(MUTATING, request, feed):
         spec = bound.policy.spec
         try:
-            scope = _scope(bound, feed, request)
-            if _applies(spec, scope):
-                for mutation in spec.mutations:
-                    changed = _mutate(mutation, scope, request.kind, obj) or changed
-                    scope["object"] = _readable(to_json(obj))
-        except (RuleFailed, DecodeError, patch.PatchError, structure.BadItem) as err:
+            if not await _run(lambda each, spec=spec: each.match(spec.matchConditions), bound, request, feed, line):
+                continue
+            for mutation in spec.mutations:
+                data = await _run(partial(_mutated, mutation, bound.kind), bound, request, feed, line)
+                if data is not None:
+                    await replace_object(request, data, bound.kind, line, None)
+                    changed = True
+        except (Failed, DecodeError, patch.PatchError, structure.BadItem) as err:
             if spec.failurePolicy == "Ignore":
                 continue
             why = f"MutatingAdmissionPolicy '{bound.policy.metadata.name}' failed: {err}"
@@ -107,124 +146,70 @@ def mutate(request: Request, feed: Feed) -> bool:
     return changed
 
 
-def _mutate(mutation: Any, scope: dict[str, Any], kind: Kind, obj: Any) -> bool:
-    """Apply one change to ``obj``. Returns whether it made a difference."""
-    before = to_json(obj)
+def _mutated(mutation: Any, kind: Kind, expressions: "Expressions") -> JSON:
+    """The object after one change. None if the change makes no difference."""
+    before = expressions.value("object")
     if mutation.patchType == "JSONPatch":
-        data = patch.apply_operations(before, _value(mutation.jsonPatch.expression, scope))
+        data = patch.apply_operations(before, expressions.json(mutation.jsonPatch.expression))
     else:
-        data = structure.merge(structure.of_kind(kind), before, _value(mutation.applyConfiguration.expression, scope))
-    if data == before:
-        return False
-    new = from_json(data, type(obj), kind=kind)
-    settle(kind, new)
-    obj.CopyFrom(new)
-    return True
+        data = structure.merge(
+            structure.of_kind(kind), before, expressions.json(mutation.applyConfiguration.expression)
+        )
+    return None if data == before else data
 
 
 # -- which policies ----------------------------------------------------------------------------------------------
 
 
-def _in_force(kinds: tuple[Kind, Kind], request: Request, feed: Feed) -> Iterator[Bound]:
+def _in_force(kinds: tuple[Kind, Kind], request: Request, feed: Feed) -> list[Bound]:
     """The policies with a binding for the request, once for each object with parameters. Raises ApiError."""
     policies, bindings = kinds
-    if request.kind.group == EXEMPT:
-        return
-    for item in feed.cache(bindings).items(bindings.registry_prefix):
-        policy = feed.cache(policies).get(key_of(policies, "", item.obj.spec.policyName))
-        if policy is None or not _matches(policy.spec.matchConstraints, request, feed, needs_rules=True):
-            continue
-        if _matches(item.obj.spec.matchResources, request, feed, needs_rules=False):
-            yield from _with_params(policy, item.obj, request, feed)
+    bound = []
+    for item in () if request.kind.group == EXEMPT else feed.cache(bindings).items(bindings.registry_prefix):
+        binding = item.obj
+        policy = feed.cache(policies).get(key_of(policies, "", binding.spec.policyName))
+        kind = None if policy is None else _matched(policy.spec.matchConstraints, request, feed)
+        if kind is not None and _matched(binding.spec.matchResources, request, feed):
+            bound += [Bound(policy, binding, kind, params) for params in _params(policy, binding, request, feed)]
+    return bound
 
 
-def _matches(wanted: Any, request: Request, feed: Feed, needs_rules: bool) -> bool:
-    kind = request.kind
-    resource = Resource(kind.group, kind.version, kind.plural, request.subresource, kind.namespaced)
+def _matched(wanted: Any, request: Request, feed: Feed) -> Kind | None:
+    """The version that the rules of a policy or binding match. A binding without rules matches all."""
 
-    def named(rules: Any) -> bool:
+    def names(rules: Any, resource: Resource) -> bool:
         known = (each.ruleWithOperations for each in rules if request.name in (each.resourceNames or (request.name,)))
         return concerns(known, request.operation, resource)
 
-    if (wanted.resourceRules or needs_rules) and not named(wanted.resourceRules):
-        return False
-    if named(wanted.excludeResourceRules):
-        return False
-    objects = [obj for obj in (request.obj, request.old) if obj is not None]
-    return selects(wanted, objects, _labels_of_namespace(request, feed))
+    if wanted.excludeResourceRules and matched_kind(wanted, partial(names, wanted.excludeResourceRules), request, feed):
+        return None
+    return matched_kind(
+        wanted, lambda each: not wanted.resourceRules or names(wanted.resourceRules, each), request, feed
+    )
 
 
-def _labels_of_namespace(request: Request, feed: Feed) -> Mapping[str, str] | None:
-    if request.kind is NAMESPACES:
-        obj: Any = request.obj if request.obj is not None else request.old
-        labels: Mapping[str, str] = obj.metadata.labels
-        return labels
-    found = _namespace(request, feed)
-    return found.metadata.labels if found is not None else {} if request.namespace else None
-
-
-def _namespace(request: Request, feed: Feed) -> Any | None:
-    return feed.cache(NAMESPACES).get(key_of(NAMESPACES, "", request.namespace)) if request.namespace else None
-
-
-def _with_params(policy: Any, binding: Any, request: Request, feed: Feed) -> Iterator[Bound]:
+def _params(policy: Any, binding: Any, request: Request, feed: Feed) -> list[Any]:
+    """The objects with the parameters of a policy; ``[None]`` if it has no parameters. Raises ApiError."""
     wanted, reference = policy.spec.paramKind, binding.spec.paramRef
     if not wanted.kind or not binding.spec.HasField("paramRef"):
-        yield Bound(policy, binding, None)
-        return
+        return [None]
     try:
-        kind = feed.kinds.by_kind(wanted.apiVersion, wanted.kind)
+        objects = [*_chosen(feed.kinds.by_kind(wanted.apiVersion, wanted.kind), reference, request, feed)]
+        if objects or reference.parameterNotFoundAction == "Allow":
+            return objects
+        why = f"no {wanted.kind} with its parameters was found"
     except UnknownKind as err:
-        raise errors.forbidden(request.kind, request.name, f"policy '{policy.metadata.name}': {err}") from err
+        why = str(err)
+    if policy.spec.failurePolicy == "Ignore":
+        return []
+    raise errors.forbidden(request.kind, request.name, f"policy '{policy.metadata.name}': {why}")
+
+
+def _chosen(kind: Kind, reference: Any, request: Request, feed: Feed) -> Iterator[Any]:
     namespace = reference.namespace or request.namespace if kind.namespaced else ""
-    if reference.name:
-        one = feed.cache(kind).get(key_of(kind, namespace, reference.name))
-        found = [one] if one is not None else []
-    else:
+    if not reference.name:
         selector = from_message(reference.selector)
         every = (item.obj for item in feed.cache(kind).items(prefix_of(kind, namespace)))
-        found = [obj for obj in every if selector.matches(obj.metadata.labels)]
-    if not found and reference.parameterNotFoundAction != "Allow":
-        why = f"policy '{policy.metadata.name}': no {wanted.kind} with its parameters was found"
-        raise errors.forbidden(request.kind, request.name, why)
-    yield from (Bound(policy, binding, to_json(obj)) for obj in found)
-
-
-# -- expressions -------------------------------------------------------------------------------------------------
-
-
-def _scope(bound: Bound, feed: Feed, request: Request) -> dict[str, Any]:
-    """The variables of the expressions. Those of the policy may use the ones before them."""
-    review, namespace = review_of(request, request.kind), _namespace(request, feed)
-    scope: dict[str, Any] = {
-        "object": _readable(review["object"]),
-        "oldObject": _readable(review["oldObject"]),
-        "request": _readable(review),
-        "params": _readable(bound.params),
-        "namespaceObject": _readable(to_json(namespace)) if namespace is not None else None,
-        "variables": {},
-    }
-    for variable in bound.policy.spec.variables:
-        scope["variables"][variable.Name] = _value(variable.Expression, scope)
-    return scope
-
-
-def _applies(spec: Any, scope: dict[str, Any]) -> bool:
-    return all(_value(condition.expression, scope) is True for condition in spec.matchConditions)
-
-
-def _value(text: str, scope: dict[str, Any]) -> Any:
-    try:
-        return evaluate(without_types(text), scope)
-    except RuleFailed as err:
-        raise RuleFailed(f"expression '{text.strip()}' resulted in error: {err}") from err
-
-
-def _readable(value: JSON) -> JSON:
-    """A copy in which fields named like words of the language can be read too: ``metadata.__namespace__``."""
-    if isinstance(value, list):
-        return [_readable(item) for item in value]
-    if not isinstance(value, dict):
-        return value
-    copy = {key: _readable(item) for key, item in value.items()}
-    return {**copy, **{escape(key): copy[key] for key in copy if key in RESERVED}}
+        yield from (obj for obj in every if selector.matches(obj.metadata.labels))
+    elif (obj := feed.cache(kind).get(key_of(kind, namespace, reference.name))) is not None:
+        yield obj

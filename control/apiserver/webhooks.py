@@ -10,23 +10,23 @@ import binascii
 import json
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 from control.api import errors, patch
-from control.api.codec import DecodeError, from_json
-from control.api.custom.settling import settle
+from control.api.cel.budget import Failed
+from control.api.codec import DecodeError
 from control.api.kind import Kind
 from control.api.kinds import by_name
-from control.api.matching import EXEMPT, Resource, concerns, selects
+from control.api.matching import EXEMPT, concerns
 from control.api.scalars import JSON
-from control.api.validation.rules import RuleFailed, evaluate
 from control.apiserver import policies
-from control.apiserver.admission import NAMESPACES, Request
-from control.apiserver.admissionreview import in_version, review_of
+from control.apiserver.admission import Request
+from control.apiserver.admissionreview import matched_kind, replace_object, review_of
 from control.apiserver.feed import Feed
 from control.apiserver.remarks import add
 from control.apiserver.webhookline import Line
-from knarr.offload import compute, edit
+from knarr.offload import compute
 
 MUTATING, VALIDATING = by_name("mutatingwebhookconfigurations"), by_name("validatingwebhookconfigurations")
 
@@ -57,7 +57,7 @@ class Webhooks:
         ``readmit`` is called after each of the two rounds in which the object has changed. The second round is for the
         webhooks that want to see what others did after them.
         """
-        changed = request.obj is not None and policies.mutate(request, self._feed)
+        changed = request.obj is not None and await policies.mutate(request, self._feed, self._line)
         hooks = list(self._hooks(MUTATING, request.kind))
         asked: dict[int, Any] = {}
         for again in (False, True):
@@ -74,19 +74,19 @@ class Webhooks:
             changed = False
 
     async def _mutate(self, hook: Any, request: Request) -> bool:
-        call = await compute(self._call, hook, request)
+        call = await self._call(hook, request)
         response = None if call is None else await self._ask(call, request)
         if call is None or response is None or not response.get("patch") or request.obj is None:
             return False
         before = _content(request)
-        await edit(request.obj, lambda obj: _apply(call, replace(request, obj=obj), response))
+        await _apply(call, request, response, self._line)
         return _content(request) != before
 
     async def validate(self, request: Request) -> None:
         """Ask all policies, then all webhooks. Raises the ApiError of the first that refuses."""
-        policies.validate(request, self._feed)
+        await policies.validate(request, self._feed, self._line)
         hooks = list(self._hooks(VALIDATING, request.kind))
-        calls = [call for hook in hooks if (call := await compute(self._call, hook, request))]
+        calls = [call for hook in hooks if (call := await self._call(hook, request))]
         if calls:
             answers = await asyncio.gather(*(self._ask(call, request) for call in calls), return_exceptions=True)
             for answer in answers:
@@ -99,43 +99,26 @@ class Webhooks:
             for item in self._feed.cache(configurations).items(configurations.registry_prefix):
                 yield from item.obj.Webhooks
 
-    def _call(self, hook: Any, request: Request) -> Call | None:
+    async def _call(self, hook: Any, request: Request) -> Call | None:
         """The review for a webhook, or None if the request does not concern it."""
-        kind = self._version(hook, request)
-        objects = [obj for obj in (request.obj, request.old) if obj is not None and hasattr(obj, "metadata")]
-        if kind is None or not selects(hook, objects, self._namespace_labels(request)):
+        kind = await compute(matched_kind, hook, partial(concerns, hook.rules, request.operation), request, self._feed)
+        if kind is None:
             return None
-        call = Call(hook, kind, review_of(request, kind))
-        for condition in hook.matchConditions:
-            try:
-                if not evaluate(condition.expression, _variables(call.review)):
-                    return None
-            except RuleFailed as err:
-                if hook.failurePolicy == "Ignore":
-                    return None
-                why = f'failed to evaluate match condition "{condition.name}" of webhook "{hook.name}": {err}'
-                raise errors.forbidden(request.kind, request.name, why) from err
-        return call
+        call = Call(hook, kind, await review_of(request, kind, self._line))
+        if not hook.matchConditions:
+            return call
+        from control.apiserver.expressions import run
 
-    def _version(self, hook: Any, request: Request) -> Kind | None:
-        """The version of the request's kind that a rule names: its own, or for matchPolicy Equivalent any other."""
-        own = request.kind
-        others = [kind for kind in self._feed.kinds.served() if (kind.group, kind.plural) == (own.group, own.plural)]
-        for kind in (own, *(others if hook.matchPolicy != "Exact" else ())):
-            resource = Resource(kind.group, kind.version, kind.plural, request.subresource, kind.namespaced)
-            if concerns(hook.rules, request.operation, resource):
-                return kind
-        return None
-
-    def _namespace_labels(self, request: Request) -> Mapping[str, str] | None:
-        if request.kind is NAMESPACES:
-            obj: Any = request.obj if request.obj is not None else request.old
-            labels: Mapping[str, str] = obj.metadata.labels
-            return labels
-        if not request.namespace:
-            return None
-        found = self._feed.cache(NAMESPACES).get(NAMESPACES.registry_prefix + request.namespace)
-        return found.metadata.labels if found is not None else {}
+        try:
+            inputs = {"request": call.review, "namespaceObject": None}
+            return (
+                call if await run(lambda each: each.match(hook.matchConditions), inputs, request, self._feed) else None
+            )
+        except Failed as err:
+            if hook.failurePolicy == "Ignore":
+                return None
+            why = f'failed to evaluate the match conditions of webhook "{hook.name}": {err}'
+            raise errors.forbidden(request.kind, request.name, why) from err
 
     # -- calling -------------------------------------------------------------------------------------------------
 
@@ -163,26 +146,15 @@ def _content(request: Request) -> bytes:
     return b"" if request.obj is None else request.obj.SerializeToString(deterministic=True)
 
 
-def _variables(review: dict[str, JSON]) -> dict[str, JSON]:
-    """The variables of match conditions."""
-    return {"object": review["object"], "oldObject": review["oldObject"], "request": review}
-
-
-def _apply(call: Call, request: Request, response: Mapping[str, Any]) -> None:
+async def _apply(call: Call, request: Request, response: Mapping[str, Any], line: Line) -> None:
     """Apply the webhook's JSON patch to ``request.obj``. Raises InternalError."""
-    kind = request.kind
-    assert request.obj is not None
     try:
         operations = json.loads(base64.b64decode(response["patch"], validate=True))
-        data = patch.apply_operations(in_version(request.obj, call.kind), operations)
-        if isinstance(data, dict) and data.get("apiVersion") == call.kind.api_version:
-            data["apiVersion"] = kind.api_version
-        new = from_json(data, type(request.obj), unknown=[], kind=kind)
+        data = await compute(patch.apply_operations, call.review["object"], operations)
+        await replace_object(request, data, call.kind, line, [])
     except (binascii.Error, ValueError, DecodeError, patch.PatchError) as err:
         why = f'Internal error occurred: the patch of admission webhook "{call.hook.name}" cannot be applied: {err}'
         raise errors.InternalError(why) from err
-    settle(kind, new)
-    request.obj.CopyFrom(new)
 
 
 def _denied(name: str, status: Mapping[str, Any]) -> errors.ApiError:

@@ -4,7 +4,7 @@ Source: Kubernetes' page "Versions in CustomResourceDefinitions"; apimachinery, 
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
@@ -20,6 +20,7 @@ from protos.k8s.apiextensions_v1_pb2 import (
 )
 
 STABILITY = {"": 3, "beta": 2, "alpha": 1}
+RULES = "x-kubernetes-validations"
 
 
 @dataclass(frozen=True)
@@ -48,9 +49,23 @@ class Custom:
     @cached_property
     def has_rules(self) -> bool:
         """Whether the schema has validation rules in CEL (``x-kubernetes-validations``)."""
-        from control.api.validation.rules import has_rules
-
         return has_rules(self.schema)
+
+
+def has_rules(schema: Mapping[str, Any]) -> bool:
+    """Whether a schema has validation rules at any depth."""
+    waiting = [schema]
+    while waiting and RULES not in waiting[-1]:
+        waiting += [below for _, below in schemas_below(waiting.pop())]
+    return bool(waiting)
+
+
+def schemas_below(schema: Mapping[str, Any]) -> Iterator[tuple[str, Mapping[str, Any]]]:
+    """The schemas of the fields, items or values, each with its step in a path."""
+    yield from ((f"properties[{name}]", below) for name, below in schema.get("properties", {}).items())
+    for name in ("items", "additionalProperties"):
+        if isinstance(below := schema.get(name), dict):
+            yield name, below
 
 
 def kinds_of(definition: CustomResourceDefinition) -> tuple[Kind, ...]:

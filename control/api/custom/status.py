@@ -8,28 +8,31 @@ from collections.abc import Iterable
 from control.api.encode import encode
 from control.api.kinds import SERVED
 from control.api.meta import condition_is, find_condition, set_condition
-from control.api.validation.rules import unread
 from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
 RESOURCES, KINDS = ("plural", "singular", "shortNames"), ("kind", "listKind")
 """Two name spaces. Within a group, no two definitions share a name in either."""
 
 UNREAD = "ValidationRulesRead"
-"""Condition of definitions with rules. Only knarr has it: the apiserver of Kubernetes evaluates every rule."""
+"""Only definitions that were stored without a check of their rules have this condition. Kubernetes lacks it."""
 SHOWN = 3
 
 
 def tell_unread_rules(definition: CustomResourceDefinition) -> None:
     """List the rules that this server does not evaluate in the definition's status."""
+    conditions = definition.status.conditions
+    if find_condition(conditions, UNREAD) is None:
+        return
+    from control.api.cel.rules import unread
+
     found: list[str] = []
     for version in definition.spec.versions:
         found += (f"{version.name}{rule}" for rule in unread(encode(version.schema.openAPIV3Schema)))
-    conditions = definition.status.conditions
     if found:
         more = f", and {len(found) - SHOWN} more" if len(found) > SHOWN else ""
         told = f"x-kubernetes-validations that this server does not evaluate: {', '.join(found[:SHOWN])}{more}"
         set_condition(conditions, UNREAD, "False", "NotEvaluated", told)
-    elif find_condition(conditions, UNREAD) is not None:
+    else:
         set_condition(conditions, UNREAD, "True", "Evaluated", "")
 
 

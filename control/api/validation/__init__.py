@@ -16,7 +16,6 @@ from control.api.validation.faults import Faults
 from control.api.validation.objectmeta import validate_meta, validate_meta_update
 from control.api.validation.podupdates import validate_ephemeral_update as validate_ephemeral_update_of
 from control.api.validation.resize import validate_resize
-from control.api.validation.rules import check_rules
 
 
 def validate(obj: Any, kind: Kind | None = None) -> list[Cause]:
@@ -95,7 +94,9 @@ def _check_custom(custom: Custom, new: Any, old: Any | None, faults: Faults) -> 
     left = [cause for cause in found.causes if cause not in known.causes]
     faults.causes += left
     if not left and custom.has_rules:
-        check_rules(data, before, custom.schema, "", faults)
+        from control.api.cel.rules import check_rules
+
+        check_rules(data, before, custom.schema, faults)
 
 
 def validate_ephemeral_update(new: Any, old: Any) -> list[Cause]:

@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from control.api.custom.conversion import REVIEWS
+from control.api.custom.definitions import has_rules
 from control.api.encode import encode
 from control.api.meta import condition_is, equal
 from control.api.validation import names
@@ -123,8 +124,14 @@ def _validate_parts(versions: Sequence[pb.CustomResourceDefinitionVersion], faul
 
 
 def _validate_schema(version: pb.CustomResourceDefinitionVersion, path: str, faults: Faults) -> None:
-    if version.schema.HasField("openAPIV3Schema"):
-        check_schema(encode(version.schema.openAPIV3Schema), f"{path}.openAPIV3Schema", faults)
+    if not version.schema.HasField("openAPIV3Schema"):
+        return
+    schema, path, known = encode(version.schema.openAPIV3Schema), f"{path}.openAPIV3Schema", len(faults.causes)
+    check_schema(schema, path, faults)
+    if len(faults.causes) == known and has_rules(schema):
+        from control.api.cel.rules import validate_rules
+
+        validate_rules(schema, path, faults)
 
 
 def _validate_subresources(version: pb.CustomResourceDefinitionVersion, path: str, faults: Faults) -> None:

@@ -1,7 +1,6 @@
 """Validation of devices: their classes, what drivers offer, and what pods claim.
 
-The expressions of selectors are not compiled, because nobody evaluates them. Source: the API reference of
-resource.k8s.io/v1.
+Source: the API reference of resource.k8s.io/v1.
 """
 
 from collections.abc import Iterable, Sequence
@@ -106,8 +105,9 @@ def _validate_wanted(
 def _validate_selectors(selectors: Sequence[resource.DeviceSelector], path: str, faults: Faults) -> None:
     _limit(selectors, LIST_MAX, path, faults)
     for index, selector in enumerate(selectors):
-        if not selector.cel.expression:
-            faults.required(f"{path}[{index}].cel.expression")
+        from control.api.cel.declarations import validate_selector
+
+        validate_selector(selector.cel.expression, f"{path}[{index}].cel.expression", faults)
 
 
 def _validate_configs(configs: Sequence[Any], path: str, faults: Faults) -> None:

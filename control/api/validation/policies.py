@@ -2,11 +2,12 @@
 
 from typing import Any
 
-from control.api.celtext import without_types
+from control.api.cel.checker import Scope
+from control.api.cel.declarations import MUTATION, policy_scope, validate_expression, with_variables
+from control.api.cel.syntax import RESERVED
 from control.api.validation import names
 from control.api.validation.faults import Faults
 from control.api.validation.objectmeta import validate_selector
-from control.api.validation.rules import compile_error
 from control.api.validation.webhooks import validate_conditions, validate_rules
 from protos.k8s import admissionregistration_v1_pb2 as admission
 
@@ -18,21 +19,26 @@ PATCHES = ("ApplyConfiguration", "JSONPatch")
 def validate_validating_policy(policy: admission.ValidatingAdmissionPolicy, faults: Faults) -> None:
     """Check the requests that the policy is for, and every expression."""
     spec = policy.spec
-    _validate_policy(spec, faults)
+    scope = _validate_policy(spec, policy_scope(spec), faults)
     if not spec.validations and not spec.auditAnnotations:
         faults.required("spec.validations", "validations or auditAnnotations must be specified")
     for index, rule in enumerate(spec.validations):
         path = f"spec.validations[{index}]"
-        _validate_expression(rule.Expression, f"{path}.expression", faults)
+        validate_expression(rule.Expression, "condition", scope, f"{path}.expression", faults)
         if rule.messageExpression:
-            _validate_expression(rule.messageExpression, f"{path}.messageExpression", faults)
+            validate_expression(rule.messageExpression, "message", scope, f"{path}.messageExpression", faults)
         faults.one_of(f"{path}.reason", rule.reason, REASONS, required=False)
+    keys: set[str] = set()
+    for index, annotation in enumerate(spec.auditAnnotations):
+        path = f"spec.auditAnnotations[{index}]"
+        faults.unique_name(f"{path}.key", annotation.key, names.qualified, keys)
+        validate_expression(annotation.valueExpression, "annotation", scope, f"{path}.valueExpression", faults)
 
 
 def validate_mutating_policy(policy: admission.MutatingAdmissionPolicy, faults: Faults) -> None:
     """Check the requests that the policy is for, and every change."""
     spec = policy.spec
-    _validate_policy(spec, faults)
+    scope = _validate_policy(spec, policy_scope(spec) | MUTATION, faults)
     faults.one_of("spec.reinvocationPolicy", spec.reinvocationPolicy, ("Never", "IfNeeded"))
     if not spec.mutations:
         faults.required("spec.mutations")
@@ -40,26 +46,28 @@ def validate_mutating_policy(policy: admission.MutatingAdmissionPolicy, faults: 
         path = f"spec.mutations[{index}]"
         faults.one_of(f"{path}.patchType", mutation.patchType, PATCHES)
         member = "jsonPatch" if mutation.patchType == "JSONPatch" else "applyConfiguration"
-        _validate_expression(getattr(mutation, member).expression, f"{path}.{member}.expression", faults)
+        validate_expression(getattr(mutation, member).expression, member, scope, f"{path}.{member}.expression", faults)
 
 
-def _validate_policy(spec: Any, faults: Faults) -> None:
+def _validate_policy(spec: Any, scope: Scope, faults: Faults) -> Scope:
+    """Returns ``scope`` with the variables of the policy."""
     if not spec.matchConstraints.resourceRules:
         faults.required("spec.matchConstraints.resourceRules")
     _validate_match(spec.matchConstraints, "spec.matchConstraints", faults)
-    validate_conditions(spec.matchConditions, "spec.matchConditions", faults)
     faults.one_of("spec.failurePolicy", spec.failurePolicy, ("Fail", "Ignore"))
     if spec.HasField("paramKind") and not (spec.paramKind.kind and spec.paramKind.apiVersion):
         faults.required("spec.paramKind", "kind and apiVersion are required")
     seen: set[str] = set()
     for index, variable in enumerate(spec.variables):
         path = f"spec.variables[{index}]"
-        if not variable.Name.isidentifier():
+        if not (variable.Name.isidentifier() and variable.Name.isascii()) or variable.Name in RESERVED:
             faults.invalid(f"{path}.name", variable.Name, "name is not a valid CEL identifier")
         if variable.Name in seen:
             faults.duplicate(f"{path}.name", variable.Name)
         seen.add(variable.Name)
-        _validate_expression(variable.Expression, f"{path}.expression", faults)
+    scope = with_variables(scope, spec.variables, faults)
+    validate_conditions(spec.matchConditions, "spec.matchConditions", faults, scope)
+    return scope
 
 
 def _validate_match(match: Any, path: str, faults: Faults) -> None:
@@ -67,13 +75,6 @@ def _validate_match(match: Any, path: str, faults: Faults) -> None:
         validate_rules([each.ruleWithOperations for each in getattr(match, name)], f"{path}.{name}", faults)
     for name in ("namespaceSelector", "objectSelector"):
         validate_selector(getattr(match, name), f"{path}.{name}", faults)
-
-
-def _validate_expression(text: str, path: str, faults: Faults) -> None:
-    if not text.strip():
-        faults.required(path, "expression is not specified")
-    elif why := compile_error(without_types(text)):
-        faults.invalid(path, text, f"compilation failed: {why}")
 
 
 def validate_binding(binding: Any, faults: Faults) -> None:

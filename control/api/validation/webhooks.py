@@ -7,7 +7,6 @@ from urllib.parse import urlsplit
 from control.api.validation import names
 from control.api.validation.faults import Faults
 from control.api.validation.objectmeta import validate_selector
-from control.api.validation.rules import compile_error
 from protos.k8s.admissionregistration_v1_pb2 import (
     MatchCondition,
     MutatingWebhook,
@@ -163,17 +162,19 @@ def _validate_all_or_some(values: Sequence[str], path: str, named: str, faults: 
         faults.invalid(path, [*values], f"if '*' is present, must not specify other {named}")
 
 
-def validate_conditions(conditions: Iterable[MatchCondition], path: str, faults: Faults) -> None:
-    """Check match conditions: unique names, and expressions that compile."""
+def validate_conditions(conditions: Iterable[MatchCondition], path: str, faults: Faults, scope: Any = None) -> None:
+    """Check match conditions: unique names, and expressions that compile. ``scope`` is that of a policy."""
     conditions, seen = [*conditions], set[str]()
     if len(conditions) > CONDITIONS_MAX:
         faults.too_many(path, len(conditions), CONDITIONS_MAX)
     for index, condition in enumerate(conditions):
+        from control.api.cel.declarations import ADMISSION, validate_expression
+
         at, expression = f"{path}[{index}]", condition.expression.strip()
         if not expression:
             faults.required(f"{at}.expression")
-        elif why := compile_error(expression):
-            faults.invalid(f"{at}.expression", expression, f"compilation failed: {why}")
+        else:
+            validate_expression(expression, "condition", scope or ADMISSION, f"{at}.expression", faults)
         if condition.name:
             faults.each_invalid(f"{at}.name", condition.name, names.qualified(condition.name))
         else:

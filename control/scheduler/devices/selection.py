@@ -3,17 +3,14 @@
 Source: Kubernetes' page "Dynamic Resource Allocation" and the API reference of CELDeviceSelector.
 """
 
-import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Any
 
 from control.api import quantity, semver
-from control.api.validation.rules import RuleFailed, evaluate
 from control.scheduler.devices.inventory import Offered
 from protos.k8s import resource_v1_pb2 as resource
 
-DOMAIN = re.compile(r"""device\s*\.\s*(attributes|capacity)\s*\[\s*(["'])(.*?)\2\s*\]""")
 KEEP_AWAY = ("NoSchedule", "NoExecute")
 
 
@@ -24,37 +21,48 @@ class SelectorFailed(ValueError):
 @lru_cache(16384)
 def satisfies(offered: Offered, expressions: tuple[str, ...]) -> bool:
     """Whether all expressions hold for the device. Cached, since every node asks. Raises SelectorFailed."""
+    if not expressions:
+        return True
+    from control.api.cel.budget import Failed
+    from control.api.cel.program import evaluate
+
+    variables = {"device": _described(offered)}
     for text in expressions:
         try:
-            if evaluate(text, {"device": _described(offered, text)}) is not True:
-                return False
-        except RuleFailed as err:
+            result = evaluate(text, variables)
+            if not isinstance(result, bool):
+                raise Failed("its value is neither true nor false")
+        except Failed as err:
             raise SelectorFailed(f"selector {text.strip()!r} fails for device {'/'.join(offered.key)}: {err}") from err
+        if not result:
+            return False
     return True
 
 
-def _described(offered: Offered, text: str) -> dict[str, Any]:
+def _described(offered: Offered) -> dict[str, Any]:
     """The device as an expression sees it: attributes and capacities by domain. A domain that it lacks is empty."""
-    driver = offered.key[0]
-    found: dict[str, dict[str, dict[str, Any]]] = {"attributes": {driver: {}}, "capacity": {driver: {}}}
-    for kind, _, domain in DOMAIN.findall(text):
-        found[kind].setdefault(domain, {})
-    for name, attribute in offered.device.attributes.items():
+    from control.api.cel.library.kubernetes import quantity_of, version_of
+    from control.api.cel.values import Computed
+
+    driver, device = offered.key[0], offered.device
+    attributes, capacities = Computed(lambda _: {}), Computed(lambda _: {})
+    for name, attribute in device.attributes.items():
         domain, _, plain = name.rpartition("/")
-        found["attributes"].setdefault(domain or driver, {})[plain] = value_of(attribute)
-    for name, capacity in offered.device.capacity.items():
+        attributes.setdefault(domain or driver, {})[plain] = value_of(attribute, version_of)
+    for name, capacity in device.capacity.items():
         domain, _, plain = name.rpartition("/")
-        found["capacity"].setdefault(domain or driver, {})[plain] = float(quantity.parse(capacity.value.string))
-    return {"driver": driver, "allowMultipleAllocations": offered.device.allowMultipleAllocations, **found}
+        capacities.setdefault(domain or driver, {})[plain] = quantity_of(capacity.value.string)
+    described = {"driver": driver, "attributes": attributes, "capacity": capacities}
+    return {**described, "allowMultipleAllocations": device.allowMultipleAllocations}
 
 
-def value_of(attribute: resource.DeviceAttribute) -> Any:
+def value_of(attribute: resource.DeviceAttribute, read_version: Callable[[str], Any] = semver.parse) -> Any:
     """The value of an attribute, or the list of its values."""
     for field, value in attribute.ListFields():
         if field.name == "version":
-            return semver.parse(value)
+            return read_version(value)
         if field.name == "versions":
-            return [semver.parse(each) for each in value]
+            return [read_version(each) for each in value]
         return value if isinstance(value, int | bool | str) else [*value]
     return None
 

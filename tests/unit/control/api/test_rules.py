@@ -1,95 +1,162 @@
-"""Rules in the Common Expression Language: with the package that reads them, and without."""
+"""The validation rules of schemas: in definitions, and for objects."""
 
-import sys
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
+from control.api.cel.rules import check_rules
 from control.api.codec import from_json
-from control.api.custom.status import tell_unread_rules, warnings_of
-from control.api.validation import rules
+from control.api.custom.definitions import RULES
+from control.api.custom.status import UNREAD, tell_unread_rules, warnings_of
+from control.api.defaults import set_defaults
+from control.api.validation import validate, validate_update
 from control.api.validation.faults import Faults
-from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition, JSONSchemaProps
+
+INTEGER, STRING = {"type": "integer"}, {"type": "string"}
+SPEC = "spec.validation.openAPIV3Schema.properties[spec]"
 
 
-@pytest.fixture(autouse=True)
-def forgetful() -> Iterator[None]:
-    """What was read with the package, or without, is read again."""
-    rules.read.cache_clear()
-    yield
-    rules.read.cache_clear()
+def fields(**properties: Any) -> dict[str, Any]:
+    return {"type": "object", "properties": properties}
 
 
-@pytest.fixture
-def cel() -> None:
-    pytest.importorskip("cel", reason="the package common-expression-language is not installed (extra: rules)")
+def array(items: Any, list_type: str = "atomic", **more: Any) -> dict[str, Any]:
+    keys = {"x-kubernetes-list-map-keys": ["name"]} if list_type == "map" else {}
+    return {"type": "array", "items": items, "x-kubernetes-list-type": list_type, **keys, **more}
 
 
-def schema(rule: str, **more: Any) -> dict[str, Any]:
-    number = {"type": "integer"}
-    spec = {
-        "type": "object",
-        "properties": {"min": number, "max": number, "max-age": number, "size": {"type": "string"}},
-        rules.RULES: [{"rule": rule, **more}],
-    }
-    return {"type": "object", "properties": {"spec": spec}}
+def ruled(schema: dict[str, Any], rule: str, **more: Any) -> dict[str, Any]:
+    return {**schema, RULES: [{"rule": rule, **more}]}
 
 
-def broken(rule: str, spec: Any, old: Any = None, **more: Any) -> list[tuple[str, str]]:
+NAMED = {**fields(name={**STRING, "maxLength": 9}, port=INTEGER), "required": ["name"]}
+SAMPLE = fields(
+    **{"min": INTEGER, "max": INTEGER, "max-age": INTEGER, "namespace": STRING},
+    weight={"type": "number"},
+    limit={"x-kubernetes-int-or-string": True},
+    note={**STRING, "nullable": True},
+    data={**STRING, "format": "byte"},
+    ttl={**STRING, "format": "duration"},
+    day={**STRING, "format": "date"},
+    end={**STRING, "format": "date-time"},
+    tags=array(INTEGER, "set", maxItems=9),
+    ports=array(NAMED, "map", maxItems=9),
+    labels={"type": "object", "additionalProperties": STRING, "maxProperties": 9},
+    inner={"type": "object", "x-kubernetes-embedded-resource": True, "x-kubernetes-preserve-unknown-fields": True},
+)
+
+
+def definition(spec: dict[str, Any]) -> Any:
+    version = {"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": fields(spec=spec)}}
+    names = {"plural": "things", "kind": "Thing"}
+    head = {"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition"}
+    body = {"group": "a.test", "scope": "Cluster", "names": names, "versions": [version]}
+    new = from_json({**head, "metadata": {"name": "things.a.test"}, "spec": body})
+    set_defaults(new)
+    return new
+
+
+def broken(spec: dict[str, Any], new: Any, old: Any = None) -> list[str]:
     faults = Faults()
-    rules.check_rules({"spec": spec}, old and {"spec": old}, schema(rule, **more), "", faults)
-    return [(cause.field, cause.message) for cause in faults.causes]
+    check_rules({"spec": new}, old and {"spec": old}, fields(spec=spec), faults)
+    return [f"{cause.field}: {cause.message}" for cause in faults.causes]
 
 
-@pytest.mark.usefixtures("cel")
 @pytest.mark.parametrize(
     ("rule", "good", "bad"),
     [
         ("self.min <= self.max", {"min": 1, "max": 1}, {"min": 2, "max": 1}),
-        ("!has(self.min) || self.max > 3", {}, {"min": 1, "max": 1}),
+        ("self.?min.orValue(0) < 3", {}, {"min": 3}),
         ("self.max__dash__age < 5", {"max-age": 1}, {"max-age": 9}),
-        ("quantity(self.size).isLessThan(quantity('1Gi'))", {"size": "1Mi"}, {"size": "2Gi"}),
-        ("self.size.split(',').size() == 2", {"size": "a,b"}, {"size": "a"}),
+        ("self.__namespace__ == 'a'", {"namespace": "a"}, {"namespace": "b"}),
+        ("self.weight / 2.0 == 0.5", {"weight": 1}, {"weight": 2}),
+        ("type(self.limit) == string ? self.limit == '99%' : self.limit == 42", {"limit": 42}, {"limit": "1%"}),
+        ("self.limit < 100 || self.limit == '50%'", {"limit": "50%"}, {"limit": 100}),
+        ("!has(self.note)", {"note": None}, {"note": ""}),
+        ("self.data == b'hi'", {"data": "aGk="}, {"data": "aGE="}),
+        (
+            "self.day + self.ttl < self.end",
+            {"day": "2026-01-01", "ttl": "1h", "end": "2026-01-01T02:00:00Z"},
+            {"day": "2026-01-01", "ttl": "3h", "end": "2026-01-01T02:00:00Z"},
+        ),
+        ("self.tags == [1, 2]", {"tags": [2, 1]}, {"tags": [1, 3]}),
+        ("(self.tags + [1]).size() == 2", {"tags": [2, 1]}, {"tags": [2, 3]}),
+        ("self.labels.all(key, self.labels[key] != key)", {"labels": {"a": "b"}}, {"labels": {"a": "a"}}),
+        ("self.inner.kind == 'Pod'", {"inner": {"kind": "Pod"}}, {"inner": {"kind": "Job"}}),
     ],
 )
 def test_a_rule_refuses_what_breaks_it(rule: str, good: Any, bad: Any) -> None:
-    assert broken(rule, good) == []
-    assert broken(rule, bad) == [("spec", f"Invalid value: failed rule: {rule}")]
+    assert validate(definition(ruled(SAMPLE, rule))) == []
+    assert broken(ruled(SAMPLE, rule), good) == []
+    assert broken(ruled(SAMPLE, rule), bad) == [f"spec: Invalid value: failed rule: {rule}"]
 
 
-@pytest.mark.usefixtures("cel")
-def test_what_a_rule_says_of_itself() -> None:
-    rule = "self.min < self.max"
-    assert broken(rule, {"min": 2, "max": 1}, message="too big") == [("spec", "Invalid value: too big")]
-    said = {"messageExpression": "'min is ' + string(self.min)", "fieldPath": ".min", "reason": "FieldValueForbidden"}
-    assert broken(rule, {"min": 2, "max": 1}, **said) == [("spec.min", "Forbidden: min is 2")]
-    assert "evaluating rule" in broken(rule, {})[0][1]
+def test_a_rule_chooses_message_reason_and_field() -> None:
+    rule, bad = "self.min < self.max", {"min": 2, "max": 1}
+    assert broken(ruled(SAMPLE, rule, message="too big"), bad) == ["spec: Invalid value: too big"]
+    own = {"messageExpression": "'min is ' + string(self.min)", "reason": "FieldValueForbidden"}
+    assert broken(ruled(SAMPLE, rule, **own, fieldPath=".labels['a.b']"), bad) == [
+        "spec.labels[a.b]: Forbidden: min is 2"
+    ]
+    fallback = ruled(SAMPLE, rule, message="too big", messageExpression="self.note")
+    assert broken(fallback, bad) == ["spec: Invalid value: too big"]
+    assert broken(ruled(SAMPLE, rule), {}) == [
+        f'spec: Invalid value: "object": no such key: min evaluating rule: {rule}'
+    ]
 
 
-@pytest.mark.usefixtures("cel")
-def test_a_rule_of_change_needs_a_value_before() -> None:
-    rule = "self.min == oldSelf.min"
-    assert broken(rule, {"min": 1}) == [] == broken(rule, {"min": 1}, {"min": 1})
-    assert len(broken(rule, {"min": 1}, {"min": 2})) == 1
-    assert broken("!oldSelf.hasValue()", {"min": 1}, optionalOldSelf=True) == []
+def test_a_transition_rule_compares_with_the_previous_value() -> None:
+    a, b = {"name": "a", "port": 1}, {"name": "b", "port": 2}
+    growing = array(ruled(NAMED, "self.port >= oldSelf.port"), "map")
+    assert broken(growing, [a]) == [] == broken(growing, [b, a], [a, b])
+    assert [text.partition(":")[0] for text in broken(growing, [{**b, "port": 1}, a], [a, b])] == ["spec[0]"]
+    assert broken(ruled(array(NAMED, "map"), "self == oldSelf"), [b, a], [a, b]) == []
+    only_at_first = ruled(INTEGER, "oldSelf.hasValue() || self == 1", optionalOldSelf=True)
+    assert (len(broken(only_at_first, 2)), len(broken(only_at_first, 2, 1))) == (1, 0)
 
 
-@pytest.mark.usefixtures("cel")
-def test_a_rule_that_cannot_be_read_is_named_and_refuses_nothing() -> None:
-    assert broken("nobody(self)", {"min": 1}) == []
-    assert list(rules.unread(schema("nobody(self)"))) == [".spec: nobody(self)"]
-    assert list(rules.unread(schema("self.min > 0"))) == []
+def test_an_update_may_leave_a_value_that_breaks_a_newer_rule() -> None:
+    spec = fields(ports=array(ruled(INTEGER, "self > 0")), other=INTEGER)
+    assert broken(spec, {"ports": [0], "other": 2}, {"ports": [0], "other": 1}) == []
+    assert len(broken(spec, {"ports": [0, 1]}, {"ports": [0]})) == 1
 
 
-def test_without_the_package_every_rule_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "cel", None)
-    assert broken("self.min > 0", {"min": 0}) == []
-    assert list(rules.unread(schema("self.min > 0"))) == [".spec: self.min > 0"]
-    definition = CustomResourceDefinition()
-    version = definition.spec.versions.add(name="v1")
-    version.schema.openAPIV3Schema.CopyFrom(from_json(schema("self.min > 0"), JSONSchemaProps))
-    tell_unread_rules(definition)
-    told = "x-kubernetes-validations that this server does not evaluate: v1.spec: self.min > 0"
-    assert warnings_of(definition) == [told]
-    assert rules.has_rules(schema("self.min > 0")) and not rules.has_rules({"type": "object"})
+def test_a_rule_that_runs_too_long_ends_the_validation() -> None:
+    spec = array(ruled(array(INTEGER), "self.all(a, self.all(b, a + b >= 0))"))
+    (error,) = broken(spec, [[*range(2000)]] * 3)
+    assert error.startswith("spec[0]") and "no further validation rules will be run due to call cost exceeds" in error
+
+
+REFUSED = [
+    (ruled(STRING, "self > 3"), "rule", "found no matching overload for '_>_' applied to '(string, int)'"),
+    (ruled(STRING, "self.size() >"), "rule", "Syntax error"),
+    (ruled(SAMPLE, "self.nothing == 1"), "rule", "undefined field 'nothing'"),
+    (ruled(SAMPLE, "self.inner.spec == 1"), "rule", "undefined field 'spec'"),
+    (ruled(SAMPLE, "self.min"), "rule", "cel expression must evaluate to a bool"),
+    (ruled(SAMPLE, "true", messageExpression="self.min"), "messageExpression", "must evaluate to a string"),
+    (ruled(SAMPLE, "true", fieldPath=".nothing"), "fieldPath", "must be a valid path"),
+    (ruled(SAMPLE, "true", optionalOldSelf=True), "optionalOldSelf", "may not be set if oldSelf is not used"),
+    (array(fields(v=ruled(INTEGER, "self >= oldSelf"))), "rule", f"uncorrelatable portion of the schema within {SPEC}"),
+    (ruled(array(STRING), "self.all(x, self.exists(y, x.contains(y)))"), "rule", "by factor of more than 100x"),
+    (ruled(array(STRING, maxItems=40), "self.all(x, x.contains('a'))"), "rule", "by factor of 1.258308x"),
+    (array(ruled({**STRING, "maxLength": 100}, "self.matches('^a+$')")), "rule", "by factor of 4.4x"),
+    ({**ruled(INTEGER, "self > 0"), "default": 0}, "default", "failed rule: self > 0"),
+]
+
+
+@pytest.mark.parametrize(("spec", "field", "message"), REFUSED)
+def test_a_definition_with_a_bad_rule_is_refused(spec: dict[str, Any], field: str, message: str) -> None:
+    cause = validate(definition(spec))[0]
+    assert cause.field.startswith(SPEC) and cause.field.endswith(f".{field}")
+    assert message in cause.message
+
+
+def test_a_stored_definition_with_a_bad_rule_stays_usable() -> None:
+    spec = fields(a=ruled(INTEGER, "nobody(self)"), b=ruled(INTEGER, "self > 0"))
+    stored = definition(spec)
+    stored.status.conditions.add(type=UNREAD, status="False", message="all rules")
+    assert validate(stored) and validate_update(stored, stored) == []
+    assert broken(spec, {"a": 0, "b": 0}) == ["spec.b: Invalid value: 0: failed rule: self > 0"]
+    tell_unread_rules(stored)
+    (warning,) = warnings_of(stored)
+    assert warning.endswith("does not evaluate: v1.properties[spec].properties[a]: nobody(self)")

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from control.api.codec import from_json
 from control.apiserver.audit import Auditor, PolicyError, log_file, read_policy
 from control.apiserver.main import add_arguments, options_of
 from control.client import Client, errors
@@ -46,6 +47,23 @@ async def server(store: Any, make_server: Any, free_port: int, tmp_path: Path) -
     await found.start()
     yield found
     await found.stop()
+
+
+async def test_admission_policies_annotate_the_log(client: Client, tmp_path: Path) -> None:
+    rule = {"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}
+    policy = {
+        "matchConstraints": {"resourceRules": [rule]},
+        "validations": [{"expression": "true"}, {"expression": "has(object.data)", "message": "empty"}],
+        "auditAnnotations": [{"key": "name", "valueExpression": "string(object.metadata.name)"}],
+    }
+    binding = {"policyName": "p", "validationActions": ["Audit"]}
+    head = {"apiVersion": "admissionregistration.k8s.io/v1", "metadata": {"name": "p"}}
+    await client.create(from_json({**head, "kind": "ValidatingAdmissionPolicy", "spec": policy}))
+    await client.create(from_json({**head, "kind": "ValidatingAdmissionPolicyBinding", "spec": binding}))
+    await client.create(core.ConfigMap(metadata={"name": "a", "namespace": "default"}))
+    annotations = json.loads((tmp_path / "log").read_text().splitlines()[-1])["annotations"]
+    (failure,) = json.loads(annotations["validation.policy.admission.k8s.io/validation_failure"])
+    assert (annotations["p/name"], failure["message"], failure["expressionIndex"]) == ("a", "empty", 1)
 
 
 async def test_each_request_is_logged_as_the_policy_says(client: Client, tmp_path: Path) -> None:

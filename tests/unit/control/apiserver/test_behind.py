@@ -129,7 +129,6 @@ async def test_a_new_kind_is_known_to_the_other(addresses: list[str]) -> None:
 
 
 async def test_a_new_policy_holds_at_the_other(addresses: list[str]) -> None:
-    pytest.importorskip("cel")
     rules = {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]}
     policy = {
         "apiVersion": "admissionregistration.k8s.io/v1",

@@ -230,3 +230,18 @@ async def test_a_definition_says_how_its_webhook_is_reached(client: Client, conv
     wanted.spec.conversion.strategy = "None"
     with pytest.raises(errors.Invalid, match=r"spec.conversion.webhook: Forbidden"):
         await client.create(wanted)
+
+
+async def test_a_policy_for_one_version_changes_objects_of_another(client: Client, converter: Converter) -> None:
+    await client.create(converter.definition())
+    await client.learn()
+    rule = {"operations": ["CREATE"], "apiGroups": ["*"], "apiVersions": ["v2"], "resources": ["proxies"]}
+    mutation = {
+        "patchType": "ApplyConfiguration",
+        "applyConfiguration": {"expression": "Object{port: object.port + '0'}"},
+    }
+    policy = {"matchConstraints": {"resourceRules": [rule]}, "reinvocationPolicy": "Never", "mutations": [mutation]}
+    head = {"apiVersion": "admissionregistration.k8s.io/v1", "metadata": {"name": "p"}}
+    await client.create(from_json({**head, "kind": "MutatingAdmissionPolicy", "spec": policy}))
+    await client.create(from_json({**head, "kind": "MutatingAdmissionPolicyBinding", "spec": {"policyName": "p"}}))
+    assert fields(await client.create(proxy("a", hostPort="one:8"))) == {"hostPort": "one:80"}

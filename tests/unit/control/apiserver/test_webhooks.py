@@ -168,7 +168,6 @@ async def test_a_silent_webhook_refuses_or_is_ignored(client: Client, hook: Hook
 
 
 async def test_selectors_and_conditions_choose_the_requests(client: Client, hook: Hook) -> None:
-    pytest.importorskip("cel")
     chosen = hook.at(
         "/deny",
         refusing(message="no"),
@@ -224,7 +223,6 @@ async def test_nothing_guards_the_configurations_themselves(client: Client, hook
 
 
 async def test_a_bad_configuration_is_refused_field_by_field(client: Client, hook: Hook) -> None:
-    pytest.importorskip("cel")
     bad = hook.at(
         "/x",
         refusing(),

@@ -1,0 +1,75 @@
+"""Limits for expressions: Kubernetes' cost units, and processor time."""
+
+import time
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import TypeVar
+
+T = TypeVar("T")
+
+EXPRESSION_COST_MAX, REQUEST_COST_MAX = 1_000_000, 10_000_000
+"""Kubernetes' limits: for one expression, and for all that one schema or one policy runs for a request."""
+EXPRESSION_S_MAX, REQUEST_S_MAX = 0.15, 1.5
+"""The same in processor time. Some functions take much longer in Python than their cost says."""
+BASE_COSTS = {"list": 10, "map": 30, "struct": 40}
+"""The cost of making an empty one."""
+STEP_COSTS = {"all": 3, "exists": 4, "exists_one": 2, "filter": 13, "transformMap": 3, "transformMapEntry": 2}
+STEP_COSTS |= dict.fromkeys(("map", "transformList", "sortBy"), 12)
+"""The most that a macro spends on an item, besides the cost of its body."""
+TICK_COST, TICK_S_MAX = 250, 0.01
+"""A budget reads the clock after this cost. A longer interval counts as TICK_S_MAX: it was the garbage collector's."""
+
+
+class Failed(Exception):
+    """An expression does not compile, or has no value. The message says why."""
+
+
+class TooCostly(Failed):
+    """An expression has reached a limit. Unlike other errors, ``||`` and ``&&`` do not ignore this one."""
+
+
+class Budget:
+    """What the expressions of one schema or policy have spent on a request."""
+
+    def __init__(self) -> None:
+        self.cost, self.seconds = 0, 0.0
+        self._cost_max, self._seconds_max = REQUEST_COST_MAX, REQUEST_S_MAX
+        self._next_tick, self._clock = TICK_COST, time.thread_time()
+
+    def spend(self, cost: int) -> None:
+        """Count ``cost`` before the work is done. Raises TooCostly."""
+        self.cost += cost
+        if self.cost > self._next_tick:
+            self._tick()
+
+    def _tick(self) -> None:
+        before, self._clock = self._clock, time.thread_time()
+        self.seconds += min(self._clock - before, TICK_S_MAX)
+        if self.cost > REQUEST_COST_MAX or self.seconds > REQUEST_S_MAX:
+            raise TooCostly("validation failed due to running out of cost budget")
+        if self.cost > self._cost_max:
+            raise TooCostly("operation cancelled: actual cost limit exceeded")
+        if self.seconds > self._seconds_max:
+            raise TooCostly(f"operation cancelled: actual cost limit exceeded ({EXPRESSION_S_MAX} s of processor time)")
+        self._next_tick = self.cost + TICK_COST
+
+    def run(self, expression: Callable[..., T], *args: object) -> T:
+        """Call a function within the limits of one expression. A variable that it evaluates has limits of its own."""
+        cost_left, seconds_left = self._cost_max - self.cost, self._seconds_max - self.seconds
+        self._cost_max, self._seconds_max = self.cost + EXPRESSION_COST_MAX, self.seconds + EXPRESSION_S_MAX
+        token = _budget.set(self)
+        try:
+            return expression(*args)
+        except RecursionError:
+            raise Failed("expression recursion limit exceeded: nest less") from None
+        finally:
+            _budget.reset(token)
+            self._cost_max, self._seconds_max = self.cost + cost_left, self.seconds + seconds_left
+
+
+_budget: ContextVar[Budget] = ContextVar("budget")
+
+
+def spend(cost: int) -> None:
+    """Count ``cost`` for the running expression. Raises TooCostly."""
+    _budget.get().spend(cost)

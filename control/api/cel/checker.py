@@ -1,0 +1,245 @@
+"""Check the types of an expression, and estimate the greatest cost of its evaluation.
+
+Types carry the greatest length of their values, so one pass does both. Kubernetes assumes the worst where it loses
+track of a length; this estimate is then lower. Source: cel-spec, "Gradual Type Checking".
+"""
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from control.api import patterns
+from control.api.cel.budget import BASE_COSTS, STEP_COSTS, Budget, Failed, spend
+from control.api.cel.library import OVERLOADS
+from control.api.cel.library.instants import duration, timestamp
+from control.api.cel.overloads import succeeds
+from control.api.cel.syntax import Node, dotted, located, parse
+from control.api.cel.types import (
+    BOOL,
+    DYN,
+    INT,
+    OPEN,
+    Type,
+    binds,
+    common,
+    is_dynamic,
+    list_of,
+    map_of,
+    optional_of,
+    substituted,
+)
+from control.api.cel.values import TYPE_NAMES, TYPE_VALUES
+
+Scope = Mapping[str, Type]
+
+ERRORS_MAX = 10
+LITERALS = {
+    "duration": duration,
+    "timestamp": timestamp,
+    **dict.fromkeys(("matches", "find", "findAll"), patterns.regex),
+}
+"""The functions that parse an argument. The checker does it for them if the argument is a literal."""
+
+
+class Checked(NamedTuple):
+    """The type of an expression, and the greatest cost of its evaluation."""
+
+    type: Type
+    cost: int
+
+
+def check(text: str, variables: Scope) -> Checked:
+    """Check an expression. Raises Failed.
+
+    An entry of ``variables`` whose name ends in ``{}`` is a type of objects that the expression may construct.
+    """
+    checker = _Checker()
+    checked = Budget().run(checker.check, parse(text), variables)
+    if checker.errors:
+        raise Failed("\n".join(located(text, *error) for error in sorted(checker.errors)[:ERRORS_MAX]))
+    return checked
+
+
+class _Checker:
+    """Collects ``errors`` with their offsets. A part with an error counts as ``dyn``, so it causes no further ones."""
+
+    def __init__(self) -> None:
+        self.errors: list[tuple[int, str]] = []
+
+    def check(self, node: Node, scope: Scope) -> Checked:
+        spend(1)
+        if (name := dotted(node)) in scope or name in TYPE_VALUES:
+            return Checked(scope.get(name, Type("type")), 1)
+        match node.kind:
+            case "literal":
+                size = len(node.value) if isinstance(node.value, str | bytes) else 1
+                return Checked(Type(TYPE_NAMES[type(node.value)], size=size), 0)
+            case "name":
+                return Checked(self._undeclared(node), 1)
+            case "select" | "has" | "maybe":
+                return self._select(node, scope)
+            case "call" | "method":
+                return self._call(node, scope)
+            case "logic":
+                return Checked(BOOL, sum(self._test(part, scope) for part in node.parts))
+            case "choice":
+                return self._choice(node, scope)
+            case "list" | "map":
+                return self._aggregate(node, scope)
+            case "struct":
+                return self._struct(node, scope)
+        return self._macro(node, scope)
+
+    def _error(self, node: Node, message: str) -> Type:
+        self.errors.append((node.at, message))
+        return DYN
+
+    def _undeclared(self, node: Node) -> Type:
+        return self._error(node, f"undeclared reference to '{node.value}' (in container '')")
+
+    def _expect(self, node: Node, wanted: Type, given: Type) -> dict[str, Type]:
+        """What ``A`` and ``B`` of ``wanted`` stand for."""
+        bound: dict[str, Type] = {}
+        if not binds(wanted, given, bound):
+            self._error(node, f"expected type '{wanted}' but found '{given}'")
+        return {"A": DYN, "B": DYN} | bound
+
+    def _test(self, node: Node, scope: Scope) -> int:
+        """The cost of a condition."""
+        type_, cost = self.check(node, scope)
+        self._expect(node, BOOL, type_)
+        return cost
+
+    def _select(self, node: Node, scope: Scope) -> Checked:
+        operand, cost = self.check(node.parts[0], scope)
+        is_optional = operand.name == "optional_type"
+        if is_optional:
+            operand = operand.params[0]
+        if operand.name == "map":
+            field = operand.params[1]
+        elif operand.fields is not None:
+            field = operand.fields(node.value) or self._error(node, f"undefined field '{node.value}'")
+        elif is_dynamic(operand):
+            field, cost = DYN, cost - (node.kind == "select")
+        else:
+            field = self._error(node, f"type '{operand}' does not support field selection")
+        if node.kind == "has":
+            return Checked(BOOL, cost)
+        return Checked(optional_of(field) if is_optional or node.kind == "maybe" else field, cost + 1)
+
+    def _call(self, node: Node, scope: Scope) -> Checked:
+        errors = len(self.errors)
+        if node.value == "format" and node.parts and node.parts[-1].kind == "list":
+            node = node._replace(parts=(*node.parts[:-1], node.parts[-1]._replace(value="mixed")))
+        args = [self.check(part, scope) for part in node.parts]
+        if node.value not in OVERLOADS:
+            return Checked(self._undeclared(node), 0)
+        types, sizes = [arg.type for arg in args], [arg.type.size for arg in args]
+        results, cost = [], 0
+        for overload in OVERLOADS[node.value]:
+            bound: dict[str, Type] = {}
+            if (overload.is_method, len(overload.params)) == (node.kind == "method", len(args)) and all(
+                binds(*pair, bound) for pair in zip(overload.params, types, strict=True)
+            ):
+                results.append(substituted(overload.result, bound, overload.size(*sizes)))
+                cost = max(cost, overload.cost(*sizes) if overload.cost else 1)
+        if not results:
+            shown = [*map(str, types)]
+            receiver = f"{shown.pop(0)}." if node.kind == "method" else ""
+            applied = f"'{node.value}' applied to '{receiver}({', '.join(shown)})'"
+            return Checked(self._error(node, f"found no matching overload for {applied}"), 0)
+        if node.value in LITERALS and len(self.errors) == errors:
+            self._check_literal(node.value, node.parts[min(1, len(args) - 1)])
+        result = (
+            results[0] if results.count(results[0]) == len(results) else DYN.sized(max(each.size for each in results))
+        )
+        return Checked(result, cost + sum(arg.cost for arg in args))
+
+    def _check_literal(self, function: str, arg: Node) -> None:
+        if arg.kind == "literal" and isinstance(arg.value, str) and not succeeds(LITERALS[function])(arg.value):
+            self._error(arg, f"invalid {function} argument")
+
+    def _choice(self, node: Node, scope: Scope) -> Checked:
+        test, then, otherwise = (self.check(part, scope) for part in node.parts)
+        result = common(then.type, otherwise.type)
+        if result is None or not binds(BOOL, test.type, {}):
+            applied = f"'_?_:_' applied to '({test.type}, {then.type}, {otherwise.type})'"
+            result = self._error(node, f"found no matching overload for {applied}")
+        return Checked(result, test.cost + max(then.cost, otherwise.cost))
+
+    def _entry_value(self, entry: Node, scope: Scope) -> Checked:
+        type_, cost = self.check(entry.parts[-1], scope)
+        return Checked(
+            self._expect(entry.parts[-1], optional_of(Type("A")), type_)["A"] if entry.value else type_, cost
+        )
+
+    def _aggregate(self, node: Node, scope: Scope) -> Checked:
+        """A list or map. All items have one type, except in the arguments of ``format``."""
+        key, value, cost = OPEN, OPEN, BASE_COSTS[node.kind]
+        for entry in node.parts:
+            if node.kind == "map":
+                checked = self.check(entry.parts[0], scope)
+                key, cost = self._alike(entry.parts[0], key, checked.type), cost + checked.cost
+            checked = self._entry_value(entry, scope)
+            value = DYN if node.value == "mixed" else self._alike(entry.parts[-1], value, checked.type)
+            cost += checked.cost
+        size = len(node.parts)
+        return Checked(list_of(value, size) if node.kind == "list" else map_of(key, value, size), cost)
+
+    def _alike(self, node: Node, known: Type, given: Type) -> Type:
+        both = common(known, given)
+        if both is None or (OPEN not in (known, given) and known.name != given.name):
+            self._error(node, f"expected type '{known}' but found '{given}'")
+            return known
+        return both
+
+    def _struct(self, node: Node, scope: Scope) -> Checked:
+        """``JSONPatch{op: "add"}``. A type without ``fields`` has any field, and types below it: ``Object.spec``."""
+        head, dot, _ = node.value.partition(".")
+        type_, cost = scope.get(f"{head}{{}}"), BASE_COSTS["struct"]
+        if type_ is None or (dot and type_.fields):
+            return Checked(self._undeclared(node), 0)
+        for entry in node.parts:
+            name, given = entry.parts[0].value, self._entry_value(entry, scope)
+            wanted = type_.fields(name) if type_.fields else DYN
+            self._expect(entry, wanted or self._error(entry, f"undefined field '{name}'"), given.type)
+            cost += given.cost
+        return Checked(Type(node.value, fields=type_.fields or (lambda _: DYN)), cost)
+
+    def _macro(self, node: Node, scope: Scope) -> Checked:
+        (macro, names), (receiver, cost) = node.value, self.check(node.parts[0], scope)
+        if macro in ("bind", "optMap", "optFlatMap"):
+            value = receiver if macro == "bind" else self._expect(node, optional_of(Type("A")), receiver)["A"]
+            body = self.check(node.parts[1], {**scope, names[0]: value})
+            if macro == "optFlatMap":
+                self._expect(node, optional_of(DYN), body.type)
+            return Checked(optional_of(body.type) if macro == "optMap" else body.type, cost + body.cost)
+        variables = self._loop_variables(node.parts[0], receiver, len(names))
+        scope = {**scope, **dict(zip(names, variables, strict=True))}
+        step = STEP_COSTS[macro] + (self._test(node.parts[1], scope) if len(node.parts) == 3 else 0)
+        body, size = self.check(node.parts[-1], scope), receiver.size
+        if macro in ("all", "exists", "exists_one", "filter"):
+            self._expect(node.parts[-1], BOOL, body.type)
+        match macro:
+            case "all" | "exists" | "exists_one":
+                result = BOOL
+            case "filter" | "sortBy":
+                result = list_of(variables[0], size)
+            case "transformMap":
+                result = map_of(variables[0], body.type, size)
+            case "transformMapEntry":
+                bound = self._expect(node.parts[-1], map_of(Type("A"), Type("B")), body.type)
+                result = map_of(bound["A"], bound["B"], size)
+            case _:
+                result = list_of(body.type, size)
+        cost += BASE_COSTS.get(result.name, int(macro == "exists_one")) + 1
+        return Checked(result, cost + size * (step + body.cost))
+
+    def _loop_variables(self, node: Node, container: Type, count: int) -> tuple[Type, ...]:
+        if container.name == "list":
+            return (INT, container.params[0])[-count:]
+        if container.name == "map":
+            return container.params[:count]
+        if not is_dynamic(container):
+            why = "cannot be range of a comprehension (must be list, map, or dynamic)"
+            self._error(node, f"expression of type '{container}' {why}")
+        return (DYN,) * count

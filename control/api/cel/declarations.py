@@ -1,0 +1,132 @@
+"""The variables of admission policies, webhooks and device selectors, and the checks of their expressions.
+
+Source: the API references of ValidatingAdmissionPolicy, MutatingAdmissionPolicy, MatchCondition and CELDeviceSelector.
+"""
+
+from collections.abc import Iterable
+from typing import Any
+
+from control.api.cel.budget import EXPRESSION_COST_MAX, Failed
+from control.api.cel.checker import Checked, Scope, check
+from control.api.cel.library.authorizer import PREFIX
+from control.api.cel.types import BOOL, DYN, INT, NULL, STRING, TIMESTAMP, Type, is_dynamic, list_of, map_of, object_of
+from control.api.validation.faults import Faults
+
+SELECTOR_BYTES_MAX = 10 * 1024
+
+
+def _strings(names: str) -> dict[str, Type]:
+    return dict.fromkeys(names.split(), STRING)
+
+
+_KIND = object_of("kubernetes.GroupVersionKind", **_strings("group version kind"))
+_RESOURCE = object_of("kubernetes.GroupVersionResource", **_strings("group version resource"))
+_USER = object_of(
+    "kubernetes.UserInfo", **_strings("username uid"), groups=list_of(STRING), extra=map_of(STRING, list_of(STRING))
+)
+REQUEST = object_of(
+    "kubernetes.AdmissionRequest",
+    **_strings("subResource requestSubResource name namespace __namespace__ operation"),
+    kind=_KIND,
+    requestKind=_KIND,
+    resource=_RESOURCE,
+    requestResource=_RESOURCE,
+    userInfo=_USER,
+    dryRun=BOOL,
+    options=DYN,
+)
+_CONDITION = object_of(
+    "kubernetes.NamespaceCondition", **_strings("status type message reason"), lastTransitionTime=TIMESTAMP
+)
+NAMESPACE = object_of(
+    "kubernetes.Namespace",
+    metadata=object_of(
+        "kubernetes.NamespaceMetadata",
+        **_strings("name generateName namespace uid UID resourceVersion"),
+        **dict.fromkeys(("labels", "annotations"), map_of(STRING, STRING)),
+        **dict.fromkeys(("creationTimestamp", "deletionTimestamp"), TIMESTAMP),
+        **dict.fromkeys(("generation", "deletionGracePeriodSeconds"), INT),
+        finalizers=list_of(STRING),
+    ),
+    spec=object_of("kubernetes.NamespaceSpec", finalizers=list_of(STRING)),
+    status=object_of("kubernetes.NamespaceStatus", conditions=list_of(_CONDITION), phase=STRING),
+)
+ADMISSION = {
+    **dict.fromkeys(("object", "oldObject"), DYN),
+    "request": REQUEST,
+    "namespaceObject": NAMESPACE,
+    "authorizer": Type(f"{PREFIX}.Authorizer"),
+    "authorizer.requestResource": Type(f"{PREFIX}.ResourceCheck"),
+}
+OBJECT, JSON_PATCH = Type("Object"), object_of("JSONPatch", **_strings("op from path"), value=DYN)
+MUTATION = {"Object{}": OBJECT, "JSONPatch{}": JSON_PATCH}
+RESULTS = {
+    "condition": (BOOL,),
+    "message": (STRING,),
+    "annotation": (STRING, NULL),
+    "applyConfiguration": (OBJECT,),
+    "jsonPatch": (list_of(JSON_PATCH),),
+    "variable": (),
+}
+"""The types that an expression may have, by its purpose."""
+
+
+def _by_domain(value: Type) -> Type:
+    return map_of(STRING.sized(63), map_of(STRING.sized(32), value, 32), 32)
+
+
+DEVICE = object_of(
+    "kubernetes.DRADevice",
+    driver=STRING.sized(63),
+    allowMultipleAllocations=BOOL,
+    attributes=_by_domain(DYN.sized(64)),
+    capacity=_by_domain(Type("kubernetes.Quantity")),
+)
+
+
+def policy_scope(spec: Any, object_: Type = DYN, params: Type = DYN) -> dict[str, Type]:
+    """What the expressions of a policy can use, except its ``variables``."""
+    return ADMISSION | {"object": object_, "oldObject": object_} | ({"params": params} if spec.paramKind.kind else {})
+
+
+def with_variables(scope: Scope, variables: Iterable[Any], faults: Faults) -> dict[str, Type]:
+    """Check the ``variables`` of a policy, and add them to a scope. Each can use those before it."""
+    types: dict[str, Type] = {}
+    scope = {**scope, "variables": Type("kubernetes.variables", fields=types.get)}
+    for index, variable in enumerate(variables):
+        path = f"spec.variables[{index}].expression"
+        types[variable.Name] = validate_expression(variable.Expression, "variable", scope, path, faults)
+    return scope
+
+
+def validate_expression(text: str, purpose: str, scope: Scope, path: str, faults: Faults) -> Type:
+    """Check an expression that has one of the purposes of ``RESULTS``. Returns its type."""
+    if purpose == "message":
+        scope = {name: type_ for name, type_ in scope.items() if not name.startswith("authorizer")}
+    checked, wanted = _checked(text, scope, path, faults), RESULTS[purpose]
+    if checked is not None and wanted and checked.type not in wanted:
+        shown = wanted[0] if len(wanted) == 1 else f"one of [{' '.join(map(str, wanted))}]"
+        faults.invalid(path, text, f"must evaluate to {shown} but got {checked.type}")
+    return DYN if checked is None else checked.type
+
+
+def validate_selector(text: str, path: str, faults: Faults) -> None:
+    """Check the expression of a device selector."""
+    if len(text.encode()) > SELECTOR_BYTES_MAX:
+        faults.too_long(path, SELECTOR_BYTES_MAX)
+    elif checked := _checked(text, {"device": DEVICE}, path, faults):
+        if checked.type != BOOL and not is_dynamic(checked.type):
+            faults.invalid(path, text, f"must evaluate to bool or the unknown type, not {checked.type}")
+        elif checked.cost > EXPRESSION_COST_MAX:
+            faults.forbidden(path, "too complex, exceeds cost limit")
+
+
+def _checked(text: str, scope: Scope, path: str, faults: Faults) -> Checked | None:
+    if not text.strip():
+        faults.required(path, "expression is not specified")
+        return None
+    try:
+        return check(text, scope)
+    except Failed as err:
+        faults.invalid(path, text, f"compilation failed: {err}")
+        return None

@@ -1,0 +1,93 @@
+"""The table of functions and operators. The checker, the estimate of costs and the evaluation all read it."""
+
+import re
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from control.api.cel.types import Type
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+@dataclass(frozen=True)
+class Overload:
+    """One signature of a function. The receiver of a method is its first parameter.
+
+    ``cost`` computes Kubernetes' cost from the lengths of the arguments; without it the cost is 1. ``size`` computes
+    the greatest length of the result from theirs.
+    """
+
+    is_method: bool
+    params: tuple[Type, ...]
+    result: Type
+    run: Callable[..., Any]
+    cost: Callable[..., int] | None
+    size: Callable[..., int]
+
+
+OVERLOADS: dict[str, list[Overload]] = {}
+
+
+def scan(length: int, *_: int) -> int:
+    """The cost of reading a string."""
+    return -(-length // 10)
+
+
+def first(length: int = 1, *_: int) -> int:
+    """The length of the first argument."""
+    return length
+
+
+def define(
+    signature: str, run: Callable[..., Any], cost: Callable[..., int] | None = None, size: Callable[..., int] = first
+) -> None:
+    """Add a function, ``size(string) int``, or a method, ``string:size() int``. ``[, int]`` is optional."""
+    if optional := re.fullmatch(r"(.*\(.*)\[(.*)\](\).*)", signature):
+        define(optional[1] + optional[3], run, cost, size)
+        signature = "".join(optional.groups())
+    head, _, result = signature.rpartition(" ")
+    receiver, _, call = head.rpartition(":")
+    name, _, params = call[:-1].partition("(")
+    overload = Overload(bool(receiver), _types(f"{receiver},{params}"), _types(result)[0], run, cost, size)
+    OVERLOADS.setdefault(name, []).append(overload)
+
+
+def defines(
+    *signatures: str, cost: Callable[..., int] | None = None, size: Callable[..., int] = first
+) -> Callable[[F], F]:
+    """``define`` as a decorator."""
+
+    def add(run: F) -> F:
+        for signature in signatures:
+            define(signature, run, cost, size)
+        return run
+
+    return add
+
+
+def _types(text: str) -> tuple[Type, ...]:
+    """The types in a text such as ``int, map<string,A>``."""
+    levels: list[list[Type]] = [[]]
+    for word in re.findall(r"[\w.]+|[<>]", text):
+        if word == "<":
+            levels.append([])
+        elif word == ">":
+            params = tuple(levels.pop())
+            levels[-1][-1] = Type(levels[-1][-1].name, params)
+        else:
+            levels[-1].append(Type(word))
+    return tuple(levels[0])
+
+
+def succeeds(parse: Callable[..., object]) -> Callable[..., bool]:
+    """A function that says whether ``parse`` accepts its arguments."""
+
+    def test(*args: Any) -> bool:
+        try:
+            parse(*args)
+        except ValueError:
+            return False
+        return True
+
+    return test

@@ -1,0 +1,295 @@
+"""Parse an expression into a tree. Source: cel-spec, "Language Definition", Syntax and Macros."""
+
+import re
+from collections.abc import Callable, Iterator
+from functools import lru_cache
+from typing import Any, NamedTuple, TypeVar
+
+from control.api.cel.budget import Failed
+from control.api.cel.library import OVERLOADS
+from control.api.cel.values import INT_MAX, INT_MIN, UINT_MAX, Uint
+
+T = TypeVar("T")
+
+LENGTH_MAX, DEPTH_MAX = 100_000, 250
+_RESERVED = "as break const continue else for function if import let loop package namespace return var void while"
+RESERVED = frozenset(_RESERVED.split())
+WORDS = {"true": True, "false": False, "null": None}
+TOKEN = re.compile(
+    r"""(?P<space>[ \t\r\n\f]+|//[^\n]*)
+      | (?P<raw>[bB]?[rR](?:'''.*?'''|\"\"\".*?\"\"\"|'[^'\r\n]*'|"[^"\r\n]*"))
+      | (?P<text>[bB]?(?:'''(?:\\.|[^\\])*?'''|\"\"\"(?:\\.|[^\\])*?\"\"\"
+          |'(?:\\.|[^'\\\r\n])*'|"(?:\\.|[^"\\\r\n])*"))
+      | (?P<double>\d*\.\d+(?:[eE][+-]?\d+)?|\d+[eE][+-]?\d+)
+      | (?P<int>(?:0x[0-9a-fA-F]+|\d+)[uU]?)
+      | (?P<name>[A-Za-z_]\w*)
+      | (?P<sign>[=!<>]=|&&|\|\||.)""",
+    re.VERBOSE | re.DOTALL | re.ASCII,
+)
+ESCAPE = re.compile(r"\\(?:([0-3][0-7]{2})|[xX]([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|(.))|[^\\]+", re.S)
+ESCAPES = dict(zip("abfnrtv\\'\"`?", "\a\b\f\n\r\t\v\\'\"`?", strict=True))
+PRECEDENCE = {"||": 1, "&&": 2, **dict.fromkeys(("<", "<=", ">", ">=", "==", "!=", "in"), 3), "+": 4, "-": 4}
+PRECEDENCE |= dict.fromkeys("*/%", 5)
+MACROS = {
+    **{(name, 2): 1 for name in ("all", "exists", "exists_one", "map", "filter", "sortBy", "optMap", "optFlatMap")},
+    **{(name, 3): 2 for name in ("all", "exists", "exists_one", "existsOne")},
+    **{(f"transform{what}", count): 2 for what in ("List", "Map", "MapEntry") for count in (3, 4)},
+    ("map", 3): 1,
+}
+"""For the name of a macro and its number of arguments: how many of them are variables."""
+
+
+class Node(NamedTuple):
+    """A part of an expression, at the offset ``at`` of its text.
+
+    ==================== ============================ ==========================================
+    kind                 value                        parts
+    ==================== ============================ ==========================================
+    literal, name        the value, the name
+    select, has, maybe   the field                    the operand; ``maybe`` is ``.?``
+    call, method         the function or operator     the arguments, a method's receiver first
+    logic                ``&&`` or ``||``             all operands
+    choice                                            the three operands of ``?:``
+    list, map, struct    the type's name              the entries
+    entry                whether it is optional       the value, after the key if there is one
+    macro                its name and its variables   the receiver, a filter if any, the body
+    ==================== ============================ ==========================================
+    """
+
+    kind: str
+    at: int
+    value: Any
+    parts: tuple["Node", ...] = ()
+    depth: int = 0
+
+    def walk(self) -> Iterator["Node"]:
+        """This node and all below it."""
+        waiting = [self]
+        while waiting:
+            node = waiting.pop()
+            waiting += node.parts
+            yield node
+
+
+@lru_cache(maxsize=2048)
+def parse(text: str) -> Node:
+    """The tree of an expression. Raises Failed."""
+    if len(text) > LENGTH_MAX:
+        raise Failed(f"expression code point size exceeds limit: size: {len(text)}, limit {LENGTH_MAX}")
+    try:
+        return _Parser(text).whole()
+    except RecursionError:
+        raise Failed("expression recursion limit exceeded: nest fewer brackets") from None
+
+
+def located(text: str, at: int, message: str) -> str:
+    """An error with its line, and a mark below the offset ``at``."""
+    start = text.rfind("\n", 0, at) + 1
+    line, number = text[start:].partition("\n")[0], text.count("\n", 0, at) + 1
+    return f"ERROR: <input>:{number}:{at - start + 1}: {message}\n | {line}\n | {'.' * (at - start)}^"
+
+
+def dotted(node: Node) -> str:
+    """``a.b.c`` if the node is such a chain of names, else empty."""
+    if node.kind == "select" and (head := dotted(node.parts[0])):
+        return f"{head}.{node.value}"
+    return str(node.value) if node.kind == "name" else ""
+
+
+class _Parser:
+    """Recursive descent. ``_kind``, ``_word`` and ``_at`` describe the next token."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+        self._tokens = (token for token in TOKEN.finditer(text) if token.lastgroup != "space")
+        self._kind, self._word, self._at = "", "", 0
+        self._next()
+
+    def whole(self) -> Node:
+        node = self._expression()
+        if self._kind != "end":
+            raise self._unexpected("an operator")
+        return node
+
+    def _next(self) -> str:
+        word, token = self._word, next(self._tokens, None)
+        self._kind, self._word, self._at = (
+            (str(token.lastgroup), token[0], token.start()) if token else ("end", "<EOF>", len(self._text))
+        )
+        return word
+
+    def _takes(self, sign: str) -> bool:
+        return self._word == sign and bool(self._next())
+
+    def _expect(self, sign: str) -> None:
+        if not self._takes(sign):
+            raise self._unexpected(f"'{sign}'")
+
+    def _unexpected(self, wanted: str) -> Failed:
+        return self._error(self._at, f"Syntax error: mismatched input '{self._word}' expecting {wanted}")
+
+    def _error(self, at: int, message: str) -> Failed:
+        return Failed(located(self._text, at, message))
+
+    def _node(self, kind: str, at: int, value: Any, *parts: Node) -> Node:
+        depth = 1 + max((part.depth for part in parts), default=0)
+        if depth > DEPTH_MAX:
+            raise self._error(at, f"expression recursion limit exceeded: {DEPTH_MAX}")
+        return Node(kind, at, value, parts, depth)
+
+    def _expression(self) -> Node:
+        node, at = self._binary(1), self._at
+        if not self._takes("?"):
+            return node
+        then = self._binary(1)
+        self._expect(":")
+        return self._node("choice", at, None, node, then, self._expression())
+
+    def _binary(self, least: int) -> Node:
+        node = self._unary()
+        while (level := PRECEDENCE.get(self._word, 0)) >= least:
+            at, sign = self._at, self._next()
+            operands = [node, self._binary(level + 1)]
+            if sign in ("&&", "||"):
+                while self._takes(sign):
+                    operands.append(self._binary(level + 1))
+                node = self._node("logic", at, sign, *operands)
+            else:
+                node = self._node("call", at, "@in" if sign == "in" else f"_{sign}_", *operands)
+        return node
+
+    def _unary(self) -> Node:
+        if self._word not in ("!", "-"):
+            return self._member(self._primary())
+        at, sign = self._at, self._next()
+        if sign == "-" and self._kind in ("int", "double") and self._word[-1] not in "uU":
+            return self._member(self._number(at, -1))
+        return self._node("call", at, f"{sign}_", self._unary())
+
+    def _member(self, node: Node) -> Node:
+        while True:
+            at = self._at
+            if self._takes("."):
+                kind = "maybe" if self._takes("?") else "select"
+                name = self._field()
+                is_call = kind == "select" and self._word == "("
+                node = self._method(node, name) if is_call else self._node(kind, at, name, node)
+            elif self._takes("["):
+                node = self._node("call", at, "_[?_]" if self._takes("?") else "_[_]", node, self._expression())
+                self._expect("]")
+            elif dotted(node) and self._takes("{"):
+                node = self._node("struct", at, dotted(node), *self._until("}", lambda: self._entry(self._label)))
+            else:
+                return node
+
+    def _field(self) -> str:
+        if self._kind != "name" or self._word in (*WORDS, "in"):
+            raise self._unexpected("the name of a field")
+        return self._next()
+
+    def _label(self) -> Node:
+        return Node("literal", self._at, self._field())
+
+    def _method(self, receiver: Node, name: str) -> Node:
+        at, _ = self._at, self._next()
+        args, prefix = self._until(")", self._expression), dotted(receiver)
+        count = 1 if (prefix, name, len(args)) == ("cel", "bind", 3) else MACROS.get((name, len(args)), 0)
+        if not count:
+            if f"{prefix}.{name}" in OVERLOADS:
+                return self._node("call", at, f"{prefix}.{name}", *args)
+            return self._node("method", at, name, receiver, *args)
+        for variable in args[:count]:
+            if variable.kind != "name":
+                raise self._error(variable.at, "argument must be a simple name")
+        names = tuple(variable.value for variable in args[:count])
+        if len(set(names)) < count:
+            raise self._error(args[1].at, f"duplicate variable name: {names[0]}")
+        parts = args[count:] if name == "bind" else [receiver, *args[count:]]
+        return self._node("macro", at, (name.replace("existsOne", "exists_one"), names), *parts)
+
+    def _primary(self) -> Node:
+        at = self._at
+        if self._kind in ("int", "double"):
+            return self._number(at, 1)
+        if self._kind in ("raw", "text"):
+            return Node("literal", at, self._string())
+        if self._word in WORDS:
+            return Node("literal", at, WORDS[self._next()])
+        if self._takes("("):
+            node = self._expression()
+            self._expect(")")
+            return node
+        if self._takes("["):
+            return self._node("list", at, "", *self._until("]", lambda: self._entry(None)))
+        if self._takes("{"):
+            return self._node("map", at, "", *self._until("}", lambda: self._entry(self._expression)))
+        self._takes(".")
+        if self._kind != "name" or self._word == "in":
+            raise self._unexpected("a value, a name or a bracket")
+        name = self._next()
+        if name in RESERVED:
+            raise self._error(at, f"reserved identifier: {name}")
+        return self._function(name) if self._word == "(" else Node("name", at, name)
+
+    def _function(self, name: str) -> Node:
+        at, _ = self._at, self._next()
+        args = self._until(")", self._expression)
+        if name != "has" or len(args) != 1:
+            return self._node("call", at, name, *args)
+        if args[0].kind != "select":
+            raise self._error(args[0].at, "invalid argument to has() macro")
+        return args[0]._replace(kind="has", at=at)
+
+    def _entry(self, read_key: Callable[[], Node] | None) -> Node:
+        is_optional = self._takes("?")
+        if read_key is None:
+            return self._node("entry", self._at, is_optional, self._expression())
+        key, at = read_key(), self._at
+        self._expect(":")
+        return self._node("entry", at, is_optional, key, self._expression())
+
+    def _until(self, end: str, read: Callable[[], T]) -> list[T]:
+        """Items between commas, and the closing bracket."""
+        items: list[T] = []
+        while self._word != end or (items and end == ")"):
+            items.append(read())
+            if not self._takes(","):
+                break
+        self._expect(end)
+        return items
+
+    def _number(self, at: int, sign: int) -> Node:
+        if self._kind == "double":
+            if (double := float(self._next())) == float("inf"):
+                raise self._error(at, "invalid double literal")
+            return Node("literal", at, sign * double)
+        word = self._next()
+        digits, is_unsigned = word.rstrip("uU"), word[-1] in "uU"
+        number = sign * int(digits, 16 if "x" in digits else 10) if len(digits) < 100 else UINT_MAX + 1
+        if not INT_MIN <= number <= (UINT_MAX if is_unsigned else INT_MAX):
+            raise self._error(at, f"invalid {'uint' if is_unsigned else 'int'} literal")
+        return Node("literal", at, Uint(number) if is_unsigned else number)
+
+    def _string(self) -> str | bytes:
+        at, is_raw, word = self._at, self._kind == "raw", self._next()
+        quoted, is_bytes = word.lstrip("bBrR"), word[0] in "bB"
+        width = 3 if quoted[:3] in ("'''", '"""') else 1
+        body = quoted[width:-width].replace("\r\n", "\n").replace("\r", "\n")
+        try:
+            data = body.encode() if is_raw else b"".join(_unescaped(part, is_bytes) for part in ESCAPE.finditer(body))
+        except (KeyError, ValueError, OverflowError):
+            raise self._error(at, "Syntax error: invalid escape sequence in a string") from None
+        return data if is_bytes else data.decode()
+
+
+def _unescaped(part: re.Match[str], is_bytes: bool) -> bytes:
+    """The UTF-8 of an escape sequence, or of the text between two. Raises KeyError or ValueError."""
+    octal, byte, short, long, letter = part.groups()
+    if octal or byte:
+        code = int(octal, 8) if octal else int(byte, 16)
+        return bytes([code]) if is_bytes else chr(code).encode()
+    if short or long:
+        if is_bytes:
+            raise ValueError
+        return chr(int(short or long, 16)).encode()
+    return (ESCAPES[letter] if letter else part[0]).encode()

@@ -1,0 +1,186 @@
+"""The values of expressions, and their equality.
+
+Values are those of JSON in Python, ``bytes``, and the classes of this module and of the libraries. An operation that
+has no result raises ValueError.
+"""
+
+import base64
+import math
+import re
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from control.api.cel.budget import Failed, spend
+
+C = TypeVar("C", bound=type)
+
+INT_MIN, INT_MAX, UINT_MAX = -(2**63), 2**63 - 1, 2**64 - 1
+SECOND = 10**9
+SIGNS = {"underscores": "__", "dot": ".", "dash": "-", "slash": "/"}
+_KEYWORDS = """
+true false null in as break const continue else for function if import let loop package namespace return var void while
+"""
+ESCAPED = re.compile(rf"__(underscores|dot|dash|slash)__|^__({'|'.join(_KEYWORDS.split())})__$")
+TYPE_NAMES: dict[type, str] = {type(None): "null", str: "string", float: "double", dict: "map"}
+TYPE_NAMES |= {each: each.__name__ for each in (bool, int, bytes, list)}
+"""The name of the type for each class of values."""
+
+
+def value_class(name: str) -> Callable[[C], C]:
+    """Declare the instances of a class as values of the type ``name``."""
+
+    def declare(class_: C) -> C:
+        TYPE_NAMES[class_] = name
+        return class_
+
+    return declare
+
+
+@value_class("uint")
+class Uint(int):
+    """An unsigned integer."""
+
+
+@value_class("timestamp")
+@dataclass(frozen=True, order=True)
+class Timestamp:
+    """An instant, since 1970."""
+
+    nanos: int
+
+    def __post_init__(self) -> None:
+        if not -62135596800 <= self.nanos // SECOND <= 253402300799:
+            raise ValueError("timestamp overflow")
+
+
+@value_class("duration")
+@dataclass(frozen=True, order=True)
+class Duration:
+    """A length of time."""
+
+    nanos: int
+
+    def __post_init__(self) -> None:
+        checked(self.nanos)
+
+
+@value_class("optional_type")
+@dataclass(frozen=True, eq=False)
+class Optional:
+    """A value that may be absent. ``NONE`` is the absent one."""
+
+    value: Any
+
+
+NONE = Optional(None)
+
+
+@value_class("type")
+@dataclass(frozen=True)
+class TypeValue:
+    """What ``type(x)`` returns."""
+
+    name: str
+
+
+_NAMED = ("bool", "int", "uint", "double", "string", "bytes", "list", "map", "type", "optional_type")
+TYPE_VALUES = {
+    **{name: TypeValue(name) for name in (*_NAMED, "net.IP", "net.CIDR")},
+    **{f"google.protobuf.{name.title()}": TypeValue(name) for name in ("timestamp", "duration")},
+    "null_type": TypeValue("null"),
+}
+"""The names by which an expression refers to types."""
+
+
+@value_class("list")
+class KeyedList(list[Any]):
+    """A list whose order does not count: ``x-kubernetes-list-type`` is ``map``, or ``set`` if ``keys`` is empty."""
+
+    def __init__(self, items: Any, keys: tuple[str, ...]) -> None:
+        super().__init__(items)
+        self.keys = keys
+
+    def by_key(self, items: list[Any]) -> dict[Hashable, Any]:
+        """``items`` by what identifies an item of this list."""
+        return {
+            identity([item.get(key) for key in self.keys] if self.keys and isinstance(item, dict) else item): item
+            for item in items
+        }
+
+
+@value_class("map")
+class Computed(dict[str, Any]):
+    """A map that asks ``compute`` for each key that it lacks. ``compute`` raises KeyError if there is no such key."""
+
+    def __init__(self, compute: Callable[[str], Any]) -> None:
+        self._compute = compute
+
+    def __missing__(self, key: str) -> Any:
+        return self._compute(key)
+
+
+def checked(number: int) -> int:
+    """The number, if it has 64 bits."""
+    if not INT_MIN <= number <= INT_MAX:
+        raise ValueError("integer overflow")
+    return number
+
+
+def unsigned(number: int) -> Uint:
+    """The number, if it has 64 bits and no sign."""
+    if not 0 <= number <= UINT_MAX:
+        raise ValueError("unsigned integer overflow")
+    return Uint(number)
+
+
+def equal(one: Any, other: Any) -> bool:
+    """``==``. Numbers of different types can be equal; unlike in Python, booleans are no numbers."""
+    if isinstance(one, list) and isinstance(other, list):
+        if len(one) != len(other):
+            return False
+        if isinstance(one, KeyedList):
+            return equal(one.by_key(one), one.by_key(other))
+        return all(map(equal_item, one, other))
+    if isinstance(one, dict) and isinstance(other, dict):
+        return len(one) == len(other) and all(key in other and equal_item(one[key], other[key]) for key in one)
+    if type(one) is Optional and type(other) is Optional:
+        return one is other if NONE in (one, other) else equal(one.value, other.value)
+    return bool(one == other) and (type(one) is bool) == (type(other) is bool)
+
+
+def equal_item(one: Any, other: Any) -> bool:
+    """``==`` as one of many steps of a function, which has a cost."""
+    spend(1 + len(one) // 1000 if isinstance(one, str | bytes) else 1)
+    return equal(one, other)
+
+
+def identity(value: Any) -> Hashable:
+    """A key for dictionaries that equal values share."""
+    spend(1)
+    if isinstance(value, list):
+        return (frozenset if isinstance(value, KeyedList) else tuple)(map(identity, value))
+    if isinstance(value, dict):
+        return dict, frozenset((key, identity(item)) for key, item in value.items())
+    if type(value) is Optional and value is not NONE:
+        return Optional, identity(value.value)
+    return (bool, value) if type(value) is bool else value
+
+
+def as_json(value: Any) -> Any:
+    """A copy of a value as JSON. Raises Failed."""
+    spend(1 + (len(value) // 10 if isinstance(value, str | bytes) else 0))
+    if isinstance(value, list):
+        return [as_json(item) for item in value]
+    if isinstance(value, dict) and all(isinstance(key, str) for key in value):
+        return {key: as_json(item) for key, item in value.items()}
+    if isinstance(value, bytes):
+        return base64.b64encode(value).decode()
+    if value is None or isinstance(value, str | int) or (isinstance(value, float) and math.isfinite(value)):
+        return int(value) if type(value) is Uint else value
+    raise Failed(f"a value of the type {TYPE_NAMES[type(value)]} is no JSON: convert it with string()")
+
+
+def unescaped(field: str) -> str:
+    """The property that the name of a field stands for: ``max__dash__age`` is ``max-age``, ``__if__`` is ``if``."""
+    return ESCAPED.sub(lambda match: match[2] or SIGNS[match[1]], field)
