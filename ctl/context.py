@@ -21,6 +21,8 @@ DEFAULT_STATE_DIR = "/var/lib/knarr"
 """Both are those of the default cluster in ``ctl.lab.layout``."""
 RUNTIME_VARIABLE = "CONTAINER_RUNTIME_ENDPOINT"
 """crictl's variable. The flag takes precedence."""
+RUNTIME_CHOICES = (RUNTIME_VARIABLE, "IMAGE_SERVICE_ENDPOINT", "CRI_CONFIG_FILE")
+"""All variables with which a user chooses another runtime."""
 KUBECONFIG_VARIABLE = "KNARR_KUBECONFIG"
 """The value ``no`` turns on ``--no-kubeconfig`` for every ``ctl up``. For programs that start clusters of their own."""
 
@@ -211,6 +213,12 @@ class _Warnings:
         if text not in self._told:
             self._told.add(text)
             cli.echo(f"Warning: {text}", err=True)
+
+
+def environment_for(state_dir: os.PathLike[str]) -> dict[str, str]:
+    """The environment for commands about a cluster that a program owns. It lacks the user's choice of a runtime."""
+    kept = {name: value for name, value in os.environ.items() if name not in RUNTIME_CHOICES}
+    return {**kept, "KNARR_STATE_DIR": os.fspath(state_dir), KUBECONFIG_VARIABLE: "no"}
 
 
 def listens(path: str) -> bool:

@@ -9,7 +9,6 @@ from knarr.text import decode_text
 
 if TYPE_CHECKING:
     from http.client import HTTPResponse
-    from ssl import SSLContext
     from urllib.request import Request
 
 SUFFIXES = (".yaml", ".yml", ".json")
@@ -34,9 +33,9 @@ def text_of(name: str, data: bytes) -> str:
         raise CtlError(f"{name}: {err}") from err
 
 
-def open_url(request: "Request | str", timeout_s: float, tls: "SSLContext | None" = None) -> "HTTPResponse":
+def open_url(request: "Request | str", timeout_s: float) -> "HTTPResponse":
     """Like ``urlopen``, which knows no networks in ``NO_PROXY`` and asks a proxy even for this machine."""
-    from urllib.request import HTTPSHandler, ProxyHandler, build_opener
+    from urllib.request import ProxyHandler, build_opener
 
     from knarr.proxies import proxy_of
 
@@ -44,7 +43,7 @@ def open_url(request: "Request | str", timeout_s: float, tls: "SSLContext | None
         def proxy_open(self, req: "Request", proxy: str, type: str) -> Any:
             return super().proxy_open(req, proxy, type) if proxy_of(req.full_url, os.environ) else None
 
-    answer: HTTPResponse = build_opener(Proxies(), HTTPSHandler(context=tls)).open(request, timeout=timeout_s)
+    answer: HTTPResponse = build_opener(Proxies()).open(request, timeout=timeout_s)
     return answer
 
 

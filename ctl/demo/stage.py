@@ -1,6 +1,5 @@
 """Runs commands as a user would type them, shows them with their output, and checks results."""
 
-import os
 import shlex
 import subprocess
 import sys
@@ -11,7 +10,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from ctl import cli
-from ctl.context import KUBECONFIG_VARIABLE
+from ctl.context import environment_for
 from ctl.demo.traces import Marks
 from ctl.lab.layout import Layout
 from ctl.lab.settings import Settings, read_settings
@@ -56,13 +55,7 @@ class Stage:
     @property
     def environment(self) -> Mapping[str, str]:
         """The environment of every command."""
-        return {
-            **os.environ,
-            "KNARR_STATE_DIR": str(self.state_dir),
-            KUBECONFIG_VARIABLE: "no",
-            "PYTHONUNBUFFERED": "1",
-            "COLUMNS": "160",
-        }
+        return {**environment_for(self.state_dir), "PYTHONUNBUFFERED": "1", "COLUMNS": "160"}
 
     def learn_marks(self) -> None:
         """Record names and ids of this cluster before they disappear."""

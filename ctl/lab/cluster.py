@@ -8,7 +8,6 @@ other, killed and paused (``ctl.lab.machines``).
 """
 
 import json
-import os
 import shutil
 import subprocess
 import sys
@@ -16,7 +15,7 @@ import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
-from ctl.context import KUBECONFIG_VARIABLE
+from ctl.context import environment_for
 from ctl.errors import CtlError, explain
 from ctl.lab.layout import Layout
 from ctl.lab.offset import free_offset, give_back
@@ -116,7 +115,7 @@ class Cluster:
             return self._on(machine).run("ctl", *words, stdin=stdin, timeout=timeout_s)
         return subprocess.run(
             [sys.executable, "-P", "-m", "ctl", *words],
-            env={**os.environ, "KNARR_STATE_DIR": str(self.state_dir), KUBECONFIG_VARIABLE: "no"},
+            env=environment_for(self.state_dir),
             input=stdin,
             stdin=subprocess.DEVNULL if stdin is None else None,
             capture_output=True,

@@ -2,7 +2,7 @@
 
 import json
 from urllib.error import URLError
-from urllib.request import urlopen
+from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
 from ctl import cli
 from ctl.context import Context
@@ -39,7 +39,8 @@ def metrics(context: Context, component: str, prometheus: bool, grafana: bool) -
         tls = (store_tls(layout) if each.job == "store" else layout.admin_tls()).client_context(("http/1.1",))
         cli.echo(f"# {each.component}: {each.url}")
         try:
-            with urlopen(each.url, timeout=TIMEOUT_S, context=tls if each.secure else None) as answer:
+            direct = build_opener(ProxyHandler({}), HTTPSHandler(context=tls))  # a proxy cannot reach this machine
+            with direct.open(each.url, timeout=TIMEOUT_S) as answer:
                 cli.echo(answer.read().decode())
         except (URLError, TimeoutError) as err:
             cli.echo(f"{each.component} does not answer: {err}", err=True)

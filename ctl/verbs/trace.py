@@ -70,14 +70,16 @@ def took(seconds: float) -> str:
 def _send(endpoint: str, found: pb.TraceResponse) -> None:
     """Post the trace to a collector. Raises CtlError."""
     from urllib.error import URLError
-    from urllib.request import Request, urlopen
+    from urllib.request import Request
+
+    from ctl.reading import open_url
 
     if not endpoint.startswith(("http://", "https://")):
         raise CtlError(f"${ENDPOINT} is {endpoint!r}, and no URL such as http://localhost:4318")
     url = f"{endpoint.rstrip('/')}{PATH}"
     body = json.dumps(request_of(found)).encode()
     try:
-        with urlopen(Request(url, body, {"Content-Type": "application/json"}), timeout=POST_S):
+        with open_url(Request(url, body, {"Content-Type": "application/json"}), POST_S):
             cli.echo(f"sent to {url} as trace {found.trace_id}", err=True)
     except (URLError, OSError) as err:
         raise CtlError(f"the collector of ${ENDPOINT} does not take the trace: {getattr(err, 'reason', err)}") from err

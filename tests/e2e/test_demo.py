@@ -11,6 +11,11 @@ from pathlib import Path
 import pytest
 
 pytestmark = [pytest.mark.root, pytest.mark.serial, pytest.mark.timeout(400)]
+USERS = {
+    "CONTAINER_RUNTIME_ENDPOINT": "unix:///nonexistent",
+    **dict.fromkeys(("http_proxy", "https_proxy"), "127.0.0.1:1"),
+}
+"""Settings of a user that must not reach the demo's cluster."""
 
 
 @pytest.fixture
@@ -25,6 +30,7 @@ def state_dir() -> Iterator[Path]:
 def test_the_demo_succeeds_and_leaves_nothing(state_dir: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "ctl", "--state-dir", str(state_dir), "demo"],
+        env={**os.environ, **USERS},
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

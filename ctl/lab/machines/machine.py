@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cri_runtime.linux.namespace import setns
+from ctl.context import RUNTIME_CHOICES
 from ctl.lab import sweep
 from ctl.lab.errors import LabError
 from ctl.lab.layout import Layout
@@ -79,7 +80,7 @@ class Machine:
 
     def environment(self) -> Mapping[str, str]:
         """The environment for commands there: ``ctl`` and ``kubectl`` use that machine's cluster."""
-        ours = {key: value for key, value in os.environ.items() if not key.startswith("SUDO_")}
+        ours = {key: value for key, value in os.environ.items() if not key.startswith(("SUDO_", *RUNTIME_CHOICES))}
         own = {"KNARR_STATE_DIR": str(self.state_dir), "KUBECONFIG": str(self.directory / "kubeconfig")}
         return {**ours, "PATH": f"{Path(sys.executable).parent}:{os.environ.get('PATH', os.defpath)}", **own}
 

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 import preloaded
 import pytest
 
-from ctl.context import KUBECONFIG_VARIABLE
+from ctl.context import environment_for
 from ctl.lab import cluster as lab
 from knarr.ours import NAMES
 
@@ -44,8 +44,7 @@ class Cluster(lab.Cluster):
         """See ``ctl.lab.cluster``."""
         if not self.preloads:
             return super().run(*words, stdin=stdin, timeout_s=timeout_s)
-        environment = {**os.environ, "KNARR_STATE_DIR": str(self.state_dir), KUBECONFIG_VARIABLE: "no"}
-        return preloaded.run(["ctl", *words], stdin, environment, timeout=timeout_s)
+        return preloaded.run(["ctl", *words], stdin, environment_for(self.state_dir), timeout=timeout_s)
 
     def pid(self, component: str) -> int:
         """Who runs as ``component``."""

@@ -38,7 +38,7 @@ def test_directories_in_directories_are_read_when_asked_for(tree: Path, recursiv
 
 
 def test_a_manifest_may_be_at_a_url(server: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("no_proxy", "127.0.0.1")
+    monkeypatch.setenv("http_proxy", "127.0.0.1:1")  # it is not asked for this machine
     [obj] = read_objects([f"{server}/a.yaml"])
     assert obj.metadata.name == "a.yaml"
     with pytest.raises(CtlError, match=f'unable to read URL "{server}/none", server reported 404 .*status code=404'):
@@ -67,6 +67,6 @@ def test_a_kustomization_is_no_manifest(tmp_path: Path, capsys: pytest.CaptureFi
 
 
 def test_a_server_that_does_not_answer_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("no_proxy", "127.0.0.1")
+    monkeypatch.setenv("http_proxy", "127.0.0.1:1")  # it is not asked for this machine
     with pytest.raises(CtlError, match=r'^unable to read URL "http://127.0.0.1:1/x": Connection refused$'):
         read_objects(["http://127.0.0.1:1/x"])
