@@ -27,6 +27,7 @@ WORD = re.compile(r"(?<![\w./:-])[A-Za-z]{3,}(?![\w./-])")
 """A word that stands alone: names, numbers, addresses and times differ each time."""
 VARYING = {
     *["Less", "than", "About", "second", "seconds", "minute", "ago"],
+    *["minutes", "hour", "hours", "days", "weeks", "months", "years"],  # the age of this machine's Python
     "ErrImagePull",
     "ImagePullBackOff",
     "ContainerCreating",
