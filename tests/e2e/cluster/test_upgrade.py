@@ -1,4 +1,4 @@
-"""Three control planes of an older version are upgraded one after the other, while objects are written and a service is
+"""Three control planes and a node of an older version are upgraded in turn, while objects are written and a service is
 used. It takes minutes: ``make test-upgrade OLD=COMMIT`` runs it."""
 
 import os
@@ -26,10 +26,11 @@ def old(machine: Machine, *words: str) -> str:
 
 @pytest.fixture(scope="module")
 def machines() -> Iterator[list[Machine]]:
-    with Machines(3) as found:
+    with Machines(4) as found:
         old(found[0], "up")
-        for machine in found[1:]:
+        for machine in found[1:3]:
             old(machine, *old(found[0], "token", "create", "--control-plane").split()[1:])
+        old(found[3], *old(found[0], "token", "create").split()[1:])
         yield found
 
 
@@ -39,8 +40,15 @@ def test_an_upgrade_under_load_fails_no_request(machines: list[Machine]) -> None
     pods = ("get", "pods", "-l", "app=web", "-o", "jsonpath={.items[*].status.containerStatuses[0].containerID}")
     before = old(a, *pods)
     address = old(a, "get", "service", "web", "-o", "jsonpath={.spec.clusterIP}")
-    writers = [(machine, begin_writing(machine, machine.name)) for machine in machines]
+    writers = [(machine, begin_writing(machine, machine.name)) for machine in machines[:3]]
     visitors = [(machine, begin_visits(machine, address)) for machine in machines]
+    old(a, "config", "add-user", "ann")
+    old(a, "create", "rolebinding", "ann", "--clusterrole=view", "--user=ann")
+    kubeconfig = a.state_dir / "kubeconfig.before"
+    kubeconfig.write_text(
+        a.run("kubectl", f"--kubeconfig={a.state_dir}/kubeconfig", "config", "view", "--flatten").stdout
+    )
+    assert "saved the cluster" in a.ctl("backup", "create")  # by the new version, from the old store
     first = a.start("ctl", "upgrade")
     wait_for(lambda: "knarr-upgrade" in machines[1].ctl("get", "leases", "-n", "kube-system", "-o", "name"), 120)
     assert "not to be upgraded now: a is" in machines[1].refused("upgrade")
@@ -61,3 +69,9 @@ def test_an_upgrade_under_load_fails_no_request(machines: list[Machine]) -> None
     assert "different versions" not in shown, shown
     assert "nothing to do" in a.ctl("upgrade")
     assert a.ctl(*pods) == before  # not one container has restarted
+    assert "web" in a.ctl("--context", "ann", "get", "pods")
+    assert a.run("kubectl", f"--kubeconfig={kubeconfig}", "get", "nodes").stdout.count(" Ready") == 4
+    for machine in machines[:3]:
+        assert machine.ctl("store", "get", "/registry/namespaces/default", "--keys-only")
+    machines[3].ctl("down")
+    assert "node d is Ready" in machines[3].ctl("up")
