@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 from control.api import errors, quantity, times
 from control.apiserver.addresses import Allocator
 from control.apiserver.audit import Auditor, PolicyError, log_file, read_policy
+from control.apiserver.authorization import authorize_path
 from control.apiserver.bootstrap import bootstrap
 from control.apiserver.compaction import INTERVAL_S, Retention, run_compaction
 from control.apiserver.conversion import ConvertingStorage
@@ -29,6 +30,7 @@ from control.apiserver.feed import Feed
 from control.apiserver.flowstatus import run_flow_status
 from control.apiserver.givens import run_givens
 from control.apiserver.handling import SERVICE
+from control.apiserver.identity import user_of_der
 from control.apiserver.issuer import read_issuer
 from control.apiserver.measures import write_objects
 from control.apiserver.namespaces import run_namespace_lifecycle
@@ -38,6 +40,7 @@ from control.apiserver.quotas import run_quota_counting
 from control.apiserver.ranges import run_ranges
 from control.apiserver.registry import Registry
 from control.apiserver.relay import NodeRelay
+from control.apiserver.revoked import admitted
 from control.apiserver.sealing import read_sealer
 from control.apiserver.service import Cluster
 from control.apiserver.storage import UNSEALED
@@ -284,7 +287,7 @@ async def serve_options(options: Options, ready: asyncio.Event | None = None) ->
             write_objects(text, registry.feed)
 
         registry.metrics = partial(page_of, describe)
-        server = measured_server(describe)
+        server = measured_server(describe, partial(_objection_to_metrics, registry.feed))
         gateway, own_name = _gateway(options, registry, relay), f"{socket.gethostname()}/{options.listen}"
         page = Page(options.ui_listen, gateway, registry.store, own_name) if options.ui_listen else None
         add_ClusterServicer_to_server(Cluster(registry, relay, page), server)
@@ -307,6 +310,15 @@ async def serve_options(options: Options, ready: asyncio.Event | None = None) ->
                 if page is not None:
                     await page.aclose()
                 await relay.aclose()
+
+
+def _objection_to_metrics(feed: Feed, certificate: bytes) -> str:
+    """The metrics on the gRPC port need the same right as on the HTTP port."""
+    try:
+        authorize_path(admitted(user_of_der(certificate), feed), "get", "/metrics", feed)
+    except errors.ApiError as err:
+        return err.message
+    return ""
 
 
 @contextlib.asynccontextmanager

@@ -35,8 +35,9 @@ async def page(describe: Describe) -> str:
     return text.render()
 
 
-def measured_server(describe: Describe) -> "SharedServer":
-    """Like ``serving.new_server``, with the page."""
+def measured_server(describe: Describe, objection: Callable[[bytes], str] | None = None) -> "SharedServer":
+    """Like ``serving.new_server``, with the page. ``objection`` says why the holder of a certificate, in DER, may not
+    read it; empty if they may."""
 
     def load() -> "Callable[[], web.Server]":
         from aiohttp import web
@@ -44,6 +45,9 @@ def measured_server(describe: Describe) -> "SharedServer":
         async def answer(request: web.BaseRequest) -> web.Response:
             if request.path != "/metrics":
                 return web.Response(status=404, text="404 page not found: there is /metrics\n")
+            tls = request.get_extra_info("ssl_object")
+            if objection and tls and (why := objection(tls.getpeercert(binary_form=True))):
+                return web.Response(status=403, text=f"{why}\n")
             return web.Response(text=await page(describe), headers=TEXT_FORMAT)
 
         return lambda: web.Server(answer, access_log=None)

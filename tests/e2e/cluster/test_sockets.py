@@ -74,6 +74,11 @@ def test_a_kubelet_answers_no_viewer_and_no_node(cluster: Any, viewer: TLS) -> N
     assert {status(kubelet, viewer, path) for path in ("/pods", "/metrics", "/logs/", "/configz")} == {403}
 
 
+def test_the_metrics_of_the_api_server_need_a_right_on_both_ports(cluster: Any, viewer: TLS) -> None:
+    for place in (address(cluster, "apiserver"), address(cluster, "rest")):
+        assert [status(place, tls, "/metrics") for tls in (cluster.layout.admin_tls(), viewer)] == [200, 403]
+
+
 def test_only_root_opens_the_unix_sockets_and_pushes_images(cluster: Any) -> None:
     for path in (cluster.layout.runtime_socket, cluster.layout.supervisor_socket):
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
