@@ -147,8 +147,8 @@ async def test_a_segment_that_fits_no_connection_does_not_end_one(
 
 def invalid_segment(source: tuple[str, int], target: tuple[str, int]) -> bytes:
     """A segment that the kernel's table of connections rejects, as kernels before 6.1 do with late ones."""
-    fin_without_ack = 1
-    segment = struct.pack("!HHIIBBH", source[1], target[1], 1, 1, 5 << 4, fin_without_ack, 1000)
+    syn_fin_ack = 0x13
+    segment = struct.pack("!HHIIBBH", source[1], target[1], 1, 1, 5 << 4, syn_fin_ack, 1000)
     summed = socket.inet_aton(source[0]) + socket.inet_aton(target[0]) + struct.pack("!HH", 6, 20) + segment
     return segment + struct.pack("!HH", -int.from_bytes(summed) % 0xFFFF, 0)
 

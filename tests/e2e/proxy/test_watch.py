@@ -3,9 +3,11 @@
 import asyncio
 import contextlib
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
+import zlib
 from pathlib import Path
 
 import pytest
@@ -18,6 +20,7 @@ from control.client import Client, errors
 from protos.k8s.core_v1_pb2 import Node, Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from protos.k8s.networking_v1_pb2 import Ingress, IngressClass, NetworkPolicy
+from proxy import arp, neighbours
 
 pytestmark = pytest.mark.root
 
@@ -90,6 +93,15 @@ def web_slice(*addresses):
     for address in addresses:
         slice_.endpoints.add(addresses=[address]).conditions.ready = True
     return slice_
+
+
+async def add_nodes(client, *names):
+    """Ready nodes with the addresses 192.0.2.1, 192.0.2.2 and so on."""
+    for number, name in enumerate(names, 1):
+        node = await client.create(Node(metadata={"name": name}, spec={"podCIDR": f"10.1.{number}.0/24"}))
+        node.status.addresses.add(type="InternalIP", address=f"192.0.2.{number}")
+        node.status.conditions.add(type="Ready", status="True")
+        await client.update_status(node)
 
 
 async def test_follows_the_apiserver_and_serves_on_without_it(ns, pods, start_proxy, apiserver, client, eventually):
@@ -210,10 +222,7 @@ async def test_policies_that_the_kernel_refuses_are_tried_again(ns, start_proxy,
 
 async def test_what_other_software_does_to_the_network_is_repaired(ns, start_proxy, apiserver, client, eventually):
     """The node ``here`` has an address that the machine has lost."""
-    for number, name in enumerate(("here", "there"), 1):
-        node = await client.create(Node(metadata={"name": name}, spec={"podCIDR": f"10.1.{number}.0/24"}))
-        node.status.addresses.add(type="InternalIP", address=f"192.0.2.{number}")
-        await client.update_status(node)
+    await add_nodes(client, "here", "there")
     await client.create(NetworkPolicy(metadata={"name": "deny", "namespace": "default"}, spec={"podSelector": {}}))
     ns.run("sh", "-ec", "ip link add eth0 up type bridge; ip address add 192.0.2.77/24 dev eth0")
     await start_proxy(flags=("--server", apiserver.address, "--node-name=here", "--pods-masqueraded-beyond=10.0.0.0/8"))
@@ -258,10 +267,7 @@ async def test_ingresses_answer_on_the_link_and_on_free_ports_of_the_machine(
 
     await pods("10.244.0.2", page)
     ns.run("sh", "-ec", "ip link add eth0 up type bridge; ip address add 192.0.2.1/24 dev eth0")
-    node = await client.create(Node(metadata={"name": "here"}))
-    node.status.addresses.add(type="InternalIP", address="192.0.2.1")
-    node.status.conditions.add(type="Ready", status="True")
-    await client.update_status(node)
+    await add_nodes(client, "here")
     await client.create(web_service())
     await client.create(web_slice("10.244.0.2"))
     spec = {"type": "LoadBalancer", "ports": [{"name": "http", "port": 80}]}
@@ -285,3 +291,24 @@ async def test_ingresses_answer_on_the_link_and_on_free_ports_of_the_machine(
     await answers("192.0.2.1", "/alias", b"200 OK")
     ns.run("ip", "address", "add", "198.51.100.1/24", "dev", "eth0")
     await answers("198.51.100.1", "/alias", b"200 OK")
+
+
+async def test_pods_of_a_silent_machine_are_no_backends(ns, start_proxy, apiserver, client, eventually):
+    await add_nodes(client, "here", "there")
+    await client.create(web_service())
+    pods = web_slice("10.1.1.2", "10.1.2.2")
+    pods.endpoints[0].nodeName, pods.endpoints[1].nodeName = "here", "there"
+    await client.create(pods)
+    ns.run("sh", "-ec", "ip link add eth0 up type veth peer name far; ip link set far up")
+    ns.run("ip", "address", "add", "192.0.2.1/24", "dev", "eth0")
+    proxy = await start_proxy(flags=("--server", apiserver.address, "--node-name=here", "--load-balancer-cidr="))
+
+    async def has_backends(count, says=None):
+        if says is not None:
+            with ns.call(socket.socket, socket.AF_PACKET, socket.SOCK_DGRAM) as link:
+                message = neighbours.encode(zlib.crc32(b"10.96.0.0/16"), "192.0.2.2", says)
+                ns.call(link.sendto, message, ("far", neighbours.ETHERTYPE, 0, 0, arp.EVERYBODY))
+        return [len(each.backends) for each in await proxy.listeners() if each.service == "web"] == [count]
+
+    await eventually(lambda: has_backends(1, says=[]))  # the other machine hears nobody
+    await eventually(lambda: has_backends(2, says=["192.0.2.1"]))
