@@ -15,7 +15,6 @@ from typing import Any
 import grpc
 
 from control.api.resources import amounts
-from control.api.validation.amounts import is_extended
 from control.kubelet.env import ConfigError
 from control.kubelet.plan import is_sidecar
 from control.kubelet.records import read_record, write_record
@@ -165,6 +164,8 @@ class DevicePlugins(RegistrationServicer):
 
 def refusal(request: pb.RegisterRequest) -> str:
     """Why a plugin cannot register, or "". Pure."""
+    from control.api.validation.amounts import is_extended  # here: most nodes have no plugin, and validation is large
+
     if request.version != VERSION:
         return f'the plugin speaks version "{request.version}", and this kubelet speaks {VERSION}'
     if not is_extended(request.resource_name):

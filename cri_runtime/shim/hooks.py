@@ -74,8 +74,8 @@ def _become(hook: "Hook", streams: tuple, enter: "Callable[[], None] | None") ->
         os.umask(0o022)
         for number in signal.valid_signals() & set(IGNORED):
             signal.signal(number, signal.SIG_DFL)
-        for number, fd in enumerate(streams):
-            os.dup2(fd, number)
+        for target, fd in enumerate(streams):
+            os.dup2(fd, target)
         if enter is not None:
             enter()
         os.closerange(3, 2**31 - 1)
