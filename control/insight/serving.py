@@ -10,7 +10,7 @@ from typing import Any
 
 from control.api import meta
 from control.api.events import REFUSED
-from control.api.ingress import CLASS, is_served
+from control.api.ingress import CLASS, certificate_faults, is_served
 from control.api.selectors import from_labels, from_message
 from control.controllers.serving import ports_of, serves, target_port
 from control.insight import remedies, running
@@ -114,6 +114,8 @@ def why_service(service: core.Service, world: World) -> pb.WhyResponse:
     text = f"{name} sends requests to {count(len(ready), 'pod')}."
     if service.spec.type == "LoadBalancer" and not service.status.loadBalancer.ingress:
         text = f"{name} works inside the cluster, but has no external address yet."
+        if other := service.spec.loadBalancerClass:
+            return answer(service, text, [because(f"The controller of the class {other} has to give it one.")])
         why = "All addresses of the load balancer range are taken, or the controllers do not run."
         return answer(service, text, [because(why), *reasons[:10]], [("ctl status", "see whether the controllers run")])
     return answer(service, text, reasons[:10], is_problem=False)
@@ -276,6 +278,13 @@ def why_ingress(ingress: Ingress, world: World) -> pb.WhyResponse:
         below = why_service(service := services[backend.name], world)
         reasons.append(because(f"{route}: {below.summary}", about=service))
         cause = cause or (service if below.is_problem else None)
+    for secret, fault in certificate_faults(ingress, lambda key: world.get("secrets", key)):
+        if "secrets" not in world.hidden:
+            create = f"ctl create secret tls {quote(secret)}{within(ingress)} --cert=tls.crt --key=tls.key"
+            text = f"{name} has no certificate: its secret {secret} {fault}."
+            is_absent = world.lacks("secrets", f"{ingress.metadata.namespace}/{secret}")
+            replace = "" if is_absent else " --dry-run=client -o yaml | ctl replace --force -f -"
+            return answer(ingress, text, reasons, [(create + replace, "store the certificate and its key")])
     text = f"{name} does not reach all its pods." if cause else f"{name} sends requests to its services."
     return answer(ingress, text, reasons, is_problem=cause is not None, cause=cause)
 

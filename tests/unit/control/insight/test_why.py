@@ -350,3 +350,21 @@ def test_the_overview_has_a_workload_for_its_pods_with_their_last_line(
         ("Service", "web-1", "no database"),
     ]
     assert found.reasons[0].text == "You may not list ingresses, so they are left out."
+
+
+def test_an_ingress_without_its_certificate_names_the_secret(make_world: MakeWorld) -> None:
+    text = """
+apiVersion: networking.k8s.io/v1
+kind: IngressClass
+metadata: {name: knarr}
+spec: {controller: knarr.dev/ingress}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: shop}
+spec: {ingressClassName: knarr, tls: [{hosts: [shop.test], secretName: shop-tls}]}
+"""
+    found = explain(make_world(text), "ingresses", "default/shop")
+    assert found.is_problem and found.summary.endswith("its secret shop-tls does not exist.")
+    assert found.next[0].command.startswith("ctl create secret tls shop-tls")
+    assert not explain(make_world(text, hidden=("secrets",)), "ingresses", "default/shop").is_problem
