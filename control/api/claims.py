@@ -77,6 +77,11 @@ def is_provisioned_elsewhere(storage_class: StorageClass | None) -> bool:
     return storage_class is not None and storage_class.provisioner not in ("", NO_PROVISIONER, NODE_DISK)
 
 
+def keys_used_by(pod: core.Pod) -> list[str]:
+    """The claims of a pod as ``namespace/name``."""
+    return [f"{pod.metadata.namespace}/{name}" for name in used_by(pod)]
+
+
 def belongs_to(volume: core.PersistentVolume, claim: core.PersistentVolumeClaim) -> bool:
     """Whether the volume is bound to the claim, or reserved for one of its name."""
     reference = volume.spec.claimRef

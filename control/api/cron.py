@@ -26,6 +26,8 @@ NAMED = {
 }
 EVERY = "@every "
 """Begins a schedule that is a duration, such as ``@every 90m``."""
+STAR = re.compile(r"[*?](/\+?0*1)?")
+"""A term of the days or weekdays that lets the other field decide alone. A step above 1 is no such term."""
 NEVER: frozenset[int] = frozenset()
 HORIZON_S = 5 * 366 * 86400
 """How far ahead to search for the next start. Some dates, such as 30 February, never come."""
@@ -130,7 +132,7 @@ def parse(text: str, zone: str = "") -> Schedule:
     terms = NAMED.get(text, text).split()
     if len(terms) != len(FIELDS):
         raise CronError(f"expected exactly {len(FIELDS)} fields, found {len(terms)}: [{' '.join(terms)}]")
-    starred = any(term in ("*", "?") for field in (terms[2], terms[4]) for term in field.split(","))
+    starred = any(STAR.fullmatch(term) for field in (terms[2], terms[4]) for term in field.split(","))
     minutes, hours, days, months, weekdays = map(_numbers, FIELDS, terms)
     return Schedule(minutes, hours, days, months, weekdays, not starred, zone_of(zone) if zone else None)
 

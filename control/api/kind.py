@@ -67,7 +67,7 @@ class Kind:
         on_status: ``(new, old, now)`` does so for a write of the status.
         completion: ``async (registry, obj)`` sets what a new object takes from objects of other kinds, and returns
             what it relied on, a ``Basis``. For an ANSWERED kind it answers the object.
-        settlement: ``(registry, new, old)`` sets what depends on other objects of the kind, such as a free address.
+        settlement: ``async (registry, new, old)`` sets what depends on other objects of the kind, such as an address.
             They do not change until ``new`` is stored. ``old`` is None for a new object, ``new`` for a deleted one.
             Returns the companions: objects to write or delete in the same transaction.
         contested: ``(obj)`` returns the part that the settlement decides on. The settlement is not called while that

@@ -27,12 +27,29 @@ def concerns(quota: core.ResourceQuota, kind: Kind) -> bool:
     return kind.native in MEASURED or kind.plural in quota.spec.hard or f"count/{kind.resource}" in quota.spec.hard
 
 
-def used(quota: core.ResourceQuota, objects: Iterable[Any], kinds: Kinds = KNOWN) -> Amounts:
-    """How much of the quota ``objects`` use. Pass all objects in the namespace."""
+Scopes = tuple[str, frozenset[tuple[str, str]]]
+"""The name of a built-in kind that has scopes, and the scopes that an object is in, with their values."""
+Usage = Iterable[tuple[tuple[Scopes, str], int]]
+"""Amounts by the scopes of the objects that use them, and by the entry of a quota."""
+
+
+def usage_of(obj: Any) -> Usage:
+    """What an object of a MEASURED kind uses of any quota."""
+    scopes = _scopes(obj)
+    return [((scopes, name), value) for name, value in _taken(obj, KNOWN)]
+
+
+def usage_by_count(kind: Kind, count: int) -> Usage:
+    """What objects of any other kind use."""
+    return [((("", frozenset()), name), count) for name in _counts(kind)]
+
+
+def used(quota: core.ResourceQuota, usage: Usage) -> Amounts:
+    """How much of the quota is used. Pass the usage of all objects in the namespace."""
     total: Counter[str] = Counter(dict.fromkeys(quota.spec.hard, 0))
-    for obj in objects:
-        if _in_scope(quota, obj):
-            total.update({name: value for name, value in _taken(obj, kinds) if name in total})
+    for (scopes, name), value in usage:
+        if name in total and _covers(quota, scopes):
+            total[name] += value
     return total
 
 
@@ -44,19 +61,17 @@ def status_of(quota: core.ResourceQuota, taken: Amounts) -> core.ResourceQuotaSt
     return status
 
 
-def refusal(
-    quota: core.ResourceQuota, obj: Any, others: Iterable[Any], kinds: Kinds = KNOWN, old: Any | None = None
-) -> str:
-    """Why ``obj`` may not be created beside ``others``, or replace ``old``, which is one of them; "" if it may."""
-    if not _in_scope(quota, obj):
+def refusal(quota: core.ResourceQuota, obj: Any, others: Usage, kinds: Kinds = KNOWN, old: Any | None = None) -> str:
+    """Why ``obj`` may not be created beside ``others``, or replace ``old``, which is part of them; "" if it may."""
+    if not _covers(quota, _scopes(obj)):
         return ""
     if old is None and (missing := _unstated(quota, obj)):
         return f"failed quota: {quota.metadata.name}: must specify {'; '.join(missing)}"
     hard = {name: amount(_unit(name), value.string) for name, value in quota.spec.hard.items()}
-    before = dict(_taken(old, kinds)) if old is not None and _in_scope(quota, old) else {}
+    before = dict(_taken(old, kinds)) if old is not None and _covers(quota, _scopes(old)) else {}
     growth = {name: value - before.get(name, 0) for name, value in _taken(obj, kinds)}
     asked = {name: value for name, value in growth.items() if name in hard and value > 0}
-    taken = used(quota, others, kinds)
+    taken = used(quota, others)
     over = sorted(name for name in asked if taken[name] + asked[name] > hard[name])
     if not over:
         return ""
@@ -74,13 +89,9 @@ def _unit(name: str) -> str:
 
 def _taken(obj: Any, kinds: Kinds) -> Iterator[tuple[str, int]]:
     """(entry, amount) for each quota entry that ``obj`` uses. No entry comes twice."""
-    kind = kinds.by_message(obj)
-    yield f"count/{kind.resource}", 1
+    yield from ((name, 1) for name in _counts(kinds.by_message(obj)))
     if isinstance(obj, core.Pod):
         yield from _taken_by_pod(obj)
-        return
-    if not kind.group:
-        yield kind.plural, 1
     if isinstance(obj, core.Service):
         yield "services.loadbalancers", int(obj.spec.type == "LoadBalancer")
         if obj.spec.type in ("NodePort", "LoadBalancer"):
@@ -90,6 +101,11 @@ def _taken(obj: Any, kinds: Kinds) -> Iterator[tuple[str, int]]:
         of_class = f"{obj.spec.storageClassName}.storageclass.storage.k8s.io/"
         yield from (("requests.storage", size), (f"{of_class}requests.storage", size))
         yield f"{of_class}persistentvolumeclaims", 1
+
+
+def _counts(kind: Kind) -> list[str]:
+    """The entries that count every object of a kind. The entry ``pods`` leaves out those that have finished."""
+    return [f"count/{kind.resource}", *([] if kind.group or kind.native == "Pod" else [kind.plural])]
 
 
 def _taken_by_pod(pod: core.Pod) -> Iterator[tuple[str, int]]:
@@ -115,31 +131,34 @@ def _unstated(quota: core.ResourceQuota, obj: Any) -> list[str]:
     return found
 
 
-def _in_scope(quota: core.ResourceQuota, obj: Any) -> bool:
-    """Whether the quota's scopes include ``obj``. Each selects pods or claims, and excludes all other objects."""
+def _covers(quota: core.ResourceQuota, scopes: Scopes) -> bool:
+    """Whether the quota's scopes include an object's. Each selects pods or claims, and excludes all others."""
     conditions = [
         *(Requirement(scope, "Exists") for scope in quota.spec.scopes),
         *(Requirement(e.scopeName, e.operator, frozenset(e.values)) for e in quota.spec.scopeSelector.matchExpressions),
     ]
     return all(
-        isinstance(obj, core.PersistentVolumeClaim if condition.key == CLAIM_SCOPE else core.Pod)
-        and condition.matches(_scopes(obj))
+        scopes[0] == ("PersistentVolumeClaim" if condition.key == CLAIM_SCOPE else "Pod")
+        and condition.matches(dict(scopes[1]))
         for condition in conditions
     )
 
 
-def _scopes(obj: core.Pod | core.PersistentVolumeClaim) -> dict[str, str]:
+def _scopes(obj: Any) -> Scopes:
     """The scopes that the object is in. Those of classes have a value: the name of the class."""
-    spec: Any = obj.spec
     if isinstance(obj, core.PersistentVolumeClaim):
-        return {CLAIM_SCOPE: spec.volumeAttributesClassName} if spec.volumeAttributesClassName else {}
+        name = obj.spec.volumeAttributesClassName
+        return "PersistentVolumeClaim", frozenset([(CLAIM_SCOPE, name)] if name else [])
+    if not isinstance(obj, core.Pod):
+        return "", frozenset()
+    spec = obj.spec
     found = {"Terminating" if spec.HasField("activeDeadlineSeconds") else "NotTerminating": ""}
     found["BestEffort" if qos_class(obj) == "BestEffort" else "NotBestEffort"] = ""
     if spec.priorityClassName:
         found["PriorityClass"] = spec.priorityClassName
     if any(term.namespaces or term.HasField("namespaceSelector") for term in _affinity_terms(spec.affinity)):
         found["CrossNamespacePodAffinity"] = ""
-    return found
+    return "Pod", frozenset(found.items())
 
 
 def _affinity_terms(affinity: core.Affinity) -> Iterator[core.PodAffinityTerm]:

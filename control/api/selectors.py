@@ -112,12 +112,14 @@ def selector_of(obj: Any) -> str | None:
     return str(from_message(selector)) if hasattr(selector, "matchLabels") else None
 
 
-def covers(budget: PodDisruptionBudget, labels: Mapping[str, str]) -> bool:
-    """Whether a disruption budget covers pods with these labels.
+def budget_selector(budget: PodDisruptionBudget) -> Selector:
+    """A disruption budget without a selector covers no pod; one with an empty selector all pods of its namespace."""
+    return from_message(budget.spec.selector) if budget.spec.HasField("selector") else NOTHING
 
-    A budget without a selector covers no pod; one with an empty selector covers all pods of its namespace.
-    """
-    return budget.spec.HasField("selector") and from_message(budget.spec.selector).matches(labels)
+
+def covers(budget: PodDisruptionBudget, labels: Mapping[str, str]) -> bool:
+    """Whether a disruption budget covers pods with these labels."""
+    return budget_selector(budget).matches(labels)
 
 
 def _checked(requirement: Requirement, op: str) -> Requirement:
@@ -180,6 +182,7 @@ __all__ = [
     "Requirement",
     "Selector",
     "SelectorError",
+    "budget_selector",
     "covers",
     "from_labels",
     "from_message",

@@ -12,6 +12,7 @@ BINARY = "in, notin, =, ==, !=, gt, lt"
 FIELD_PART = re.compile(r"(?:[^\\,]|\\.|\\$)+", re.DOTALL)
 """What is between two commas; a backslash before a comma makes it a part of the value."""
 FIELD_TERM = re.compile(r"(.*?)(!=|==|=)(.*)", re.DOTALL)
+FIELDS_LENGTH_MAX = 8192
 
 LabelTerm = tuple[str, str, frozenset[str]]
 """(key, operator, values); the operators are those of LabelSelector, and Gt and Lt."""
@@ -99,6 +100,8 @@ def _values(tokens: list[str], at: int) -> tuple[set[str], int]:
 
 def field_terms(text: str) -> list[tuple[str, bool, str]]:
     """The terms of a field selector as (field, equal, value). Raises SelectorError."""
+    if len(text) > FIELDS_LENGTH_MAX:
+        raise SelectorError(f"invalid selector: a field selector may have {FIELDS_LENGTH_MAX} characters")
     terms = []
     for part in filter(str.strip, FIELD_PART.findall(text)):
         found = FIELD_TERM.fullmatch(part)

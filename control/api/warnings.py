@@ -32,9 +32,17 @@ def deprecations(kind: Kind) -> list[str]:
 
 def warnings_of(kind: Kind, new: Any, old: Any | None = None) -> list[str]:
     """The warnings for ``new``. ``old`` is the object that it replaces, or None if it is created."""
+    found = [*_bare_finalizers(new, old)] if kind.custom else []
     if old is not None and old.metadata.generation == new.metadata.generation != 0:
-        return []
-    return [*load(kind.warnings)(new, old is None)]
+        return found
+    return [*found, *load(kind.warnings)(new, old is None)]
+
+
+def _bare_finalizers(new: Any, old: Any | None) -> Iterator[str]:
+    known = {"orphan", "foregroundDeletion", "kubernetes", *(old.metadata.finalizers if old is not None else ())}
+    for name in sorted(name for name in {*new.metadata.finalizers} - known if "/" not in name):
+        advice = "prefer a domain-qualified finalizer name to avoid accidental conflicts with other finalizer writers"
+        yield f'metadata.finalizers: "{name}": {advice}'
 
 
 def _label(name: str, why: str) -> Iterator[str]:

@@ -5,16 +5,18 @@ Automatic choices start at a random place, so that a deleted service's address i
 
 import ipaddress
 import random
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Container, Iterator, Sequence
 
 from control.api.errors import Cause, InternalError
 from control.api.validation.service import HEADLESS, NODE_PORTS, wants_health_port
-from protos.k8s.core_v1_pb2 import Service
+from protos.k8s.core_v1_pb2 import Service, ServiceSpec
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 NODE_PORT_RANGE = range(30000, 32768)
+FAMILIES = {"IPv4": 4, "IPv6": 6}
+FAMILY_FIELDS = ("ipFamilyPolicy", "ipFamilies", "clusterIPs")
+NO_DUAL_STACK = "this cluster is not configured for dual-stack services"
 MANAGER, OURS = "ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io"
 """The label of the IPAddress objects that stand for the addresses of services."""
 
@@ -27,27 +29,27 @@ class NotAvailable(Exception):
         self.cause = cause
 
 
-@dataclass
-class Taken:
-    """Addresses and (protocol, port) pairs in use by other services."""
+Claim = str | tuple[str, int]
+"""A cluster IP, or the protocol and number of a node port."""
 
-    ips: set[str] = field(default_factory=set)
-    node_ports: set[tuple[str, int]] = field(default_factory=set)
 
-    @classmethod
-    def by(cls, services: Iterable[Service]) -> "Taken":
-        """The addresses and ports of ``services``."""
-        taken = cls()
-        for service in services:
-            taken.add(service)
-        return taken
+def claims_of(service: Service | None) -> set[Claim]:
+    """The addresses and ports of a service."""
+    if service is None:
+        return set()
+    spec = service.spec
+    ports = [*((port.protocol, port.nodePort) for port in spec.ports), ("TCP", spec.healthCheckNodePort)]
+    return {*({spec.clusterIP, *spec.clusterIPs} - {"", HEADLESS}), *(port for port in ports if port[1])}
 
-    def add(self, service: Service) -> None:
-        """Add the addresses and ports of one service."""
-        self.ips.update(ip for ip in (service.spec.clusterIP, *service.spec.clusterIPs) if ip not in ("", HEADLESS))
-        self.node_ports.update((port.protocol, port.nodePort) for port in service.spec.ports if port.nodePort)
-        if service.spec.healthCheckNodePort:
-            self.node_ports.add(("TCP", service.spec.healthCheckNodePort))
+
+class _Taken:
+    """What a service cannot get: ``others`` has it, or the service has got it a moment ago. ``own`` it had before."""
+
+    def __init__(self, others: Container[Claim], own: set[Claim]) -> None:
+        self._others, self.own, self.given = others, own, set[Claim]()
+
+    def __contains__(self, claim: Claim) -> bool:
+        return claim in self.given or claim in self._others
 
 
 class Allocator:
@@ -68,11 +70,11 @@ class Allocator:
         """The first address, which belongs to the ``kubernetes`` service."""
         return str(self.network[1])
 
-    def allocate(self, service: Service, taken: Taken, old: Service | None = None) -> None:
+    def allocate(self, service: Service, others: Container[Claim], old: Service | None = None) -> None:
         """Fill in the cluster IP and node ports that ``service`` needs. Raises NotAvailable, InternalError when full.
 
-        ``old`` is the service before an update. It keeps its addresses and ports unless the new version asks for
-        others.
+        ``others`` has the addresses and ports in use. ``old`` is the service before an update: it keeps its own unless
+        the new version asks for different ones.
         """
         if old is not None:
             _inherit(service, old)
@@ -80,15 +82,12 @@ class Allocator:
             if service.spec.clusterIP and not service.spec.clusterIPs:
                 service.spec.clusterIPs.append(service.spec.clusterIP)
             return  # validation refuses any address
-        elif service.spec.ipFamilyPolicy == "RequireDualStack":
-            told = "this cluster is not configured for dual-stack services"
-            raise _refused("spec.ipFamilyPolicy", service.spec.ipFamilyPolicy, told)
-        own = Taken.by([old]) if old is not None else Taken()
-        self._allocate_ip(service, taken, own)
-        self._allocate_node_ports(service, taken, own)
-        self._allocate_health_port(service, taken, own)
+        taken = _Taken(others, claims_of(old))
+        self._allocate_ip(service, taken, old.spec if old is not None else ServiceSpec())
+        self._allocate_node_ports(service, taken)
+        self._allocate_health_port(service, taken)
 
-    def _allocate_ip(self, service: Service, taken: Taken, own: Taken) -> None:
+    def _allocate_ip(self, service: Service, taken: _Taken, before: ServiceSpec) -> None:
         spec = service.spec
         if spec.type == "ExternalName":
             for name in ("clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"):
@@ -96,17 +95,41 @@ class Allocator:
             return
         if not spec.clusterIP and spec.clusterIPs:
             spec.clusterIP = spec.clusterIPs[0]
+        is_free_form = spec.clusterIP == HEADLESS and not spec.selector  # its endpoints are the user's, of any family
+        usual = "RequireDualStack" if is_free_form else "SingleStack"
+        is_inherited = is_free_form or before.ipFamilyPolicy != "RequireDualStack"
+        spec.ipFamilyPolicy = spec.ipFamilyPolicy or (is_inherited and before.ipFamilyPolicy) or usual
+        if not is_free_form and any(getattr(spec, name) != getattr(before, name) for name in FAMILY_FIELDS):
+            self._check_families(spec)
+        if not spec.ipFamilies:
+            spec.ipFamilies.append(f"IPv{_version(spec.clusterIP, self.network.version)}")
+        if is_free_form and spec.ipFamilyPolicy != "SingleStack" and len(spec.ipFamilies) == 1:
+            spec.ipFamilies.append("IPv6" if spec.ipFamilies[0] == "IPv4" else "IPv4")
         if not spec.clusterIP:
-            spec.clusterIP = self._free_ip(taken)
-        elif spec.clusterIP != HEADLESS and spec.clusterIP not in own.ips:
+            spec.clusterIP = self._free_ip(taken, FAMILIES.get(spec.ipFamilies[0], self.network.version))
+        elif spec.clusterIP != HEADLESS and spec.clusterIP not in taken.own:
             self._check_ip(spec.clusterIP, taken)
         if not spec.clusterIPs:
             spec.clusterIPs.append(spec.clusterIP)
-        if not spec.ipFamilies:
-            spec.ipFamilies.append(f"IPv{_version(spec.clusterIP, self.network.version)}")
-        spec.ipFamilyPolicy = spec.ipFamilyPolicy or "SingleStack"
 
-    def _check_ip(self, text: str, taken: Taken) -> None:
+    def _check_families(self, spec: ServiceSpec) -> None:
+        """A service has addresses of one family, of which the cluster has a range. Validation checks their form."""
+        if spec.ipFamilyPolicy == "RequireDualStack":
+            raise _refused("spec.ipFamilyPolicy", spec.ipFamilyPolicy, NO_DUAL_STACK)
+        for what, values in (("IP families", spec.ipFamilies), ("cluster IPs", spec.clusterIPs)):
+            if spec.ipFamilyPolicy == "SingleStack" and len({*values}) == 2:
+                told = f"must be 'RequireDualStack' or 'PreferDualStack' when multiple {what} are specified"
+                raise _refused("spec.ipFamilyPolicy", spec.ipFamilyPolicy, told)
+        versions = {network.version for network in (self.network, *self.more)}
+        for index, family in enumerate(spec.ipFamilies):
+            is_given = index == 0 and spec.clusterIP not in ("", HEADLESS)
+            if family in FAMILIES and FAMILIES[family] not in versions and not is_given:
+                raise _refused(f"spec.ipFamilies[{index}]", family, "not configured on this cluster")
+        for name, values in (("ipFamilies", spec.ipFamilies), ("clusterIPs", spec.clusterIPs)):
+            if len({*values}) == 2 and HEADLESS not in values:
+                raise _refused(f"spec.{name}[1]", values[1], NO_DUAL_STACK)
+
+    def _check_ip(self, text: str, taken: _Taken) -> None:
         try:
             ip = ipaddress.ip_address(text)
         except ValueError:
@@ -115,54 +138,54 @@ class Allocator:
         if not any(ip in network for network in ranges):
             named = f"range {self.network}" if len(ranges) == 1 else f"ranges {', '.join(map(str, ranges))}"
             raise _refused("spec.clusterIP", text, f"the provided IP is not in the service {named}")
-        if text in taken.ips:
+        if text in taken:
             raise _refused("spec.clusterIP", text, "provided IP is already allocated")
 
-    def _free_ip(self, taken: Taken) -> str:
-        for network in (self.network, *(each for each in self.more if each.version == self.network.version)):
+    def _free_ip(self, taken: _Taken, version: int) -> str:
+        for network in (each for each in (self.network, *self.more) if each.version == version):
             for offset in _around(self._choose(_size(network)), _size(network)):
                 ip = str(network[1 + offset])
-                if ip not in taken.ips and ip != self.first:
+                if ip not in taken and ip != self.first:
                     return ip
         raise InternalError(
             f"the service range {self.network} is full: delete services, or create a ServiceCIDR with more addresses"
         )
 
-    def _allocate_node_ports(self, service: Service, taken: Taken, own: Taken) -> None:
+    def _allocate_node_ports(self, service: Service, taken: _Taken) -> None:
         wanted = _wants_node_ports(service)
         for index, port in enumerate(service.spec.ports):
             claim = (port.protocol, port.nodePort)
             if port.nodePort and service.spec.type not in NODE_PORTS:
                 continue  # validation refuses it
-            if port.nodePort and claim not in own.node_ports:
+            if port.nodePort and claim not in taken.own:
                 self._check_node_port(f"spec.ports[{index}].nodePort", claim, taken)
             elif not port.nodePort and wanted:
-                port.nodePort = self._free_node_port(port.protocol, taken, own)
+                port.nodePort = self._free_node_port(port.protocol, taken)
             if port.nodePort:
-                taken.node_ports.add((port.protocol, port.nodePort))
+                taken.given.add((port.protocol, port.nodePort))
 
-    def _check_node_port(self, path: str, claim: tuple[str, int], taken: Taken) -> None:
+    def _check_node_port(self, path: str, claim: tuple[str, int], taken: _Taken) -> None:
         if claim[1] not in NODE_PORT_RANGE:
             first, last = NODE_PORT_RANGE[0], NODE_PORT_RANGE[-1]
             raise _refused(path, claim[1], f"provided port is not in the valid range. The range is {first}-{last}")
-        if claim in taken.node_ports:
+        if claim in taken:
             raise _refused(path, claim[1], "provided port is already allocated")
 
-    def _allocate_health_port(self, service: Service, taken: Taken, own: Taken) -> None:
+    def _allocate_health_port(self, service: Service, taken: _Taken) -> None:
         """The port at which load balancers ask each node whether it has a pod of the service."""
         spec = service.spec
         claim = ("TCP", spec.healthCheckNodePort)
         if not wants_health_port(service):
             return  # validation refuses a port that was asked for
         if not spec.healthCheckNodePort:
-            spec.healthCheckNodePort = self._free_node_port("TCP", taken, own)
-        elif claim not in own.node_ports:
+            spec.healthCheckNodePort = self._free_node_port("TCP", taken)
+        elif claim not in taken.own:
             self._check_node_port("spec.healthCheckNodePort", claim, taken)
 
-    def _free_node_port(self, protocol: str, taken: Taken, own: Taken) -> int:
+    def _free_node_port(self, protocol: str, taken: _Taken) -> int:
         for offset in _around(self._choose(len(NODE_PORT_RANGE)), len(NODE_PORT_RANGE)):
             claim = (protocol, NODE_PORT_RANGE[offset])
-            if claim not in taken.node_ports and claim not in own.node_ports:
+            if claim not in taken and claim not in taken.own:
                 return claim[1]
         raise InternalError("all node ports are taken: delete services of type NodePort or LoadBalancer")
 

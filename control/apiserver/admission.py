@@ -162,11 +162,15 @@ def check_quotas(kind: Kind, obj: Any, old: Any | None, feed: Feed) -> None:
             raise forbidden(kind, obj.metadata.name, why)
 
 
-def counted(quota: ResourceQuota, feed: Feed) -> Iterator[Any]:
-    """The objects that may count against ``quota``."""
+def counted(quota: ResourceQuota, feed: Feed) -> quotas.Usage:
+    """What the objects use that may count against ``quota``."""
     for kind in feed.kinds.stored():
         if kind.namespaced and quotas.concerns(quota, kind):
-            yield from _in_namespace(kind, quota.metadata.namespace, feed)
+            cache, prefix = feed.cache(kind), prefix_of(kind, quota.metadata.namespace)
+            if kind.native in quotas.MEASURED:
+                yield from cache.tally(quotas.usage_of, prefix).items()
+            else:
+                yield from quotas.usage_by_count(kind, cache.count(prefix))
 
 
 def _in_namespace(kind: Kind, namespace: str, feed: Feed) -> Iterator[Any]:

@@ -60,11 +60,12 @@ def companions(new: Service | None, old: Service | None, feed: Feed) -> tuple[Co
     """The objects to write and to delete together with a service, where ``feed`` has others than there should be."""
     known = feed.cache(ADDRESSES)
     wanted = {each.metadata.name: each for each in addresses_of(new)}
-    found = []
+    found, held = [], {each.metadata.name for each in addresses_of(old)}
     for name, address in wanted.items():
         key = ADDRESSES.registry_prefix + name
         current = known.get(key)
-        if current is None or not meta.equal(current.spec, address.spec):
+        # An object that only looks right belongs to a former service of this name, and goes when that goes.
+        if current is None or name not in held or not meta.equal(current.spec, address.spec):
             strategy.prepare_create(ADDRESSES, address, times.now())
             found.append(Companion(ADDRESSES, key, address, _revision(current)))
             found += _protected(name, feed.cache(RANGES))

@@ -60,7 +60,7 @@ class Decisions:
             return
         async with self._settling[kind]:
             seen = await self._caught_up()
-            companions = load(kind.settlement)(self._server, new, old)
+            companions = await load(kind.settlement)(self._server, new, old)
             yield Basis({kind.plural: seen}, (kind.plural,), companions=companions)
 
     @asynccontextmanager
@@ -84,7 +84,7 @@ class Decisions:
         if not kind.settlement:
             return NOTHING
         await self._feed.reach(old.revision, FRESH_S)
-        return Basis(companions=load(kind.settlement)(self._server, None, old.obj))
+        return Basis(companions=await load(kind.settlement)(self._server, None, old.obj))
 
     async def _caught_up(self) -> int:
         """Wait until the caches show every write that was answered. Returns the revision that they show."""

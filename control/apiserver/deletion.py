@@ -15,6 +15,10 @@ from control.api.meta import copy_of, pod_is_finished, set_condition
 FOREGROUND, ORPHAN = "foregroundDeletion", "orphan"
 CLEANUP = "customresourcecleanup.apiextensions.k8s.io"
 """Finalizer that keeps a definition until the objects of its kind are gone."""
+LEFT_BY_DEFAULT = ("Job", "ReplicationController")
+"""Kinds whose pods stay when a request of Kubernetes' API names no propagation policy, for the sake of old clients."""
+ORPHAN_BY_DEFAULT = "OrphanByDefault"
+"""The policy of such a request. It is Orphan, unless a deletion has begun or a finalizer asks for another."""
 GRACE_S = 30
 GRACE_S_MAX = 2**31 - 1
 """68 years. Without a limit, the deletionTimestamp could lie beyond the last valid date."""
@@ -51,6 +55,8 @@ def is_done(kind: Kind, obj: Any) -> bool:
 
 def _propagate(obj: Any, propagation: str) -> None:
     finalizers = obj.metadata.finalizers
+    if propagation == ORPHAN_BY_DEFAULT:
+        propagation = "" if FOREGROUND in finalizers or obj.metadata.HasField("deletionTimestamp") else "Orphan"
     wanted = {"Foreground": FOREGROUND, "Orphan": ORPHAN}.get(propagation)
     for other in (FOREGROUND, ORPHAN):
         if propagation and other in finalizers and other != wanted:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from control.api.errors import Details, TooManyRequests
 from control.api.kinds import by_name
 from control.apiserver.fairqueues import Full, Level
-from control.apiserver.flowmatching import flow_of, matches, ordered
+from control.apiserver.flowmatching import flow_of, matches, matches_path, ordered
 from control.apiserver.measures import STREAMS
 from knarr.metrics import Text
 
@@ -110,6 +110,16 @@ class Fairness:
         if flow.level.enter():
             return Seat(flow, True)
         raise Busy(Seat(flow, False))
+
+    def classify(self, user: "User", verb: str, path: str) -> Seat | None:
+        """The same for a path that leads to no object, such as discovery. Such a request never waits."""
+        if self._seen != self._schema_cache.changes + self._level_cache.changes:
+            self._read()
+        for schema in self._schemas:
+            level = self._levels.get(schema.spec.priorityLevelConfiguration.name)
+            if level is not None and matches_path(schema, user, verb, path):
+                return Seat(Flow(level, schema.metadata.name, schema.metadata.uid, "", lasts=True), False)
+        return None
 
     def _find(self, user: "User", about: "Attributes") -> Flow | None:
         for schema in self._schemas:

@@ -26,6 +26,17 @@ def matches(schema: flowcontrol.FlowSchema, user: "User", about: "Attributes") -
     )
 
 
+def matches_path(schema: flowcontrol.FlowSchema, user: "User", verb: str, path: str) -> bool:
+    """The same for a path that leads to no object. A URL of a rule that ends with ``*`` is a prefix."""
+    return any(
+        any(_is_subject(subject, user) for subject in rule.subjects)
+        and not {"*", verb}.isdisjoint(each.verbs)
+        and any(url == path or (url.endswith("*") and path.startswith(url[:-1])) for url in each.nonResourceURLs)
+        for rule in schema.spec.rules
+        for each in rule.nonResourceRules
+    )
+
+
 def _is_subject(subject: flowcontrol.Subject, user: "User") -> bool:
     if subject.kind == "User":
         return subject.user.name in ("*", user.name)

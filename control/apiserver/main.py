@@ -3,6 +3,7 @@
 import argparse
 import asyncio
 import contextlib
+import gc
 import logging
 import os
 import re
@@ -270,6 +271,7 @@ def _tls(flags: str, cert: Path | None, key: Path | None, ca: Path | None) -> TL
 
 async def serve(args: argparse.Namespace) -> None:
     """Serve as the flags say until cancelled."""
+    gc.freeze()  # a full collection stops all requests, so it shall not look at the modules
     await serve_options(options_of(args))
 
 

@@ -8,15 +8,17 @@ Source: structured-merge-diff, merge/update.go; apimachinery, util/managedfields
 
 import json
 from collections.abc import Iterable, Mapping
+from functools import reduce
 from typing import Any, NamedTuple
 
 from control.api import errors, fieldsets, structure
 from control.api.codec import DecodeError, from_json, to_json
 from control.api.fieldsets import Tree
 from control.api.kind import Kind
-from control.api.scalars import JSON
+from control.api.scalars import JSON, canonical
 from control.api.structure import Type
 from control.api.times import format_seconds
+from control.api.validation.objectmeta import ANNOTATIONS_BYTES_MAX
 from control.apiserver.patching import undeclared, undecodable
 from protos.k8s.meta_v1_pb2 import ManagedFieldsEntry, Time
 
@@ -80,7 +82,7 @@ Owners = dict[Owner, Tree]
 def apply(kind: Kind, live: Any, config: JSON, manager: str, force: bool, subresource: str, now: Time) -> Any:
     """``live`` (None: a new object) with the fields of ``config``.
 
-    Fields that the manager applied before and that ``config`` no longer has are removed, unless others applied them
+    Fields that the manager applied before and that ``config`` no longer has are removed, unless others own them
     too. Raises BadRequest, Invalid, and Conflict naming the fields that others own.
     """
     type_ = structure.of_kind(kind)
@@ -88,23 +90,44 @@ def apply(kind: Kind, live: Any, config: JSON, manager: str, force: bool, subres
     before = _plain(live) if live is not None else {}
     try:
         wanted = _normal(kind, config)
-        mine = fieldsets.difference(structure.owned_by(type_, wanted), SERVERS)
+        mine = _writable(kind, subresource, structure.owned_by(type_, wanted))
         owners = _owners(live) if live is not None else {}
         if live is not None and not owners:
             owners = _first_owners(type_, before, me)
-        dropped = fieldsets.difference(owners.get(me, {}), mine)
-        for owner, tree in owners.items():
-            if owner.operation == APPLY and owner != me:
-                dropped = fieldsets.difference(dropped, tree)
+        others = {owner: tree for owner, tree in owners.items() if owner != me}
+        dropped = reduce(fieldsets.difference, (mine, *others.values()), owners.get(me, {}))
         new = _decoded(kind, structure.remove(type_, structure.merge(type_, before, wanted), dropped))
-        changed, gone = structure.compare(type_, before, _plain(new))
+        changed, gone = (_writable(kind, subresource, tree) for tree in structure.compare(type_, before, _plain(new)))
+        contested = fieldsets.difference(changed, _applied_by_client(type_, before, me))
     except structure.BadItem as err:
         raise errors.BadRequest(f"cannot apply {kind.resource}: {err}") from err
     if not force:
-        _refuse_conflicts({owner: tree for owner, tree in owners.items() if owner != me}, changed, _times(live))
+        _refuse_conflicts(others, contested, _times(live))
     left = {owner: _left(tree, changed, gone) for owner, tree in owners.items()}
     _write(new, left | {me: mine}, _times(live), now, live)
+    if manager in COMMANDS and not subresource:
+        _update_last_applied(new, config)
     return new
+
+
+def _writable(kind: Kind, subresource: str, tree: Tree) -> Tree:
+    """The fields of ``tree`` that a write through the subresource can change. Only they get an owner, or conflict."""
+    tree = fieldsets.difference(tree, SERVERS)
+    if subresource in ("status", "approval"):
+        return {key: node for key, node in tree.items() if key in ("f:status", "f:metadata")}
+    return {key: node for key, node in tree.items() if key != "f:status" or "status" not in kind.subresources}
+
+
+def _update_last_applied(obj: Any, config: JSON) -> None:
+    """Keep the annotation of client-side apply current, if the object has it: a later one must know what to remove."""
+    annotations = obj.metadata.annotations
+    if not annotations.get(LAST_APPLIED):
+        return
+    metadata = {**(config.get("metadata") or {})}
+    metadata["annotations"] = {k: v for k, v in (metadata.get("annotations") or {}).items() if k != LAST_APPLIED}
+    annotations[LAST_APPLIED] = canonical({**config, "metadata": metadata}).decode() + "\n"
+    if sum(len(key) + len(value.encode()) for key, value in annotations.items()) > ANNOTATIONS_BYTES_MAX:
+        del annotations[LAST_APPLIED]
 
 
 def note(kind: Kind, old: Any, new: Any, manager: str, subresource: str, now: Time) -> None:
@@ -178,14 +201,21 @@ def _decoded(kind: Kind, data: JSON, unknown: list[tuple[str, str]] | None = Non
 def _first_owners(type_: Type, before: JSON, me: Owner) -> Owners:
     """The owners at the first apply of an existing object."""
     everything = fieldsets.difference(structure.everything(type_, before), SERVERS)
-    text = before["metadata"].get("annotations", {}).get(LAST_APPLIED) if isinstance(before, dict) else None
-    if me.manager not in COMMANDS or not text:
-        return {Owner(BEFORE, UPDATE, me.version): everything}
-    try:
-        applied = fieldsets.difference(structure.owned_by(type_, _said(json.loads(str(text)))), SERVERS)
-    except ValueError:
-        applied = {}
+    applied = _applied_by_client(type_, before, me)
     return {me: applied, Owner(BEFORE, UPDATE, me.version): fieldsets.difference(everything, applied)}
+
+
+def _applied_by_client(type_: Type, live: JSON, me: Owner) -> Tree:
+    """The fields that the manager has applied on the client side, and that nobody has changed since."""
+    text = live.get("metadata", {}).get("annotations", {}).get(LAST_APPLIED)
+    if me.manager not in COMMANDS or me.subresource or not text:
+        return {}
+    try:
+        applied = _said(json.loads(text))
+        changed, _ = structure.compare(type_, applied, live)
+        return fieldsets.difference(fieldsets.difference(structure.owned_by(type_, applied), SERVERS), changed)
+    except ValueError:
+        return {}
 
 
 # -- metadata.managedFields --------------------------------------------------------------------------------------

@@ -168,7 +168,9 @@ class Presence:
     async def _put(self, kind: Kind, known: Any | None, wanted: Any, *parts: str) -> None:
         if known is None:
             await self._registry.create(wanted)
-        elif any(getattr(known, part) != getattr(wanted, part) for part in parts):
+        elif any(getattr(known, part) != getattr(wanted, part) for part in parts) or any(
+            known.metadata.labels.get(key) != value for key, value in wanted.metadata.labels.items()
+        ):  # without SKIP_MIRROR, which early releases did not write, a controller keeps a second slice
             wanted.metadata.resourceVersion = known.metadata.resourceVersion
             try:
                 await self._registry.update(wanted)

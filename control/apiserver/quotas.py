@@ -1,5 +1,6 @@
 """Write the usage of each resource quota to its status, as objects come and go."""
 
+import asyncio
 import logging
 
 from control.api import errors, meta, quotas
@@ -11,6 +12,8 @@ log = logging.getLogger(__name__)
 
 RESYNC_S = 300.0
 """Longest time between two rounds while there are quotas, seconds."""
+PAUSE_S = 0.005
+"""The pause after a round, for each quota. Without it, every write in the cluster would cost a look at all quotas."""
 
 
 async def run_quota_counting(registry: Registry) -> None:
@@ -21,7 +24,9 @@ async def run_quota_counting(registry: Registry) -> None:
         seen, found = feed.revision, [item.obj for item in feed.cache(QUOTAS).items(QUOTAS.registry_prefix)]
         for quota in found:
             await _count(registry, quota)
+            await asyncio.sleep(0)
         if found:
+            await asyncio.sleep(PAUSE_S * len(found))
             await feed.reach(seen + 1, RESYNC_S)
         else:
             await feed.cache(QUOTAS).changed()
@@ -29,9 +34,7 @@ async def run_quota_counting(registry: Registry) -> None:
 
 async def _count(registry: Registry, quota: ResourceQuota) -> None:
     changed: ResourceQuota = meta.copy_of(quota)
-    changed.status.CopyFrom(
-        quotas.status_of(quota, quotas.used(quota, counted(quota, registry.feed), registry.feed.kinds))
-    )
+    changed.status.CopyFrom(quotas.status_of(quota, quotas.used(quota, counted(quota, registry.feed))))
     if meta.equal(changed, quota):
         return
     try:

@@ -19,6 +19,7 @@ from control.api.validation.faults import quoted
 from control.apiserver import scale
 from control.apiserver.backends import Elsewhere
 from control.apiserver.cache import Change, Cursor
+from control.apiserver.components import component_statuses
 from control.apiserver.feed import Feed
 from control.apiserver.journal import Journal
 from control.apiserver.revoked import check_caller
@@ -238,6 +239,8 @@ class Reader:
         """The measured objects of a namespace, or of all if it is "". Asks the server behind an API service for
         them, or else the current nodes."""
         await self._fresh("")
+        if kind.native == "ComponentStatus":
+            return await component_statuses(self.feed, self._storage)
         found = None if self.elsewhere is None else await self.elsewhere.measured(kind)
         if found is None:
             found = await self.measure(kind)

@@ -75,10 +75,11 @@ class Registry(Writer):
             scale.set_replicas(kind, new, wanted.spec.replicas)
             new.metadata.resourceVersion = wanted.metadata.resourceVersion
             new.metadata.uid = wanted.metadata.uid or new.metadata.uid
+            ownership.note(kind, old, new, user.program or user.name, "scale", times.now())
             return new
 
         named = wanted.metadata.namespace, wanted.metadata.name
-        obj = await self.change(kind, *named, scaled, WriteOptions("", user, dry_run))
+        obj = await self.change(kind, *named, scaled, WriteOptions("", user, dry_run, owned=True))
         return scale.to_scale(kind, obj)
 
     async def patch(
@@ -126,7 +127,11 @@ class Registry(Writer):
         ``user`` may not create it, and Conflict when others own the fields and ``force`` is not set.
         """
         audit.carried(config)
-        ownership.check_config(kind, name, config, user.program)
+        is_scale = subresource == "scale"
+        ownership.check_config(_SCALE if is_scale else kind, name, config, user.program)
+        if is_scale:
+            require_scale(kind)
+            config = scale.config_of(kind, config)
 
         def applied(old: Any) -> Any:
             new = ownership.apply(kind, old, config, user.program, force, subresource, times.now())
@@ -135,7 +140,9 @@ class Registry(Writer):
                 new.metadata.resourceVersion = ""
             return new
 
-        options = WriteOptions(subresource, user, dry_run, owned=True)
+        options = WriteOptions("" if is_scale else subresource, user, dry_run, owned=True)
+        if is_scale:
+            return scale.to_scale(kind, await self.change(kind, namespace, name, applied, options)), False
         for _ in range(WRITE_TRIES):
             try:
                 return await self.change(kind, namespace, name, applied, options), False

@@ -8,6 +8,8 @@ from control.api.kind import Kind
 from control.api.scalars import JSON
 from protos.k8s.autoscaling_v1_pb2 import Scale
 
+REPLICAS = ".spec.replicas"
+
 
 def to_scale(kind: Kind, obj: Any) -> Scale:
     """The Scale of a workload: its identity, its desired and current replicas, and its selector as text."""
@@ -39,6 +41,15 @@ def set_replicas(kind: Kind, obj: Any, replicas: int) -> None:
         place = place.setdefault(name, {})
     place[last] = replicas
     set_content(obj, content)
+
+
+def config_of(kind: Kind, wanted: JSON) -> JSON:
+    """The configuration of a workload that sets what the configuration of its Scale does: the replicas, or nothing."""
+    config = _find(wanted, REPLICAS)
+    for name in reversed(_steps(kind.custom.version.subresources.scale.specReplicasPath if kind.custom else REPLICAS)):
+        config = None if config is None else {name: config}
+    metadata = {name: _find(wanted, f".metadata.{name}") for name in ("name", "resourceVersion")}
+    return {**(config or {}), "apiVersion": kind.api_version, "kind": kind.kind, "metadata": metadata}
 
 
 def _selector(kind: Kind, obj: Any) -> selectors.Selector:

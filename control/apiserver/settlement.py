@@ -4,6 +4,7 @@ Kinds name these functions as their ``completion`` and ``settlement``; the regis
 """
 
 import random
+from collections.abc import Iterator
 from typing import Any, Protocol
 
 from control.api import errors, meta
@@ -12,12 +13,13 @@ from control.api.kind import Kind
 from control.api.kinds import by_name
 from control.api.staticpods import is_mirror
 from control.apiserver import automount, clusterips, strategy
-from control.apiserver.addresses import MANAGER, OURS, Allocator, NotAvailable, Taken
+from control.apiserver.addresses import MANAGER, OURS, Allocator, Claim, NotAvailable, claims_of
 from control.apiserver.basis import NOTHING, Basis, Companion
 from control.apiserver.feed import DEFINITIONS, Feed
 from control.apiserver.issuer import Issuer
 from control.apiserver.podranges import NODES, PodRanges
 from control.apiserver.storage import key_of
+from knarr.offload import edit
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
@@ -50,7 +52,8 @@ async def complete_pod(server: Server, pod: core.Pod) -> Basis:
         account, basis = known.obj, Basis(unchanged={key: known.revision})
     else:
         account = await _account(server, pod, namespace, name)
-    automount.give_account(pod, account, strategy.generated_name(automount.VOLUME_PREFIX, random.choice))
+    volume = strategy.generated_name(automount.VOLUME_PREFIX, random.choice)
+    await edit(pod, lambda new: automount.give_account(new, account, volume))
     return basis
 
 
@@ -70,26 +73,36 @@ def contested_by_service(service: core.Service) -> Any:
     return service.spec
 
 
-def settle_service(server: Server, new: core.Service | None, old: core.Service | None) -> tuple[Companion, ...]:
+async def settle_service(server: Server, new: core.Service | None, old: core.Service | None) -> tuple[Companion, ...]:
     """Allocate the addresses and node ports of a service. Raises Invalid if one is taken.
 
     The companions are the IPAddress objects of its cluster IPs.
     """
     if new is not None:
+        server.allocator.more, in_use = clusterips.other_ranges(server.feed), _InUse(server.feed, new)
         try:
-            taken = Taken.by(_others(server, SERVICES, new))
-            taken.ips |= _reserved(server)
-            server.allocator.more = clusterips.other_ranges(server.feed)
-            server.allocator.allocate(new, taken, old)
+            await edit(new, lambda service: server.allocator.allocate(service, in_use, old))
         except NotAvailable as err:
             raise errors.invalid(SERVICES, new.metadata.name, [err.cause]) from err
     return clusterips.companions(new, old, server.feed)
 
 
-def _reserved(server: Server) -> set[str]:
-    """The addresses for which somebody else has created an IPAddress."""
-    known = (entry.obj.metadata for entry in server.feed.cache(IP_ADDRESSES).items(IP_ADDRESSES.registry_prefix))
-    return {each.name for each in known if each.labels.get(MANAGER) != OURS}
+class _InUse:
+    """The addresses and ports of all services but one, and the addresses for which others have created an IPAddress."""
+
+    def __init__(self, feed: Feed, but: core.Service) -> None:
+        services, self._addresses = feed.cache(SERVICES), feed.cache(IP_ADDRESSES)
+        self._holders = services.tally(_held)
+        self._own = claims_of(services.get(key_of(SERVICES, but.metadata.namespace, but.metadata.name)))
+
+    def __contains__(self, claim: object) -> bool:
+        known = self._addresses.get(key_of(IP_ADDRESSES, "", claim)) if isinstance(claim, str) else None
+        is_reserved = known is not None and known.metadata.labels.get(MANAGER) != OURS
+        return is_reserved or self._holders[claim] > (claim in self._own)
+
+
+def _held(service: core.Service) -> Iterator[tuple[Claim, int]]:
+    return ((claim, 1) for claim in claims_of(service))
 
 
 def contested_by_node(node: core.Node) -> str:
@@ -97,7 +110,7 @@ def contested_by_node(node: core.Node) -> str:
     return node.spec.podCIDR
 
 
-def settle_node(server: Server, new: core.Node | None, old: core.Node | None) -> tuple[Companion, ...]:
+async def settle_node(server: Server, new: core.Node | None, old: core.Node | None) -> tuple[Companion, ...]:
     """Refuse a node with a range of pod addresses in which another has its own. Raises Conflict."""
     if new is None:
         return ()
@@ -111,7 +124,7 @@ def settle_node(server: Server, new: core.Node | None, old: core.Node | None) ->
     return ()
 
 
-def settle_definition(
+async def settle_definition(
     server: Server, new: CustomResourceDefinition | None, old: CustomResourceDefinition | None
 ) -> tuple[Companion, ...]:
     """Write to a definition's status whether its names are accepted, and which rules are not evaluated."""

@@ -78,6 +78,10 @@ class Informer(Generic[T]):
         """The objects that an index finds under ``value``, by key."""
         return self._store.by_index(name, value)
 
+    def count(self, name: str, value: str) -> int:
+        """How many objects ``by_index`` finds."""
+        return self._store.count(name, value)
+
     async def synced(self) -> None:
         """Wait until the first list is complete."""
         await self._synced.wait()

@@ -19,7 +19,9 @@ class Store(Generic[T]):
         self._indexes: dict[str, dict[str, set[str]]] = {}
 
     def add_index(self, name: str, function: IndexFunction) -> None:
-        """Keep an index: ``function(obj)`` gives the values under which an object is found."""
+        """Keep an index: ``function(obj)`` gives the values under which an object is found. Idempotent."""
+        if self._functions.get(name) is function:
+            return
         self._functions[name], self._indexes[name] = function, {}
         for key, obj in self._objects.items():
             self._index(name, key, obj)
@@ -39,6 +41,10 @@ class Store(Generic[T]):
     def by_index(self, name: str, value: str) -> "list[T]":  # type: ignore[valid-type]
         """The objects that index ``name`` finds under ``value``, by key."""
         return [self._objects[key] for key in sorted(self._indexes[name].get(value, ()))]
+
+    def count(self, name: str, value: str) -> int:
+        """How many objects ``by_index`` finds."""
+        return len(self._indexes[name].get(value, ()))
 
     def put(self, obj: T) -> T | None:
         """Add or replace an object. Returns the previous one, or None."""

@@ -50,7 +50,7 @@ def plan(
     attachments: Iterable[VolumeAttachment],
     mounted: Collection[str],
 ) -> Plan:
-    """Compare the volumes that the pods of ``node`` need with all attachments.
+    """Compare the volumes that the pods of ``node`` need with its attachments and those of the volumes.
 
     ``wanted`` has them by the names of their attachments, ``mounted`` those in use by their names on the node.
     """
@@ -95,6 +95,9 @@ class AttachmentController(Controller):
         self.drivers = env.informer(CSIDriver)
         self.attachments = env.informer(VolumeAttachment)
         self.pods.add_index("storage", _node_with_claims)
+        self.pods.add_index("claim", claims.keys_used_by)
+        self.attachments.add_index("node", lambda each: [each.spec.nodeName])
+        self.attachments.add_index("volume", lambda each: [each.spec.source.persistentVolumeName])
         self.pods.add_handler(self._pod_changed)
         self.nodes.add_handler(self._node_changed)
         self.claims.add_handler(self._claim_changed)
@@ -117,8 +120,8 @@ class AttachmentController(Controller):
     def _claim_changed(self, old: core.PersistentVolumeClaim | None, new: core.PersistentVolumeClaim | None) -> None:
         """A claim that is bound after its pod has a node: the scheduler may be another one."""
         if new is not None and claims.is_bound(new) and (old is None or not claims.is_bound(old)):
-            for pod in self.env.pods_in(new.metadata.namespace):
-                if new.metadata.name in claims.used_by(pod) and pod.spec.nodeName:
+            for pod in self.pods.by_index("claim", meta.key(new)):
+                if pod.spec.nodeName:
                     self.queue.add(pod.spec.nodeName)
 
     def _look_everywhere(self) -> None:
@@ -139,7 +142,9 @@ class AttachmentController(Controller):
         node = self.nodes.get(key)
         users = self._users(key)
         mounted = node.status.volumesInUse if node is not None and not _is_off(node) else ()
-        found = plan(key, {name: volume for name, (volume, _) in users.items()}, self.attachments.list(), mounted)
+        wanted = {name: volume for name, (volume, _) in users.items()}
+        others = (each for one in wanted.values() for each in self.attachments.by_index("volume", one.metadata.name))
+        found = plan(key, wanted, [*self.attachments.by_index("node", key), *others], mounted)
         if node is not None:
             await self._tell_node(node, found.attached)
         for name in (*found.detach, *self._given_up(key, node, found.in_use)):

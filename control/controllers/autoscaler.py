@@ -10,6 +10,7 @@ from control.api.selectors import parse_labels
 from control.client import errors
 from control.controllers.controller import Controller, Environment
 from control.controllers.gauges import FOREIGN, read_values
+from control.controllers.lookups import selected
 from control.controllers.pacing import WORDS, History, settle
 from control.controllers.scaling import Proposal, Unmeasured, Values, propose
 from protos.k8s import autoscaling_v2_pb2 as autoscaling
@@ -149,7 +150,7 @@ class AutoscalerController(Controller):
     ) -> autoscaling.HorizontalPodAutoscalerStatus:
         """Scale the target if necessary. Returns the status to report."""
         namespace, selector = autoscaler.metadata.namespace, parse_labels(scale.status.selector)
-        pods = [pod for pod in self.env.pods_in(namespace) if selector.matches(pod.metadata.labels)]
+        pods = selected(self.env.informer(core.Pod), namespace, selector)
         usage = {one.metadata.name: one for one in (await self.client.list(PodMetrics, namespace)).items}
         values = {
             place: await read_values(self.client, namespace, metric, scale.status.selector)

@@ -84,6 +84,9 @@ class ClaimController(Controller):
         self.volumes = env.informer(core.PersistentVolume)
         self.classes = env.informer(StorageClass)
         self.nodes = env.informer(core.Node)
+        self.claims.add_index("pending", lambda claim: [] if claims.is_bound(claim) else [""])
+        self.volumes.add_index("claim", _claim_key)
+        env.informer(core.Pod).add_index("claim", claims.keys_used_by)
         self.claims.add_handler(self.enqueue_either)
         self.volumes.add_handler(self._volume_changed)
         self.classes.add_handler(lambda old, new: self._look_at_pending())
@@ -96,9 +99,8 @@ class ClaimController(Controller):
         self._look_at_pending()
 
     def _look_at_pending(self) -> None:
-        for claim in self.claims.list():
-            if not claims.is_bound(claim):
-                self.queue.add(meta.key(claim))
+        for claim in self.claims.by_index("pending", ""):
+            self.queue.add(meta.key(claim))
 
     def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
         if old is not None and (new is None or meta.pod_is_finished(new)):
@@ -115,11 +117,17 @@ class ClaimController(Controller):
                 await self._let_go(claim)
             else:
                 found = plan(
-                    claim, self.volumes.list(), self.classes.get(claim.spec.storageClassName), self._reach(claim)
+                    claim, self._candidates(claim), self.classes.get(claim.spec.storageClassName), self._reach(claim)
                 )
                 await self._carry_out(claim, found)
         except errors.NotFound:
             log.debug("claim or volume was deleted meanwhile", extra={"claim": key})
+
+    def _candidates(self, claim: core.PersistentVolumeClaim) -> list[core.PersistentVolume]:
+        """The volume that the claim names, or else those that are reserved for it or free."""
+        if claim.spec.volumeName:
+            return [*filter(None, [self.volumes.get(claim.spec.volumeName)])]
+        return [*self.volumes.by_index("claim", meta.key(claim)), *self.volumes.by_index("claim", "")]
 
     def _reach(self, claim: core.PersistentVolumeClaim) -> Callable[[core.PersistentVolume], bool]:
         name = claim.metadata.annotations.get(claims.SELECTED_NODE, "")
@@ -166,7 +174,12 @@ class ClaimController(Controller):
 
     async def _let_go(self, claim: core.PersistentVolumeClaim) -> None:
         """Remove the finalizer of a deleted claim, unless a pod still uses it."""
-        pods = self.env.pods_in(claim.metadata.namespace)
-        if any(claim.metadata.name in claims.used_by(pod) for pod in pods if not meta.pod_is_finished(pod)):
+        if not all(map(meta.pod_is_finished, self.env.informer(core.Pod).by_index("claim", meta.key(claim)))):
             return
         await self.drop_finalizer(claim, claims.CLAIM_PROTECTION)
+
+
+def _claim_key(volume: core.PersistentVolume) -> list[str]:
+    """The key of the claim that a volume is bound to or reserved for; "" for a free volume."""
+    reference = volume.spec.claimRef
+    return [f"{reference.namespace}/{reference.name}" if volume.spec.HasField("claimRef") else ""]

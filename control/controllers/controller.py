@@ -24,6 +24,7 @@ from control.client import Client, Informer, WorkQueue, errors
 from control.client.events import EventRecorder
 from control.client.shared import SharedInformer
 from control.client.turns import Steps
+from control.controllers.lookups import Selecting
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.meta_v1_pb2 import OwnerReference
 
@@ -69,19 +70,13 @@ class Environment:
         """The objects of a kind in a namespace."""
         return cast(list[T], self.informer(cls).by_index("namespace", namespace))
 
-    def pods_in(self, namespace: str) -> list[core.Pod]:
-        """The pods of a namespace."""
-        return self.in_namespace(core.Pod, namespace)
-
     def services_of_pods(self, add: Callable[[str], None]) -> Callable[[core.Pod | None, core.Pod | None], None]:
         """A pod handler that calls ``add`` with the key of every service that selects the old or the new pod."""
+        services = Selecting(self.informer(core.Service), lambda service: from_labels(service.spec.selector))
 
         def changed(old: core.Pod | None, new: core.Pod | None) -> None:
-            seen = [pod for pod in (old, new) if pod is not None]
-            for service in self.in_namespace(core.Service, seen[0].metadata.namespace):
-                selector = from_labels(service.spec.selector)
-                if any(selector.matches(pod.metadata.labels) for pod in seen):
-                    add(meta.key(service))
+            for key in sorted(services.keys(old, new)):
+                add(key)
 
         return changed
 

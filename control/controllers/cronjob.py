@@ -6,6 +6,7 @@ from control.api import meta
 from control.client import errors
 from control.client.events import reference_to
 from control.controllers.controller import Controller, Environment
+from control.controllers.lookups import controlled
 from control.controllers.schedule import Actions, reconcile
 from protos.k8s import batch_v1_pb2 as batch
 
@@ -34,8 +35,7 @@ class CronJobController(Controller):
         owner = self.owners.get(key)
         if owner is None:
             return
-        jobs = self.env.in_namespace(batch.Job, owner.metadata.namespace)
-        actions = reconcile(owner, [job for job in jobs if meta.is_controlled_by(job, owner)], self.env.now())
+        actions = reconcile(owner, controlled(self.jobs, owner), self.env.now())
         try:
             await self._act(owner, actions)
         except errors.NotFound:

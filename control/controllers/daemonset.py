@@ -38,7 +38,7 @@ class DaemonSets(RevisionedOwner):
             return
         history = await self.history(owner)
         mark, now = history.present.metadata.labels[HASH_LABEL], self.env.now()
-        pods = self.env.pods_in(owner.metadata.namespace)
+        pods = self.pods_for(owner)
         actions = reconcile(
             owner,
             mark,

@@ -3,8 +3,10 @@
 import logging
 
 from control.api import meta
+from control.api.selectors import from_message
 from control.client import errors
 from control.controllers.controller import Controller, Environment
+from control.controllers.lookups import Selecting, controlled, selected
 from control.controllers.rollout import DESIRED, REVISION, Actions, bounds, newest, orphans, reconcile
 from protos.k8s import apps_v1_pb2 as apps
 
@@ -20,7 +22,7 @@ class DeploymentController(Controller):
         super().__init__(env)
         self.deployments = env.informer(apps.Deployment)
         self.sets = env.informer(apps.ReplicaSet)
-        self.sets.add_index("controller", _controller_uid)
+        self._selecting = Selecting(self.deployments, lambda deployment: from_message(deployment.spec.selector))
         self.deployments.add_handler(self.enqueue_either)
         self.sets.add_handler(self._set_changed)
 
@@ -30,9 +32,8 @@ class DeploymentController(Controller):
                 continue
             controller = meta.controller_of(rs)
             if controller is None:
-                for deployment in self.env.in_namespace(apps.Deployment, rs.metadata.namespace):
-                    if orphans(deployment, [rs]):
-                        self.queue.add(meta.key(deployment))
+                for key in sorted(self._selecting.keys(rs)):
+                    self.queue.add(key)
             elif controller.kind == "Deployment":
                 self.queue.add(f"{rs.metadata.namespace}/{controller.name}")
 
@@ -41,11 +42,12 @@ class DeploymentController(Controller):
         deployment = self.deployments.get(key)
         if deployment is None:
             return
-        if adopted := orphans(deployment, self.env.in_namespace(apps.ReplicaSet, deployment.metadata.namespace)):
+        candidates = selected(self.sets, deployment.metadata.namespace, from_message(deployment.spec.selector))
+        if adopted := orphans(deployment, candidates):
             for rs in adopted:
                 await self.write_owners(rs, [*rs.metadata.ownerReferences, meta.owner_reference(deployment)])
             return  # the updates queue this deployment again
-        owned = self.sets.by_index("controller", deployment.metadata.uid)
+        owned = controlled(self.sets, deployment)
         actions = reconcile(deployment, owned, self.env.now())
         try:
             await self._act(deployment, actions)
@@ -99,8 +101,3 @@ class DeploymentController(Controller):
         way = "up" if replicas > before else "down"
         message = f"Scaled {way} replica set {rs.metadata.name} from {before} to {replicas}"
         self.recorder.normal(deployment, "ScalingReplicaSet", message)
-
-
-def _controller_uid(rs: apps.ReplicaSet) -> list[str]:
-    controller = meta.controller_of(rs)
-    return [controller.uid] if controller is not None else []

@@ -6,9 +6,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from control.api import meta
-from control.api.selectors import covers
+from control.api.selectors import budget_selector
 from control.client import Informer, errors
 from control.controllers.controller import Controller, Environment
+from control.controllers.lookups import Selecting, selected
 from control.controllers.owned import share
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
@@ -96,21 +97,20 @@ class DisruptionController(Controller):
             cls.DESCRIPTOR.name: env.informer(cls)
             for cls in (core.ReplicationController, apps.ReplicaSet, apps.Deployment, apps.StatefulSet)
         }
+        self._selecting = Selecting(self.budgets, budget_selector)
         self.budgets.add_handler(self.enqueue_either)
         env.informer(core.Pod).add_handler(self._pod_changed)
 
     def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
-        seen = [pod for pod in (old, new) if pod is not None]
-        for budget in self.env.in_namespace(policy.PodDisruptionBudget, seen[0].metadata.namespace):
-            if any(covers(budget, pod.metadata.labels) for pod in seen):
-                self.queue.add(meta.key(budget))
+        for key in sorted(self._selecting.keys(old, new)):
+            self.queue.add(key)
 
     async def sync(self, key: str) -> None:
         """Update the status of budget ``key``."""
         budget = self.budgets.get(key)
         if budget is None:
             return
-        pods = [pod for pod in self.env.pods_in(budget.metadata.namespace) if covers(budget, pod.metadata.labels)]
+        pods = selected(self.env.informer(core.Pod), budget.metadata.namespace, budget_selector(budget))
         changed: policy.PodDisruptionBudget = meta.copy_of(budget)
         try:
             status, again_s = assess(budget, pods, self._scale_of, self.env.now())

@@ -7,6 +7,7 @@ from control.api import meta
 from control.api.selectors import from_labels
 from control.client import errors
 from control.controllers.controller import Controller, Environment
+from control.controllers.lookups import selected
 from control.controllers.serving import Ports, ports_of, serves
 from protos.k8s import core_v1_pb2 as core
 
@@ -92,11 +93,8 @@ class EndpointsController(Controller):
                 await self._remove(key, current)
             self._deleted.discard(key)
         elif service.spec.selector and service.spec.type != "ExternalName":
-            selector = from_labels(service.spec.selector)
-            pods = self.env.pods_in(service.metadata.namespace)
-            await self._write(
-                desired_endpoints(service, (p for p in pods if selector.matches(p.metadata.labels))), current
-            )
+            pods = selected(self.pods, service.metadata.namespace, from_labels(service.spec.selector))
+            await self._write(desired_endpoints(service, pods), current)
 
     async def _write(self, desired: core.Endpoints, current: core.Endpoints | None) -> None:
         if current is None:

@@ -12,6 +12,7 @@ from control.api import meta
 from control.api.selectors import from_labels
 from control.client import Client, errors
 from control.controllers.controller import Controller, Environment
+from control.controllers.lookups import selected
 from control.controllers.serving import Ports, ports_of, serves
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import discovery_v1_pb2 as discovery
@@ -193,9 +194,9 @@ class EndpointSliceController(Controller):
         slices = self.slices.by_index("service", key)
         if service is None or meta.is_deleting(service) or not service.spec.selector:
             return
-        selector = from_labels(service.spec.selector)
-        pods = (p for p in self.env.pods_in(service.metadata.namespace) if selector.matches(p.metadata.labels))
-        zones = {node.metadata.name: node.metadata.labels.get(ZONE, "") for node in self.nodes.list()}
+        pods = selected(self.pods, service.metadata.namespace, from_labels(service.spec.selector))
+        nodes = filter(None, map(self.nodes.get, {pod.spec.nodeName for pod in pods}))
+        zones = {node.metadata.name: node.metadata.labels.get(ZONE, "") for node in nodes}
         await execute(self.client, plan_slices(service, pods, slices, zones))
 
 

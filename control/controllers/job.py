@@ -30,7 +30,7 @@ class JobController(PodOwner):
         if finished(job):
             await self._expire(job)
             return
-        actions = reconcile(job, self.env.pods_in(job.metadata.namespace), self.settled(key), self.env.now())
+        actions = reconcile(job, self.pods_for(job), self.settled(key), self.env.now())
         try:
             await self.claim(job, actions.claim)
             await asyncio.gather(*(let_go(self.client, pod) for pod in actions.free))

@@ -1,13 +1,15 @@
 """Delete pods that nothing else cleans up. ``plan_garbage`` is pure.
 
 These are pods on nodes that are gone, pods that were deleted before they had a node, and finished pods beyond a limit.
+A pod that is being deleted on a node which is out of service goes at once: no kubelet will confirm its end.
 """
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
 from control.api import meta
+from control.api.attachments import OUT_OF_SERVICE
 from control.client import errors
 from control.controllers.controller import Controller, Environment
 from protos.k8s import core_v1_pb2 as core
@@ -32,9 +34,16 @@ class Garbage:
 
 
 def plan_garbage(
-    pods: Iterable[core.Pod], nodes: set[str], missing: set[str], finished_max: int = FINISHED_MAX
+    pods: Iterable[core.Pod],
+    nodes: set[str],
+    missing: set[str],
+    finished_max: int = FINISHED_MAX,
+    off: Collection[str] = (),
 ) -> list[Garbage]:
-    """Plan which pods to delete now. ``missing``: names of nodes that have been gone for ``QUARANTINE_S``."""
+    """Plan which pods to delete now. ``missing``: names of nodes that have been gone for ``QUARANTINE_S``.
+
+    ``off``: names of nodes that are out of service.
+    """
     found: list[Garbage] = []
     finished: list[core.Pod] = []
     for pod in pods:
@@ -44,6 +53,8 @@ def plan_garbage(
                 found.append(Garbage(pod, f"node {node} is gone"))
         elif not node and meta.is_deleting(pod):
             found.append(Garbage(pod, "deleted before it was scheduled"))
+        elif node in off and meta.is_deleting(pod):
+            found.append(Garbage(pod, f"node {node} is out of service"))
         elif meta.pod_is_finished(pod):
             finished.append(pod)
     finished.sort(key=lambda pod: pod.metadata.creationTimestamp.seconds)
@@ -51,12 +62,18 @@ def plan_garbage(
     return found + [Garbage(pod, "too many finished pods") for pod in finished[:surplus]]
 
 
+def is_off(node: core.Node | None) -> bool:
+    """Whether a node is not ready, and an administrator has tainted it as shut down."""
+    is_tainted = node is not None and any(taint.key == OUT_OF_SERVICE for taint in node.spec.taints)
+    return node is not None and is_tainted and not meta.condition_is(node.status.conditions, "Ready")
+
+
 FINISHED_S = 1.0
 """How long to wait for more pods to finish, since each look is at all pods, seconds."""
 
 
 class PodGCController(Controller):
-    """Checks all pods when a node is deleted, when a pod without a node is deleted, and when a pod finishes."""
+    """Checks all pods when a node goes, when a pod is deleted that no kubelet will end, and when a pod finishes."""
 
     name = "podgc"
     workers = 1
@@ -70,16 +87,16 @@ class PodGCController(Controller):
         self.pods.add_handler(self._pod_changed)
 
     def _node_changed(self, old: core.Node | None, new: core.Node | None) -> None:
-        if new is None:
+        if new is None or (is_off(new) and not is_off(old)):
             self.queue.add(SWEEP)
 
     def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
         if new is None:
             return
         lost = new.spec.nodeName and self.nodes.get(new.spec.nodeName) is None
-        unscheduled = not new.spec.nodeName and meta.is_deleting(new)
+        stuck = meta.is_deleting(new) and (not new.spec.nodeName or is_off(self.nodes.get(new.spec.nodeName)))
         ended = meta.pod_is_finished(new) and (old is None or not meta.pod_is_finished(old))
-        if lost or unscheduled:
+        if lost or stuck:
             self.queue.add(SWEEP)
         elif ended:
             self.queue.add_after(SWEEP, FINISHED_S)
@@ -90,7 +107,7 @@ class PodGCController(Controller):
         wanted = {pod.spec.nodeName for pod in pods if pod.spec.nodeName} - nodes
         self._missing_since = {name: self._missing_since.get(name, now) for name in wanted}
         missing = {name for name, since in self._missing_since.items() if now - since >= self.quarantine_s}
-        for garbage in plan_garbage(pods, nodes, missing):
+        for garbage in plan_garbage(pods, nodes, missing, off={name for name in nodes if is_off(self.nodes.get(name))}):
             await self._remove(garbage)
         waiting = [since for name, since in self._missing_since.items() if name not in missing]
         if waiting:
@@ -100,6 +117,7 @@ class PodGCController(Controller):
         pod = garbage.pod
         log.info("removing pod", extra={"pod": meta.key(pod), "cause": garbage.reason})
         try:
+            await self._fail(garbage)
             await self.client.delete(
                 core.Pod,
                 pod.metadata.name,
@@ -109,3 +127,12 @@ class PodGCController(Controller):
             )
         except (errors.NotFound, errors.Conflict):
             log.debug("pod already gone", extra={"pod": meta.key(pod)})
+
+    async def _fail(self, garbage: Garbage) -> None:
+        """End a pod that has not finished. A Job counts a pod, and lets it go, only when it has a last phase."""
+        if not meta.pod_is_finished(garbage.pod):
+            failed: core.Pod = meta.copy_of(garbage.pod)
+            failed.status.phase = "Failed"
+            failed.metadata.ClearField("resourceVersion")
+            meta.set_condition(failed.status.conditions, "DisruptionTarget", "True", "DeletionByPodGC", garbage.reason)
+            await self.client.update_status(failed)

@@ -13,6 +13,7 @@ from control.api import meta
 from control.client import errors
 from control.controllers.controller import Controller, Environment
 from control.controllers.expectations import TIMEOUT_S, Expectations
+from control.controllers.lookups import Selecting, claimable
 from control.controllers.owned import Claim, Owner, batches, selector_of
 from protos.k8s import core_v1_pb2 as core
 
@@ -31,6 +32,7 @@ class PodOwner(Controller):
         self.owners = env.informer(self.kind)
         self.pods = env.informer(core.Pod)
         self.expectations = Expectations()
+        self._selecting = Selecting(self.owners, selector_of)
         self.owners.add_handler(self._owner_changed)
         self.pods.add_handler(self._pod_changed)
 
@@ -40,6 +42,10 @@ class PodOwner(Controller):
         if not met:
             self.queue.add_after(key, TIMEOUT_S)  # in case the event never comes
         return met
+
+    def pods_for(self, owner: Owner) -> list[core.Pod]:
+        """The pods that ``owner`` controls, or may adopt."""
+        return claimable(self.pods, owner, selector_of(owner))
 
     # -- acting --------------------------------------------------------------------------------------------------
 
@@ -129,6 +135,5 @@ class PodOwner(Controller):
 
     def _orphan_changed(self, pod: core.Pod) -> None:
         """Queue every owner that selects a pod without a controller, because one may adopt it."""
-        for owner in self.env.in_namespace(self.kind, pod.metadata.namespace):
-            if selector_of(owner).matches(pod.metadata.labels):
-                self.queue.add(meta.key(owner))
+        for key in sorted(self._selecting.keys(pod)):
+            self.queue.add(key)

@@ -21,7 +21,7 @@ class ReplicationBase(PodOwner):
         owner = self.owners.get(key)
         if owner is None:
             return
-        actions = reconcile(owner, self.env.pods_in(owner.metadata.namespace), self.settled(key), self.env.now())
+        actions = reconcile(owner, self.pods_for(owner), self.settled(key), self.env.now())
         failure: errors.ApiError | None = None
         try:
             await self.claim(owner, actions.claim)

@@ -6,6 +6,8 @@ from collections.abc import Collection
 from control.api import meta
 from control.client import errors
 from control.controllers.controller import Environment
+from control.controllers.lookups import claimable
+from control.controllers.owned import selector_of
 from control.controllers.podowner import PodOwner
 from control.controllers.revisions import History, Revised, orphans, surplus, trace
 from protos.k8s import apps_v1_pb2 as apps
@@ -23,7 +25,7 @@ class RevisionedOwner(PodOwner):
 
     async def history(self, owner: Revised) -> History:
         """The owner's revisions. Stores that of the current template if it is new. Raises ApiError."""
-        known = self.env.in_namespace(apps.ControllerRevision, owner.metadata.namespace)
+        known = claimable(self.env.informer(apps.ControllerRevision), owner, selector_of(owner))
         adopted = orphans(owner, known)
         for revision in adopted:
             await self.adopt(owner, revision)

@@ -56,6 +56,11 @@ def _inside(text: str, network: Network) -> bool:
         return False
 
 
+def _balanced(service: core.Service) -> list[str]:
+    """Index the services that want or have an address."""
+    return [""] if service.spec.type == "LoadBalancer" or service.status.loadBalancer.ingress else []
+
+
 class ServiceLBController(Controller):
     """Assigns and releases addresses. It has one worker, so that two services never get the same address."""
 
@@ -66,6 +71,7 @@ class ServiceLBController(Controller):
         super().__init__(env)
         self.network = ipaddress.ip_network(cidr)
         self.services = env.informer(core.Service)
+        self.services.add_index("balanced", _balanced)
         self.services.add_handler(self._changed)
         # Addresses that were assigned and that the watch may not show yet.
         self._assigned: dict[str, str] = {}
@@ -74,11 +80,12 @@ class ServiceLBController(Controller):
     def _changed(self, old: core.Service | None, new: core.Service | None) -> None:
         if new is None and old is not None:
             self._assigned.pop(meta.key(old), None)
-            self._retry_waiting()
+            if _balanced(old):
+                self._retry_waiting()
         self.enqueue_either(old, new)
 
     def _retry_waiting(self) -> None:
-        for service in self.services.list():
+        for service in self.services.by_index("balanced", ""):
             if service.spec.type == "LoadBalancer" and not service.status.loadBalancer.ingress:
                 self.queue.add(meta.key(service))
 
@@ -86,7 +93,7 @@ class ServiceLBController(Controller):
         """Assign or release the address of service ``key``. A service with ``spec.loadBalancerClass`` is another
         controller's."""
         service = self.services.get(key)
-        if service is None or service.spec.loadBalancerClass:
+        if service is None or service.spec.loadBalancerClass or not _balanced(service):
             return
         taken = self._taken(key)
         plan = plan_address(service, taken, self.network)
@@ -103,7 +110,7 @@ class ServiceLBController(Controller):
                     await self._claims.release(service, address)
 
     def _taken(self, key: str) -> set[str]:
-        others = {meta.key(other): other for other in self.services.list() if meta.key(other) != key}
+        others = {meta.key(other): other for other in self.services.by_index("balanced", "") if meta.key(other) != key}
         seen = {entry.ip for other in others.values() for entry in other.status.loadBalancer.ingress}
         return seen | {address for other, address in self._assigned.items() if other in others}
 

@@ -5,6 +5,7 @@ import logging
 from control.api import meta
 from control.client import errors
 from control.controllers.controller import Environment
+from control.controllers.lookups import numbered
 from control.controllers.ordinals import Actions, reconcile
 from control.controllers.revisioned import RevisionedOwner
 from control.controllers.revisions import HASH_LABEL
@@ -30,9 +31,10 @@ class StatefulSets(RevisionedOwner):
         """Queue the sets that may have waited for the name of a deleted pod or claim, whoever owned that."""
         if old is None or new is not None:
             return
-        for owner in self.env.in_namespace(apps.StatefulSet, old.metadata.namespace):
-            if f"{owner.metadata.name}-" in old.metadata.name:
-                self.queue.add(meta.key(owner))
+        words = old.metadata.name.split("-")[:-1]  # a pod is SET-ORDINAL, a claim TEMPLATE-SET-ORDINAL
+        for key in (f"{old.metadata.namespace}/{'-'.join(words[at:])}" for at in range(len(words))):
+            if self.owners.get(key) is not None:
+                self.queue.add(key)
 
     async def sync(self, key: str) -> None:
         """See Controller.sync."""
@@ -40,9 +42,10 @@ class StatefulSets(RevisionedOwner):
         if owner is None or meta.is_deleting(owner):
             return
         history = await self.history(owner)
-        namespace = owner.metadata.namespace
-        claims = self.env.in_namespace(core.PersistentVolumeClaim, namespace)
-        pods = self.env.pods_in(namespace)
+        namespace, name = owner.metadata.namespace, owner.metadata.name
+        stems = (f"{template.metadata.name}-{name}" for template in owner.spec.volumeClaimTemplates)
+        claims = [claim for stem in stems for claim in numbered(self.claims, namespace, stem)]
+        pods = numbered(self.pods, namespace, name)
         actions = reconcile(owner, history, pods, claims, self.settled(key), self.env.now())
         try:
             await self._act(owner, actions)

@@ -1,6 +1,7 @@
 """The kinds of the core group, v1."""
 
 from control.api.groups.group import Group
+from control.api.kind import MEASURED
 
 GROUP = Group("", "v1")
 
@@ -67,6 +68,16 @@ KINDS = (
         columns="NAME|TYPE|CLUSTER-IP|EXTERNAL-IP|PORT(S)|AGE|+SELECTOR",
         cells="control.api.printers.core:service_cells",
         description="control.api.describers.service:describe_service",
+    ),
+    GROUP.kind(
+        "ComponentStatus",
+        "componentstatuses",
+        short_names="cs",
+        namespaced=False,
+        source=MEASURED,
+        deprecated="v1 ComponentStatus is deprecated in v1.19+",
+        columns="NAME|STATUS|MESSAGE|ERROR",
+        cells="control.api.printers.core:component_cells",
     ),
     GROUP.kind(
         "Endpoints",

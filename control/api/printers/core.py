@@ -255,3 +255,12 @@ def pod_template_cells(template: Any, now_s: float) -> list[str]:
 
 
 WORKLOAD = "+CONTAINERS|+IMAGES|+SELECTOR"
+
+
+def component_cells(component: Any, now_s: float) -> list[str]:
+    """Name, whether it is healthy, and why."""
+    healthy = next((each for each in component.conditions if each.type == "Healthy"), None)
+    if healthy is None:
+        return [component.metadata.name, "Unknown", "", ""]
+    status = "Healthy" if healthy.status == "True" else "Unhealthy"
+    return [component.metadata.name, status, healthy.message, healthy.error]

@@ -6,6 +6,8 @@ The messages are Kubernetes'. Source: apimachinery, util/validation and api/vali
 import ipaddress
 import re
 
+MATCHED_MAX = 8192
+"""A longer name is only refused as too long. No other thread runs while Python matches a pattern."""
 LABEL = "[a-z0-9]([-a-z0-9]*[a-z0-9])?"
 DNS_LABEL = re.compile(LABEL)
 DNS_SUBDOMAIN = re.compile(rf"{LABEL}(\.{LABEL})*")
@@ -100,12 +102,13 @@ def too_long(limit: int, unit: str = "characters") -> str:
 
 def _checked(text: str, pattern: re.Pattern[str], limit: int, told: str, unit: str = "characters") -> list[str]:
     problems = [too_long(limit, unit)] if len(text) > limit else []
-    return problems if pattern.fullmatch(text) else [*problems, told]
+    return problems if len(text) > MATCHED_MAX or pattern.fullmatch(text) else [*problems, told]
 
 
 def dns_label(text: str) -> list[str]:
     """RFC 1123 label: namespaces, containers, volumes."""
-    return _checked(text, DNS_LABEL, 63, "must not contain dots" if DNS_SUBDOMAIN.fullmatch(text) else NOT_LABEL)
+    is_dotted = len(text) <= MATCHED_MAX and DNS_SUBDOMAIN.fullmatch(text)
+    return _checked(text, DNS_LABEL, 63, "must not contain dots" if is_dotted else NOT_LABEL)
 
 
 def dns_subdomain(text: str) -> list[str]:
@@ -149,7 +152,7 @@ def qualified(text: str) -> list[str]:
         problems.append("name part must be non-empty")
     elif len(name) > 63:
         problems.append(f"name part {too_long(63, 'bytes')}")
-    return problems if QUALIFIED.fullmatch(name) else [*problems, NOT_QUALIFIED]
+    return problems if len(name) > MATCHED_MAX or QUALIFIED.fullmatch(name) else [*problems, NOT_QUALIFIED]
 
 
 def label_value(text: str) -> list[str]:

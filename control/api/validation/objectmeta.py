@@ -29,7 +29,7 @@ def validate_meta(meta: ObjectMeta, kind: Kind, faults: Faults) -> None:
     validate_labels(meta.labels, "metadata.labels", faults)
     validate_annotations(meta.annotations, "metadata.annotations", faults)
     _validate_owners(meta, faults)
-    _validate_finalizers(meta.finalizers, faults)
+    _validate_finalizers(meta.finalizers, kind, faults)
 
 
 def _validate_namespace(meta: ObjectMeta, kind: Kind, faults: Faults) -> None:
@@ -75,14 +75,14 @@ def _validate_owners(meta: ObjectMeta, faults: Faults) -> None:
             controller = f"{owner.kind}/{owner.name}"
 
 
-def _validate_finalizers(finalizers: Sequence[str], faults: Faults) -> None:
+def _validate_finalizers(finalizers: Sequence[str], kind: Kind, faults: Faults) -> None:
     path = "metadata.finalizers"
     for finalizer in finalizers:
         faults.each_invalid(path, finalizer, names.qualified(finalizer))
     if {"orphan", "foregroundDeletion"} <= set(finalizers):
         told = "finalizer orphan and foregroundDeletion cannot be both set"
         faults.invalid(path, list(finalizers), told)
-    for index, finalizer in enumerate(finalizers):
+    for index, finalizer in enumerate(() if kind.custom else finalizers):  # old operators use bare names
         validate_finalizer_domain(finalizer, f"{path}[{index}]", faults)
 
 
@@ -136,7 +136,7 @@ def validate_domain_path(text: str, path: str, faults: Faults) -> None:
 def validate_meta_update(new: ObjectMeta, old: ObjectMeta, faults: Faults) -> None:
     """The fields that identify an object cannot change. An object that is being deleted gets no new finalizers."""
     if old.HasField("deletionTimestamp"):
-        added = sorted({item for item in new.finalizers if item not in old.finalizers})
+        added = sorted({*new.finalizers} - {*old.finalizers})
         if added:
             shown = "[]string{" + ", ".join(f'"{item}"' for item in added) + "}"
             told = f"no new finalizers can be added if the object is being deleted, found new finalizers {shown}"

@@ -27,6 +27,8 @@ PLAIN = Form()
 PARTIAL = b'"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/v1"'
 STEP = 20
 """How many objects of a list are encoded before other requests may get their turn."""
+WARNINGS_MAX = 40
+"""Python's clients refuse an answer with more than 100 headers."""
 WARNINGS_CHARS_MAX, WARNING_CHARS_MAX = 4096, 256
 """Kubernetes' limits. If the warnings exceed the first, each is cut to the second and the last ones are dropped."""
 
@@ -90,7 +92,7 @@ def warn(response: web.StreamResponse, warnings: Sequence[str]) -> None:
     if sum(map(len, warnings)) > WARNINGS_CHARS_MAX:
         cut = [text[:WARNING_CHARS_MAX] for text in warnings]
         warnings = [text for text, end in zip(cut, accumulate(map(len, cut)), strict=True) if end <= WARNINGS_CHARS_MAX]
-    for text in warnings:
+    for text in warnings[:WARNINGS_MAX]:
         response.headers.add("Warning", f"299 - {json.dumps(text)}")
 
 

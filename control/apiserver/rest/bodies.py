@@ -24,6 +24,8 @@ PATCH_TYPES = {
 JSON_TYPES = ("application/json", "", "*/*")
 SHOWN_BYTES = 30
 """How much errors show of a body that cannot be read."""
+VALUES_MAX = 250_000
+"""The most values of a JSON body. No other thread runs while C code parses them, or the collector looks at them."""
 YAML_TYPES = ("application/yaml", "application/x-yaml", "text/yaml")
 
 
@@ -79,12 +81,21 @@ def plain(data: bytes, type_: str, duplicates: list[str] | None = None) -> JSON:
 
     Raises DecodeError, UnsupportedMediaType.
     """
+    if (type_ in JSON_TYPES or data.lstrip().startswith(b"{")) and _has_too_many_values(data):
+        raise errors.TooLarge(f"Request entity too large: the body has more than {VALUES_MAX} values")
     if type_ in JSON_TYPES:
         return parse_json(data, duplicates)
     if type_ in YAML_TYPES or type_ == "application/apply-patch+yaml":
         documents = yaml_documents(data.decode("utf-8", "replace"), duplicates)
         return documents[0] if documents else None
     raise errors.unknown_format((JSON_TYPES[0], YAML_TYPES[0], PROTOBUF))
+
+
+def _has_too_many_values(text: bytes) -> bool:
+    if len(text) < 2 * VALUES_MAX:
+        return False
+    pieces = text.replace(b"\\\\", b"").replace(b'\\"', b"").split(b'"', 4 * VALUES_MAX)
+    return sum(map(b"".join(pieces[::2]).count, (b",", b"[", b"{"))) > VALUES_MAX
 
 
 def decode_patch(data: bytes, content_type: str, is_strict: bool) -> tuple[str, JSON, list[str]]:

@@ -3,17 +3,20 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from ssl import SSLContext
 from typing import Any
 
 from aiohttp import web
 
 from control.api import errors
+from control.apiserver.rest.answers import failure
 
 HEAD_S, BODY_S = 30.0, 60.0
 """How long a client may take to send the head of a request, and its body. The handshake of TLS counts as a head."""
 HEAD_BYTES_MAX, BODY_BYTES_MAX = 1 << 20, 3 << 20
-HEADERS_MAX, PARAMETERS_MAX = 4096, 10_000
+HEADERS_MAX, PARAMETERS_MAX, SEGMENTS_MAX = 4096, 10_000, 256
+"""aiohttp's router takes time in proportion to the length of a path times the number of its segments."""
 
 
 class _Connection(web.RequestHandler):
@@ -58,18 +61,17 @@ class _Connection(web.RequestHandler):
             self._closing = asyncio.get_running_loop().call_later(HEAD_S, self.force_close)
 
 
-@web.middleware
-async def _answering(request: web.Request, handler: Callable[[web.Request], Awaitable[Any]]) -> web.StreamResponse:
-    connection = request.protocol
-    assert isinstance(connection, _Connection)
-    connection.set_answering(True)
+async def _answer(handler: Callable[[Any], Awaitable[web.StreamResponse]], request: Any) -> web.StreamResponse:
+    """Answer a request whose head has arrived."""
+    path, _, query = request.raw_path.partition("?")
+    request.protocol.set_answering(True)
     try:
-        if request.raw_path.count("&") >= PARAMETERS_MAX:
-            raise errors.BadRequest(f"the URL has more than {PARAMETERS_MAX} parameters")
-        response: web.StreamResponse = await handler(request)
-        return response
+        if path.count("/") > SEGMENTS_MAX or query.count("&") >= PARAMETERS_MAX:
+            most = f"a URL may have {SEGMENTS_MAX} segments in its path, and {PARAMETERS_MAX} parameters"
+            return failure(errors.BadRequest(most))
+        return await handler(request)
     finally:
-        connection.set_answering(False)
+        request.protocol.set_answering(False)
 
 
 async def body_of(request: web.Request) -> bytes:
@@ -86,11 +88,11 @@ async def body_of(request: web.Request) -> bytes:
 @asynccontextmanager
 async def serving(app: web.Application, listen: str, tls: SSLContext | None) -> AsyncIterator[None]:
     """Serve ``app`` on ``listen`` (``host:port,...``) within the block. Raises OSError."""
-    app.middlewares.append(_answering)
     runner = web.AppRunner(app, shutdown_timeout=2.0, handler_cancellation=True)
     await runner.setup()
     server, loop = runner.server, asyncio.get_running_loop()
     assert server is not None
+    server.request_handler = partial(_answer, server.request_handler)
     async with AsyncExitStack() as stack:
         stack.push_async_callback(runner.cleanup)
         for address in listen.split(","):

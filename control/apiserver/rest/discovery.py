@@ -1,10 +1,12 @@
 """The discovery documents, plain and aggregated, from the kinds table. Pure."""
 
+import base64
+import hashlib
 from collections.abc import Iterable, Sequence
 from typing import Any
 
 from control.api.custom.definitions import priority
-from control.api.kind import Kind
+from control.api.kind import STORED, Kind
 from control.api.kinds import Kinds, verbs_of
 
 ADDRESSES = [{"clientCIDR": "0.0.0.0/0", "serverAddress": ""}]
@@ -88,6 +90,13 @@ def api_resource_list(kinds: Kinds, group: str, version: str) -> dict[str, Any] 
     return {"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": group_version, "resources": resources}
 
 
+def _storage_hash(kind: Kind) -> str:
+    """Changes with the version in which the objects are stored. Tools that migrate stored objects watch it."""
+    stored = f"{kind.group}/{kind.custom.storage}" if kind.custom else kind.stored_as or kind.api_version
+    group, _, version = stored.rpartition("/")
+    return base64.b64encode(hashlib.sha256(f"{group}/{version}/{kind.kind}".encode()).digest()[:8]).decode()
+
+
 def _resources(kind: Kind) -> Iterable[dict[str, Any]]:
     names = {"shortNames": list(kind.short_names), "categories": list(kind.categories)}
     yield {
@@ -97,6 +106,7 @@ def _resources(kind: Kind) -> Iterable[dict[str, Any]]:
         "kind": kind.kind,
         "verbs": verbs_of(kind),
         **{name: values for name, values in names.items() if values},
+        **({"storageVersionHash": _storage_hash(kind)} if kind.source == STORED else {}),
     }
     for name, (group, version, body), verbs in _subresources(kind):
         where = {} if (group, version) == (kind.group, kind.version) else {"group": group, "version": version}

@@ -10,7 +10,7 @@ from contextlib import aclosing
 from aiohttp import web
 
 from control.api import errors
-from control.apiserver.rest.websocket import ClientMessages, accept
+from control.apiserver.rest.websocket import ClientMessages, accept, offered
 from knarr.streams.channels import PROTOCOLS, V4, V5
 from knarr.streams.forwarding import ChannelForwarder, Give, Take
 from knarr.streams.spdy.forwarding import TUNNEL, SpdyForwarder
@@ -19,6 +19,7 @@ from protos.knarr import stream_pb2 as stream
 
 PORTS_MAX = 127
 """A channel's number is one byte, and each port takes two channels."""
+V4_TEXT = "v4.base64.channel.k8s.io"
 
 Relay = Callable[
     [int, AsyncIterator[stream.PortForwardRequest]],
@@ -41,8 +42,8 @@ async def forward_ports(request: web.Request, relay: Relay) -> web.WebSocketResp
         except errors.ApiError as err:
             raise OSError(err.message) from err
 
-    offered = [name.strip() for name in request.headers.get("Sec-WebSocket-Protocol", "").split(",")]
-    channels = next((name for name in (V4, V5) if name in offered and TUNNEL not in offered), None)
+    names = offered(request) or [V4]  # a client that names no protocol gets binary channels
+    channels = next((name for name in (V4, V5, V4_TEXT) if name in names and TUNNEL not in names), None)
     ports = ports_of(request) if channels else []
     socket = await accept(request, (channels or TUNNEL,))
     messages = ClientMessages(socket)

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import suppress
 from typing import Any
 
 from aiohttp import web
@@ -125,6 +126,9 @@ BEGUN: Any = web.RequestKey("begun", bool) if hasattr(web, "RequestKey") else "b
 ENTRY: Any = web.RequestKey("entry", object) if hasattr(web, "RequestKey") else "entry"
 """Key of the audit log's entry for the request."""
 
+SEAT: Any = web.RequestKey("seat", object) if hasattr(web, "RequestKey") else "seat"
+"""Key of the seat of a request for no object. The entry has that of other requests."""
+
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
@@ -143,9 +147,9 @@ async def errors_as_status(request: web.Request, handler: Handler) -> web.Stream
 async def _begin(request: web.Request, response: web.StreamResponse) -> None:
     request[BEGUN] = True
     entry = request.get(ENTRY)
-    if entry is not None and entry.seat is not None:
-        response.headers["X-Kubernetes-PF-FlowSchema-UID"] = entry.seat.flow.uid
-        response.headers["X-Kubernetes-PF-PriorityLevel-UID"] = entry.seat.flow.level.uid
+    if (seat := (entry and entry.seat) or request.get(SEAT)) is not None:
+        response.headers["X-Kubernetes-PF-FlowSchema-UID"] = seat.flow.uid
+        response.headers["X-Kubernetes-PF-PriorityLevel-UID"] = seat.flow.level.uid
 
 
 class Gateway:
@@ -166,6 +170,7 @@ class Gateway:
         self._kinds = registry.feed.kinds
         self._behind = Proxy(registry, relay)
         self._others = Aggregator(registry, tls)
+        self._health = health.Health()
         self._documents = Documents(registry, self._others)
 
     def application(self, before: Any = None) -> web.Application:
@@ -194,13 +199,13 @@ class Gateway:
         path = "/" + request.path.strip("/")
         if "/proxy" not in path:  # the query of such a request belongs to the server behind
             check_timeout(request.query)
-        store = "the store cannot be used" if self._registry.feed.is_suspended else ""
-        if path.startswith("/readyz") and not store and await self._registry.disk_trouble():
-            store = etcd_errors.DISK_FULL  # without the directory, since everybody may ask
-        healthy = health.answer(path, "verbose" in request.query, request.query.getall("exclude", ()), store)
+        store = await self._store_trouble() if path.startswith(health.WITH_STORE) else ""
+        healthy = self._health.answer(path, "verbose" in request.query, request.query.getall("exclude", ()), store)
         if healthy is not None:
             return web.Response(status=healthy[0], text=healthy[1])
         if path == "/version":
+            with suppress(errors.ApiError):  # everybody may ask, also with an outdated login
+                self._classify(request, await self._user(request), path)
             return answers.document(documents.version())
         agent = request.headers.get("User-Agent", "")
         trace_id.set(trace_of(request.headers.get("traceparent", "")))
@@ -213,17 +218,19 @@ class Gateway:
             )
 
     async def _answer(self, request: web.Request, path: str) -> web.StreamResponse:
-        feed = self._registry.feed
-        user = impersonated(await self._caller(request), request.headers.items(), feed)
+        feed, user = self._registry.feed, await self._user(request)
         if (service := self._others.find(path)) is not None:
             return await self._others.serve(request, service, user)
         if (target := paths.parse(self._kinds, path)) is not None:
             return await self._resource(request, target, user)
+        self._classify(request, user, path)
         # A path below /api and /apis that leads nowhere is not found, whatever the method.
         is_read = request.method == "HEAD" or path.startswith(("/api/", "/apis/", insight.ROOT))
         authorize_path(user, "get" if is_read else request.method.lower(), path, feed)
         if path.startswith(insight.ROOT):
             return await insight.answer(self._registry, user, request, path.removeprefix(insight.ROOT))
+        if path == "/metrics/slis" and request.method == "GET":
+            return web.Response(text=self._health.metrics(await self._store_trouble()), headers=TEXT_FORMAT)
         if path == "/metrics" and request.method == "GET":
             return web.Response(text=await self._registry.metrics(), headers=TEXT_FORMAT)
         if (
@@ -232,6 +239,21 @@ class Gateway:
         ):
             return fixed
         raise errors.NotFound("the server could not find the requested resource")
+
+    async def _store_trouble(self) -> str:
+        """Why the store cannot be used, or "". The text names no directory, since everybody may ask."""
+        if self._registry.feed.is_suspended:
+            return "the store cannot be used"
+        return etcd_errors.DISK_FULL if await self._registry.disk_trouble() else ""
+
+    def _classify(self, request: web.Request, user: User, path: str) -> None:
+        """Find the flow of a request for no object, so that the answer can name it."""
+        if (fairness := self._registry.auditor.fairness) is not None:
+            request[SEAT] = fairness.classify(user, request.method.lower(), path)
+
+    async def _user(self, request: web.Request) -> User:
+        """The caller, or the user whom they impersonate. Raises Unauthorized, Forbidden."""
+        return impersonated(await self._caller(request), request.headers.items(), self._registry.feed)
 
     async def _caller(self, request: web.Request) -> User:
         """The user of the client certificate or else of the token. Raises Unauthorized for a wrong one.
@@ -327,14 +349,14 @@ class Gateway:
         return await _one(request, target.kind, obj, 201 if is_new else 200, warnings)
 
     async def _delete(self, request: web.Request, target: Target, user: User) -> web.Response:
-        options = await read_delete_options(request)
+        options = await read_delete_options(request, target.kind)
         obj, gone = await self._registry.delete(target.kind, target.namespace, target.name, options, user)
         if gone and target.kind.plural not in RETURNED_WHEN_GONE:
             return answers.success(target.kind, target.name, obj.metadata.uid)
         return await _one(request, target.kind, obj)
 
     async def _delete_collection(self, request: web.Request, target: Target, user: User) -> web.Response:
-        options = await read_delete_options(request)
+        options = await read_delete_options(request, target.kind)
         found = await self._registry.delete_collection(await selection(request, target), options, user)
         include = request.query.get("includeObject", "")
         return await answers.listing(target.kind, found, _form(request, target.kind), include, Texts())

@@ -7,6 +7,8 @@ from control.api.errors import ApiError
 
 JSON, YAML, PROTOBUF = "application/json", "application/yaml", "application/vnd.kubernetes.protobuf"
 ANY = ("*/*", "application/*", "")
+ACCEPT_MAX = 2048
+"""How many characters of an Accept header are read."""
 
 
 class NotAcceptable(ApiError):
@@ -29,7 +31,7 @@ class MediaType:
 
 def parse_accept(header: str) -> Iterator[MediaType]:
     """The media types of an Accept header, in the order written."""
-    for part in header.split(","):
+    for part in header[:ACCEPT_MAX].split(","):
         type_, *parameters = (piece.strip() for piece in part.split(";"))
         pairs = [(name, value) for name, _, value in (item.partition("=") for item in parameters)]
         yield MediaType(type_.lower(), tuple(pairs))

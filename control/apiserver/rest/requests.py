@@ -1,5 +1,6 @@
 """Read what an HTTP request asks for besides its path: selectors, options, an object in the body."""
 
+from dataclasses import replace
 from typing import Any
 
 from aiohttp import web
@@ -10,6 +11,8 @@ from control.api.decode import TYPE
 from control.api.kind import Kind
 from control.api.scalars import JSON
 from control.api.times import parse_rfc3339
+from control.apiserver import remarks
+from control.apiserver.deletion import LEFT_BY_DEFAULT, ORPHAN_BY_DEFAULT
 from control.apiserver.misfits import misfit, syntax
 from control.apiserver.reading import select
 from control.apiserver.registry import DeleteOptions
@@ -55,12 +58,18 @@ def check_name(target: Target, obj: Any) -> None:
         )
 
 
-async def read_delete_options(request: web.Request) -> DeleteOptions:
+async def read_delete_options(request: web.Request, kind: Kind) -> DeleteOptions:
     """Options from the body, or else from the query. Raises BadRequest, Invalid."""
-    data = await body_of(request)
-    if not data:
-        return queried_delete_options(request.query)
-    return await compute(_decoded_options, data, bodies.media_type(request.headers.get("Content-Type", "")))
+    data, type_ = await body_of(request), bodies.media_type(request.headers.get("Content-Type", ""))
+    options = await compute(_decoded_options, data, type_) if data else queried_delete_options(request.query)
+    if options.propagation or kind.native not in LEFT_BY_DEFAULT:
+        return options
+    if kind.native == "Job":
+        remarks.add(
+            "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove "
+            "them or set propagationPolicy=Orphan to suppress this warning"
+        )
+    return replace(options, propagation=ORPHAN_BY_DEFAULT)
 
 
 def _decoded_options(data: bytes, type_: str) -> DeleteOptions:

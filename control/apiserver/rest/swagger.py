@@ -22,6 +22,8 @@ PROTOBUF = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf"
 PROTOBUF_NAMES = (PROTOBUF, "application/com.github.proto-openapi.spec.v2@v1.0+protobuf")
 """The second is an older name, which kubectl uses."""
 DEFINITIONS = "#/definitions/"
+DEPTH_MAX = 28
+"""Deeper schemas allow anything. A level takes three messages of the binary form, whose parsers stop at 100."""
 JUNCTORS = ("allOf", "anyOf", "oneOf", "not")
 ONLY_TEXT = {"quantity": {"type": "string"}, "intorstring": {"type": "string", "format": "int-or-string"}}
 """Swagger 2.0 has no type for a number or text: these are written as text."""
@@ -112,11 +114,13 @@ def _older(schema: dict[str, Any]) -> dict[str, Any]:
     return _nested(schema)
 
 
-def _nested(schema: dict[str, Any]) -> dict[str, Any]:
+def _nested(schema: dict[str, Any], depth: int = 0) -> dict[str, Any]:
     """A schema without what Swagger 2.0 does not have.
 
     A schema that allows null or unknown fields loses its members, because kubectl would refuse all others.
     """
+    if depth > DEPTH_MAX:
+        return {}
     for name, text in ONLY_TEXT.items():
         if schema == SPECIALS[name]:
             return text
@@ -133,9 +137,9 @@ def _nested(schema: dict[str, Any]) -> dict[str, Any]:
         left.pop("properties", None)
     for name in ("items", "additionalProperties"):
         if isinstance(left.get(name), dict):
-            left[name] = _nested(left[name])
+            left[name] = _nested(left[name], depth + 1)
     if "properties" in left:
-        left["properties"] = {name: _nested(value) for name, value in left["properties"].items()}
+        left["properties"] = {name: _nested(value, depth + 1) for name, value in left["properties"].items()}
     return left
 
 

@@ -157,7 +157,7 @@ class HttpCluster:
     ) -> pb.DeleteResponse:
         """Delete an object. A server answers with the object, or with a Status that names it."""
         kind = _kind(request.type)
-        path, body = single(kind, request.namespace, request.name), _options(request.options)
+        path, body = single(kind, request.namespace, request.name), _options(request.options, kind)
         reply = await self._ask(Call("DELETE", path, (), body, accept=_accepted(kind), metadata=metadata), timeout)
         if not reply.is_status():
             return pb.DeleteResponse(object=pack(reply.message(kind.message)), warnings=reply.texts())
@@ -172,7 +172,7 @@ class HttpCluster:
         """Delete the selected objects."""
         kind = _kind(request.type)
         query = _given(labelSelector=request.label_selector, fieldSelector=request.field_selector)
-        path, body = collection(kind, request.namespace), _options(request.options)
+        path, body = collection(kind, request.namespace), _options(request.options, kind)
         reply = await self._ask(Call("DELETE", path, query, body, accept=_accepted(kind), metadata=metadata), timeout)
         return pb.ListResponse(warnings=reply.texts()) if reply.is_status() else _list(reply, kind)
 
@@ -338,12 +338,14 @@ def _dumped(body: Any) -> bytes:
     return json.dumps(body).encode()
 
 
-def _options(options: pb.DeleteOptions) -> bytes:
+def _options(options: pb.DeleteOptions, kind: Kind | None = None) -> bytes:
     body: dict[str, Any] = {"apiVersion": "v1", "kind": "DeleteOptions"}
     if options.HasField("grace_period_seconds"):
         body["gracePeriodSeconds"] = options.grace_period_seconds
     if options.propagation in PROPAGATION:
         body["propagationPolicy"] = PROPAGATION[options.propagation]
+    elif kind is not None and kind.native in ("Job", "ReplicationController"):
+        body["propagationPolicy"] = "Background"  # as over gRPC: the default of the HTTP API leaves their pods
     if conditions := _given(uid=options.uid, resourceVersion=options.resource_version):
         body["preconditions"] = dict(conditions)
     if options.dry_run:

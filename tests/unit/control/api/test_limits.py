@@ -7,6 +7,7 @@ import pytest
 from control.api import limits, quotas
 from control.api.codec import from_json
 from control.api.defaults import set_defaults
+from control.api.kinds import by_name
 
 
 def made(kind: str, name: str = "x", **members: Any) -> Any:
@@ -92,20 +93,24 @@ def quota(hard: dict[str, str], **spec: Any) -> Any:
     return made("ResourceQuota", "demo", spec={"hard": hard, **spec})
 
 
+def usage(*objects: Any) -> quotas.Usage:
+    return [each for obj in objects for each in quotas.usage_of(obj)]
+
+
 CPU = {"requests": {"cpu": "400m"}, "limits": {"cpu": "800m"}}
 
 
 def test_a_quota_is_used_up_to_its_end() -> None:
     demo = quota({"requests.cpu": "1", "limits.cpu": "2", "pods": "9"})
     others = [pod(CPU, name="a"), pod(CPU, name="b")]
-    assert quotas.refusal(demo, pod({"requests": {"cpu": "200m"}, "limits": {"cpu": "400m"}}), others) == ""
-    assert quotas.refusal(demo, pod(CPU), others) == (
+    assert quotas.refusal(demo, pod({"requests": {"cpu": "200m"}, "limits": {"cpu": "400m"}}), usage(*others)) == ""
+    assert quotas.refusal(demo, pod(CPU), usage(*others)) == (
         "exceeded quota: demo, requested: limits.cpu=800m,requests.cpu=400m, "
         "used: limits.cpu=1600m,requests.cpu=800m, limited: limits.cpu=2,requests.cpu=1"
     )
     others[0].status.phase = "Succeeded"
-    assert quotas.refusal(demo, pod(CPU), others) == ""
-    status = quotas.status_of(demo, quotas.used(demo, others))
+    assert quotas.refusal(demo, pod(CPU), usage(*others)) == ""
+    status = quotas.status_of(demo, quotas.used(demo, usage(*others)))
     assert {name: value.string for name, value in status.used.items()} == {
         "requests.cpu": "400m", "limits.cpu": "800m", "pods": "1",
     }  # fmt: skip
@@ -121,10 +126,12 @@ def test_what_a_quota_measures_must_be_stated() -> None:
 def test_objects_are_counted() -> None:
     demo = quota({"services": "2", "services.loadbalancers": "1", "count/configmaps": "1"})
     balancer = made("Service", spec={"type": "LoadBalancer", "ports": [{"port": 80}]})
-    assert quotas.refusal(demo, made("Service", spec={"ports": [{"port": 80}]}), [balancer]) == ""
-    assert "services.loadbalancers=1" in quotas.refusal(demo, balancer, [balancer])
-    assert "count/configmaps=1" in quotas.refusal(demo, made("ConfigMap"), [made("ConfigMap")])
-    assert quotas.refusal(demo, made("Secret"), [made("Secret")]) == ""
+    assert quotas.refusal(demo, made("Service", spec={"ports": [{"port": 80}]}), usage(balancer)) == ""
+    assert "services.loadbalancers=1" in quotas.refusal(demo, balancer, usage(balancer))
+    assert "count/configmaps=1" in quotas.refusal(
+        demo, made("ConfigMap"), quotas.usage_by_count(by_name("configmaps"), 1)
+    )
+    assert quotas.refusal(demo, made("Secret"), quotas.usage_by_count(by_name("secrets"), 1)) == ""
 
 
 def near(**term: Any) -> dict[str, Any]:
@@ -152,7 +159,7 @@ def near(**term: Any) -> dict[str, Any]:
 def test_a_scope_counts_only_its_pods(scope: Any, inside: Any, outside: Any) -> None:
     none = quota({"pods": "0"}, **scope)
     assert quotas.refusal(none, inside, []) and not quotas.refusal(none, outside, [])
-    assert quotas.used(none, [inside, outside]) == {"pods": 1}
+    assert quotas.used(none, usage(inside, outside)) == {"pods": 1}
 
 
 def test_a_scope_of_claims_counts_only_claims_of_its_class() -> None:

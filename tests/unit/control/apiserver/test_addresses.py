@@ -1,11 +1,13 @@
 """Cluster IPs and node ports: nobody's twice, the owner's kept, the full range told."""
 
+from typing import Any
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from control.api.errors import InternalError
-from control.apiserver.addresses import Allocator, NotAvailable, Taken
+from control.apiserver.addresses import Allocator, NotAvailable, claims_of
 from protos.k8s.core_v1_pb2 import Service
 
 
@@ -19,19 +21,19 @@ def service(type_: str = "ClusterIP", ip: str = "", node_port: int = 0) -> Servi
 @given(st.integers(0, 2**32))
 def test_a_small_range_is_given_out_to_its_end_and_never_twice(start: int) -> None:
     allocator = Allocator("10.0.0.0/28", lambda count: start % count)
-    taken = Taken()
+    taken: set[Any] = set()
     for _ in range(13):
         made = service()
         allocator.allocate(made, taken)
-        assert made.spec.clusterIP not in taken.ips and made.spec.clusterIP != allocator.first
-        taken.add(made)
+        assert made.spec.clusterIP not in taken and made.spec.clusterIP != allocator.first
+        taken |= claims_of(made)
     with pytest.raises(InternalError, match="is full"):
         allocator.allocate(service(), taken)
 
 
 def test_what_is_asked_for_is_given_or_told() -> None:
     allocator = Allocator("10.0.0.0/24", lambda count: 0)
-    taken = Taken.by([service("NodePort", "10.0.0.7", 30007)])
+    taken = claims_of(service("NodePort", "10.0.0.7", 30007))
     for made, field, told in (
         (service(ip="10.0.0.7"), "spec.clusterIP", "already allocated"),
         (service(ip="10.1.0.7"), "spec.clusterIP", "not in the service range 10.0.0.0/24"),
@@ -49,15 +51,15 @@ def test_what_is_asked_for_is_given_or_told() -> None:
 def test_an_update_keeps_what_the_service_has_and_drops_what_its_type_does_not() -> None:
     allocator = Allocator("10.0.0.0/24", lambda count: 0)
     old = service("NodePort")
-    allocator.allocate(old, Taken())
+    allocator.allocate(old, set())
     new = service("LoadBalancer")
-    allocator.allocate(new, Taken(), old)
+    allocator.allocate(new, set(), old)
     assert new.spec.clusterIP == old.spec.clusterIP and new.spec.ports[0].nodePort == old.spec.ports[0].nodePort
     plain = service("ClusterIP", new.spec.clusterIP, new.spec.ports[0].nodePort)
-    allocator.allocate(plain, Taken(), new)
+    allocator.allocate(plain, set(), new)
     assert plain.spec.clusterIP == old.spec.clusterIP and not plain.spec.ports[0].nodePort
     external = service("ExternalName")
-    allocator.allocate(external, Taken(), plain)
+    allocator.allocate(external, set(), plain)
     assert not external.spec.clusterIP
 
 
@@ -65,10 +67,10 @@ def test_load_balancers_get_a_port_to_ask_for_local_pods() -> None:
     allocator = Allocator("10.0.0.0/24", lambda count: 0)
     local = service("LoadBalancer")
     local.spec.externalTrafficPolicy = "Local"
-    allocator.allocate(local, Taken())
+    allocator.allocate(local, set())
     port = local.spec.healthCheckNodePort
     assert port and port != local.spec.ports[0].nodePort
-    taken = Taken.by([local])
+    taken = claims_of(local)
     wanted = service("LoadBalancer")
     wanted.spec.externalTrafficPolicy, wanted.spec.healthCheckNodePort = "Local", port
     with pytest.raises(NotAvailable, match="already allocated") as caught:
@@ -76,11 +78,11 @@ def test_load_balancers_get_a_port_to_ask_for_local_pods() -> None:
     assert caught.value.cause.field == "spec.healthCheckNodePort"
     kept = service("LoadBalancer")
     kept.spec.externalTrafficPolicy = "Local"
-    allocator.allocate(kept, Taken(), local)
+    allocator.allocate(kept, set(), local)
     assert kept.spec.healthCheckNodePort == port
     changed = service("LoadBalancer")
     changed.spec.externalTrafficPolicy, changed.spec.healthCheckNodePort = "Cluster", port
-    allocator.allocate(changed, Taken(), kept)
+    allocator.allocate(changed, set(), kept)
     assert not changed.spec.healthCheckNodePort
 
 
@@ -93,9 +95,42 @@ def test_a_new_service_gets_no_addresses_that_its_type_or_the_cluster_cannot_hav
     allocator = Allocator("10.96.0.0/24", lambda count: 0)
     external = service("ExternalName")
     external.spec.clusterIP = "10.96.0.9"
-    allocator.allocate(external, Taken())
+    allocator.allocate(external, set())
     assert [*external.spec.clusterIPs] == ["10.96.0.9"]  # for validation, which refuses it
     dual = service()
     dual.spec.ipFamilyPolicy = "RequireDualStack"
     with pytest.raises(NotAvailable, match="not configured for dual-stack"):
-        allocator.allocate(dual, Taken())
+        allocator.allocate(dual, set())
+
+
+@pytest.mark.parametrize(
+    ("spec", "field", "text"),
+    [
+        ({"ipFamilyPolicy": "PreferDualStack", "ipFamilies": ["IPv4", "IPv6"]}, "ipFamilies[1]", "not configured on"),
+        ({"ipFamilies": ["IPv6"]}, "ipFamilies[0]", '"IPv6": not configured on this cluster'),
+        ({"ipFamilies": ["IPv6"], "clusterIP": "None"}, "ipFamilies[0]", "not configured on this cluster"),
+        ({"ipFamilies": ["IPv4", "IPv6"]}, "ipFamilyPolicy", "when multiple IP families are specified"),
+        ({"ipFamilyPolicy": "PreferDualStack", "clusterIPs": ["10.96.0.9", "fd00::1"]}, "clusterIPs[1]", "dual-stack"),
+    ],
+)
+def test_a_family_without_a_range_is_refused(spec: dict[str, Any], field: str, text: str) -> None:
+    with pytest.raises(NotAvailable, match=text) as caught:
+        Allocator("10.96.0.0/24").allocate(Service(spec={"selector": {"a": "b"}, **spec}), set())
+    assert caught.value.cause.field == f"spec.{field}"
+
+
+def test_a_headless_service_without_a_selector_has_both_families() -> None:
+    headless = Service(spec={"clusterIP": "None"})
+    Allocator("10.96.0.0/24").allocate(headless, set())
+    assert (headless.spec.ipFamilyPolicy, headless.spec.ipFamilies) == ("RequireDualStack", ["IPv4", "IPv6"])
+
+
+def test_an_update_may_keep_families_that_an_earlier_release_accepted_but_not_add_them() -> None:
+    def stored(policy: str, *families: str) -> Service:
+        ips = {"clusterIP": "10.96.0.9", "clusterIPs": ["10.96.0.9"]}
+        return Service(spec={"selector": {"a": "b"}, "ipFamilyPolicy": policy, "ipFamilies": families, **ips})
+
+    allocator = Allocator("10.96.0.0/24")
+    allocator.allocate(stored("PreferDualStack", "IPv4", "IPv6"), set(), stored("PreferDualStack", "IPv4", "IPv6"))
+    with pytest.raises(NotAvailable, match="not configured for dual-stack"):
+        allocator.allocate(stored("RequireDualStack", "IPv4"), set(), stored("SingleStack", "IPv4"))

@@ -11,7 +11,8 @@ import pytest
 from control.api import meta
 from control.api.codec import MAGIC, from_envelope, to_envelope, to_json
 from control.api.kinds import KNOWN, by_name
-from control.apiserver.rest import bodies, health, negotiation, paths, swagger
+from control.apiserver.rest import bodies, negotiation, paths, swagger
+from control.apiserver.rest.health import Health
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.meta_v1_pb2 import DeleteOptions
 from protos.k8s.runtime_pb2 import Unknown
@@ -68,6 +69,7 @@ async def call(http: aiohttp.ClientSession, method: str, path: str, body: Any = 
 
 
 def test_health_checks_say_what_they_checked() -> None:
+    health = Health()
     assert health.answer("/livez", False, (), "gone") == (200, "ok")
     assert health.answer("/readyz", True, (), "") == (200, "[+]ping ok\n[+]etcd ok\nreadyz check passed\n")
     assert health.answer("/readyz", False, (), "gone") == (
@@ -80,6 +82,9 @@ def test_health_checks_say_what_they_checked() -> None:
         == (200, "ok")
     )
     assert health.answer("/readyz/nothing", False, (), "") is health.answer("/apis/ping", False, (), "") is None
+    assert health.answer("/healthz", True, (), "") == (200, "[+]ping ok\n[+]etcd ok\nhealthz check passed\n")
+    assert 'kubernetes_healthcheck{name="etcd",type="readyz"} 0\n' in health.metrics("gone")
+    assert 'kubernetes_healthchecks_total{name="etcd",status="error",type="readyz"} 1\n' in health.metrics("")
 
 
 async def test_metrics_are_where_prometheus_looks_for_them(http: aiohttp.ClientSession) -> None:
