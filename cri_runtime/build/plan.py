@@ -44,6 +44,16 @@ class Plan:
     unused_args: tuple[str, ...]
     """Build arguments that no ARG in the file declares."""
 
+    @property
+    def images(self) -> list[str]:
+        """The images that the stages begin with, or take files from."""
+        stages, names = {stage.number: stage for stage in self.stages}, []
+        for stage in self.stages:
+            sources = [name for instruction in stage.instructions for name in _sources(instruction)]
+            names += [stage.base] if isinstance(stage.base, str) and stage.base != "scratch" else []
+            names += [name for name in sources if find_stage(name, stage, stages) is None]
+        return list(dict.fromkeys(names))
+
 
 def platform_args(platform: Platform) -> dict[str, str]:
     """The predefined arguments about the target's and this machine's platform."""

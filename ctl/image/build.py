@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 
 from ctl import cli
+from ctl.access import has_more_servers
 from ctl.errors import CtlError
 from ctl.image import elsewhere
 from ctl.image.context import CHUNK_BYTES, DOCKERFILE, joined, read_dockerfile, read_ignore, tar_directory
@@ -22,6 +23,7 @@ from ctl.image.proxies import default_proxies
 from knarr.rpc.calls import CallFailed
 
 if TYPE_CHECKING:
+    from ctl.context import Context
     from protos.knarr.images_pb2 import BuildRequest, BuildStart
     from protos.knarr.images_pb2_grpc import ImagesStub
 
@@ -30,7 +32,7 @@ TAR_MAGIC_AT = 257
 COMPRESSED = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"BZh", b"\xfd7zXZ\0")
 
 
-@image_command("build", short_help="Build an image from a Dockerfile.")
+@image_command("build", with_cluster=True, short_help="Build an image from a Dockerfile.")
 @cli.argument("context", metavar="DIR|TAR|URL|-")
 @cli.option("-t", "--tag", "tags", multiple=True, metavar="NAME[:TAG]", help="Name and tag of the image; repeatable.")
 @cli.option("-f", "--file", "dockerfile", metavar="FILE", help="The Dockerfile [DIR/Dockerfile]; - is stdin.")
@@ -103,6 +105,7 @@ COMPRESSED = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"BZh", b"\xfd7zXZ\0")
 @cli.option("-q", "--quiet", is_flag=True, help="Print only the image ID.")
 async def build(
     images: "ImagesStub",
+    cluster: "Context",
     context: str,
     dockerfile: str | None,
     tags: tuple[str, ...],
@@ -164,6 +167,10 @@ async def build(
         files = _open_context(context, dockerfile, start, opened)
         async with named_contexts(images, contexts) as named:
             start.contexts = named  # type: ignore[assignment]  # plain messages have no map type
+            if has_more_servers(cluster) and not options["pull"]:
+                from ctl.image.bases import fetch_bases
+
+                await fetch_bases(cluster.layout, images, start)
             with named_dockerfile(dockerfile):
                 result = await follow(images, start, files, steps)
     if iidfile:

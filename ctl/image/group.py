@@ -47,19 +47,21 @@ def filter_option(*names: str) -> cli.Parameter:
 
 
 def image_command(
-    name: str, is_listing: bool = False, **attributes: Any
+    name: str, is_listing: bool = False, with_cluster: bool = False, **attributes: Any
 ) -> Callable[[Callable[..., Coroutine[Any, Any, Names]]], cli.Command]:
     """Make ``async def f(images, ...)`` a command; ``images`` is a client of a running runtime.
 
     If no runtime answers, start that of the state directory (see ``Context.ensure_runtime``). The command runs without
     an event loop, so that it starts faster (see ``knarr.rpc.calls``). Copy the images whose names ``f`` returns to the
     cluster's other nodes.
+
+    ``with_cluster``: ``f`` also gets the command's context, as ``cluster``.
     """
 
     def decorate(function: Callable[..., Coroutine[Any, Any, Names]]) -> cli.Command:
         def command(context: Any, /, **values: Any) -> None:
             endpoint = context.ensure_runtime(is_listing)
-            names = finish(_run(function, endpoint, values))
+            names = finish(_run(function, endpoint, {**values, "cluster": context} if with_cluster else values))
             if names and (others := context.neighbours()):
                 finish(spread(endpoint, others, names))
 

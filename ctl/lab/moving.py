@@ -5,24 +5,29 @@ their control plane is now. The supervisor starts it all by ``ctl.lab.service`` 
 """
 
 import asyncio
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
 from control.api import apiservers
-from control.api.errors import NotFound
-from control.api.nodes import HOLLOW, is_ours, machine_of
+from control.api.errors import ApiError, NotFound
+from control.api.meta import condition_is
+from control.api.nodes import machine_of
 from ctl.lab import addresses, processes, supervision
 from ctl.lab.components import components
-from ctl.lab.converge import STOP_GRACE_S, Say, missing
+from ctl.lab.converge import Say, missing
 from ctl.lab.errors import LabError
 from ctl.lab.layout import Layout
-from ctl.lab.servers import api_servers, client_of
+from ctl.lab.members import IF_MOVED
+from ctl.lab.servers import api_servers, client_of, kubelet_of, other_nodes
 from ctl.lab.settings import Settings, read_settings, settle
 
 ANSWER_S = 10.0
 """How long a node may take to answer."""
+GRACE_S = 2.0
+"""How long a component may take to end. It would wait in vain for its connections from the old address."""
 
 
 def make_way(layout: Layout, settings: Settings, say: Say) -> None:
@@ -47,9 +52,31 @@ def make_way(layout: Layout, settings: Settings, say: Say) -> None:
     running = [(each, process) for each in before if (process := processes.find(each, layout))]
     if supervision.running(layout):  # else it would restart them as they were
         supervision.keep(layout, stored, [each for each, _ in running if each.name not in changed])
-    for each, process in reversed(running):
-        if each.name in changed:
-            asyncio.run(processes.stop(process, STOP_GRACE_S))
+    asyncio.run(_stop([process for each, process in running if each.name in changed]))
+
+
+async def _stop(running: Iterable[processes.Process]) -> None:
+    await asyncio.gather(*(processes.stop(process, GRACE_S) for process in running))
+
+
+def check_place(layout: Layout, settings: Settings, say: Say) -> None:
+    """Before a joined machine starts: say if it finds no API server. Raises LabError if another has its node now."""
+    from protos.k8s.core_v1_pb2 import Node
+
+    async def own_node() -> Node:
+        async with client_of(layout, settings, timeout_s=ANSWER_S) as client:
+            return await client.get(Node, settings.node_name)
+
+    if (servers := api_servers(layout, settings)) and not addresses.reachable(servers):
+        return say(f"waiting for an API server at {', '.join(servers)}: run 'ctl up' there, too{IF_MOVED}")
+    with suppress(ApiError):
+        node = asyncio.run(own_node())
+        if machine_of(node) not in ("", *settings.addresses) and condition_is(node.status.conditions, "Ready"):
+            raise LabError(
+                f"the machine at {machine_of(node)} has replaced this one as node {settings.node_name}: run what "
+                "'ctl token create' prints, with --again and another --node-name; 'ctl leave' removes the files here"
+            )
+    return None
 
 
 def add_control_plane(layout: Layout, host: str) -> None:
@@ -72,7 +99,6 @@ async def tell_nodes(layout: Layout, settings: Settings) -> list[str]:
     import grpc
 
     from knarr.rpc.serving import open_channel
-    from protos.k8s import core_v1_pb2 as core
     from protos.knarr.node_pb2 import MovedRequest
     from protos.knarr.node_pb2_grpc import NodeStub
 
@@ -82,17 +108,14 @@ async def tell_nodes(layout: Layout, settings: Settings) -> list[str]:
     )
 
     async def is_told(node: Any) -> bool:
-        place = f"{machine_of(node)}:{node.status.daemonEndpoints.kubeletEndpoint.Port}"
         try:
-            async with open_channel(place, layout.admin_tls()) as channel:
+            async with open_channel(kubelet_of(node), layout.admin_tls()) as channel:
                 await NodeStub(channel).Moved(request, timeout=ANSWER_S)
         except grpc.aio.AioRpcError:
             return False
         return True
 
-    async with client_of(layout, settings) as client:
-        nodes = (await client.list(core.Node, label_selector=f"!{HOLLOW}")).items
-    others = [node for node in nodes if is_ours(node) and machine_of(node) not in ("", settings.node_ip)]
+    others = await other_nodes(layout, settings)
     answers = await asyncio.gather(*map(is_told, others))
     return [node.metadata.name for node, has_answered in zip(others, answers, strict=True) if not has_answered]
 

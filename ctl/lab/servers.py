@@ -49,6 +49,22 @@ def api_servers(layout: Layout, settings: Settings) -> list[str]:
     return settings.joined.split(",") if settings.joined else [settings.at(settings.node_ip, "apiserver")]
 
 
+async def other_nodes(layout: Layout, settings: Settings, **options: Any) -> list[Any]:
+    """The nodes with knarr's kubelet on other machines. Raises ApiError."""
+    from control.api.nodes import HOLLOW, is_ours, machine_of
+    from protos.k8s.core_v1_pb2 import Node
+
+    async with client_of(layout, settings, **options) as client:
+        nodes = (await client.list(Node, label_selector=f"!{HOLLOW}")).items
+    return [node for node in nodes if is_ours(node) and machine_of(node) not in ("", settings.node_ip)]
+
+
+def kubelet_of(node: Any) -> str:
+    """The address of a node's kubelet. Pure."""
+    host = next((each.address for each in node.status.addresses if each.type == "InternalIP"), "")
+    return f"{f'[{host}]' if ':' in host else host}:{node.status.daemonEndpoints.kubeletEndpoint.Port}"
+
+
 def api_server_of(url: str) -> str:
     """The address of the API server beside the member with this peer URL. Pure."""
     place = urlsplit(url)

@@ -23,7 +23,6 @@ from ctl.durations import parse_duration
 from ctl.errors import CtlError
 from ctl.image.spread import catch_up
 from ctl.lab import boot, foreign, gateway, kubectl, members, moving, supervision, wireguard
-from ctl.lab.addresses import reachable
 from ctl.lab.clusterlock import alone
 from ctl.lab.components import Component, apiserver, components, kubelet, runtime, store
 from ctl.lab.converge import HEALTH_DEADLINE_S, Say, converge, missing, prepare
@@ -41,7 +40,7 @@ from ctl.lab.pki import ensure_key, ensure_pki, protect
 from ctl.lab.ports import check_network, check_room
 from ctl.lab.processes import find, log_tail
 from ctl.lab.room import check_ranges
-from ctl.lab.servers import api_servers, client_of
+from ctl.lab.servers import client_of
 from ctl.lab.settings import Settings, own_address, settle, write_settings
 from ctl.lab.upgrade import outdated, renew
 from raftstore.errors import EtcdError
@@ -263,8 +262,8 @@ def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Compone
         check_network(runtime(layout, settings, nodes(settings)[0]))
     if absent:
         warn(layout, settings)
-    if settings.joined and (servers := api_servers(layout, settings)) and not reachable(servers):
-        say(f"waiting for an API server at {', '.join(servers)}: run 'ctl up' there, too{members.IF_MOVED}")
+    if settings.joined and absent:
+        moving.check_place(layout, settings, say)
     try:
         prepare(layout, settings)
         with supervision.present(layout):
@@ -292,7 +291,8 @@ def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Compone
             supervision.keep(layout, settings, wanted)
             supervision.expect(layout, _arrived(layout, settings, say))
     except* LabError as group:
-        raise LabError("; ".join(str(err) for err in group.exceptions)) from group
+        text = "; ".join(str(err) for err in group.exceptions)
+        raise LabError(members.DELETED if members.REMOVED in text else text) from group
     except* OSError as group:
         cause = group.exceptions[0]
         assert isinstance(cause, OSError)
