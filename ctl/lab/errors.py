@@ -9,6 +9,7 @@ LabError
   Leftovers          something of the cluster is still in the kernel after everything was stopped
 """
 
+import errno
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -34,9 +35,9 @@ class NotWritable(LabError):
     """The state directory, or a part of its path, cannot be written."""
 
     def __init__(self, path: Path, cause: OSError) -> None:
-        super().__init__(
-            f"the state directory {path} is not writable ({cause.strerror}): choose another with --state-dir"
-        )
+        is_full = cause.errno in (errno.ENOSPC, errno.EDQUOT)
+        remedy = "free some space on its disk" if is_full else "choose another with --state-dir"
+        super().__init__(f"the state directory {path} is not writable ({cause.strerror}): {remedy}")
 
 
 class AddressTaken(LabError):

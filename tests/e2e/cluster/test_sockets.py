@@ -89,6 +89,19 @@ def test_only_root_opens_the_unix_sockets_and_pushes_images(cluster: Any) -> Non
         assert connection.getresponse().status == 403
 
 
+def test_the_last_ten_backups_are_kept_for_root_alone(cluster: Any) -> None:
+    folder = cluster.layout.backups
+    cluster.ctl("backup", "create")
+    [first] = folder.iterdir()
+    assert [stat.S_IMODE(path.stat().st_mode) for path in (folder, first)] == [0o700, 0o600]
+    older = [folder / f"auto-200001{day}-000000Z.tar" for day in range(10, 20)]
+    for path in (*older, folder / "mine.tar"):
+        path.touch()
+    first.unlink()
+    cluster.ctl("backup", "create")
+    assert [path.exists() for path in older] == [False] + [True] * 9 and len([*folder.iterdir()]) == 11
+
+
 def copied(tls: TLS, directory: Path) -> TLS:
     return replace(tls, cert=Path(shutil.copy(tls.cert, directory)), key=Path(shutil.copy(tls.key, directory)))
 

@@ -9,6 +9,7 @@ from protos.k8s import core_v1_pb2 as core
 
 SILENT = "Kubelet stopped posting node status."
 A, B, C = "192.0.2.1", "192.0.2.2", "192.0.2.3"
+FULL = Member(3, 0, 4, 9, errors=["etcdserver: no leader", "the store's disk is full or read-only: writes wait"])
 
 
 def node(name: str, address: str, status: str = "True", machine: str = "") -> core.Node:
@@ -49,7 +50,9 @@ def test_the_api_servers_are_shown_when_nobody_tells_the_nodes() -> None:
     [
         ({A: Member(1, 1, 4, 9), B: Member(2, 1, 4, 9), C: Member(3, 1, 4, 9)}, []),
         ({A: Member(1, 1, 4, 9), B: Member(2, 1, 4, 9), C: None}, ["c does not answer: start it"]),
-        ({A: Member(1, 0, 4, 9), B: None, C: None}, ["the store has no leader"]),
+        ({A: Member(1, 0, 4, 9), B: None, C: None}, ["the store has no leader", "if b and c are lost for good"]),
+        ({A: Member(1, 0, 4, 9), B: Member(2, 0, 4, 9), C: None}, ["the store has no leader"]),
+        ({A: Member(1, 1, 4, 9), B: Member(2, 1, 4, 9), C: FULL}, ["on c, the store's disk is full"]),
         # Cut off, but it still takes itself for the leader of its term:
         ({A: Member(1, 1, 4, 9), B: Member(2, 2, 5, 9), C: Member(3, 2, 5, 9)}, ["a is cut off"]),
         ({A: Member(1, 0, 4, 9), B: Member(2, 2, 5, 9), C: Member(3, 2, 5, 9)}, ["a is cut off"]),
@@ -62,6 +65,13 @@ def test_what_is_wrong_comes_with_its_remedy(members: dict[str, Member | None], 
     sentences = [*advice(found)]
     assert len(sentences) == len(told)
     assert all(sentence.startswith(start) for sentence, start in zip(sentences, told, strict=True))
+
+
+def test_a_deleted_node_that_is_back_is_named() -> None:
+    nodes = [node("a", A), node("b", B)]
+    nodes[1].metadata.annotations["knarr.dev/returned"] = "true"
+    [sentence] = advice(machines(nodes, {A: Member(1, 1, 1, 1)}))
+    assert "'ctl certificate revoke node/b'" in sentence
 
 
 def test_a_silent_node_is_told() -> None:

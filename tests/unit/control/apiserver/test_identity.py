@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from control.api import revocations
 from control.api.codec import from_json
 from control.client import Client, errors
 from knarr.rpc.serving import TLS
@@ -88,6 +89,17 @@ async def test_a_kubelet_writes_only_its_own_node(secure: Any, authority: Any) -
             await kubelet.create(node("n2"))
         with pytest.raises(errors.Forbidden):
             await kubelet.create(config_map("a"))
+
+
+@pytest.mark.parametrize(("join_s", "is_marked"), [(10**9, False), (-(10**9), True)], ids=["new", "old"])
+async def test_a_node_that_registers_with_an_old_certificate_is_marked(
+    secure: Any, authority: Any, monkeypatch: pytest.MonkeyPatch, join_s: int, is_marked: bool
+) -> None:
+    monkeypatch.setattr(revocations, "JOIN_S", join_s)
+    async with Client(secure.address, authority.issue("system:node:n1", "system:nodes")) as kubelet:
+        await kubelet.create(node("n1"))
+        stored = await kubelet.patch(core.Node, "n1", {"metadata": {"annotations": {revocations.RETURNED: None}}})
+        assert (revocations.RETURNED in stored.metadata.annotations) == is_marked
 
 
 async def test_the_controller_manager_writes_every_status_and_the_scheduler_binds(secure: Any, authority: Any) -> None:
