@@ -59,6 +59,10 @@ def test_machines_become_control_planes(machines: list[Machine]) -> None:
     assert "PRIVATE KEY" not in str(secrets) and "UFJJVkFURSBLRV" not in str(secrets)  # neither as base64
     assert "the cluster needs both" in b.ctl(*words)
     assert "survives the loss of any one" in c.ctl(*invitation(b))
+    assert (
+        "node/c"
+        in c.run("kubectl", "--kubeconfig", str(c.state_dir.parent / "kubeconfig"), "get", "nodes", "-o", "name").stdout
+    )
     for machine in machines:
         shown = machine.ctl("status")
         assert shown.count("control-plane") == 3 and shown.count("member") == 2, shown

@@ -27,6 +27,21 @@ spec: {type: LoadBalancer, loadBalancerIP: %s, selector: {app: web}, ports: [{po
 """
 """A machine that is on no link of ours, and a service."""
 READY = '{"status": {"addresses": [{"type": "InternalIP", "address": "%s"}], "conditions": [%s]}}'
+CLAIM = """
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: data}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: keeper}
+spec:
+  nodeSelector: {kubernetes.io/hostname: b}
+  terminationGracePeriodSeconds: 0
+  volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]
+  containers: [{name: main, image: "web.invalid/busybox:host", imagePullPolicy: Never, command: [busybox, sleep, "99"]}]
+"""
 HOLD = """
 import os, time
 from pathlib import Path
@@ -82,6 +97,7 @@ def test_a_machine_joins_and_its_pods_are_reached_from_everywhere(
     machines: list[Machine], invitation: list[str]
 ) -> None:
     a, b = machines
+    b.add_card()
     assert "node b is Ready" in b.ctl(*invitation)
     assert "b " in b.ctl("get", "nodes")
     for machine in machines:
@@ -100,6 +116,30 @@ def test_a_machine_joins_and_its_pods_are_reached_from_everywhere(
     for pod in a.ctl("get", "pods", "-l", "app=web", "-o", "name").split():
         answers = {a.ctl("exec", pod, "--", *fetch("web")).strip() for _ in range(4)}
         assert answers <= {"a", "b"} and answers
+
+
+def test_the_clusters_own_routes_are_no_finding(machines: list[Machine]) -> None:
+    for machine in machines:
+        assert "nobody else has the cluster's address ranges" in machine.run("ctl", "doctor", check=False).stdout
+
+
+def test_a_build_begins_with_an_image_of_another_machine(machines: list[Machine]) -> None:
+    a, b = machines
+    a.ctl("image", "tag", "web.invalid/busybox:host", "web.invalid/base:1")
+    (context := b.state_dir.parent / "context").mkdir()
+    (context / "Dockerfile").write_text("ARG TAG=1\nFROM web.invalid/base:$TAG\nLABEL on=b\n")
+    assert "copied web.invalid/base:1 from node a" in b.run("ctl", "image", "build", str(context)).stderr
+
+
+def test_a_machine_follows_its_address_while_its_pods_run(machines: list[Machine]) -> None:
+    a, b = machines
+    pod = a.ctl("get", "pods", "-l", "app=web", "--field-selector=spec.nodeName=b", "-o", "name").strip()
+    address = a.ctl("get", pod, "-o", "jsonpath={.status.podIP}")
+    b.move(21)
+    wait_for(lambda: b.address in a.ctl("get", "node", "b", "-o", "wide"), 120)
+    for machine in machines:
+        wait_for(lambda machine=machine: machine.run(*fetch(address), check=False).stdout.strip() == "b")
+    wait_for(lambda: a.run("ctl", "exec", pod, "--", "busybox", "true", check=False).returncode == 0)
 
 
 def test_a_node_may_not_touch_what_is_anothers(machines: list[Machine]) -> None:
@@ -127,7 +167,13 @@ def test_one_machine_is_upgraded_at_a_time(machines: list[Machine]) -> None:
 
 def test_nothing_is_left_of_a_machine_that_leaves(machines: list[Machine]) -> None:
     a, b = machines
-    assert "nothing of node b stays here" in b.ctl("leave")
+    (a.state_dir / "claim.yaml").write_text(CLAIM)
+    a.ctl("apply", "-f", str(a.state_dir / "claim.yaml"))
+    wait_for(lambda: "Bound" in a.ctl("get", "pvc", "data"))
+    for flags in ((), ("--force",)):
+        assert "claim default/data in " in b.refused("leave", *flags)
+    assert "SchedulingDisabled" not in a.ctl("get", "nodes")
+    assert "nothing of node b stays here" in b.ctl("leave", "--delete-volumes")
     assert not b.state_dir.exists()
     assert b.run("ip", "route", "show", "proto", "76").stdout == ""
     assert b.run("nft", "list", "tables").stdout == ""

@@ -1,0 +1,206 @@
+"""docs/machines.md, step by step, on machines with two cards whose addresses change, and which are lost and replaced.
+
+It takes minutes, so ``make soak-machines`` runs it.
+"""
+
+import os
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from machines import NETWORK, Machine, Machines, wait_for
+from traffic import begin_writing, end_writing, stored
+from webpods import start_web
+
+pytestmark = [
+    pytest.mark.root,
+    pytest.mark.serial,
+    pytest.mark.timeout(1200),
+    pytest.mark.skipif(not os.environ.get("KNARR_TEST_CHANGES"), reason="make soak-machines runs it"),
+]
+
+PLACES = "jsonpath={range .items[*]}{.metadata.name}={.status.addresses[0].address} {end}"
+PODS = "jsonpath={range .items[*]}{.spec.nodeName}={.status.podIP}={.metadata.name} {end}"
+FILTER = "add table inet wall; add chain inet wall in { type filter hook input priority 0; }"
+
+
+@pytest.fixture(scope="module")
+def machines() -> Iterator[list[Machine]]:
+    with Machines(4) as found:
+        for machine in found:
+            machine.add_card()
+        yield found
+
+
+def invitation(machine: Machine, *flags: str) -> list[str]:
+    return machine.ctl("token", "create", *flags).split()[1:]
+
+
+def output(machine: Machine, *command: str) -> str:
+    return machine.run(*command, check=False).stdout.strip()
+
+
+def fetch(machine: Machine, address: str) -> str:
+    return output(machine, "busybox", "timeout", "3", "busybox", "wget", "-qO-", f"http://{address}/")
+
+
+def await_whole(*everyone: Machine) -> None:
+    """Wait until each machine finds all at their addresses, and reaches their pods. The first is a control plane."""
+    first, places = everyone[0], {f"{machine.name}={machine.address}" for machine in everyone}
+    for machine in everyone:
+        wait_for(lambda machine=machine: {*output(machine, "ctl", "get", "nodes", "-o", PLACES).split()} == places, 180)
+
+    def answers(machine: Machine) -> list[str]:
+        pods = [word.split("=") for word in output(first, "ctl", "get", "pods", "-l", "app=web", "-o", PODS).split()]
+        execute = ("ctl", "exec", *(name for node, _, name in pods if node == machine.name), "--", "busybox", "echo")
+        return [*sorted(fetch(machine, address) for _, address, _ in pods), output(first, *execute, "exec")]
+
+    for machine in everyone:
+        wait_for(lambda machine=machine: answers(machine) == [*sorted(each.name for each in everyone), "exec"], 180)
+        wait_for(lambda machine=machine: "no answer" not in output(machine, "ctl", "status"), 180)
+
+
+def restart(machine: Machine, host: int) -> None:
+    """Pull the plug, and boot with another address."""
+    machine.kill()
+    machine.revive()
+    machine.move(host)
+    machine.add_card()
+
+
+def test_machines_with_two_cards_use_the_one_that_others_reach(machines: list[Machine]) -> None:
+    a, b, _, _ = machines
+    a.ctl("up")
+    start_web(a.state_dir, a.ctl)
+    assert "'ctl up --node-ip ADDRESS' there" in b.refused(*invitation(a))
+    a.ctl("up", "--node-ip", a.address)
+    b.ctl(*invitation(a))
+    await_whole(a, b)
+    for machine in (a, b):
+        assert "has addresses of the cluster" not in output(machine, "ctl", "doctor")
+
+
+def test_a_node_and_its_only_control_plane_get_new_addresses_while_they_run(machines: list[Machine]) -> None:
+    a, b, _, _ = machines
+    restarts = ("get", "pods", "-o", "jsonpath={.items[*].status.containerStatuses[*].containerID}")
+    before = a.ctl(*restarts)
+    for machine, host in ((b, 21), (a, 20)):
+        machine.move(host)
+        await_whole(a, b)
+    assert a.ctl(*restarts) == before
+
+
+def test_they_get_new_addresses_while_they_are_down(machines: list[Machine]) -> None:
+    a, b, _, _ = machines
+    restart(b, 31)
+    assert f"address is {b.address} now" in b.ctl("up")
+    await_whole(a, b)
+    b.ctl("down")
+    restart(a, 30)
+    assert "no answer from b" in a.ctl("up")
+    assert "--control-plane-ip" in b.ctl("up")  # it waits, until the control plane calls
+    await_whole(a, b)
+    restart(a, 40)
+    restart(b, 41)
+    a.ctl("up")
+    b.ctl("up", "--control-plane-ip", a.address)
+    await_whole(a, b)
+
+
+def test_a_card_without_an_address_is_waited_for(machines: list[Machine]) -> None:
+    a, b, _, _ = machines
+    b.run("ip", "address", "flush", "dev", "eth0")
+    assert "eth0 has no other" in b.refused("up")
+    b.move(51)
+    await_whole(a, b)
+
+
+def test_join_names_the_port_that_a_firewall_filters(machines: list[Machine]) -> None:
+    a, _, c, _ = machines
+    words = invitation(a, "--control-plane")
+    for wall, port, named in ((a, 7443, a), (a, 2380, a), (c, 2380, c)):
+        wall.run("nft", f"{FILTER}; add rule inet wall in iif eth0 tcp dport {port} drop")
+        assert f"{named.address}:{port}: let this port through" in c.refused(*words)
+        wall.run("nft", "delete table inet wall")
+        assert not c.state_dir.exists()
+
+
+def test_control_planes_get_new_addresses(machines: list[Machine]) -> None:
+    a, b, c, d = machines
+    c.ctl(*invitation(a, "--control-plane"))
+    a.move(60)  # the store needs both of its members to note that
+    await_whole(a, b, c)
+    d.ctl(*invitation(c, "--control-plane"))
+    writer = begin_writing(a, "moving")
+    c.move(62)
+    await_whole(c, a, b, d)
+    longest, written = end_writing(a, writer)
+    print("longest time without a write:", longest)
+    for machine, host in ((a, 70), (c, 72), (d, 73)):
+        restart(machine, host)
+    with ThreadPoolExecutor() as pool:
+        [*pool.map(lambda machine: machine.ctl("up", "--control-plane-ip", a.address), (a, c, d))]
+    await_whole(a, b, c, d)
+    assert {*written} <= {*stored(d)}
+
+
+def test_a_range_for_load_balancers_is_set_later(machines: list[Machine]) -> None:
+    a, b, c, d = machines
+    assert a.outside is not None
+    a.ctl("patch", "service", "web", "-p", '{"spec": {"type": "LoadBalancer"}}')
+    assert "set it on a control plane" in b.refused("up", "--load-balancer-range", f"{NETWORK}.240/28")
+    c.ctl("up", "--load-balancer-range", f"{NETWORK}.240/28")
+    shown = ("ctl", "get", "service", "web", "-o", "jsonpath={.status.loadBalancer.ingress[0].ip}")
+    wait_for(lambda: output(a, *shown) == f"{NETWORK}.241", 120)
+    for machine in machines:
+        wait_for(lambda machine=machine: f"{NETWORK}.240/28" in (machine.state_dir / "up.json").read_text(), 120)
+    wait_for(lambda: fetch(a.outside, f"{NETWORK}.241") in ("a", "b", "c", "d"), 120)
+    d.ctl("up")
+    assert output(a, *shown) == f"{NETWORK}.241"
+
+
+def test_a_control_plane_is_lost_and_returns(machines: list[Machine]) -> None:
+    a, b, c, d = machines
+    restart(d, 83)
+    wait_for(lambda: "run 'ctl delete node d'" in output(a, "ctl", "status"))
+    d.ctl("up")
+    await_whole(a, b, c, d)
+
+
+def test_a_lost_control_plane_is_replaced_and_then_comes_back(machines: list[Machine]) -> None:
+    a, b, c, d = machines
+    ranges = ("get", "nodes", "-o", "jsonpath={.items[*].spec.podCIDR}")
+    before = a.ctl(*ranges).split()
+    b.ctl("leave")
+    restart(d, 83)
+    a.ctl("delete", "node", "d")
+    assert "survives the loss of any one" in b.ctl(*invitation(a, "--control-plane"), "--node-name", "d")
+    assert len({*a.ctl(*ranges).split()} - {*before}) == 1
+    assert "was deleted from its cluster" in d.refused("up")
+    assert "nothing of node d stays here" in d.ctl("leave")
+    shown = a.ctl("status")
+    assert f"{b.address}   d      Ready" in shown and shown.count("control-plane") == 3, shown
+    assert "SchedulingDisabled" not in c.ctl("get", "nodes")
+
+
+def test_a_deleted_node_comes_back_with_a_new_range(machines: list[Machine]) -> None:
+    a, _, _, d = machines
+    d.ctl(*invitation(a), "--node-name", "late")
+    d.kill()
+    a.ctl("delete", "node", "late")
+    d.revive()
+    d.ctl("up")
+    pod = ("ctl", "get", "pods", "-l", "app=web", "--field-selector=spec.nodeName=late", "-o", "jsonpath={..podIP}")
+    wait_for(lambda: any(fetch(a, address) == "late" for address in output(a, *pod).split()), 180)
+
+
+def test_a_replaced_node_leaves_its_name_to_the_replacement(machines: list[Machine]) -> None:
+    a, b, _, d = machines
+    d.kill()
+    a.ctl("delete", "node", "late")
+    b.ctl("leave")
+    b.ctl(*invitation(a), "--node-name", "late")
+    d.revive()
+    assert f"the machine at {b.address} has replaced this one" in d.refused("up")
+    assert "nothing of node late stays here" in d.ctl("leave")
+    assert f"{b.address}   late   Ready" in a.ctl("status")
