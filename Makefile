@@ -30,7 +30,7 @@ help:
 	@echo 'make chaos         test a store whose members fail, SEED=0 for SECONDS=300 (root)'
 	@echo 'make chaos-cri     kill parts of the node runtime KILLS=1000 times (root)'
 	@echo 'make soak          create CYCLES=10000 pods, run EXECS=100000 commands, and check that the runtime does not grow (root)'
-	@echo 'make soak-machines kill, pause and cut off three control planes under load, SEED=0 for SECONDS=3600 (root)'
+	@echo 'make soak-machines move, kill, pause, cut off, fill and replace machines; under load with SEED=0 for SECONDS=3600 (root)'
 	@echo 'make lint          run ruff, mypy and the checks of imports'
 	@echo 'make bench         measure knarr and etcd, containerd, runc, crun, haproxy and kubectl (root)'
 	@echo 'make protos        generate the Python code of the .proto files again'
@@ -136,9 +136,11 @@ EXECS ?= 100000
 soak: $(VENV)/tests
 	KNARR_SOAK_CYCLES=$(CYCLES) KNARR_SOAK_EXECS=$(EXECS) $(BIN)/python -m pytest -s tests/contract/cri/test_soak.py
 
-# A whole cluster on the machines of ctl lab: is anything lost, doubled, or larger than before?
+# Machines with two cards get new addresses, and are replaced. Then a cluster under load:
+# is anything lost, doubled, or larger than before?
 soak-machines: SECONDS = 3600
 soak-machines: $(VENV)/tests
+	KNARR_TEST_CHANGES=1 $(BIN)/python -m pytest -v tests/e2e/cluster/test_changes.py
 	$(BIN)/python -m tests.soak --seed $(SEED) --seconds $(SECONDS)
 
 lint: $(VENV)/tests
