@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from control.api import jointokens, nodecertificates
 from ctl import cli
 from ctl.context import Context
-from ctl.lab import controlplane, discovery, foreign, kubeadm, kubectl
+from ctl.lab import controlplane, discovery, foreign, kubeadm, kubectl, supervision
 from ctl.lab.addresses import card_of, reachable, source_for
 from ctl.lab.components import SERVING, components
 from ctl.lab.discovery import Found, Refused
@@ -117,6 +117,7 @@ def join(
         _check_network(settings, needs_store=parcel is not None and not parcel.settings.get("store"))
     if parcel is not None:
         settings = controlplane.settings_of(settings, parcel)
+    supervision.interrupt(layout)
     with warned_of(layout), exclusive(layout):
         _refuse_taken(found, settings)
         if before:

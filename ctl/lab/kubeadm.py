@@ -12,8 +12,11 @@ from typing import TYPE_CHECKING, Any
 
 from control.api import nodecertificates
 from control.api.codec import yaml_documents
+from ctl.lab.components import SERVING
 from ctl.lab.discovery import Door, Refused
 from ctl.lab.errors import LabError
+from ctl.lab.layout import Layout
+from ctl.lab.pki import write_private
 from ctl.lab.settings import Settings, free_network
 
 if TYPE_CHECKING:
@@ -110,8 +113,29 @@ def serving_certificate(settings: Settings, key: "ec.EllipticCurvePrivateKey", t
 
     If an administrator approves the certificates of kubelets, it is old enough for the kubelet to renew it at once.
     """
+    return _self_signed(settings, key, told.approves)
+
+
+def certify_address(layout: Layout, settings: Settings) -> None:
+    """Replace the kubelet's certificate if it lacks the machine's address. Raises OSError."""
+    from cryptography import x509
+
+    tls = layout.tls(SERVING)
+    old = x509.load_pem_x509_certificate(tls.cert.read_bytes())
+    if nodecertificates.is_for(old, settings.node_ip):
+        return
+    approves = old.issuer != old.subject or old.not_valid_before_utc < datetime.now(UTC) - 8 * YEAR
+    key = nodecertificates.make_key()
+    served = _self_signed(settings, key, approves)
+    with tls.ca.open("ab") as trusted:  # commands on this machine check the kubelet's certificate
+        trusted.write(served)
+    write_private(tls.key, nodecertificates.to_pem(key))
+    write_private(tls.cert, served)
+
+
+def _self_signed(settings: Settings, key: "ec.EllipticCurvePrivateKey", approves: bool) -> bytes:
     now = datetime.now(UTC)
-    begin, end = (now - 9 * YEAR, now + YEAR) if told.approves else (now, now + 10 * YEAR)
+    begin, end = (now - 9 * YEAR, now + YEAR) if approves else (now, now + 10 * YEAR)
     hosts = (settings.node_name, settings.node_ip, "localhost", "127.0.0.1")
     return nodecertificates.self_signed(settings.node_name, key, hosts, begin, end)
 

@@ -6,11 +6,16 @@ Commands that start different clusters at the same time each get a network and p
 import fcntl
 import os
 import socket
+import sys
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from ctl.lab.errors import NotWritable
 from ctl.lab.layout import Layout
+
+REMINDER_S = 25.0
+"""After how long a command says what it waits for."""
 
 
 def claim(name: str) -> socket.socket | None:
@@ -37,7 +42,13 @@ def exclusive(layout: Layout) -> Iterator[None]:
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
     try:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+        line = f"waiting for another command that changes the cluster in {layout.state_dir}\n"
+        reminder = threading.Timer(REMINDER_S, sys.stderr.write, [line])
+        reminder.start()
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        finally:
+            reminder.cancel()
         yield
     finally:
         os.close(lock)

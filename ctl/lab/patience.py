@@ -9,13 +9,13 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from ctl.cli import echo
+from ctl.lab.lock import REMINDER_S
 from ctl.lab.processes import Process, log_size, log_tail
 from ctl.supervisor import children, rules
 
 T = TypeVar("T")
 
 LOOK_INTERVAL_S = 2.0
-REMINDER_S = 25.0
 
 
 async def patiently(work: Coroutine[Any, Any, T], process: Callable[[], Process | None], deadline_s: float) -> T:

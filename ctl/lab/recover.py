@@ -11,7 +11,7 @@ from control.api import errors, jointokens
 from control.api.nodes import CONTROL_PLANE, HOLLOW
 from ctl import cli
 from ctl.context import Context
-from ctl.lab import controlplane, kubectl, members
+from ctl.lab import controlplane, kubectl, members, supervision
 from ctl.lab.backup import begin_store
 from ctl.lab.down import bring_down
 from ctl.lab.errors import LabError, NotRoot, NotWritable
@@ -48,6 +48,7 @@ def recover(context: Context, new_keys: bool) -> None:
         raise NotRoot("ctl recover")
     if read_settings(layout).joined:
         raise LabError("this machine has no copy of the store: run 'ctl recover' on a control plane")
+    supervision.interrupt(layout)
     with exclusive(layout):
         if not new_keys:
             _check_need(layout, read_settings(layout))

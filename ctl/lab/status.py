@@ -14,6 +14,7 @@ from ctl import cli
 from ctl.context import Context
 from ctl.errors import Failure
 from ctl.lab import overview, processes, supervision
+from ctl.lab.addresses import is_local
 from ctl.lab.components import Component, components
 from ctl.lab.filters import warned_of
 from ctl.lab.health import disk_trouble, is_healthy
@@ -51,6 +52,8 @@ def status(context: Context) -> None:
             rows[:0] = [asyncio.run(_etcd(layout, settings))] if settings.store else []
             rows[:0] = [_foreign(settings)] if settings.runtime else []
         cli.echo(render(HEADER, rows), nl=False)
+        if not is_local(settings.node_ip):
+            cli.echo(f"\nthis machine has lost its address {settings.node_ip}: 'ctl up' goes on with the new one.")
         everyone = asyncio.run(machines(layout))
         if table := overview.rows(everyone, time.time()):
             cli.echo("")

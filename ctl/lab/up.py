@@ -22,7 +22,7 @@ from ctl.doctor.command import warn
 from ctl.durations import parse_duration
 from ctl.errors import CtlError
 from ctl.image.spread import catch_up
-from ctl.lab import boot, foreign, gateway, kubectl, members, moving, supervision, wireguard
+from ctl.lab import boot, foreign, gateway, kubeadm, kubectl, members, moving, supervision, wireguard
 from ctl.lab.clusterlock import alone
 from ctl.lab.components import Component, apiserver, components, kubelet, runtime, store
 from ctl.lab.converge import HEALTH_DEADLINE_S, Say, converge, missing, prepare
@@ -262,7 +262,7 @@ def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Compone
         check_network(runtime(layout, settings, nodes(settings)[0]))
     if absent:
         warn(layout, settings)
-    if settings.joined and absent:
+    if settings.joined and absent and not settings.is_guest:
         moving.check_place(layout, settings, say)
     try:
         prepare(layout, settings)
@@ -281,8 +281,9 @@ def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Compone
                 asyncio.run(enter(layout, settings))
             if old:
                 say("another version of knarr runs here: its components are started anew, one by one; pods go on")
-            if settings.is_guest:  # its components read the config
-                write_configs(layout, settings)
+            if settings.is_guest:
+                kubeadm.certify_address(layout, settings)
+                write_configs(layout, settings)  # its components read the config
             supervision.warm(layout, [*absent, *old])
             asyncio.run(_converge(layout, settings, say, old))
             for name in ("store.crt", "store.key"):  # the store of older versions had them, and nothing renews them

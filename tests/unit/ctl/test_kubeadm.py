@@ -3,8 +3,10 @@
 import json
 import ssl
 import threading
+import time
 from base64 import b64encode
 from collections.abc import Iterator
+from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -118,3 +120,18 @@ def test_the_kubelet_asks_for_a_certificate_only_if_somebody_approves_it(tmp_pat
     assert made.not_valid_before_utc <= now < made.not_valid_after_utc
     assert (own.renew_at() < now.timestamp()) == approves
     assert any("kubectl certificate approve" in line for line in kubeadm.advice(told)) == approves
+
+
+@pytest.mark.parametrize("approves", [False, True])
+def test_a_machine_with_a_new_address_signs_a_new_certificate(tmp_path: Path, approves: bool) -> None:
+    told = kubeadm.read({**MAPS, "kubelet-config": {"kubelet": f"{KUBELET}serverTLSBootstrap: {approves}\n"}})
+    layout, moved = Layout(tmp_path), replace(MACHINE, node_ip="192.0.2.200")
+    layout.pki.mkdir()
+    tls = layout.tls("kubelet-server")
+    tls.cert.write_bytes(kubeadm.serving_certificate(MACHINE, nodecertificates.make_key(), told))
+    own = Own(tls.cert, tls.key, nodecertificates.SERVING, address=moved.node_ip)
+    assert own.renew_at() == 0
+    for _ in range(2):
+        kubeadm.certify_address(layout, moved)
+    assert tls.ca.read_bytes() == tls.cert.read_bytes()
+    assert own.renew_at() > 0 and (own.renew_at() < time.time()) == approves

@@ -1,0 +1,116 @@
+"""Which address a machine takes, what follows a change, and which ranges load balancers may have."""
+
+import os
+import threading
+from collections.abc import Callable
+from dataclasses import replace
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from pathlib import Path
+
+import pytest
+
+from control.api.apiservers import LAN
+from control.kubelet.apiservers import move
+from ctl.lab import patience
+from ctl.lab.addresses import objection
+from ctl.lab.errors import LabError
+from ctl.lab.layout import Layout
+from ctl.lab.settings import Settings, settle, write_settings
+from ctl.supervisor.follower import RETRY_S_MIN, Follower
+
+LOST, NEXT, OTHER = "203.0.113.5", "203.0.113.6", "198.51.100.15"
+PLANE = Settings("a", LOST, card="lo", rest=True, members=f"a=https://{LOST}:2380,b=https://{LOST}0:2380")
+"""Its card is one that every machine has."""
+
+
+@pytest.mark.parametrize(
+    ("lan", "why"),
+    [
+        ("192.168.1.240/28", ""),
+        ("192.168.1.0/24", "contains 192.168.1.20, the address of this machine"),
+        ("192.168.1.0/28", "contains 192.168.1.1, the address of a router"),
+        ("192.168.2.240/28", "is on no network of this machine: choose free addresses of 192.168.1.0/24"),
+    ],
+)
+def test_a_range_for_load_balancers_is_a_free_part_of_a_network(lan: str, why: str) -> None:
+    found = objection(IPv4Network(lan), [IPv4Interface("192.168.1.20/24")], {IPv4Address("192.168.1.1"): "a router"})
+    assert found.startswith(why) and bool(found) == bool(why)
+
+
+def stored(directory: Path, settings: Settings, monkeypatch: pytest.MonkeyPatch, **cards: str) -> Layout:
+    """A cluster on a machine with these cards, whose default route leaves from OTHER."""
+    monkeypatch.setattr("ctl.lab.settings.cards", lambda: {IPv4Interface(f"{ip}/24"): n for n, ip in cards.items()})
+    monkeypatch.setattr("ctl.lab.settings.source_for", lambda host: OTHER)
+    write_settings(layout := Layout(directory), settings)
+    return layout
+
+
+def test_a_control_plane_takes_the_next_address_of_its_card(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    layout = stored(tmp_path, PLANE, monkeypatch, nat0=OTHER, lo=NEXT)
+    layout.servers.touch()
+    moved = settle(layout)
+    assert (moved.node_ip, moved.moved_from) == (NEXT, LOST)
+    assert moved.members == f"a=https://{NEXT}:2380,b=https://{LOST}0:2380"
+
+
+def test_only_a_machine_without_others_changes_cards(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    layout = stored(tmp_path, replace(PLANE, members=""), monkeypatch, nat0=OTHER)
+    assert (settle(layout).node_ip, settle(layout).moved_from) == (OTHER, "")
+    layout.servers.touch()
+    assert settle(layout).node_ip == LOST
+
+
+def test_the_range_that_the_kubelet_has_noted_counts_unless_the_user_names_one(tmp_path: Path) -> None:
+    write_settings(layout := Layout(tmp_path), Settings("a", "127.0.0.1", lan="192.0.2.16/28"))
+    layout.servers.with_name(LAN).write_text("192.0.2.32/28")
+    assert settle(layout).lan == "192.0.2.32/28"
+    assert settle(layout, lan="").lan == ""
+
+
+def test_a_cluster_that_was_up_keeps_its_ranges(tmp_path: Path) -> None:
+    write_settings(layout := Layout(tmp_path), Settings("a", "127.0.0.1"))
+    layout.config.touch()
+    with pytest.raises(LabError, match="only a new cluster can have another"):
+        settle(layout, network=1)
+
+
+@pytest.mark.parametrize(
+    ("known", "afterwards"),
+    [("old:1 b:1", "new:1 b:1"), ("b:1", "b:1"), ("new:1 old:1", "new:1 old:1")],
+    ids=["its own server", "a server of a restored copy", "another server has the old address"],
+)
+def test_a_node_follows_only_a_server_that_it_knew(tmp_path: Path, known: str, afterwards: str) -> None:
+    (file := tmp_path / "apiservers").write_text(known)
+    move(file, ["older:1", "old:1"], "new:1")
+    assert file.read_text().split() == afterwards.split()
+
+
+def test_the_supervisor_runs_its_program_until_a_change_is_followed(tmp_path: Path) -> None:
+    runs = []
+
+    def reap(pid: int, then: Callable[[], None]) -> None:
+        runs.append(os.waitpid(pid, 0))
+        then()
+
+    follower, file = Follower(reap), tmp_path / "range"
+    expected = {"address": "127.0.0.1", "file": file, "content": "x", "is_due": False, "argv": ["/bin/true"], "env": {}}
+    follower.expect(expected)
+    follower.look(0)
+    assert not runs
+    file.write_text("y")
+    for now, count in ((1, 1), (2, 1), (1 + RETRY_S_MIN, 2), (2 + 2 * RETRY_S_MIN, 2)):
+        follower.look(now)
+        assert len(runs) == count
+    follower.expect({**expected, "content": "y"})
+    follower.look(1000)
+    assert len(runs) == 2
+
+
+def test_a_long_wait_says_what_it_is_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    lines, is_said = [], threading.Event()
+    monkeypatch.setattr(patience, "REMINDER_S", 0.01)
+    monkeypatch.setattr(patience, "echo", lambda line, err: (lines.append(line), "no route" in line and is_said.set()))
+    with patience.waiting_for("the kubelet", log := tmp_path / "log"):
+        log.write_text("starting\nno route\n")
+        assert is_said.wait(60)
+    assert lines[-1].startswith("waiting for the kubelet (") and lines[-1].endswith("its log says: no route")
