@@ -40,7 +40,8 @@ def change(obj: Any, world: World, verb: str, arguments: str, purpose: str) -> S
     if kind == "Job":
         return manifest(obj, world, f"a job is immutable: {purpose} in your file, then 'ctl replace --force -f FILE'")
     if kind == "Pod" and verb != "set image":
-        return f"{command} --dry-run=client -o yaml | ctl replace --force -f -", f"{purpose}; this replaces the pod"
+        changed = f"ctl get {named(top)}{flag} -o yaml | ctl {verb} --local -f - {arguments} -o yaml"
+        return f"{changed} | ctl replace --force -f -", f"{purpose}; a pod is immutable, so this replaces it"
     if kind in KEEPS_PODS and obj is not top:
         return f"{command} && ctl delete {named(obj)}{flag}", f"{purpose}; only new pods get the change"
     return command, purpose

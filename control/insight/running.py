@@ -53,13 +53,13 @@ def last_end(status: core.ContainerStatus) -> core.ContainerStateTerminated:
 
 def how_it_ended(last: Any) -> str:
     """What an exit code means."""
-    when = f"It ended with exit code {last.exitCode}"
+    when = f"The container ended with exit code {last.exitCode}"
     if last.reason == "OOMKilled":
         return f"{when}: the kernel killed it, because it used more memory than its limit."
     if last.message:
         return f"{when}: {sentence(last.message)}"
     if last.exitCode == 0:
-        return "It ended without an error (exit code 0), but the pod's restartPolicy wants it to run."
+        return "The container ended without an error (exit code 0), but the pod's restartPolicy wants it to run."
     if last.exitCode > 128:
         return f"{when}, which is signal {SIGNALS.get(last.exitCode - 128, last.exitCode - 128)}."
     return f"{when}, {CODES.get(last.exitCode, 'which the program chose: its log says why')}."
@@ -73,7 +73,7 @@ def why_ended(pod: core.Pod, status: core.ContainerStatus, world: World) -> pb.W
     start += f"{'init ' if remedies.is_init(pod, status.name) else ''}container {status.name}"
     line, reasons = last_line(pod, status.name, world, previous), [how_it_ended(last)]
     if not is_over:
-        reasons.append(f"It has restarted {count(status.restartCount, 'time')}. The kubelet waits longer each time.")
+        reasons.append(f"It has had {count(status.restartCount, 'restart')}. The kubelet waits longer before each.")
     steps = [remedies.logs(pod, status.name, "read the last words of the container", previous)]
     killing = world.last_event(pod, "Killing")
     kind = re.search(f"{status.name} failed (liveness|startup) probe", killing.message) if killing else None

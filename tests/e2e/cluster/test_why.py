@@ -42,6 +42,9 @@ def private(cluster: Any) -> Iterator[str]:
 
         do_HEAD = do_GET
 
+        def log_message(self, *_: Any) -> None:
+            pass
+
     with ThreadingHTTPServer(("127.0.0.1", 0), Registry) as server:
         threading.Thread(target=server.serve_forever).start()
         yield f"127.0.0.1:{server.server_port}"
@@ -66,6 +69,7 @@ def fill(cluster: Any, private: str, tmp_path_factory: pytest.TempPathFactory) -
     node = min(each["metadata"]["name"] for each in cluster.get("nodes")["items"])
     known = {"REGISTRY": registry, "PRIVATE": private, "SCRATCH": scratch, "DIRECTORY": scratch, "NODE": node}
     known |= {"IMAGE": IMAGE, "USER": "ann", "PASSWORD": "sesame", "PROGRAM": "python3", "PATH": "/"}
+    known["COPY"] = tmp_path_factory.mktemp("copy")
 
     def filled(text: str) -> str:
         return re.sub(rf"\b({'|'.join(known)})\b", lambda word: str(known[word[0]]), text)

@@ -120,3 +120,20 @@ async def test_equal_events_are_counted(client: Client, rc: Any, until: Until) -
         sending.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await sending
+
+
+async def test_refused_pods_are_tried_again_without_a_new_status_each_time(
+    client: Client, controllers: Environment, rc: Any, until: Until
+) -> None:
+    """A new status wakes the controller, which would then try without any pause."""
+    rc.metadata.ClearField("uid")
+    rc.spec.template.spec.priorityClassName = "missing"
+    await client.create(rc)
+
+    async def after(tries: int) -> Any:
+        events = (await client.list(core.Event, "default")).items
+        stored = await client.get(core.ReplicationController, "web", namespace="default")
+        is_late = sum(each.count for each in events if each.reason == "FailedCreate") >= tries
+        return is_late and stored.status.conditions and stored.status.conditions[0].message
+
+    assert await until(lambda: after(1)) == await until(lambda: after(6))

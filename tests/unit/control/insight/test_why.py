@@ -60,7 +60,7 @@ def test_each_node_has_its_reason(make_world: MakeWorld, node: Callable[..., str
         "Node n3 has the taint gpu=only, which the pod does not tolerate.",
         "Node n4 has not enough memory: the pod asks for 5Gi, and 1Gi of 4Gi is free.",
     ]
-    assert found.next[0].command.endswith("--requests=memory=1Gi --dry-run=client -o yaml | ctl replace --force -f -")
+    assert found.next[0].command.endswith("--requests=memory=1Gi -o yaml | ctl replace --force -f -")
     assert [(n.node, n.refused_by) for n in found.nodes] == [
         ("n1", "fit"),
         ("n2", "unschedulable"),

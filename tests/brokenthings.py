@@ -106,6 +106,13 @@ while True:
 "
 """
 APART = {"labelSelector": {"matchLabels": {"app": "apart"}}, "topologyKey": "kubernetes.io/hostname"}
+HERE = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["NODE"]}]}
+LOST_VOLUME = {
+    "accessModes": ["ReadWriteOnce"],
+    "capacity": {"storage": "1Mi"},
+    "local": {"path": "SCRATCH/volume"},
+    "nodeAffinity": {"required": {"nodeSelectorTerms": [HERE]}},
+}
 GUARD = {
     "name": "guard.example.test",
     "admissionReviewVersions": ["v1"],
@@ -127,8 +134,8 @@ WITHOUT_NODE = [
         [deployment("greedy", resources={"requests": {"cpu": "640"}})],
     ),
     Broken("pod/picky", "lacks the label disk=ssd", [pod("picky", spec={"nodeSelector": {"disk": "ssd"}})]),
-    Broken("deployment/tainted", "NODE-2 has the taint gpu=only", [deployment("tainted", spec=on("main-2"))]),
-    Broken("pod/closed", "NODE-3 is closed for new pods", [pod("closed", spec=on("main-3"))]),
+    Broken("deployment/tainted", "NODE-2 has the taint gpu=only", [deployment("tainted", spec=on("NODE-2"))]),
+    Broken("pod/closed", "NODE-3 is closed for new pods", [pod("closed", spec=on("NODE-3"))]),
     Broken(
         "pod/stranded",
         "Node silent is not ready: its kubelet does not report",
@@ -210,6 +217,26 @@ NOT_STARTING = [
         "pod/homeless",
         "directory .*/lost is not on node NODE",
         [pod("homeless", **mounting({"hostPath": {"path": "SCRATCH/lost", "type": "Directory"}}))],
+    ),
+    Broken(
+        "pod/restored",
+        "data of its claim kept is not on node NODE",
+        [
+            manifest("PersistentVolume", "kept", namespace="", spec=LOST_VOLUME),
+            claim("kept", storageClassName="", volumeName="kept"),
+            pod("restored", **mounting({"persistentVolumeClaim": {"claimName": "kept"}})),
+        ],
+    ),
+    Broken(
+        "replicationcontroller/old",
+        "runAsNonRoot",
+        [
+            manifest(
+                "ReplicationController",
+                "old",
+                spec={"template": template("old", securityContext={"runAsNonRoot": True})},
+            )
+        ],
     ),
     Broken(
         "deployment/typo",
