@@ -40,6 +40,20 @@ def test_etcdctl_saves_it(any_etcdctl: str, start_knarr: Any, tmp_path: Path) ->
     assert snapshot.database_bytes(file) == len(data) - 32
 
 
+async def test_a_killed_member_is_salvaged_with_the_writes_since_its_checkpoint(
+    start_knarr: Any, tmp_path: Path
+) -> None:
+    server, file, scratch = start_knarr(), tmp_path / "snapshot", tmp_path / "scratch"
+    scratch.mkdir()
+    with pytest.raises(StorageError, match="in use by another process"):
+        snapshot.salvage(tmp_path / "data", file, scratch)
+    revision = await fill(server.url)
+    server.kill()
+    snapshot.salvage(tmp_path / "data", file, scratch)
+    assert snapshot.status(file, scratch).revision == revision
+    assert snapshot.pairs(file, scratch)[-1].value == b"v199"
+
+
 async def test_a_restored_store_has_the_pairs_at_a_later_revision(start_knarr: Any, tmp_path: Path) -> None:
     server = start_knarr()
     before = await fill(server.url)

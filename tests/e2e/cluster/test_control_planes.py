@@ -150,7 +150,7 @@ def test_a_revoked_node_joins_again_and_a_survivor_goes_on_in_place(machines: li
     _, lost, survivor = machines
     survivor.ctl("certificate", "revoke", "node/old")
     survivor.ctl("delete", "node", "old")
-    assert "is revoked" in lost.refused("get", "services")
+    assert "Unauthorized" in lost.refused("get", "services")
     (lost.state_dir / "volumes" / "kept").touch()
     assert "the cluster needs both" in lost.ctl(*invitation(survivor), "--again")
     assert (lost.state_dir / "volumes" / "kept").exists()
