@@ -2,7 +2,7 @@
 
 Nearly every computation of a request takes less than a hop to a thread does, and the size of its input does not say
 which one will not. So ``compute`` begins in the loop. If a timer finds it still running, it interrupts the function and
-runs it again in a thread, which has a deadline.
+runs it again in a thread. For clients that has a deadline.
 """
 
 import asyncio
@@ -15,6 +15,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
+from contextlib import suppress
 from functools import partial
 from types import FrameType
 from typing import Any, ParamSpec, TypeVar
@@ -57,22 +58,28 @@ class _Share:
 
 
 _shares: WeakKeyDictionary[asyncio.AbstractEventLoop, _Share] = WeakKeyDictionary()
+_is_limited = contextvars.ContextVar("limited", default=False)
 _began_s: float | None = None
 """The processor time of the main thread when the function that now runs in the loop began."""
 
 
 async def compute(function: Callable[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
-    """Return ``function(*args)``. Raises what the function raises, and TooLong.
+    """Return ``function(*args)``. Raises what the function raises, and TooLong after ``limit``.
 
     The function may be stopped at any point and run again beside the loop. So it must not change its arguments, and
     what else it reads may change meanwhile.
     """
-    return await _try_in_loop(partial(function, *args, **kwargs), _in_thread)
+    return await _try_in_loop(
+        partial(function, *args, **kwargs), _in_thread if _is_limited.get() else asyncio.to_thread
+    )
 
 
-async def compute_fully(function: Callable[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
-    """The same for the server's own work. It has no deadline, and does not wait for the threads of clients."""
-    return await _try_in_loop(partial(function, *args, **kwargs), asyncio.to_thread)
+def limit() -> None:
+    """Say that the current task works for a client: its functions get a deadline, and share THREADS threads.
+
+    The server's own tasks have neither, so no client can make them fail.
+    """
+    _is_limited.set(True)
 
 
 async def edit(message: Any, change: Callable[[Any], object]) -> None:
@@ -164,8 +171,9 @@ async def _in_thread(function: Callable[[], R]) -> R:
 
 
 def _run(function: Callable[[], R], outcome: "Future[R]") -> None:
-    """The body of a thread. SystemExit ends it without a word."""
-    try:
-        outcome.set_result(function())
-    except Exception as err:
-        outcome.set_exception(err)
+    """The body of a thread. SystemExit is what stops it."""
+    with suppress(SystemExit):
+        try:
+            outcome.set_result(function())
+        except Exception as err:
+            outcome.set_exception(err)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from control.answers.documents import json_text
+from control.answers.listing import directly
 from control.api import errors
 from control.api.encode import to_json
 from control.api.kinds import by_message
@@ -18,17 +19,18 @@ LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 """The annotation with the manifest that was applied last. Fields that only it has are to be removed."""
 
 
-async def apply_one(client: Client, obj: Any, mode: str) -> tuple[Any, str]:
+async def apply_one(
+    client: Client, obj: Any, mode: str, run: Callable[..., Awaitable[Any]] = directly
+) -> tuple[Any, str]:
     """Apply one object; returns the result and what was done. ``mode`` is the value of ``--dry-run``."""
-    wanted = manifest_of(obj)
-    text = applied_text(wanted)
+    wanted = await run(manifest_of, obj)
+    text = await run(applied_text, wanted)
     try:
         live = await client.get(type(obj), obj.metadata.name, namespace=obj.metadata.namespace)
     except errors.NotFound:
         obj.metadata.annotations[LAST_APPLIED] = text
         return (obj if mode == "client" else await client.create(obj, dry_run=mode == "server")), "created"
-    current = to_json(live)
-    patch = apply_patch(_with_maps(_last_applied(live)), _with_maps(wanted), _with_maps(current))
+    patch = await run(lambda: apply_patch(*map(_with_maps, (_last_applied(live), wanted, to_json(live)))))
     if not patch:
         return live, "unchanged"
     if _last_applied_text(live) != text:

@@ -6,7 +6,7 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from control.answers.happenings import events_about
-from control.answers.listing import list_all
+from control.answers.listing import directly, list_all
 from control.api import errors
 from control.api.claims import used_by
 from control.api.describers.ingress import backends_of
@@ -25,11 +25,13 @@ if TYPE_CHECKING:
 NODE_LEASES = "kube-node-lease"
 
 
-async def description_of(client: Client, kind: Kind, obj: Any, with_events: bool) -> Lines:
+async def description_of(
+    client: Client, kind: Kind, obj: Any, with_events: bool, run: Callable[..., Awaitable[Any]] = directly
+) -> Lines:
     """The lines that describe an object. Reads related objects and events."""
     found = await events_about(client, obj, kind.kind) if with_events else None
     related = await _RELATED[kind.resource](client, obj) if kind.resource in _RELATED else ()
-    lines: Lines = load(kind.description)(obj, *related, found, time.time())
+    lines: Lines = await run(load(kind.description), obj, *related, found, time.time())
     return lines
 
 

@@ -5,11 +5,18 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from control.api.kind import Kind
     from control.client import Client
 
 PAGE = 500
 """The number of objects per list request, like kubectl's chunk size."""
+
+
+async def directly(function: Callable[..., Any], *args: Any) -> Any:
+    """Call a function. The apiserver passes ``knarr.offload.compute`` instead, since others wait meanwhile."""
+    return function(*args)
 
 
 async def list_all(

@@ -64,7 +64,7 @@ class Answers(ClusterServicer):
         token = parts.mark.set(answer.mark)
         try:
             for kind, obj in found:
-                answer.descriptions.add(lines=await description_of(client, kind, obj, len(found) == 1))
+                answer.descriptions.add(lines=await description_of(client, kind, obj, len(found) == 1, compute))
                 await asyncio.sleep(0)
         finally:
             parts.mark.reset(token)
@@ -80,7 +80,7 @@ class Answers(ClusterServicer):
         client = _client(self, context, warnings)
         for kind, obj in await compute(_manifest, request):
             try:
-                _, done = await apply_one(client, obj, "none")
+                _, done = await apply_one(client, obj, "none", compute)
             except errors.Unavailable:
                 raise
             except errors.ApiError as err:

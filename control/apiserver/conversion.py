@@ -20,6 +20,7 @@ from control.apiserver.basis import NOTHING, Basis
 from control.apiserver.sealing import Sealer
 from control.apiserver.storage import Changed, KeyPage, Past, Storage, Stored
 from control.apiserver.webhookline import Line
+from knarr.offload import compute
 from raftstore.client import Client
 
 TIMEOUT_S = 30
@@ -99,16 +100,16 @@ class ConvertingStorage(Storage):
         if kind.custom is None or not has_webhook(kind) or kind.version == kind.custom.storage:
             return obj
         wanted = f"{kind.group}/{kind.custom.storage}"
-        answers = await _ask(self._line, kind, [document(kind, obj)], wanted)
-        stored: Message = from_json(answers[0], kind.custom.versions[wanted], unknown=[])
+        answers = await _ask(self._line, kind, [await compute(document, kind, obj)], wanted)
+        stored: Message = await compute(from_json, answers[0], kind.custom.versions[wanted], unknown=[])
         return stored
 
 
 async def convert(line: Line, kind: Kind, objs: Sequence[Any]) -> list[Any]:
     """The objects in the version of ``kind``. Asks the webhook once for all that are in others."""
-    others = [document(kind, obj) for obj in objs if not isinstance(obj, kind.message)]
+    others = [await compute(document, kind, obj) for obj in objs if not isinstance(obj, kind.message)]
     answers = iter(await _ask(line, kind, others, kind.api_version) if others else ())
-    return [obj if isinstance(obj, kind.message) else _read(kind, next(answers)) for obj in objs]
+    return [obj if isinstance(obj, kind.message) else await compute(_read, kind, next(answers)) for obj in objs]
 
 
 async def _ask(line: Line, kind: Kind, objects: list[dict[str, Any]], wanted: str) -> list[dict[str, Any]]:

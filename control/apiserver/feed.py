@@ -22,7 +22,7 @@ from control.apiserver.cache import Cache
 from control.apiserver.nodegraph import PODS, NodeGraph
 from control.apiserver.sealing import Sealer
 from control.apiserver.storage import PAGE, ROOT, UNSEALED, Stored, decode
-from knarr.offload import compute_fully
+from knarr.offload import compute
 from protos.etcd import kv_pb2, rpc_pb2
 from raftstore.client import Client, prefix_end
 from raftstore.client import errors as etcd_errors
@@ -153,7 +153,7 @@ class Feed:
             revision, more = revision or page.header.revision, page.more
             for kv in page.kvs:
                 for kind in self._kinds_at(kv.key.decode(errors="replace")):
-                    if item := await compute_fully(_decoded, kind, kv, self._sealer):
+                    if item := await compute(_decoded, kind, kv, self._sealer):
                         found[kind].append(item)
             start = page.kvs[-1].key + b"\0" if page.kvs else start
         return found, revision
@@ -215,7 +215,7 @@ class Feed:
         """Register the kinds of a definition that has changed, and read their objects."""
         key = kv.key.decode()
         definition = self._caches[DEFINITIONS].get(key)
-        kinds = await compute_fully(kinds_of, definition) if definition is not None else ()
+        kinds = await compute(kinds_of, definition) if definition is not None else ()
         unread = self._define(key.rpartition("/")[2], kinds)
         if unread:
             found, _ = await self._range(unread[0].registry_prefix.encode(), kv.mod_revision)
@@ -225,7 +225,7 @@ class Feed:
 
     async def _object_of(self, kind: Kind, event: kv_pb2.Event) -> Stored | None:
         is_gone = event.type == kv_pb2.Event.DELETE
-        return None if is_gone else await compute_fully(_decoded, kind, event.kv, self._sealer)
+        return None if is_gone else await compute(_decoded, kind, event.kv, self._sealer)
 
     def _advance(self, revision: int, touched: set[Kind] | None = None) -> None:
         self.revision = max(self.revision, revision)

@@ -3,6 +3,7 @@
 Level-triggered: read the caches, write what is missing, and repeat after the next change.
 """
 
+import asyncio
 import logging
 from collections.abc import Iterator
 
@@ -10,6 +11,7 @@ from control.api import errors, meta
 from control.api.kinds import by_message, by_name
 from control.apiserver.admission import NAMESPACES
 from control.apiserver.automount import CA_KEY, DEFAULT, ROOT_CA
+from control.apiserver.cache import Change, Cursor
 from control.apiserver.registry import Registry
 from control.apiserver.storage import key_of
 from protos.k8s.core_v1_pb2 import ConfigMap, ServiceAccount
@@ -29,15 +31,29 @@ async def run_givens(registry: Registry, ca: str) -> None:
     """Keep the default objects in every namespace until cancelled. ``ca`` is PEM."""
     feed = registry.feed
     await feed.ready.wait()
-    known: list[int] = []
+    cursors: list[Cursor] = []
+    waiting: set[str] = set()
     while True:
-        seen, changes = feed.revision, [feed.cache(kind).changes for kind in CONCERNED]
-        if changes != known:  # most writes are of other kinds, and there may be many namespaces
-            entries = list(feed.cache(NAMESPACES).items(NAMESPACES.registry_prefix))
-            names = [entry.obj.metadata.name for entry in entries if not meta.is_deleting(entry.obj)]
-            known = changes if all([await _give(registry, name, ca) for name in names]) else []
+        seen = feed.revision
+        try:
+            waiting.update(_namespace_of(change) for cursor in cursors for change in cursor.take())
+        except errors.ApiError:  # the caches no longer have all changes
+            cursors = []
+        if not cursors:
+            cursors = [feed.cache(kind).cursor(seen) for kind in CONCERNED]
+            waiting.update(entry.obj.metadata.name for entry in feed.cache(NAMESPACES).items(""))
+        for name in sorted(waiting):
+            namespace = feed.cache(NAMESPACES).get(key_of(NAMESPACES, "", name))
+            if namespace is None or meta.is_deleting(namespace) or await _give(registry, name, ca):
+                waiting.remove(name)
+            await asyncio.sleep(0)
         if not await feed.reach(seen + 1, RESYNC_S):
-            known = []
+            cursors = []
+
+
+def _namespace_of(change: Change) -> str:
+    about = (change.now or change.before).metadata
+    return str(about.namespace or about.name)
 
 
 async def _give(registry: Registry, namespace: str, ca: str) -> bool:

@@ -14,6 +14,7 @@ from control.apiserver.authorization import Attributes, authorize, is_allowed
 from control.apiserver.identity import AUTHENTICATED, User
 from control.apiserver.reading import FRESH_S
 from control.apiserver.registry import Registry
+from knarr.offload import compute
 from protos.knarr import insight_pb2 as pb
 
 if TYPE_CHECKING:
@@ -59,7 +60,7 @@ async def why(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyR
     except errors.NotFound:
         past = await history.history(registry, kind, pb.HistoryRequest(object=request.object, with_objects=True))
         last = kind.message.FromString(past.versions[0].content.value)
-        return why_gone(last, past.versions, view.present(registry, user))
+        return await compute(lambda: why_gone(last, past.versions, view.present(registry, user)))
     then = await _when_placed(registry, user, obj) if kind.native == "Pod" and obj.spec.nodeName else None
     namespaced = [each.resource for each in registry.feed.kinds.stored() if each.namespaced]
     return await observed(registry, user, lambda world: explain(obj, world, then, namespaced))
@@ -114,7 +115,7 @@ async def tree(registry: Registry, user: User, request: pb.TreeRequest) -> pb.Tr
     await registry.feed.reach(await registry.revision(), FRESH_S)
     obj = await registry.get(kind, request.object.namespace, request.object.name)
     kinds = [each.resource for each in registry.feed.kinds.stored() if each.native not in ("Event", "Lease")]
-    return pb.TreeResponse(root=grow(obj, view.present(registry, user), kinds))
+    return await compute(lambda: pb.TreeResponse(root=grow(obj, view.present(registry, user), kinds)))
 
 
 async def trace(registry: Registry, user: User, request: pb.TraceRequest) -> pb.TraceResponse:

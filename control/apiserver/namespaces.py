@@ -90,12 +90,16 @@ async def run_namespace_lifecycle(registry: Registry) -> None:
     await registry.feed.ready.wait()
     async with asyncio.TaskGroup() as tasks:
         while True:
-            for item in cache.items(NAMESPACES.registry_prefix):
-                about = item.obj.metadata
-                if meta.is_deleting(item.obj) and about.uid not in known:
-                    known.add(about.uid)
-                    tasks.create_task(follow(NAMESPACES.registry_prefix + about.name, about.uid))
+            for name, uid in cache.tally(_ending):
+                if uid not in known:
+                    known.add(uid)
+                    tasks.create_task(follow(NAMESPACES.registry_prefix + name, uid))
             await cache.changed()
+
+
+def _ending(namespace: Namespace) -> Iterator[tuple[tuple[str, str], int]]:
+    if meta.is_deleting(namespace):
+        yield (namespace.metadata.name, namespace.metadata.uid), 1
 
 
 async def _empty(registry: Registry, namespace: Namespace) -> None:
@@ -120,7 +124,7 @@ async def _empty(registry: Registry, namespace: Namespace) -> None:
 
 async def _delete(registry: Registry, chosen: Selection, left: Left) -> None:
     """Delete the objects of one kind, and add to ``left`` those that are still there."""
-    if not any(True for _ in registry.feed.cache(chosen.kind).items(chosen.prefix)):
+    if not registry.feed.cache(chosen.kind).count(chosen.prefix):
         return
     try:
         await registry.delete_collection(chosen)

@@ -18,6 +18,7 @@ from control.apiserver.pods import PODS
 from control.apiserver.registry import Registry
 from control.apiserver.view import present
 from control.insight.world import ABSENT, Question, World, log_lines, log_request
+from knarr.offload import compute
 from protos.knarr import node_pb2, stream_pb2
 
 T = TypeVar("T")
@@ -32,24 +33,28 @@ MACHINES_MAX = 50
 
 async def observed(registry: Registry, user: User, explain: Callable[[World], T]) -> T:
     """The result of ``explain`` for the objects that ``user`` may read, and for what the nodes answer to it."""
-    world, everything = present(registry, user), present(registry, None)
+    answers, everything = dict[Question, Any](), present(registry, None)
+
+    def explained() -> tuple[T, list[Question]]:
+        world = present(registry, user)  # a new one: an interrupted explanation leaves its world half read
+        world.answers.update(answers)
+        return explain(world), list(world.questions)
 
     async def ask(question: Question) -> None:
         name = "" if question.topic == "callers" else question.name
         if is_allowed(user, Attributes.of("get", PODS, question.namespace, name, "log"), registry.feed):
             with suppress(errors.ApiError, TimeoutError):
                 async with asyncio.timeout(ANSWER_S):
-                    world.answers[question] = await _answer(registry, everything, question)
+                    answers[question] = await _answer(registry, everything, question)
 
     for _ in range(ROUNDS):
-        result = explain(world)
-        questions = list(world.questions)[: QUESTIONS_MAX - len(world.answers)]
+        result, questions = await compute(explained)
+        questions = questions[: QUESTIONS_MAX - len(answers)]
         if not questions:
             return result
-        world.questions.clear()
-        world.answers.update(dict.fromkeys(questions))
+        answers.update(dict.fromkeys(questions))
         await asyncio.gather(*map(ask, questions))
-    return explain(world)
+    return (await compute(explained))[0]
 
 
 async def _answer(registry: Registry, everything: World, question: Question) -> Any:

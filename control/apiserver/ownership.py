@@ -112,7 +112,7 @@ def apply(kind: Kind, live: Any, config: JSON, manager: str, force: bool, subres
 
 def _writable(kind: Kind, subresource: str, tree: Tree) -> Tree:
     """The fields of ``tree`` that a write through the subresource can change. Only they get an owner, or conflict."""
-    tree = fieldsets.difference(tree, SERVERS)
+    tree = fieldsets.difference(tree, {**SERVERS, "f:metadata": {fieldsets.SELF: {}, **SERVERS["f:metadata"]}})
     if subresource in ("status", "approval"):
         return {key: node for key, node in tree.items() if key in ("f:status", "f:metadata")}
     return {key: node for key, node in tree.items() if key != "f:status" or "status" not in kind.subresources}

@@ -16,6 +16,7 @@ from control.api.kinds import by_name
 from control.apiserver.addresses import MANAGER, OURS
 from control.apiserver.clusterips import ADDRESSES, FINALIZER, NAME, RANGES, SERVICES, addresses_of, doubles, in_use
 from control.apiserver.registry import DeleteOptions, Registry
+from knarr.offload import compute
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.networking_v1_pb2 import ServiceCIDR
 
@@ -93,9 +94,9 @@ async def _tell(registry: Registry, range_: ServiceCIDR, status: str, reason: st
 async def repair(registry: Registry) -> None:
     """One round of repairs."""
     services = [entry.obj for entry in registry.feed.cache(SERVICES).items(SERVICES.registry_prefix)]
-    wanted = {each.metadata.name: each for service in services for each in addresses_of(service)}
     known = {entry.obj.metadata.name: entry.obj for entry in registry.feed.cache(ADDRESSES).items("")}
-    found = list(doubles(services))
+    wanted = await compute(lambda: {each.metadata.name: each for service in services for each in addresses_of(service)})
+    found = await compute(lambda: list(doubles(services)))
     for name, old in known.items():
         if name not in wanted and old.metadata.labels.get(MANAGER) == OURS:
             await _unless_refused(registry.delete(ADDRESSES, "", name, DeleteOptions(uid=old.metadata.uid)))

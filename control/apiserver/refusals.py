@@ -18,7 +18,7 @@ from control.apiserver.audit import patient, take_turn
 from control.apiserver.fairness import Busy
 from control.apiserver.registry import Registry
 from control.client.turns import HeldLoop, Steps
-from knarr.offload import TooLong
+from knarr.offload import TooLong, limit
 
 T = TypeVar("T")
 
@@ -46,6 +46,7 @@ async def considered(
 @contextmanager
 def _limits() -> Iterator[None]:
     """Raise an ApiError for what the content of a request can cause anywhere in its handling."""
+    limit()
     try:
         yield
     except RecursionError as err:

@@ -19,7 +19,8 @@ PLACING = ("nodes", "pods", "namespaces", "persistentvolumeclaims", "persistentv
 
 
 def _sees(registry: Registry, user: User, kind: Kind, namespace: str) -> bool:
-    return is_allowed(user, Attributes.of("list", kind, namespace), registry.feed)
+    """Nodes see nothing. Explanations may run in a thread, and only the event loop may ask the graph of nodes."""
+    return not user.node and is_allowed(user, Attributes.of("list", kind, namespace), registry.feed)
 
 
 def present(registry: Registry, user: User | None) -> World:

@@ -112,7 +112,7 @@ class Writer(Reader):
         generated = not obj.metadata.name and bool(obj.metadata.generateName)
         taken = 0
         for _ in range(WRITE_TRIES):
-            new = meta.copy_of(obj)
+            new = await compute(meta.copy_of, obj)
             settle_namespace(kind, new, namespace)
             if generated:
                 new.metadata.name = strategy.generated_name(new.metadata.generateName, random.choice)
@@ -166,7 +166,7 @@ class Writer(Reader):
                 basis |= await load(request.kind.completion)(self, obj)
 
         await run_hooks(prepare)
-        before = meta.copy_of(obj)
+        before = await compute(meta.copy_of, obj)
         await self.webhooks.mutate(request, lambda: run_hooks(lambda new: restore(new, before)))
         return basis
 

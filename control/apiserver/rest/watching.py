@@ -21,7 +21,7 @@ from control.apiserver.rest.negotiation import JSON, Form
 from control.apiserver.rest.tables import partial, table
 from control.apiserver.rest.texts import STORED, dumps
 from control.apiserver.rest.websocket import ClientMessages, accept, offered
-from knarr.offload import compute_fully
+from knarr.offload import compute
 
 LIMIT_S_MIN, LIMIT_S_MAX = 1800.0, 3600.0
 INITIAL_END = {"k8s.io/initial-events-end": "true"}
@@ -40,7 +40,7 @@ class Renderer:
         is_last, obj = event.type == "DELETED", event.initial
         if event.change is not None:
             obj = event.change.last() if is_last else event.change.now
-        text, self._columns = await compute_fully(self._object, obj, is_last), False
+        text, self._columns = await compute(self._object, obj, is_last), False
         return b'{"type":"%b","object":%b}' % (event.type.encode(), text)
 
     def _bookmark(self, event: Event) -> dict[str, Any]:

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from control.answers.applying import apply_one
 from control.api.codec import to_json
 from control.client import Client, errors
 from protos.k8s import apps_v1_pb2 as apps
@@ -207,3 +208,38 @@ async def test_a_scale_is_no_way_to_the_rest(apply: Applier) -> None:
     await apply(deployment())
     with pytest.raises(errors.BadRequest, match="invalid object type: apps/v1, Kind=Deployment"):
         await apply(deployment(containers=[{"name": "c", "image": "evil"}]), subresource="scale", force=True)
+
+
+async def test_the_scale_is_applied_by_an_owner_of_its_own(apply: Applier, client: Client) -> None:
+    await apply(deployment(replicas=1))
+    scale = {"apiVersion": "autoscaling/v1", "kind": "Scale", "spec": {"replicas": 4}}
+    how = {"namespace": "default", "patch_type": "apply", "field_manager": "scaler", "subresource": "scale"}
+    with pytest.raises(errors.Conflict, match=r'conflict with "me": \.spec\.replicas'):
+        await client.patch(apps.Deployment, "web", scale, **how)
+    await client.patch(apps.Deployment, "web", scale, force=True, **how)
+    scaled = await apply(deployment())
+    assert scaled.spec.replicas == 4 and owned(scaled)["scaler Apply"] == {"f:spec": {"f:replicas": {}}}
+
+
+async def test_an_apply_owns_only_what_its_subresource_can_write(apply: Applier) -> None:
+    await apply({**deployment(replicas=1), "status": {"replicas": 3}})
+    changed = await apply({**deployment(replicas=7), "status": {"replicas": 2}}, by="other", subresource="status")
+    assert (changed.spec.replicas, changed.status.replicas) == (1, 2)
+    assert "f:status" not in owned(changed)["me Apply"] and "f:spec" not in owned(changed)["other Apply"]
+
+
+async def test_a_field_that_its_creator_still_owns_stays(apply: Applier, client: Client) -> None:
+    await client.create(core.ConfigMap(metadata={"name": "m", "namespace": "default"}, data={"a": "1"}))
+    await apply(config_map(a="1", b="2"))
+    assert (await apply(config_map())).data == {"a": "1"}
+
+
+async def test_apply_can_change_sides_and_back(apply: Applier, client: Client) -> None:
+    async def on_the_client(**data: str) -> Any:
+        manifest = core.ConfigMap(metadata={"name": "m", "namespace": "default"}, data=data)
+        return (await apply_one(client, manifest, "none"))[0]
+
+    await on_the_client(a="1")
+    await apply(config_map(a="1", b="2"), by="kubectl")
+    assert (await on_the_client(a="3")).data == {"a": "3"}
+    assert (await apply(config_map(a="4"), by="kubectl")).data == {"a": "4"}

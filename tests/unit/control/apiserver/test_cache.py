@@ -2,6 +2,8 @@
 
 import asyncio
 import time
+from collections import Counter
+from typing import Any
 
 import pytest
 from hypothesis import given
@@ -114,7 +116,25 @@ def test_the_past_is_as_it_was(steps: list[tuple[str, bool]], size: int) -> None
         else:
             assert found is not None
             assert [(each.key[-1], each.revision) for each in found] == sorted(then.items() - {("a", then.get("a"))})
+            assert cache.count_at(prefix, f"{prefix}b", at) == len(found)
+            assert cache.items_at(prefix, f"{prefix}b", at, 1) == found[:1]
     assert cache.items_at(prefix, "", revision + 1) is None
+
+
+@given(st.lists(st.tuples(st.sampled_from("abcd"), st.booleans()), max_size=20))
+def test_a_tally_follows_every_change(steps: list[tuple[str, bool]]) -> None:
+    def measure(obj: Any) -> list[tuple[int, int]]:
+        return [(int(obj.metadata.resourceVersion) % 3, 2)]
+
+    cache = Cache()
+    for revision, (name, is_there) in enumerate(steps, 1):
+        if is_there:
+            cache.put(item(name, revision))
+        else:
+            cache.remove(item(name, 0).key, revision)
+        wanted = Counter(each.revision % 3 for each in cache.items("") for _ in range(2))
+        assert cache.tally(measure) == cache.tally(measure, "/registry/configmaps/default/") == wanted
+        assert not cache.tally(measure, "/registry/configmaps/other/")
 
 
 def test_a_watcher_may_miss_as_many_changes_as_there_are_objects() -> None:

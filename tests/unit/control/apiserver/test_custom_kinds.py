@@ -257,3 +257,15 @@ async def test_what_was_wrong_already_may_stay(client: Client) -> None:
     assert labelled.metadata.labels == {"a": "b"}
     with pytest.raises(errors.Invalid, match=r'spec\.image: Unsupported value: "z": supported values: "y"'):
         await client.patch(cls, "a", {"spec": {"image": "z"}}, "default")
+
+
+async def test_a_custom_object_may_have_a_finalizer_without_a_domain(server: Any) -> None:
+    warnings: list[str] = []
+    async with Client(server.address, warn=warnings.append) as client:
+        await define(client, definition())
+        head = {"apiVersion": "stable.example.com/v1", "kind": "CronTab", "spec": {"cronSpec": "*"}}
+        config = {**head, "metadata": {"name": "a", "finalizers": ["old"]}}
+        how = {"patch_type": "apply", "field_manager": "me"}
+        applied = await client.patch(by_name("crontabs").message, "a", config, "default", **how)
+    assert applied.metadata.finalizers == ["old"]
+    assert any("prefer a domain-qualified finalizer name" in text for text in warnings)

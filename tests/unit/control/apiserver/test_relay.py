@@ -313,6 +313,9 @@ async def test_port_forward_channels(cluster: Client, free_port: int) -> None:
             await socket.send_bytes(b"\xff\x00")
             await socket.send_bytes(b"\xff\x02")
             assert (await socket.receive()).type is aiohttp.WSMsgType.CLOSE
+        async with http.ws_connect(f"{path}?ports=80") as socket:  # kr8s names no protocol
+            await socket.send_bytes(b"\x00abc")
+            assert [await socket.receive_bytes() for _ in range(3)] == [b"\x00\x50\x00", b"\x01\x50\x00", b"\x00cba"]
         for query in ("", "?ports=0", "?ports=a"):
             with pytest.raises(aiohttp.WSServerHandshakeError) as caught:
                 await http.ws_connect(f"{path}{query}", protocols=("v4.channel.k8s.io",))

@@ -2,18 +2,22 @@
 
 import asyncio
 import json
+import time
 from collections.abc import AsyncIterator
 from typing import Any
 
 import aiohttp
 import pytest
 
-from control.api import meta
+from control.api import meta, times
 from control.api.codec import MAGIC, from_envelope, to_envelope, to_json
 from control.api.kinds import KNOWN, by_name
 from control.apiserver.rest import bodies, negotiation, paths, swagger
 from control.apiserver.rest.health import Health
+from control.client import Client
+from control.client.http.login import Login
 from protos.k8s import core_v1_pb2 as core
+from protos.k8s.batch_v1_pb2 import Job
 from protos.k8s.meta_v1_pb2 import DeleteOptions
 from protos.k8s.runtime_pb2 import Unknown
 from raftstore.client import Client as Etcd
@@ -543,3 +547,43 @@ async def test_a_patch_after_which_an_object_is_none_of_its_kind_is_invalid(http
     ):
         async with http.patch(f"{PODS}/web", data=patch, headers=headers) as response:
             assert response.status == code and told in (await response.json())["message"]
+
+
+async def test_a_wrong_timeout_is_refused(http: aiohttp.ClientSession) -> None:
+    for text, code in (("32s", 200), ("", 200), ("5", 400), ("soon", 400)):
+        assert (await call(http, "GET", f"{PODS}?timeout={text}"))[0] == code
+
+
+async def test_tools_find_the_control_planes_health_its_flows_and_storage_versions(http: aiohttp.ClientSession) -> None:
+    spec = {"holderIdentity": "a", "leaseDurationSeconds": 600, "renewTime": times.format_micros(int(time.time()), 0)}
+    leases = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases"
+    await call(http, "POST", leases, {"metadata": {"name": "kube-scheduler"}, "spec": spec})
+    _, table = await call(http, "GET", "/api/v1/componentstatuses", Accept=TABLE)
+    assert [row["cells"][:2] for row in table["rows"]] == [
+        ["controller-manager", "Unhealthy"],
+        ["etcd-0", "Healthy"],
+        ["scheduler", "Healthy"],
+    ]
+    for path in ("/version", "/api", "/metrics/slis", PODS):
+        async with http.get(path) as answer:
+            assert answer.ok and answer.headers["X-Kubernetes-PF-FlowSchema-UID"]
+    hashes = {
+        each["name"]: each.get("storageVersionHash") for each in (await call(http, "GET", "/api/v1"))[1]["resources"]
+    }
+    assert (hashes["pods"], hashes["pods/status"], hashes["componentstatuses"]) == ("xPOwRZ+Yhw8=", None, None)
+
+
+async def test_only_the_http_api_leaves_the_pods_of_a_job_by_default(
+    http: aiohttp.ClientSession, free_port: int
+) -> None:
+    jobs = "/apis/batch/v1/namespaces/default/jobs"
+    for name in ("old", "background", "client"):
+        template = {"spec": {**pod("a")["spec"], "restartPolicy": "Never"}}
+        await call(http, "POST", jobs, {"metadata": {"name": name}, "spec": {"template": template}})
+    async with http.delete(f"{jobs}/old") as answer:
+        assert "child pods are preserved by default" in answer.headers["Warning"]
+    await call(http, "DELETE", f"{jobs}/background?propagationPolicy=Background")
+    async with Client("", login=Login(f"http://127.0.0.1:{free_port}")) as client:
+        await client.delete(Job, "client", "default")
+    left = (await call(http, "GET", jobs))[1]["items"]
+    assert [(each["metadata"]["name"], each["metadata"]["finalizers"]) for each in left] == [("old", ["orphan"])]

@@ -12,7 +12,8 @@ import pytest
 from control.api import errors
 from control.api.codec import to_envelope
 from control.api.kinds import by_name
-from control.apiserver import presence
+from control.apiserver import presence, settlement
+from control.apiserver.addresses import claims_of
 from control.apiserver.main import Options, apiserver
 from control.apiserver.ranges import repair
 from control.apiserver.reading import select
@@ -228,3 +229,23 @@ async def test_the_service_kubernetes_has_every_living_server(store: Any, monkey
         found = await first.get(by_name("endpoints"), "default", "kubernetes")  # gone at once, not with a lease
         assert [each.ip for subset in found.subsets for each in subset.addresses] == ["192.0.2.1"]
         await shown(first, "192.0.2.1:6443")
+
+
+async def test_endpoints_of_an_early_release_get_the_label_that_ends_their_mirrored_slice(store: Any) -> None:
+    options = Options((store.url,), "127.0.0.1:1", rest_listen="192.0.2.1:6443")
+    async with apiserver(options) as before:
+        await before.patch(presence.ENDPOINTS, "default", "kubernetes", "merge", {"metadata": {"labels": None}})
+        async with apiserver(options) as after:
+            endpoints = await after.get(presence.ENDPOINTS, "default", "kubernetes")
+    assert endpoints.metadata.labels == {presence.SKIP_MIRROR: "true"}
+
+
+async def test_a_new_service_costs_no_look_at_the_others(
+    servers: list[Registry], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server, looks = servers[0], []
+    for number in range(20):
+        await server.create(service(f"s{number}"))
+    monkeypatch.setattr(settlement, "claims_of", lambda each: looks.append(each) or claims_of(each))
+    await server.create(service("last"))
+    assert 0 < len(looks) < 20

@@ -259,3 +259,26 @@ def test_rules_name_resources(resources: list[str], subresource: str, is_concern
     resource = Resource("", "v1", "pods", subresource)
     assert concerns([RuleWithOperations(operations=["UPDATE"], rule=rule)], "UPDATE", resource) is is_concerned
     assert not concerns([RuleWithOperations(operations=["CREATE"], rule=rule)], "UPDATE", resource)
+
+
+async def test_an_injected_container_gets_its_token_and_default_resources(
+    store: Any, make_server: Any, authority: Any, hook: Hook
+) -> None:
+    tls = authority.issue("kube-apiserver", "system:masters")
+    server = make_server(store.url, tls, signing_key=tls.key)
+    await server.start()
+    inject = patching({"op": "add", "path": "/spec/containers/-", "value": {"name": "mesh", "image": "i"}})
+    rule = {"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}
+    limits = [{"type": "Container", "default": {"cpu": {"string": "200m"}}}]
+    metadata = {"name": "a", "namespace": "default"}
+    try:
+        async with Client(server.address, tls) as client:
+            await client.create(configuration("Mutating", hook.at("/inject", inject, rules=[rule])))
+            await client.create(core.LimitRange(metadata=metadata, spec={"limits": limits}))
+            pod = await client.create(core.Pod(metadata=metadata, spec={"containers": [{"name": "c", "image": "i"}]}))
+    finally:
+        await server.stop()
+    own, injected = pod.spec.containers
+    assert injected.resources == own.resources and injected.resources.limits["cpu"].string == "200m"
+    assert [mount.name for mount in injected.volumeMounts] == [volume.name for volume in pod.spec.volumes] != []
+    assert injected.volumeMounts == own.volumeMounts

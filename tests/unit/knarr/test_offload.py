@@ -1,0 +1,73 @@
+"""Long computations leave the event loop, and end with their deadline or their caller."""
+
+import asyncio
+import threading
+import time
+
+import pytest
+
+from knarr import offload
+from protos.k8s.meta_v1_pb2 import ObjectMeta
+
+
+def spin(seconds: float) -> threading.Thread:
+    """Use processor time. Returns the thread in which that ended."""
+    began = time.thread_time()
+    while time.thread_time() - began < seconds:
+        pass
+    return threading.current_thread()
+
+
+async def test_a_short_function_stays_in_the_loop_and_a_long_one_does_not() -> None:
+    assert await offload.compute(threading.current_thread) is threading.main_thread()
+    assert await offload.compute(spin, 0.2) is not threading.main_thread()
+
+
+async def test_an_error_in_the_thread_reaches_the_caller() -> None:
+    def fail() -> None:
+        offload.leave_loop()
+        raise TimeoutError("its own")
+
+    offload.limit()
+    with pytest.raises(TimeoutError, match="its own"):
+        await offload.compute(fail)
+
+
+async def test_an_interrupted_edit_is_made_once() -> None:
+    def change(meta: ObjectMeta) -> None:
+        meta.finalizers.append("a")
+        offload.leave_loop()
+
+    meta = ObjectMeta()
+    await offload.edit(meta, change)
+    assert meta.finalizers == ["a"]
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_the_thread_ends_with_the_deadline_or_the_caller(
+    is_cancelled: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(offload, "DEADLINE_S", 60 if is_cancelled else 2)
+    threads: list[threading.Thread] = []
+    begun = threading.Event()
+
+    def endless() -> None:
+        offload.leave_loop()
+        threads.append(threading.current_thread())
+        begun.set()
+        spin(60)
+
+    offload.limit()
+    task = asyncio.create_task(offload.compute(endless))
+    await asyncio.to_thread(begun.wait, 30)
+    if is_cancelled:
+        task.cancel()
+    with pytest.raises(asyncio.CancelledError if is_cancelled else offload.TooLong):
+        await task
+    threads[0].join(30)
+    assert not threads[0].is_alive()
+
+
+async def test_the_servers_own_work_has_no_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(offload, "DEADLINE_S", 0.001)
+    await offload.compute(spin, 0.05)
