@@ -53,7 +53,7 @@ class Runtime:
     async def ContainerStatus(self, _: Any) -> Any:
         return pb.ContainerStatusResponse()
 
-    async def StartContainer(self, request: Any) -> Any:
+    async def StartContainer(self, request: Any, metadata: Any) -> Any:
         container = self.inside[request.container_id]
         assert container.state == pb.CONTAINER_CREATED
         container.state = pb.CONTAINER_EXITED if self.failing == "StartContainer" else pb.CONTAINER_RUNNING
