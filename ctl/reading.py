@@ -35,15 +35,17 @@ def text_of(name: str, data: bytes) -> str:
 
 def open_url(request: "Request | str", timeout_s: float) -> "HTTPResponse":
     """Like ``urlopen``, which knows no networks in ``NO_PROXY`` and asks a proxy even for this machine."""
-    from urllib.request import ProxyHandler, build_opener
+    from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
     from knarr.proxies import proxy_of
+    from knarr.rpc.tls import default_context
 
     class Proxies(ProxyHandler):
         def proxy_open(self, req: "Request", proxy: str, type: str) -> Any:
             return super().proxy_open(req, proxy, type) if proxy_of(req.full_url, os.environ) else None
 
-    answer: HTTPResponse = build_opener(Proxies()).open(request, timeout=timeout_s)
+    opener = build_opener(Proxies(), HTTPSHandler(context=default_context()))
+    answer: HTTPResponse = opener.open(request, timeout=timeout_s)
     return answer
 
 

@@ -4,6 +4,7 @@ import asyncio
 import logging
 import socket
 from collections.abc import Callable, Collection, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 from control.api import meta
@@ -72,6 +73,7 @@ class MachineRoutes:
         self._nodes = Informer(client, Node)
         self._wake = asyncio.Event()
         self._routes = PodRoutes(cluster, key)
+        self._thread = ThreadPoolExecutor(1, "routes")  # one, so that the removal at the end follows a running change
         self._matched: tuple[list[Machine], list[Machine]] | None = None
 
     def _node_changed(self, old: Node | None, new: Node | None) -> None:
@@ -103,14 +105,16 @@ class MachineRoutes:
                     self._place(sites, [machine.pod_cidr for machine in wanted[1]])
                     if wanted != self._matched:
                         self._matched = wanted
-                        if not await asyncio.to_thread(self._routes.match, *wanted):
+                        if not await self._match(*wanted):
                             self._matched = None
                     with suppress(TimeoutError):
                         async with asyncio.timeout(RETRY_S if self._matched is None else None):
                             await self._wake.wait()
             finally:
-                if self._matched is None or self._matched[1]:
-                    await asyncio.to_thread(self._routes.match, [], [])
+                await self._match([], [])
+
+    async def _match(self, here: list[Machine], others: list[Machine]) -> bool:
+        return await asyncio.get_running_loop().run_in_executor(self._thread, self._routes.match, here, others)
 
 
 def zone_of(node: Node) -> str:
