@@ -27,13 +27,12 @@ from cri_runtime.network.errors import NetworkError
 from cri_runtime.network.types import PodIdentity
 from cri_runtime.pod import files, machine, spec
 from cri_runtime.pod.client import Supervisor
-from cri_runtime.pod.documents import executable, write_spec
+from cri_runtime.pod.documents import write_spec
 from cri_runtime.pod.errors import PodError
 from cri_runtime.pod.execs import Session
 from cri_runtime.pod.sandboxes import SHM_BYTES, unmount
 from cri_runtime.pod.users import User, Wanted, read_from_layers, resolve
 from cri_runtime.pod.world import World
-from cri_runtime.shim import init
 from cri_runtime.shim.spec import Mount, Spec
 from cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux.trees import remove_tree
@@ -197,10 +196,7 @@ class _Run:
         write_spec(self.home, document)
         ended = self._exits[name] = asyncio.get_running_loop().create_future()
         try:
-            with executable(init.programs(document, os.uname().machine)) as programs:
-                await self._supervisor.request(
-                    "start", (*fds, *programs), container=name, directory=str(self.home), attach=[*attach]
-                )
+            await self._supervisor.request("start", fds, container=name, directory=str(self.home), attach=[*attach])
             return ended
         except PodError as err:
             self._exits.pop(name, None)

@@ -1,8 +1,7 @@
 // Carries out a list of system calls without an interpreter. calls.py makes the list: one row per call.
 // calls.x86_64.S has the same in C.
 //
-// It runs at any address, and uses no stack: spawn's child shares the memory of its parent. x9 is the row. A system call
-// preserves all registers but x0.
+// x9 is the row. A system call preserves all registers but x0.
 
         // A row: calls.py, ROW.
         .equ    NUMBER, 0
@@ -11,11 +10,9 @@
         .equ    REPORT, 56
         .equ    ROW, 72
 
-        .equ    PARENT_ENDS_BIT, 0
         .equ    REPORT_FD, 3
         .equ    WRITE, 64
         .equ    EXIT_GROUP, 94
-        .equ    CLONE3, 435
 
 program:                                        // the rows follow behind this code
         adr     x9, rows
@@ -27,7 +24,7 @@ carry:
         negs    x0, x0                          // now the errno, if the call failed
         b.eq    next
         cmp     x0, 4095
-        b.hi    more
+        b.hi    next
         cmp     x0, 63                          // the mask has 64 bits
         b.hi    fail
         ldr     x1, [x9, TOLERATED]
@@ -39,25 +36,11 @@ fail:
         mov     x0, REPORT_FD
         ldp     x1, x2, [x9, REPORT]            // and its length
         svc     0
-end:
         mov     x0, x10
         mov     x8, EXIT_GROUP
         svc     0
-more:                                           // the call returned more than 0
-        mov     x10, 0
-        ldr     x1, [x9, TOLERATED]
-        tbnz    x1, PARENT_ENDS_BIT, end
 next:
         add     x9, x9, ROW
         b       carry
-
-        // long spawn(clone_args, size, rows): the pid of a child that carries out the rows, or the negative errno.
-        .org    0x80                            // calls.py: SPAWN
-spawn:
-        mov     x9, x2
-        mov     x8, CLONE3
-        svc     0
-        cbz     x0, carry
-        ret
         .balign 8
 rows:

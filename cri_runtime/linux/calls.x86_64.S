@@ -2,14 +2,12 @@
 #
 #     for (row = rows; ; row++) {                                          // carry, next
 #         result = syscall(row->number, row->arguments[0], ..., row->arguments[4]);
-#         if (result > 0 && row->tolerated & PARENT_ENDS) exit_group(0);   // more
 #         if (result >= 0 || row->tolerated & 1 << -result) continue;
 #         write(REPORT_FD, row->report, row->length);                      // fail
-#         exit_group(-result);                                             // end
+#         exit_group(-result);
 #     }
 #
-# It runs at any address, and uses no stack: spawn's child shares the memory of its parent. r9 is the row. A system call
-# preserves all registers but rax, rcx and r11.
+# r9 is the row. A system call preserves all registers but rax, rcx and r11.
 
         .intel_syntax noprefix
 
@@ -21,11 +19,9 @@
         .equ    LENGTH, 64
         .equ    ROW, 72
 
-        .equ    PARENT_ENDS, 1
         .equ    REPORT_FD, 3
         .equ    WRITE, 1
         .equ    EXIT_GROUP, 231
-        .equ    CLONE3, 435
 
 program:                                        # the rows follow behind this code
         lea     r9, [rip + rows]
@@ -40,7 +36,7 @@ carry:
         neg     rax                             # now the errno, if the call failed
         jz      next
         cmp     rax, 4095
-        ja      more
+        ja      next
         cmp     eax, 63                         # the mask has 64 bits
         ja      fail
         bt      qword ptr [r9 + TOLERATED], rax
@@ -52,26 +48,11 @@ fail:
         mov     rsi, [r9 + REPORT]
         mov     rdx, [r9 + LENGTH]
         syscall
-end:
         mov     edi, r8d
         mov     eax, EXIT_GROUP
         syscall
-more:                                           # the call returned more than 0
-        xor     r8d, r8d
-        test    byte ptr [r9 + TOLERATED], PARENT_ENDS
-        jnz     end
 next:
         add     r9, ROW
         jmp     carry
-
-        # long spawn(clone_args, size, rows): the pid of a child that carries out the rows, or the negative errno.
-        .org    0x80                            # calls.py: SPAWN
-spawn:
-        mov     r9, rdx
-        mov     eax, CLONE3
-        syscall
-        test    eax, eax
-        jz      carry
-        ret
         .balign 8
 rows:

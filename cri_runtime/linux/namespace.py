@@ -7,7 +7,15 @@ import socket
 import struct
 from signal import SIGCHLD
 
-from knarr.linux.constants import CLONE_INTO_CGROUP, CLONE_PIDFD, IFF_UP, SIOCGIFFLAGS, SIOCSIFFLAGS
+from knarr.linux.constants import (
+    CLONE_INTO_CGROUP,
+    CLONE_PARENT,
+    CLONE_PIDFD,
+    CLONE_VFORK,
+    IFF_UP,
+    SIOCGIFFLAGS,
+    SIOCSIFFLAGS,
+)
 from knarr.linux.libc import check, libc
 from knarr.linux.syscalls import number_of
 
@@ -38,7 +46,8 @@ def loopback_up() -> None:
 
 _syscall = ctypes.PyDLL(None, use_errno=True).syscall
 """It keeps the interpreter's lock, which a forked child must hold."""
-_syscall.restype, _syscall.argtypes = ctypes.c_long, (ctypes.c_long, ctypes.c_void_p, ctypes.c_size_t)
+_syscall.restype, _syscall.argtypes = ctypes.c_long, (ctypes.c_long, *[ctypes.c_void_p] * 5)
+_CLONE, _CLONE3 = (number_of(name, os.uname().machine) for name in ("clone", "clone3"))
 
 
 class _CloneArgs(ctypes.Structure):
@@ -60,31 +69,30 @@ class _CloneArgs(ctypes.Structure):
     ]
 
 
-def clone_arguments(flags: int, cgroup: int = -1) -> _CloneArgs:
-    """The argument of clone3(2): ``CLONE_*`` flags, and the directory of the v2 cgroup to begin in, unless that is
-    -1."""
-    if cgroup < 0:
-        return _CloneArgs(flags=flags, exit_signal=SIGCHLD)
-    return _CloneArgs(flags=flags | CLONE_INTO_CGROUP, exit_signal=SIGCHLD, cgroup=cgroup)
-
-
 def clone3(flags: int, cgroup: int = -1) -> tuple[int, int]:
-    """Fork with clone3(2); see :func:`clone_arguments`.
+    """Fork with clone3(2), into new namespaces for each ``CLONE_NEW*`` in ``flags``, and into the v2 cgroup of the
+    directory ``cgroup`` unless that is -1.
 
     Only for a process with one thread. Returns (pid, pidfd) in the parent and (0, -1) in the child, as
     :func:`os.fork` would. Raises OSError.
     """
     pidfd = ctypes.c_int(-1)
-    args = clone_arguments(flags | CLONE_PIDFD, cgroup)
-    args.pidfd = ctypes.addressof(pidfd)
+    args = _CloneArgs(flags=flags | CLONE_PIDFD, pidfd=ctypes.addressof(pidfd), exit_signal=SIGCHLD)
+    if cgroup >= 0:
+        args.flags, args.cgroup = args.flags | CLONE_INTO_CGROUP, cgroup
     ctypes.pythonapi.PyOS_BeforeFork()
     pid = -1
     try:
-        number = number_of("clone3", os.uname().machine)
-        pid = check(_syscall(number, ctypes.byref(args), ctypes.sizeof(args)), "clone3")
+        pid = check(_syscall(_CLONE3, ctypes.byref(args), ctypes.sizeof(args), 0, 0, 0), "clone3")
     finally:
         if pid == 0:
             ctypes.pythonapi.PyOS_AfterFork_Child()
         else:
             ctypes.pythonapi.PyOS_AfterFork_Parent()
     return pid, pidfd.value
+
+
+def fork_sibling(wait: bool) -> int:
+    """Fork a process whose parent is that of this one; returns its pid, and 0 in it. With ``wait``, return only when
+    it has executed a program or ended. It uses clone(2), since seccomp filters refuse clone3. Raises OSError."""
+    return check(_syscall(_CLONE, CLONE_PARENT | (CLONE_VFORK if wait else 0), 0, 0, 0, 0), "clone")

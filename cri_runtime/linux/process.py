@@ -1,10 +1,23 @@
-"""What a process sets for itself, or asks about itself: prctl(2) and capabilities."""
+"""What a process sets for itself, or asks about itself: prctl(2), capabilities, limits, signals and descriptors."""
 
+import ctypes
+import errno
+import os
 import signal
 import struct
+from collections.abc import Iterable
 
-from knarr.linux.constants import PR_CAPBSET_READ
+from knarr.linux.constants import (
+    KEYCTL_JOIN_SESSION_KEYRING,
+    PR_CAP_AMBIENT,
+    PR_CAP_AMBIENT_CLEAR_ALL,
+    PR_CAP_AMBIENT_RAISE,
+    PR_CAPBSET_DROP,
+    PR_CAPBSET_READ,
+    SECCOMP_SET_MODE_FILTER,
+)
 from knarr.linux.libc import libc, syscall
+from knarr.linux.paths import Held
 
 CAPABILITY_VERSION = struct.pack("<Ii", 0x20080522, 0)
 """The first argument of capset(2): the version for sets of 64 bits (_LINUX_CAPABILITY_VERSION_3), and 0 for this
@@ -42,3 +55,68 @@ def last_capability() -> int:
     """The number of the last capability that this kernel knows. Raises OSError."""
     with open("/proc/sys/kernel/cap_last_cap") as file:
         return int(file.read())
+
+
+CAPABILITIES = range(last_capability() + 1)
+
+
+def keep_in_bounding_set(mask: int) -> None:
+    """Drop all other capabilities from the bounding set, the most that a later program can get. Raises OSError."""
+    for number in CAPABILITIES:  # also those that this process lacks: in a user namespace it has them all
+        if not mask >> number & 1:
+            prctl(PR_CAPBSET_DROP, number)
+
+
+def set_capabilities(effective: int, permitted: int, inheritable: int) -> None:
+    """capset(2). Raises OSError."""
+    sets = effective, permitted, inheritable
+    halves = struct.pack("<6I", *(mask & 0xFFFFFFFF for mask in sets), *(mask >> 32 for mask in sets))
+    syscall("capset", CAPABILITY_VERSION, halves)
+
+
+def set_ambient(mask: int) -> None:
+    """Set the capabilities that the programs of a user other than root keep. Raises OSError."""
+    prctl(PR_CAP_AMBIENT, PR_CAP_AMBIENT_CLEAR_ALL)
+    for number in CAPABILITIES:
+        if mask >> number & 1:
+            prctl(PR_CAP_AMBIENT, PR_CAP_AMBIENT_RAISE, number)
+
+
+def install_filter(program: bytes) -> None:
+    """seccomp(2): let a BPF program judge all further system calls. Raises OSError."""
+    address = ctypes.cast(ctypes.c_char_p(program), ctypes.c_void_p).value
+    syscall("seccomp", SECCOMP_SET_MODE_FILTER, 0, struct.pack("<QQ", len(program) // 8, address))
+
+
+def set_limit(which: int, soft: int, hard: int) -> None:
+    """prlimit(2). Unlike ``resource.setrlimit``, it reports the kernel's errno. Raises OSError."""
+    syscall("prlimit64", 0, which, struct.pack("<QQ", soft % 2**64, hard % 2**64), 0)
+
+
+def reset_signals() -> None:
+    """Give the signals that a supervisor ignores or handles their default actions. Raises OSError."""
+    for number in (*IGNORED, signal.SIGCHLD):
+        syscall("rt_sigaction", number, bytes(32), 0, 8)
+
+
+def leave_keyring() -> None:
+    """Get a session keyring of one's own: keyrings are in no namespace. Raises OSError."""
+    try:
+        syscall("keyctl", KEYCTL_JOIN_SESSION_KEYRING, 0)
+    except OSError as err:
+        if err.errno != errno.ENOSYS:
+            raise
+
+
+def close_all_but(kept: Iterable[int], above: int) -> None:
+    """Close all descriptors with higher numbers than ``above``, but for ``kept``. Raises OSError."""
+    for end in sorted({fd for fd in kept if fd > above} | {2**32}):
+        if above + 1 < end:
+            syscall("close_range", above + 1, end - 1, 0)
+        above = end
+
+
+def write(path: str, text: str) -> None:
+    """Write to a file of the kernel, in one call. Raises OSError."""
+    with Held(os.open(path, os.O_WRONLY)) as file:
+        os.write(file, os.fsencode(text))

@@ -7,13 +7,12 @@ import secrets
 import signal
 import socket
 import subprocess
-import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
 from cri_runtime.linux.sockets import bind_unix, connect_unix
-from cri_runtime.pod import files
+from cri_runtime.pod import files, interpreter
 from cri_runtime.pod.errors import ShimFailed, SupervisorGone
 from cri_runtime.shim import messages
 from cri_runtime.shim.supervisor import SOCKET, SPARE, name_of
@@ -26,7 +25,6 @@ Kind = dict[str, Any]
 KIND = ("network", "join", "ipc", "pid", "userns")
 """The fields of a pod that its supervisor needs to create the namespaces."""
 
-SHIM = Path(__file__).parent.parent / "shim"
 STOP_PATIENCE_S = 30.0
 """How long a supervisor may take to kill its containers before the daemon ends it, seconds."""
 FIND_PATIENCE_S = 30.0
@@ -133,8 +131,8 @@ class Zygote:
         """Start the process. Raises OSError."""
         self._socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with theirs:
-            command = [sys.executable, "-I", "-S", "-X", "utf8", str(SHIM)]
-            self._process = subprocess.Popen(command, stdin=theirs.fileno(), close_fds=True, cwd="/", env={})
+            executable, command = interpreter.command()
+            self._process = subprocess.Popen(command, executable=executable, stdin=theirs.fileno(), cwd="/", env={})
 
     def supervisor(self, kind: Kind) -> socket.socket:
         """Fork a supervisor without a pod; returns the connection to it, which the caller closes. Raises OSError."""
@@ -169,6 +167,8 @@ class Supervisor:
     def __init__(self, connection: Connection, state: Path, pid: int = 0) -> None:
         self.connection = connection
         self.pid = pid
+        self.forks = True
+        """False for a supervisor of an older version, which needs a program for each process."""
         self._state = state
 
     @staticmethod
@@ -212,12 +212,15 @@ class Supervisor:
             supervisor.connection.close()
             await _end_hung(state)
             return None
-        supervisor.pid = int(ok["pid"])
+        supervisor.pid, supervisor.forks = int(ok["pid"]), "forks" in ok
         return supervisor, ok["containers"]
 
     async def request(self, op: str, fds: Sequence[int] = (), **fields: Any) -> Answer:
         """See :meth:`Connection.request`."""
-        return await self.connection.request(op, fds, **fields)
+        if self.forks or op not in ("start", "exec"):
+            return await self.connection.request(op, fds, **fields)
+        with interpreter.program_for(fields) as program:
+            return await self.connection.request(op, (program, *fds) if op == "exec" else (*fds, program), **fields)
 
     async def end_containers(self) -> None:
         """Make the supervisor kill all its containers, and wait for their end, for at most STOP_PATIENCE_S."""

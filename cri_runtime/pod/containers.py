@@ -10,13 +10,11 @@ from typing import Any
 from cri_runtime.cgroups.removal import remove_cgroup
 from cri_runtime.pod import machine
 from cri_runtime.pod.client import Supervisor
-from cri_runtime.pod.documents import executable, first_programs
 from cri_runtime.pod.errors import NotFound, ShimFailed, StartFailed, SupervisorGone
 from cri_runtime.pod.events import Kind
 from cri_runtime.pod.reports import apply
 from cri_runtime.pod.world import Container, World, container_name
 from cri_runtime.shim.report import write_last
-from cri_runtime.shim.supervisor import UNPREPARED
 
 log = logging.getLogger(__name__)
 
@@ -68,12 +66,7 @@ class Containers:
         for this; otherwise it is created now. Raises ShimFailed."""
         home = self._world.container_home(container.record.id)
         what = {"container": container.record.id, "directory": str(home), "attach": list(early), "size": size}
-        if container.prepared:
-            report, _ = await supervisor.request("start", (*early.values(),), **what)
-            if report["state"] != UNPREPARED:
-                return report
-        with executable(first_programs(home)) as programs:
-            report, _ = await supervisor.request("start", (*early.values(), *programs), **what)
+        report, _ = await supervisor.request("start", (*early.values(),), **what)
         return report
 
     def _start_failed(self, container: Container, err: ShimFailed) -> StartFailed:

@@ -12,7 +12,7 @@ from pathlib import Path
 from cri_runtime.cgroups.base import CgroupError
 from cri_runtime.cgroups.removal import remove_cgroup
 from cri_runtime.pod import cdi, files, machine, signals, spec
-from cri_runtime.pod.documents import executable, read_spec, write_spec
+from cri_runtime.pod.documents import read_spec, write_spec
 from cri_runtime.pod.errors import InvalidConfig, NameTaken
 from cri_runtime.pod.events import Kind
 from cri_runtime.pod.extensions import LATE
@@ -20,7 +20,6 @@ from cri_runtime.pod.records import ContainerRecord
 from cri_runtime.pod.users import User, Wanted, read_from_layers, resolve
 from cri_runtime.pod.validate import has_user_namespace, validate_container, validate_user_namespace_of
 from cri_runtime.pod.world import Container, ImageLike, Sandbox, World
-from cri_runtime.shim import init
 from cri_runtime.shim.report import take_room
 from cri_runtime.shim.spec import Hook
 from knarr.linux.trees import remove_tree
@@ -114,13 +113,12 @@ async def _make(
         document["hooks"] = device_hooks
         cdi.write_bundle(home, document)
     write_spec(home, document)
-    # Hooks wait for the start: a process that is prepared ahead may be discarded, and they would run twice.
-    container = Container(record, prepared=config.annotations.get(LATE) != "true" and not device_hooks)
-    if sandbox.supervisor and container.prepared:
-        with executable(init.programs(document, MACHINE)) as fds:
-            await sandbox.supervisor.connection.tell("prepare", fds, container=container_id, directory=str(home))
+    # The first process is prepared while the record is synced to disk. Not with hooks: it may be discarded, and they
+    # would run twice.
+    if sandbox.supervisor and sandbox.supervisor.forks and config.annotations.get(LATE) != "true" and not device_hooks:
+        await sandbox.supervisor.connection.tell("prepare", container=container_id, directory=str(home))
     await durable
-    return container
+    return Container(record)
 
 
 def _require_target(world: World, sandbox: Sandbox, options: cri.NamespaceOption) -> None:

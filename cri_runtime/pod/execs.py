@@ -3,28 +3,22 @@
 import asyncio
 import errno
 import fcntl
-import functools
 import os
 import secrets
 import signal
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
-from cri_runtime.linux import calls
-from cri_runtime.linux.elf import in_memory
 from cri_runtime.linux.namespace import setns
 from cri_runtime.pod import machine
 from cri_runtime.pod.client import Supervisor
-from cri_runtime.pod.documents import read_spec
 from cri_runtime.pod.errors import ExecTimeout, InvalidConfig, ShimFailed, StartFailed, SupervisorGone, WrongState
 from cri_runtime.pod.extensions import ExecOptions
-from cri_runtime.pod.users import User, Wanted, read_from_layers, resolve
+from cri_runtime.pod.users import Wanted, read_from_layers, resolve
 from cri_runtime.pod.world import Container, Sandbox, World
 from cri_runtime.shim.birth import set_size
-from cri_runtime.shim.init import enter
 from cri_runtime.shim.supervisor import NETNS
 from knarr.linux.constants import CLONE_NEWNET
 
@@ -35,8 +29,6 @@ ANSWER_MAX = OUTPUT_MAX - 4096
 CHUNK_BYTES = 64 << 10
 F_GETPIPE_SZ = 1032
 KILLED = 128 + signal.SIGKILL
-PROGRAMS_KEPT = 64
-"""Cached programs, about 8 KiB each: probes run the same commands again and again."""
 LIKE_THE_FIRST = ExecOptions()
 """Run a command like the container's first process: the only way that CRI has."""
 
@@ -54,11 +46,10 @@ class Result:
 class Command:
     """A command that is ready to run in a container."""
 
-    name: str
-    program: bytes
-    """The shim's program that enters the container and executes the command."""
-    owner: tuple[int, ...]
-    """(uid, gid) if they are not the container's."""
+    directory: str
+    """The container's."""
+    process: dict[str, Any]
+    """The fields in which it differs from the container's first process; ``env`` is added."""
     size: tuple[int, ...]
     """(width, height) of its terminal, if they are known."""
 
@@ -98,28 +89,6 @@ def fit(stdout: bytes, stderr: bytes) -> tuple[bytes, bytes]:
     """Cut both so that they fit into one answer. stderr is cut first, but not below half of the answer. Pure."""
     stderr = stderr[: max(ANSWER_MAX - len(stdout), ANSWER_MAX // 2)]
     return stdout[: ANSWER_MAX - len(stderr)], stderr
-
-
-@functools.lru_cache(PROGRAMS_KEPT)
-def _program(
-    home: Path, limits: bytes, command: tuple[str, ...], tty: bool, user: User | None, cwd: str, env: tuple[str, ...]
-) -> bytes:
-    """The program for the shim that runs ``command``. Raises StartFailed.
-
-    Cached, since probes run the same command again and again: this saves a sixth of the time of an exec. ``limits`` is
-    part of the cache key, since a change of limits may change the specification.
-    """
-    spec = read_spec(home)
-    if spec is None:
-        raise StartFailed(f"the specification of the container is gone from {home}")
-    process = spec["process"]
-    process["args"] = list(command)
-    process["env"] += env
-    if user is not None:
-        process["uid"], process["gid"], process["groups"] = user.uid, user.gid, list(user.groups)
-    if cwd:
-        process["cwd"], process["stays_out"] = cwd, True  # unlike the first process, do not create cwd
-    return calls.program(enter(spec, process, tty), os.uname().machine)
 
 
 class Execs:
@@ -179,19 +148,20 @@ class Execs:
 
     async def _prepare(self, container: Container, command: list[str], tty: bool, options: ExecOptions) -> Command:
         """Prepare ``command`` to run like the container's first process, except for ``options``. Raises
-        InvalidConfig for an unknown user, StartFailed."""
+        InvalidConfig for an unknown user."""
         home = self._world.container_home(container.record.id)
         env = ["TERM=xterm"] if tty and not container.record.tty else []
-        user = None
+        process: dict[str, Any] = {"args": command}
         if options.user:
             lower = await self._world.images.lower_dirs(container.record.image_id)
             name, _, group = options.user.partition(":")
             passwd, groups = (read_from_layers([home / "upper", *lower], f"etc/{file}") for file in ("passwd", "group"))
             user = resolve(Wanted(name, group, merge=not group), passwd, groups)
             env.append(f"HOME={user.home}")
-        limits = container.record.resources
-        program = _program(home, limits, tuple(command), tty, user, options.cwd, (*env, *options.env))
-        return Command(command[0], program, (user.uid, user.gid) if user else (), options.size)
+            process |= {"uid": user.uid, "gid": user.gid, "groups": [*user.groups]}
+        if options.cwd:
+            process |= {"cwd": options.cwd, "stays_out": True}  # unlike the first process, do not create it
+        return Command(str(home), {**process, "env": [*env, *options.env]}, options.size)
 
     async def open(
         self,
@@ -294,17 +264,14 @@ class Process:
         """Start ``command``. Without ``streams`` it gets a terminal, and the terminal's master is returned; otherwise
         -1. Raises StartFailed."""
         self._supervisor = self._sandbox.require_supervisor()
-        fd = in_memory("exec", command.program)
-        how = {"tty": not streams, "owner": command.owner, "size": command.size}
+        how: dict[str, Any] = {"tty": not streams, **vars(command)}
         try:
             _, received = await self._supervisor.request(
-                "exec", (fd, *streams), exec=self._name, container=container.record.id, **how
+                "exec", streams, exec=self._name, container=container.record.id, **how
             )
         except ShimFailed as err:
             self.forget()
-            raise StartFailed(f"cannot run {command.name!r} in the container: {err}") from err
-        finally:
-            os.close(fd)
+            raise StartFailed(f"cannot run {command.process['args'][0]!r} in the container: {err}") from err
         return received[0] if received else -1
 
     async def wait(self) -> int:

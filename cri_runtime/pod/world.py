@@ -74,9 +74,6 @@ class Container:
     """The last measured size of the writable layer: time in nanoseconds, bytes, inodes."""
     looking: "asyncio.Future[tuple[int, int]] | None" = None
     """A measurement of the writable layer that is in progress."""
-    prepared: bool = False
-    """While CREATED: the supervisor was asked to create the first process, which then waits for the start.
-    This saves a fifth of a pod's start: the record is synced to disk meanwhile."""
     early: dict[str, int] = field(default_factory=dict)
     """While CREATED: the pipes of a client that attached before the start, by stream."""
 

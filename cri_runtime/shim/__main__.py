@@ -6,13 +6,35 @@ import sys
 sys.path.insert(0, os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)))))
 
 import array  # noqa: F401 -- socket.recv_fds would import it after the fork
+import json
 import socket
 
-from cri_runtime.shim import birth, zygote
+from cri_runtime.linux.calls import REPORT_FD
+from cri_runtime.shim import birth, init, reaper, zygote
+
+
+def serve_older_supervisor(request: dict) -> None:
+    """Be one process of a container whose supervisor does not fork; see ``pod/interpreter.py``.
+
+    That supervisor adds the volumes itself, and puts its descriptors behind the status socket.
+    """
+    spec = birth.read_spec(request["directory"], request.get("process"), request.get("tty", False))
+    given, first = init.Given((), REPORT_FD), REPORT_FD + 1
+    given.users = first if spec["userns"] else -1
+    if "process" in request:
+        given.container = given.processes = first
+    else:
+        given.processes = first + bool(spec["userns"]) if spec["pid"] in ("pod", "target") else -1
+        given.keeper = reaper.executable(spec["process"]) if spec["init"] else -1
+    given.status = os.dup(REPORT_FD)
+    init.main(spec, given)
+
 
 if __name__ == "__main__":
-    while (null := os.open("/dev/null", os.O_RDWR)) < birth.LAST_FD:
-        # Keep the low numbers taken: a process that is about to enter a container expects its own descriptors there.
+    if "REQUEST" in os.environ:
+        serve_older_supervisor(json.loads(os.environ["REQUEST"]))
+    while (null := os.open("/dev/null", os.O_RDWR)) < REPORT_FD:
+        # Keep the low numbers taken: a process that is about to enter a container moves its own descriptors there.
         pass
     connection = socket.socket(fileno=os.dup(0))
     os.dup2(null, 0)

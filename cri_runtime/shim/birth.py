@@ -1,11 +1,9 @@
-"""Start the first process of a container, up to where it waits for the start request.
-
-The first process makes a root file system for itself, and waits. The supervisor enters its mount namespace, adds the
-volumes, and returns to its own.
-"""
+"""The supervisor's side of a container's start: open what the first process needs, fork it, and watch it until it
+waits for the start request. ``init.py`` is what that process does."""
 
 import errno
 import fcntl
+import json
 import os
 import signal
 import socket
@@ -13,33 +11,43 @@ import struct
 import time
 from collections.abc import Callable
 
-from cri_runtime.linux import calls
-from cri_runtime.linux.namespace import setns
-from cri_runtime.shim import hooks, messages, user, volumes
+from cri_runtime.linux.namespace import clone3, setns
+from cri_runtime.shim import hooks, init, messages, reaper, user, volumes
 from cri_runtime.shim.stages import Failure, Steps, whole
-from knarr.linux.constants import (
-    AT_EMPTY_PATH,
-    CLONE_NEWNS,
-    CLONE_NEWPID,
-    TIOCGPTPEER,
-    TIOCSPTLCK,
-    TIOCSWINSZ,
-)
+from knarr.linux.constants import CLONE_NEWNS, CLONE_NEWPID, TIOCGPTPEER, TIOCSPTLCK, TIOCSWINSZ
 from knarr.linux.paths import Held
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from cri_runtime.shim.spec import Spec
 
-LAST_FD = calls.REPORT_FD + 3
-"""The highest descriptor that :func:`launch` gives to a first process: after the socket come those of ``TARGET_FD``.
-``__main__.py`` keeps the numbers up to this one taken: what a supervisor gives away must not have one of them yet."""
 PATIENCE_S = 10
 """How long a first process may take until it waits. The supervisor can do nothing else meanwhile."""
 GLANCE_US = 100_000
 """How often the supervisor checks meanwhile whether somebody has stopped the process."""
 STOPPED = "somebody stopped the first process before its program ran"
-NOT_STARTED = messages.encode({"seq": 0, "error": {"step": "begin", "path": "", "text": ""}})
+
+
+def read_spec(directory: str, process: "dict | None" = None, tty: bool = False) -> "Spec":
+    """The specification in a container's directory. For an exec, ``process`` has the fields that differ, and further
+    variables. Raises OSError, ValueError."""
+    with open(f"{directory}/spec.json", "rb", 0) as file:
+        spec = json.loads(file.read().decode())
+    if process is not None:
+        spec["process"] |= {**process, "env": spec["process"]["env"] + process["env"]}
+        spec["tty"] = tty
+    return spec
+
+
+def fork(spec: "Spec", given: init.Given, flags: int = 0) -> tuple:
+    """Start a process that runs ``init.py``, in the container's cgroup if that is of v2, and in new namespaces for each
+    ``CLONE_NEW*`` in ``flags``. Returns its pid and pidfd. Raises OSError."""
+    directory = spec["cgroup"]["directory"]
+    with Held(os.open(directory or "/", os.O_RDONLY | os.O_DIRECTORY)) as cgroup:
+        pid, pidfd = clone3(flags, cgroup if directory else -1)
+        if pid == 0:
+            init.main(spec, given)
+    return pid, pidfd
 
 
 class Newborn:
@@ -54,36 +62,18 @@ class Newborn:
         self.pid = self.pidfd = self.terminal = -1
         self.ends: list = []
         self.warnings: list = []
-        self._calls: object = None
-        self.socket, self._theirs = status_socket()
+        self.socket, self.theirs = status_socket()
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", 0, GLANCE_US))
         # Read no more than one BORN message at a time: what the process reports after that is for :class:`Hearing`.
         self._reader = messages.Reader(self.socket, len(messages.BORN), messages.CREDENTIALS_BYTES)
 
-    def start(self, programs: tuple, streams: list, namespaces: list, cgroup: str, flags: int) -> None:
-        """Start the process, which runs until it waits for its volumes. ``cgroup``: the directory of its v2 cgroup, or
-        empty; ``namespaces``: descriptors of those that it enters by itself. Raises OSError."""
-        given = (*streams, self._theirs.fileno(), *programs[1:], *namespaces)
-        try:
-            self.pid, self._calls = launch(b"begin", programs[0], given, cgroup, flags)
-            self.pidfd = os.pidfd_open(self.pid)
-        finally:
-            self._theirs.close()
-
-    def ready(self, spec: "Spec") -> str:
-        """Wait until the process has made its root; the path of that root. Raises Failure, OSError."""
-        try:
-            message = self._hear()
-            self._calls = None
-            if spec["oom_score_adj"] is not None:
-                self._set_oom_score(spec["oom_score_adj"])
-            return f"/proc/{self.pid}/fd/{message['root']}"
-        except (ProcessLookupError, FileNotFoundError) as err:
-            raise _killed() from err
+    def wait_for_mounts(self) -> None:
+        """Wait until the process has made its root file system. Raises Failure."""
+        self.warnings = self._hear()["warnings"]
 
     def join_others(self) -> None:
         """Wait until the process has entered the process namespace of others. From there on a child continues in its
-        place (see :func:`process.join_others`), so refer to that child. Raises Failure, OSError."""
+        place (see ``init.py``), so refer to that child. Raises Failure, OSError."""
         self._hear()
         born = self._reader.sender
         # Fails unless it is a child: others may have sent BORN.
@@ -100,8 +90,9 @@ class Newborn:
                     if "error" in message:
                         self._fail(message["error"])
                     return message
-            except EOFError as err:
-                raise _killed() from err
+            except (EOFError, ConnectionResetError) as err:
+                text = "the first process was killed; its memory limit may be too low"
+                raise Failure("begin", errno.ESRCH, "", text) from err
             except BlockingIOError:
                 if was_stopped(self.pid):
                     raise Failure("begin", errno.EINTR, "", STOPPED) from None
@@ -116,15 +107,6 @@ class Newborn:
         self.pid = -1
         raise Failure(**whole(error, os.waitstatus_to_exitcode(status)))
 
-    def _set_oom_score(self, adjustment: int) -> None:
-        """Lowering the score needs CAP_SYS_RESOURCE. Without that it stays as it is, and a warning says so."""
-        try:
-            with open(f"/proc/{self.pid}/oom_score_adj", "w") as file:
-                file.write(str(adjustment))
-        except PermissionError:
-            text = f"oom_score_adj stays as it is: this host lacks CAP_SYS_RESOURCE, which {adjustment} needs"
-            self.warnings.append(text)
-
     def proceed(self) -> None:
         """Let the process continue, unless it has been killed."""
         try:
@@ -137,11 +119,9 @@ class Newborn:
         if self.pid > 0:
             kill(self.pid)  # not by cgroup.kill: Linux 6.18 would then kill at once whatever starts in that cgroup next
             kill(self.pid, os.killpg)
-            if self._calls is not None:
-                os.waitpid(self.pid, 0)  # it still reads its calls from this process's memory
         self.pid = -1
         self.socket.close()
-        self._theirs.close()
+        self.theirs.close()
         for fd in (self.pidfd, self.terminal, *self.ends):
             if fd >= 0:
                 os.close(fd)
@@ -156,105 +136,74 @@ def status_socket() -> tuple:
 
 
 class Home:
-    """The namespaces in which this object was made.
-
-    At the end of a ``with`` block the process returns to their mounts. If it cannot, it exits, since it must not go
-    on among the mounts of a container. Files made in the block get exactly the mode that is asked for (umask 0).
-    """
+    """The namespaces in which this object was made."""
 
     def __init__(self) -> None:
-        self._mounts = os.open("/proc/self/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)
-        self._others = [os.open(f"/proc/self/ns/{kind}", os.O_RDONLY | os.O_CLOEXEC) for kind in user.KINDS]
+        self.mounts = os.open("/proc/self/ns/mnt", os.O_RDONLY)
+        self._others = [os.open(f"/proc/self/ns/{kind}", os.O_RDONLY) for kind in user.KINDS]
 
-    def enter_all(self) -> None:
+    def enter(self) -> None:
         """Leave the pod's namespaces for good. Raises OSError."""
-        for fd in (self._mounts, *self._others):
+        for fd in (self.mounts, *self._others):
             setns(fd)
 
-    def __enter__(self) -> None:
-        self._umask = os.umask(0)
-
-    def __exit__(self, *_: object) -> None:
-        os.umask(self._umask)
-        try:
-            setns(self._mounts, CLONE_NEWNS)
-        except OSError:
-            os._exit(1)
-
     def close(self) -> None:
-        """Close the descriptors; no ``with`` block may follow."""
-        for fd in (self._mounts, *self._others):
+        """Close the descriptors."""
+        for fd in (self.mounts, *self._others):
             os.close(fd)
 
 
-def bear(home: Home, spec: "Spec", programs: tuple, user_namespace: int, others: tuple = ()) -> Newborn:
-    """Start the first process of a container and add its volumes. It then continues by itself until it waits for the
-    start request.
+def bear(home: Home, spec: "Spec", user_namespace: int, others: tuple = ()) -> Newborn:
+    """Start the first process of a container, which then goes on by itself until it waits for the start request.
 
-    ``programs``: descriptors of what :func:`cri_runtime.shim.init.programs` makes. ``others``: for a container that
-    joins an existing process namespace, that namespace and its ``/proc``. Raises Failure.
+    ``others``: for a container that joins an existing process namespace, that namespace and its ``/proc``. Raises
+    Failure.
     """
     step, newborn = Steps(), Newborn()
-    theirs: list = []
-    operations = volumes.plan(spec, *others[1:])
-    namespaces = [*([user_namespace] if user_namespace >= 0 else []), *others[:1]]
+    streams: list = []
+    given = init.Given(streams, newborn.theirs.fileno())
+    given.users, given.processes = user_namespace, others[0] if others else -1
+    given.volumes = volumes.plan(spec, *others[1:])
     try:
-        with home:
-            step("open mount sources")
-            for operation in operations:
-                operation.prepare(user_namespace)
-            require_null()
-            step("make the streams")
-            if spec["tty"]:
-                _terminal(newborn, theirs, operations)
-            else:
-                _pipes(newborn, theirs, spec["stdin"])
-            user.give_streams(spec, tuple(theirs))
-            step("begin")
-            own = CLONE_NEWNS | (CLONE_NEWPID if spec["pid"] == "container" else 0)
-            newborn.start(programs, theirs, namespaces, spec["cgroup"]["directory"], own)
-            place = newborn.ready(spec)
-            setns(newborn.pidfd, CLONE_NEWNS)
-            with Held(os.open(place, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as root:
-                volumes.add(root, operations, step)
-                step("run hooks")
-                hooks.run(spec, "prestart", newborn.pid, home.enter_all)
-                hooks.run(spec, "createRuntime", newborn.pid, home.enter_all)
-                hooks.run(spec, "createContainer", newborn.pid)
-                volumes.seal(root, spec, step)
-            newborn.proceed()
-            if others:
-                newborn.join_others()
+        step("open mount sources")
+        for volume in given.volumes:
+            volume.prepare(user_namespace)
+        require_null()
+        step("make the streams")
+        if spec["tty"]:
+            _terminal(newborn, streams, given.volumes)
+        else:
+            _pipes(newborn, streams, spec["stdin"])
+        user.give_streams(spec, tuple(streams))
+        step("begin")
+        if spec["init"]:
+            given.keeper = reaper.executable(spec["process"])
+        own = CLONE_NEWNS | (CLONE_NEWPID if spec["pid"] == "container" else 0)
+        newborn.pid, newborn.pidfd = fork(spec, given, own)
+        newborn.theirs.close()
+        newborn.wait_for_mounts()
+        step("run hooks")
+        hooks.run(spec, "prestart", newborn.pid, home.enter)
+        hooks.run(spec, "createRuntime", newborn.pid, home.enter)
+        hooks.run(spec, "createContainer", newborn.pid, lambda: setns(newborn.pidfd, CLONE_NEWNS))
+        newborn.proceed()
+        if others:
+            newborn.join_others()
     except BaseException as err:
         newborn.discard()
-        raise Failure.of(step.current, err) from err
+        raise step.failure(err) from err
     finally:
-        for fd in set(theirs):
+        for fd in {*streams, given.keeper} - {-1}:
             os.close(fd)
-        for operation in operations:
-            operation.close()
+        for volume in given.volumes:
+            volume.close()
     return newborn
-
-
-def _killed() -> Failure:
-    return Failure("begin", errno.ESRCH, "", "the first process was killed; its memory limit may be too low")
 
 
 def require_null() -> None:
     """Check the node's /dev/null, which is mounted over masked files. Raises OSError when something else is there."""
     if os.stat("/dev/null").st_rdev != os.makedev(1, 3):
         raise OSError(errno.ENODEV, "the node's is another device", "/dev/null")
-
-
-def launch(name: bytes, program: int, given: tuple, cgroup: str, flags: int = 0) -> tuple:
-    """Start ``program`` with the descriptors ``given`` as 0, 1 and so on. ``cgroup``: the directory of its v2 cgroup,
-    or empty for that of this process. ``flags`` and the result are those of :func:`calls.spawn`. Raises OSError."""
-    begin = [calls.Call("dup3", fd, number, 0) for number, fd in enumerate(given)]
-    begin.append(calls.Call("execveat", program, b"", (name, 0), (0,), AT_EMPTY_PATH, report=NOT_STARTED))
-    if not cgroup:
-        return calls.spawn(begin, flags=flags)
-    with Held(os.open(cgroup, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as directory:
-        return calls.spawn(begin, directory, flags)
 
 
 def kill(pid: int, send: Callable = os.kill, number: int = signal.SIGKILL) -> None:

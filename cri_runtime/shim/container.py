@@ -1,14 +1,24 @@
 """One container in its supervisor: from its first process to the exit record on disk."""
 
 import errno
-import json
 import os
 import socket
 import time
 
 from cri_runtime.linux import apparmor
-from cri_runtime.shim import hooks, report
-from cri_runtime.shim.birth import STOPPED, Home, Newborn, bear, kill, launch, open_terminal, set_size, status_socket
+from cri_runtime.shim import hooks, init, report, user
+from cri_runtime.shim.birth import (
+    STOPPED,
+    Home,
+    Newborn,
+    bear,
+    fork,
+    kill,
+    open_terminal,
+    read_spec,
+    set_size,
+    status_socket,
+)
 from cri_runtime.shim.hearing import Hearing
 from cri_runtime.shim.logs import LogFile
 from cri_runtime.shim.loop import Loop
@@ -18,15 +28,14 @@ from knarr.linux.paths import Held, openat2
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from cri_runtime.shim.spec import Cgroup, Spec
+    from cri_runtime.shim.spec import Cgroup
 
 
 class Container:
     """Runs one spec: :meth:`prepare`, then :meth:`start`."""
 
     def __init__(self, loop: Loop, directory: str) -> None:
-        with open(f"{directory}/spec.json", "rb", 0) as file:
-            self.spec: Spec = json.loads(file.read().decode())
+        self.spec = read_spec(directory)
         self.directory = directory
         self.status: dict = {"state": "starting"}
         self.pid = self.pidfd = self.stdin = self.terminal = -1
@@ -43,12 +52,12 @@ class Container:
 
     # --- from the supervisor's requests
 
-    def prepare(self, home: Home, programs: tuple, user_namespace: int, others: tuple = ()) -> None:
+    def prepare(self, home: Home, user_namespace: int, others: tuple = ()) -> None:
         """Start the first process, which then waits for :meth:`start` with everything ready; see :func:`birth.bear`."""
         if self.spec["process"].get("apparmor"):
             self._policy = apparmor.revision()
         self._home = home
-        self._newborn = bear(home, self.spec, programs, user_namespace, others)
+        self._newborn = bear(home, self.spec, user_namespace, others)
         self.pid, self.pidfd = self._newborn.pid, self._newborn.pidfd
 
     @property
@@ -86,18 +95,23 @@ class Container:
             newborn.discard()
         self.pid = self.pidfd = -1
 
-    def spawn(self, program: int, streams: tuple) -> tuple:
-        """Start a further process with ``program``, a descriptor; returns the result of :func:`launch` and the status
-        socket. Raises OSError."""
+    def spawn(self, process: dict, streams: tuple, tty: bool) -> tuple:
+        """Start a further process, which differs from the first by ``process``. Returns its pid and the status socket.
+        Raises OSError."""
+        spec = read_spec(self.directory, process, tty)  # again, since the OOM score may have changed
+        user.give_streams(spec, streams)
         ours, theirs = status_socket()
-        given = (*streams, theirs.fileno(), self.pidfd)  # REPORT_FD, TARGET_FD
-        try:
-            return *launch(b"enter", program, given, self.spec["cgroup"]["directory"]), ours
-        except OSError:
-            ours.close()
-            raise
-        finally:
-            theirs.close()
+        with theirs:
+            given = init.Given(streams, theirs.fileno())
+            given.container = given.processes = self.pidfd
+            given.users = self.pidfd if spec["userns"] else -1
+            try:
+                pid, pidfd = fork(spec, given)
+            except OSError:
+                ours.close()
+                raise
+        os.close(pidfd)
+        return pid, ours
 
     def open_terminal(self) -> tuple:
         """Open a terminal for a further process, from the container's own devpts: (master, slave). Raises OSError."""
@@ -190,7 +204,7 @@ class Container:
     def _run_hooks(self, name: str, pid: int) -> None:
         """Run hooks whose failure is only a warning."""
         try:
-            hooks.run(self.spec, name, pid, self._home.enter_all if self._home else None)
+            hooks.run(self.spec, name, pid, self._home.enter if self._home else None)
         except (Failure, OSError) as err:
             self._warnings.append(str(err))
 

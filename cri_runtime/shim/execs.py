@@ -16,14 +16,13 @@ class Exec:
         self, loop: Loop, request: dict, started: tuple, send, terminal: tuple
     ) -> None:
         self.name, self._seq, self._send = request["exec"], request["seq"], send
-        self._first, self._calls, sock = started  # keep the calls: the child reads them until it executes its program
+        self._first, sock = started
         self._terminal = terminal
         self._hearing = Hearing(loop, sock, self._heard)
 
     @property
     def pid(self) -> int:
-        """The command's process. Until that has reported itself, the one that it replaces: see
-        :func:`process.join_others`."""
+        """The command's process. Until that has reported itself, the one that it replaces (``init.py``)."""
         return self._hearing.born if self._hearing.born > 0 else self._first
 
     def kill(self, number: int) -> None:

@@ -1,217 +1,269 @@
-"""The way into a container as lists of system calls: for its first process (:func:`begin`) and for further ones
-(:func:`enter`). Pure.
+"""How a process becomes a container. Read :func:`run` from top to bottom, in the order in which the kernel sees it.
 
-No interpreter runs on this way: :mod:`cri_runtime.linux.calls` makes a small program of each list. The first process
-waits twice: until the supervisor has added volumes to its root (``birth.py``), and for the start request.
+The process is a fork of the pod's supervisor (``birth.py``), so it begins as the node's root, in the pod's namespaces
+for network, host name and IPC. Each step takes away something that the steps before it need. The last one executes the
+container's program. A command that runs beside that program (exec) takes the same steps, but joins what exists.
 
-Descriptor 3 is a socket to the supervisor. A step that fails is reported there. Executing the container's program
-closes it, so end of file without a report means that the program runs.
+Descriptor 3 is a socket to the supervisor. A step that fails is reported there. Executing the program closes it, so
+end of file without a report means that the program runs.
+
+Source: namespaces(7), cgroups(7), pivot_root(2), capabilities(7), credentials(7), seccomp(2).
 """
 
 import errno
-import functools
-import json
+import gc
 import os
+import resource
 import signal
+import socket
+import sys
 
-from cri_runtime.linux import apparmor, calls
+from cri_runtime.linux import apparmor
+from cri_runtime.linux import process as this
 from cri_runtime.linux.calls import REPORT_FD
-from cri_runtime.linux.elf import SCRATCH
-from cri_runtime.shim import messages, process, reaper, rootfs
-from knarr.linux.constants import (
-    AT_EMPTY_PATH,
-    CLONE_NEWCGROUP,
-    CLONE_NEWNS,
-    CLONE_NEWPID,
-    CLONE_NEWUSER,
-    CLONE_VFORK,
-    F_SETFD,
-    FD_CLOEXEC,
-    KEYCTL_JOIN_SESSION_KEYRING,
-    PR_SET_CHILD_SUBREAPER,
-    PR_SET_DUMPABLE,
-    PR_SET_PDEATHSIG,
-    SIG_BLOCK,
-    SIG_SETMASK,
-)
+from cri_runtime.linux.namespace import fork_sibling, setns, unshare
+from cri_runtime.shim import messages, rootfs, volumes
+from cri_runtime.shim.stages import Failure, Steps
+from knarr.linux import constants as linux
+from knarr.linux.libc import syscall
+from knarr.linux.paths import Held, ensure, openat2
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from cri_runtime.shim.spec import Process, Spec
 
-TARGET_FD = REPORT_FD + 1
-"""The first descriptor after the socket. A further process has the pidfd of the container's first process there. The
-first process has those of the following that it needs, in this order: the program of its init, the pod's user
-namespace, the process namespace that it joins."""
+SYS_ADMIN = 1 << 21
+PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
-OTHERS = (
-    *("container", "cgroup", "log_path", "log_limits", "shm", "target", "oom_score_adj", "stdin", "stdin_once"),
-    *("volumes", "hooks"),
-)
-"""The fields of a specification that :func:`begin` does not use."""
-ANY = os.urandom(32).hex()
-"""Stands for the container's id in the calls that containers have in common. Random, so that no path contains it."""
+class Given:
+    """The descriptors that the supervisor opens for a new process; -1 for those that it does not need."""
+
+    def __init__(self, streams: "tuple | list", status: int) -> None:
+        self.streams, self.status = streams, status
+        self.container = -1
+        """For an exec: the pidfd of the container's first process."""
+        self.processes = -1
+        """The process namespace to join, if that is not a new one or the node's."""
+        self.users = -1
+        """The pod's user namespace, if it has one."""
+        self.keeper = -1
+        """The program of ``reaper.py``, if the container asks for an init."""
+        self.volumes: list = []
+        """The mounts of ``volumes.py``, whose sources are open."""
 
 
-def programs(spec: "Spec", machine: str) -> list:
-    """Pure: the program that the container's first process runs before its own; then that of its init (``reaper.py``),
-    if the container asked for one.
+def run(spec: "Spec", given: Given, step: Steps) -> None:
+    """Become the container ``spec``, and execute its program. Raises OSError; ``step`` then names what failed."""
+    process, is_exec = spec["process"], given.container >= 0
+    _leave_the_supervisor(given)
 
-    Containers that differ only in ids, cgroups, arguments and environments have most calls in common. These are encoded
-    once, which saves a sixth of the processor time of a pod's start.
+    # 1. The cgroup limits processor time, memory and devices. On cgroup v2 the fork has begun there already.
+    step("join the cgroup")
+    for tasks in spec["cgroup"]["tasks"]:
+        this.write(tasks, "0")
+    warnings = _set_oom_score(spec["oom_score_adj"])
+    if profile := process.get("apparmor"):
+        step(f"set the AppArmor profile {profile}")
+        this.write(apparmor.exec_attribute(), f"exec {profile}")
+
+    # 2. Namespaces decide what the process sees. The fork has made new ones for mounts and process ids.
+    if is_exec:
+        step("enter the container's namespaces")
+        setns(given.container, linux.CLONE_NEWNS | linux.CLONE_NEWCGROUP)
+    elif not spec["privileged"]:
+        step("make a cgroup namespace")
+        unshare(linux.CLONE_NEWCGROUP)
+
+    # 3. The root file system is the image's layers with /proc, /sys, /dev and the volumes on them.
+    if not is_exec:
+        root = rootfs.make(spec, given.users, step)
+        volumes.add(root, given.volumes, step)
+        step("wait for hooks")
+        os.write(REPORT_FD, messages.encode({"seq": 0, "root": root, "warnings": warnings}))
+        _wait()
+        rootfs.seal(root, spec, step)
+        rootfs.enter(root, step)
+
+    # 4. Two namespaces come late: process ids, of which only children get new ones, and users, where we lose all rights
+    # on the node.
+    if given.processes >= 0:
+        step("enter the process namespace")
+        setns(given.processes, linux.CLONE_NEWPID)
+    if given.users >= 0:
+        step("enter the user namespace")
+        setns(given.users, linux.CLONE_NEWUSER)
+        _set_user(0, 0, [])
+
+    # 5. Nothing of the node stays open, since any descriptor may lead out of the container.
+    step("close inherited descriptors")
+    this.close_all_but([given.keeper], above=REPORT_FD)
+    os.umask(0o022)
+    step("enter the working directory", process["cwd"])
+    _enter_directory(process["cwd"], make=not process.get("stays_out"))
+    step("set resource limits")
+    for name, soft, hard in process["rlimits"]:
+        this.set_limit(getattr(resource, name), soft, hard)
+
+    # 6. The user. The capabilities outlast this change, because the next steps need them.
+    step("drop capabilities from the bounding set")
+    this.keep_in_bounding_set(process["bounding"])
+    step("become the user")
+    this.prctl(linux.PR_SET_KEEPCAPS, 1)
+    _set_user(process["uid"], process["gid"], process["groups"])
+    this.prctl(linux.PR_SET_KEEPCAPS, 0)
+    _die_with_the_supervisor()  # a change of the user cancels it
+
+    # 7. Capabilities are the parts of root's power, and seccomp filters system calls. A filter takes either
+    # CAP_SYS_ADMIN or no_new_privs, so it comes before the capabilities go, or after.
+    seccomp = bytes.fromhex(process["seccomp"])
+    if seccomp and not process["no_new_privs"]:
+        step("install the seccomp filter")
+        this.set_capabilities(SYS_ADMIN, process["bounding"] | SYS_ADMIN, 0)
+        this.install_filter(seccomp)
+    step("set capabilities")
+    this.set_capabilities(process["effective"], process["permitted"], process["inheritable"])
+    this.set_ambient(process["ambient"])
+    if given.processes >= 0:
+        step("enter the process namespace")
+        _continue_as_child(is_exec)
+    if spec["tty"]:
+        step("take the terminal")
+        syscall("ioctl", 0, linux.TIOCSCTTY, 0)
+    if process["no_new_privs"]:
+        step("install the seccomp filter")
+        this.prctl(linux.PR_SET_NO_NEW_PRIVS, 1)
+        if seccomp:
+            this.install_filter(seccomp)
+
+    # 8. CreateContainer ends here, and StartContainer lets the process go on.
+    if not is_exec:
+        step("wait for the start")
+        _wait()
+    if given.keeper >= 0:
+        step("become the program's keeper")
+        _execute_keeper(given.keeper, process["args"])
+    _execute(process, step)
+
+
+def main(spec: "Spec", given: Given) -> None:
+    """Call :func:`run` in a new process, and report its failure. Never returns."""
+    step, code = Steps(), errno.EINVAL
+    try:
+        run(spec, given, step)
+    except BaseException as err:
+        failure = step.failure(err)
+        code = failure.errno or code
+        os.write(REPORT_FD, messages.encode({"seq": 0, "error": failure.to_dict()}))
+    finally:
+        os._exit(code)
+
+
+def _leave_the_supervisor(given: Given) -> None:
+    """Take the container's streams, and give up the descriptors, signals, keys and session of the supervisor."""
+    sys.meta_path.clear()  # an import would soon run the image's code with the node's rights
+    gc.disable()  # the supervisor's objects would close descriptors whose numbers are ours by then
+    signal.set_wakeup_fd(-1)
+    os.dup2(given.status, REPORT_FD, inheritable=False)
+    for number, stream in enumerate(given.streams):
+        os.dup2(stream, number)
+    needed = (given.container, given.processes, given.users, given.keeper, *(each.tree for each in given.volumes))
+    this.close_all_but(needed, above=REPORT_FD)
+    this.set_name("knarr-init")
+    this.prctl(linux.PR_SET_DUMPABLE, 0)  # the container's processes may neither trace this one nor read it in /proc
+    this.reset_signals()
+    this.leave_keyring()
+    os.setsid()
+    os.umask(0)
+    _die_with_the_supervisor()
+
+
+def _die_with_the_supervisor() -> None:
+    this.prctl(linux.PR_SET_PDEATHSIG, signal.SIGKILL)
+    syscall("sendto", REPORT_FD, b"", 0, socket.MSG_NOSIGNAL, 0, 0)  # fails if the supervisor has ended before
+
+
+def _wait() -> None:
+    """Wait until the supervisor lets this process go on."""
+    if not os.read(REPORT_FD, 1):
+        raise OSError(errno.EPIPE, "the supervisor has given this process up")
+
+
+def _set_oom_score(adjustment: "int | None") -> list:
+    """Say how soon the kernel kills this process when memory is short. Returns a warning if the node forbids it."""
+    try:
+        if adjustment is not None:
+            this.write("/proc/self/oom_score_adj", str(adjustment))
+    except PermissionError:
+        return [f"oom_score_adj stays as it is: this host lacks CAP_SYS_RESOURCE, which {adjustment} needs"]
+    return []
+
+
+def _set_user(uid: int, gid: int, groups: list) -> None:
+    os.setgroups(groups)
+    os.setresgid(gid, gid, gid)
+    os.setresuid(uid, uid, uid)
+
+
+def _enter_directory(path: str, make: bool) -> None:
+    """Change to a directory, and ``make`` it if it is absent. Magic links, such as those in /proc/self/fd, are refused:
+    the root of a process on the node would lead out of the container."""
+    with (
+        Held(os.open("/", os.O_PATH)) as root,
+        Held(ensure(root, path) if make else openat2(root, path, os.O_PATH)) as directory,
+    ):
+        os.fchdir(directory)
+
+
+def _continue_as_child(is_exec: bool) -> None:
+    """Enter the process namespace that setns(2) has chosen: a child goes on in this process's place.
+
+    Processes there may have CAP_SYS_PTRACE, and so control the child. It therefore comes with no more rights than the
+    container has. The parent of an exec ends only when the child has executed its program, or has failed.
     """
-    before, after, name = _first(spec), _last(spec), spec["container"]
-    # An id of another length cannot be replaced: its calls are encoded anew.
-    name = name if len(name) == len(ANY) else ANY
-    shape = {field: value for field, value in spec.items() if field not in OTHERS}
-    shape["process"] = {**spec["process"], "args": None, "env": None}
-    shape["mounts"] = [{"target": mount["target"]} for mount in spec["mounts"]]
-    alike = json.dumps(shape).replace(name, ANY)
-    common = _common(alike, len(before) + len(after), machine)
-    first = common.program(before, after, ANY.encode(), name.encode())
-    return [first, reaper.program(machine, _kept(spec["process"]))] if spec["init"] else [first]
+    if fork_sibling(wait=is_exec):
+        os._exit(0)
+    this.prctl(linux.PR_SET_PDEATHSIG, signal.SIGKILL)
+    os.write(REPORT_FD, messages.BORN)
+    try:
+        os.setsid()
+    except OSError:  # not all seccomp filters allow it
+        pass
 
 
-@functools.lru_cache(32)
-def _common(spec: str, others: int, machine: str) -> calls.Common:
-    return calls.Common(begin(json.loads(spec)), others, machine)
+def _execute_keeper(keeper: int, args: list) -> None:
+    """Execute the init of ``reaper.py``, which starts the program. Its child keeps the socket, to report failures."""
+    signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    this.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)
+    os.set_inheritable(REPORT_FD, True)
+    os.execve(keeper, ["init", "--", *args], {})
 
 
-def _first(spec: "Spec") -> list:
-    """The calls with which the first process joins the container's cgroup. It begins in a copy of the node's mount
-    namespace, with its streams as descriptors 0 to 2 and the socket to the supervisor at REPORT_FD."""
-    plan = process.Plan(free=_others_fd(spec) + process.joins_others(spec))
-    plan.step("begin")
-    process.die_with_the_supervisor(plan)
-    _settle(plan, spec)
-    return plan.calls
+def _execute(process: "Process", step: Steps) -> None:
+    """Execute the container's program. If there is none, the error is the first one that is not its absence."""
+    name, environment, refusals = process["args"][0], environment_of(process), []
+    for path in places_of(process):
+        step("exec", path)
+        try:
+            os.execve(path, process["args"], environment)
+        except (FileNotFoundError, NotADirectoryError):
+            continue
+        except OSError as err:
+            refusals.append(step.failure(err))
+    raise refusals[0] if refusals else absence_of(name)
 
 
-def _userns_fd(spec: "Spec") -> int:
-    return TARGET_FD + int(spec["init"])
+def environment_of(process: "Process") -> dict:
+    """The variables of a program; the last of each name counts. Pure."""
+    return {name: value for name, _, value in (each.partition("=") for each in process["env"]) if name}
 
 
-def _others_fd(spec: "Spec") -> int:
-    return _userns_fd(spec) + bool(spec["userns"])
+def places_of(process: "Process") -> list:
+    """Where the program may be: in each directory of PATH, unless its name has a slash. Pure."""
+    name, path = process["args"][0], environment_of(process).get("PATH") or PATH
+    return [name] if "/" in name else [f"{directory or '.'}/{name}" for directory in path.split(":")]
 
 
-def begin(spec: "Spec") -> list:
-    """Pure: the calls of the first process that follow, until its program is to run.
-
-    It reports that its root is made, and waits until the supervisor has added volumes. Then it takes on the limits of
-    the container, and waits for the start request. Other processes may see it there, so it has no more rights than the
-    container.
-    """
-    given, others, joins = _userns_fd(spec), _others_fd(spec), process.joins_others(spec)
-    plan = process.Plan(free=others + joins)
-    if spec["tty"] and not joins:
-        process.take_terminal(plan)
-    _confine(plan, spec["process"])
-    if not spec["privileged"]:
-        plan.step("make a cgroup namespace")
-        plan.add("unshare", CLONE_NEWCGROUP)
-    root = rootfs.make(plan, spec, given if spec["userns"] else -1)
-    plan.step("wait for volumes")
-    ready = messages.encode({"seq": 0, "root": root})
-    plan.add("write", REPORT_FD, ready, len(ready))
-    plan.add("read", REPORT_FD, SCRATCH, 1)
-    rootfs.hide(plan, root, spec["masked"], spec["readonly"])
-    rootfs.enter(plan, root)
-    if joins:
-        plan.step("enter the process namespace")
-        plan.add("setns", others, CLONE_NEWPID)
-    if spec["userns"]:
-        _enter_user_namespace(plan, given)
-    plan.free = given
-    process.become(plan, spec["process"])
-    if joins:
-        process.join_others(plan, spec["tty"])
-    process.restrict(plan, spec["process"])
-    plan.step("wait for the start")
-    plan.add("read", REPORT_FD, SCRATCH, 1)
-    return plan.calls
-
-
-def _last(spec: "Spec") -> list:
-    """The calls of the first process after the start request: execute the program, or its init."""
-    plan = process.Plan()
-    if spec["init"]:
-        _become_keeper(plan, spec["process"]["args"])
-    else:
-        process.execute(plan, spec["process"]["args"], spec["process"]["env"])
-    return plan.calls
-
-
-def enter(spec: "Spec", process_spec: "Process", tty: bool) -> list:
-    """Pure: the calls with which a further process enters the container ``spec``. It begins with its streams, the
-    socket to the supervisor at REPORT_FD, and the pidfd of the container's first process at TARGET_FD."""
-    plan = process.Plan(free=TARGET_FD + 1)
-    plan.step("begin")
-    _settle(plan, spec)
-    _confine(plan, process_spec)
-    if spec["oom_score_adj"] is not None:  # lowering it needs CAP_SYS_RESOURCE; without that, it stays
-        plan.write("/proc/self/oom_score_adj", b"%d" % spec["oom_score_adj"], calls.errnos(errno.EACCES, errno.EPERM))
-    plan.step("enter the container's namespaces")
-    plan.add("setns", TARGET_FD, CLONE_NEWNS | CLONE_NEWCGROUP | CLONE_NEWPID)
-    if spec["userns"]:
-        _enter_user_namespace(plan, TARGET_FD)
-    plan.free = TARGET_FD
-    process.become(plan, process_spec)
-    process.join_others(plan, tty, CLONE_VFORK)
-    process.restrict(plan, process_spec)
-    process.execute(plan, process_spec["args"], process_spec["env"])
-    return plan.calls
-
-
-def _settle(plan: process.Plan, spec: "Spec") -> None:
-    """Forbid others to trace the process, give it a keyring and a session of its own, and join the container's
-    cgroup."""
-    plan.add("prctl", PR_SET_DUMPABLE, 0, 0, 0, 0)
-    plan.add("fcntl", REPORT_FD, F_SETFD, FD_CLOEXEC)
-    plan.add("keyctl", KEYCTL_JOIN_SESSION_KEYRING, 0, tolerated=calls.errnos(errno.ENOSYS))
-    plan.add("setsid")
-    plan.step("join the cgroup")
-    for path in spec["cgroup"]["tasks"]:
-        plan.write(path, b"0")
-
-
-def _confine(plan: process.Plan, process_spec: "Process") -> None:
-    """Have the program run under its AppArmor profile, if it has one."""
-    profile = process_spec.get("apparmor")
-    if profile:
-        plan.step(f"set the AppArmor profile {profile}")
-        plan.write(apparmor.exec_attribute(), os.fsencode(f"exec {profile}"))
-
-
-def _enter_user_namespace(plan: process.Plan, namespace: int) -> None:
-    """Join the user namespace and become its root user. ``namespace``: its descriptor, or the pidfd of a process in
-    it."""
-    plan.step("enter the user namespace")
-    plan.add("setns", namespace, CLONE_NEWUSER)
-    plan.add("setgroups", 0, 0)
-    plan.add("setresgid", 0, 0, 0)
-    plan.add("setresuid", 0, 0, 0)
-
-
-def _become_keeper(plan: process.Plan, args: list) -> None:
-    """Execute the init (``reaper.py``), which begins with all signals blocked. Its child keeps the socket, to report
-    failures."""
-    plan.step("become the program's keeper")
-    plan.add("rt_sigprocmask", SIG_BLOCK, b"\xff" * 8, 0, 8)
-    plan.add("prctl", PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
-    plan.add("fcntl", REPORT_FD, F_SETFD, 0)
-    plan.add("fcntl", TARGET_FD, F_SETFD, FD_CLOEXEC)
-    name = (*map(os.fsencode, ("init", "--", *args)), 0)
-    plan.add("execveat", TARGET_FD, b"", name, (0,), AT_EMPTY_PATH)
-
-
-def _kept(process_spec: "Process") -> list:
-    """The calls of the init's child, which becomes the container's program."""
-    plan = process.Plan()
-    plan.step("begin")
-    plan.add("fcntl", REPORT_FD, F_SETFD, FD_CLOEXEC)
-    plan.add("prctl", PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0)
-    plan.add("rt_sigprocmask", SIG_SETMASK, bytes(8), 0, 8)
-    process.execute(plan, process_spec["args"], process_spec["env"])
-    return plan.calls
+def absence_of(program: str) -> Failure:
+    """The failure of a program that is in none of its places. Pure."""
+    return Failure("exec", errno.ENOENT, program, "no such program" + ("" if "/" in program else " in $PATH"))

@@ -16,10 +16,10 @@ REQUESTS = {
     # To a supervisor.
     "pod": ("pod",),  # Has to come first. fds: its listening socket
     "settle": ("id", "hostname", "sysctls"),  # For a pod that was made ahead of its request: what was not known then
-    # Start the first process, which waits for "start". fds: its programs. No answer.
+    # Start the first process, which waits for "start". No answer.
     "prepare": ("container", "directory"),
-    "start": ("container", "directory"),  # fds: outputs to attach, the programs unless prepared
-    "exec": ("exec", "container", "tty"),  # fds: program; without tty stdin, stdout, stderr. Answer with tty: master
+    "start": ("container", "directory"),  # fds: outputs to attach
+    "exec": ("exec", "container", "process", "tty"),  # fds: without tty stdin, stdout, stderr. Answer with tty: master
     "signal": ("target", "signal"),  # target: a container or an exec
     "kill": ("container",),
     "attach": ("container", "stdout", "stderr", "stdin"),  # fds: the wanted outputs. Answer: stdin, if wanted
@@ -59,8 +59,7 @@ def encode(message: dict) -> bytes:
 
 
 BORN = encode({"seq": 0, "born": True})
-"""Sent by a child that continues in place of its parent (:func:`process.join_others`). The kernel adds the child's
-pid."""
+"""Sent by a child that continues in place of its parent (``init.py``). The kernel adds the child's pid."""
 
 
 def check(message: dict) -> dict:

@@ -23,11 +23,12 @@ import struct
 
 from cri_runtime.linux.calls import Call, errnos, program
 from cri_runtime.linux.elf import SCRATCH, in_memory
-from cri_runtime.linux.namespace import unshare
-from cri_runtime.linux.process import CAPABILITY_VERSION
+from cri_runtime.linux.namespace import clone3, unshare
+from cri_runtime.linux.process import CAPABILITY_VERSION, close_all_but
 from knarr.linux.constants import (
     AT_FDCWD,
     CLONE_NEWNS,
+    CLONE_NEWPID,
     FSCONFIG_CMD_CREATE,
     FSCONFIG_SET_STRING,
     MNT_DETACH,
@@ -78,6 +79,22 @@ def executable() -> int:
     """The program's descriptor. The zygote makes it before it forks, so that all pods share its page. Raises
     OSError."""
     return in_memory("pause", program(CALLS, os.uname().machine))
+
+
+def start(line: int, mounts: int) -> int:
+    """Start it in a new process namespace, with a socket and the namespace of :func:`empty_root`. Returns its pid.
+    Raises OSError."""
+    pid, pidfd = clone3(CLONE_NEWPID)
+    if pid == 0:
+        try:
+            for number, fd in enumerate((line, mounts, line)):
+                os.dup2(fd, number)
+            close_all_but([executable()], above=2)
+            os.execve(executable(), ["pause"], {})
+        finally:
+            os._exit(1)
+    os.close(pidfd)
+    return pid
 
 
 def empty_root() -> int:

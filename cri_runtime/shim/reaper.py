@@ -5,7 +5,20 @@ It is machine code without an interpreter, so that a container which looks into 
 ``reaper.x86_64.S`` explains it.
 """
 
+import errno
+import os
+import signal
+
 from cri_runtime.linux import calls
+from cri_runtime.linux.calls import REPORT_FD, Call
+from cri_runtime.linux.elf import in_memory
+from cri_runtime.shim import init, messages
+from cri_runtime.shim.stages import Failure
+from knarr.linux.constants import F_SETFD, FD_CLOEXEC, PR_SET_PDEATHSIG, SIG_SETMASK
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from cri_runtime.shim.spec import Process
 
 CODE = {
     "x86_64": bytes.fromhex(
@@ -23,10 +36,27 @@ CODE = {
     ),
 }
 """The assembled ``reaper.x86_64.S`` and ``reaper.aarch64.S``. After a change of these, the test ``test_code.py`` prints
-what belongs here. The child continues behind the code, with the calls of :func:`program`."""
+what belongs here. The child continues behind the code, with the calls of :func:`executable`."""
 MACHINES = frozenset(CODE)
 
 
-def program(machine: str, child: list) -> bytes:
-    """Pure: the ELF file. Execute it with all signals blocked. ``child`` are the calls that its child carries out."""
-    return calls.program(child, machine, CODE[machine])
+def executable(process: "Process") -> int:
+    """A descriptor of the init for a program. Execute it with all signals blocked. Raises OSError."""
+    arguments = (*map(os.fsencode, process["args"]), 0)
+    variables = (*(os.fsencode(f"{name}={value}") for name, value in init.environment_of(process).items()), 0)
+
+    def execute(path: str, tolerated: int, failure: Failure) -> Call:
+        report = messages.encode({"seq": 0, "error": failure.to_dict()})
+        return Call("execve", os.fsencode(path), arguments, variables, tolerated=tolerated, report=report)
+
+    child = [
+        Call("fcntl", REPORT_FD, F_SETFD, FD_CLOEXEC),
+        Call("prctl", PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0),
+        Call("rt_sigprocmask", SIG_SETMASK, bytes(8), 0, 8),
+    ]
+    # The second round finds a cause other than absence, such as a missing permission.
+    for tolerated in (calls.ANY, calls.errnos(errno.ENOENT, errno.ENOTDIR)):
+        child += [execute(path, tolerated, Failure("exec", 0, path, "")) for path in init.places_of(process)]
+    child.append(execute("", 0, init.absence_of(process["args"][0])))
+    machine = os.uname().machine
+    return in_memory("init", calls.program(child, machine, CODE[machine]))

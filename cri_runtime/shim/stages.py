@@ -25,7 +25,7 @@ class Failure(Exception):
 
 
 def whole(error: dict, exit_code: int) -> dict:
-    """Complete a failure that came from a process without an interpreter: its exit code is the errno."""
+    """Complete a failure that a process reported before it ended: its exit code is the errno."""
     errno = error.get("errno", exit_code)
     return {**error, "errno": errno, "text": error["text"] or os.strerror(errno)}
 
@@ -34,8 +34,14 @@ class Steps:
     """Remembers the current step, so that whoever catches a failure can name it."""
 
     def __init__(self) -> None:
-        self.current = "begin"
+        self.current, self._path = "begin", ""
 
-    def __call__(self, name: str) -> None:
-        """Begin step ``name``."""
-        self.current = name
+    def __call__(self, name: str, path: str = "") -> None:
+        """Begin step ``name``, which is about ``path`` in the container, if it has one."""
+        self.current, self._path = name, path
+
+    def failure(self, err: BaseException) -> Failure:
+        """The failure that ``err`` means when it ended the current step."""
+        if self._path and isinstance(err, OSError) and err.errno:
+            return Failure(self.current, err.errno, self._path, os.strerror(err.errno))
+        return Failure.of(self.current, err)

@@ -10,9 +10,9 @@ import signal
 import socket
 
 from cri_runtime.linux.namespace import loopback_up, sethostname, setns, unshare
-from cri_runtime.linux.process import prctl, set_name
+from cri_runtime.linux.process import prctl, set_name, write
 from cri_runtime.shim import messages, pause, user
-from cri_runtime.shim.birth import Home, launch, set_size
+from cri_runtime.shim.birth import Home, set_size
 from cri_runtime.shim.container import Container
 from cri_runtime.shim.execs import Exec
 from cri_runtime.shim.loop import Channel, Loop, close_all
@@ -21,7 +21,6 @@ from cri_runtime.shim.volumes import Processes
 from knarr.linux.constants import (
     CLONE_NEWIPC,
     CLONE_NEWNET,
-    CLONE_NEWPID,
     CLONE_NEWUTS,
     MNT_DETACH,
     MS_BIND,
@@ -42,9 +41,6 @@ SHARED = "shared"
 """A small tmpfs in the pod's directory, for what its containers share: ``shm``, and the files of
 :mod:`cri_runtime.pod.files`."""
 SHM = "shm"
-UNPREPARED = "unprepared"
-"""The answer to a start request without programs when no prepared first process waits. The daemon then repeats the
-request with the programs."""
 SPARE = "knarr-spare"
 """The process name of a supervisor that has no pod yet."""
 USERS_MAY = (("net.ipv4.ip_unprivileged_port_start", "0"), ("net.ipv4.ping_group_range", "0 2147483647"))
@@ -159,9 +155,7 @@ class Supervisor:
         """Start process 1 of a pod whose containers share a process namespace. It reaps orphans and does nothing else;
         see :mod:`pause`."""
         self._life, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
-        given = (theirs.fileno(), self._empty_root, theirs.fileno())
-        # Keep the calls: the child reads them from this process's memory until it has executed its program.
-        self._pod_init, self._pause_calls = launch(b"pause", pause.executable(), given, "", CLONE_NEWPID)
+        self._pod_init = pause.start(theirs.fileno(), self._empty_root)
         theirs.close()
         self._pod_pid_namespace = os.open(f"/proc/{self._pod_init}/ns/pid", os.O_RDONLY | os.O_CLOEXEC)
 
@@ -251,17 +245,14 @@ class Supervisor:
         return {}, ()
 
     def _do_prepare(self, request: dict, fds: list) -> None:
-        try:
-            self._containers[request["container"]] = self._prepare(request["directory"], fds)
-        finally:
-            close_all(fds)
+        self._containers[request["container"]] = self._prepare(request["directory"])
 
-    def _prepare(self, directory: str, programs: list) -> Container:
+    def _prepare(self, directory: str) -> Container:
         container = Container(self._loop, directory)
-        container.prepare(self._home, tuple(programs), self._user_namespace, self._others(container.spec))
+        container.prepare(self._home, self._user_namespace, self._others(container.spec))
         return container
 
-    def _do_start(self, request: dict, fds: list) -> "tuple | None":
+    def _do_start(self, request: dict, outputs: list) -> None:
         name, seq = request["container"], request["seq"]
 
         # These callbacks do not refer to the container, which refers to them: its memory is freed at once.
@@ -275,26 +266,17 @@ class Supervisor:
         container = self._containers.pop(name, None)
         if container is not None:
             container.discard_outdated()
-        names = request.get("attach", ())
-        outputs, programs = fds[: len(names)], fds[len(names) :]
-        is_waiting = container is not None and container.waiting
-        if not is_waiting and not programs:
-            close_all(outputs)
-            return {"state": UNPREPARED}, ()
         try:
-            if not is_waiting:
-                container = self._prepare(request["directory"], programs)
-            container.attach_early(list(zip(names, outputs, strict=True)))
+            if container is None or not container.waiting:
+                container = self._prepare(request["directory"])
+            container.attach_early(list(zip(request.get("attach", ()), outputs, strict=True)))
             container.start(on_started, on_exited, request.get("size"))
         except BaseException:
             if container is not None and container.waiting:
                 container.discard()
             close_all(outputs)
             raise
-        finally:
-            close_all(programs)
         self._containers[name] = container
-        return None
 
     def _others(self, spec: "Spec") -> tuple:
         """The process namespace that the container joins, and the source of its ``/proc``; empty if it joins none.
@@ -302,7 +284,6 @@ class Supervisor:
         if spec["pid"] == "pod":
             if self._pod_proc < 0:
                 _, (self._pod_proc,), _, _ = socket.recv_fds(self._life, 1, 1)
-                os.set_inheritable(self._pod_proc, False)  # a first process expects fixed descriptor numbers
             return self._pod_pid_namespace, Processes("/", self._pod_proc)
         if spec["pid"] == "target":
             target = self._running(spec["target"]).pidfd
@@ -316,17 +297,16 @@ class Supervisor:
         return container
 
     def _do_exec(self, request: dict, fds: list) -> "tuple | None":
-        program, *streams = fds
+        streams = tuple(fds)
         terminal: tuple = ()
         try:
             container = self._running(request["container"])
             if request["tty"]:
                 master, slave = container.open_terminal()
                 fds.append(slave)
-                terminal, streams = (master,), [slave] * 3
+                terminal, streams = (master,), (slave,) * 3
                 set_size(master, request.get("size"))
-            user.give_streams(container.spec, tuple(streams), request.get("owner"))
-            started = container.spawn(program, tuple(streams))
+            started = container.spawn(request["process"], streams, request["tty"])
         except BaseException:
             fds += terminal
             raise
@@ -377,7 +357,7 @@ class Supervisor:
 
     def _do_state(self, request: dict, fds: list) -> tuple:
         containers = {name: c.status for name, c in self._containers.items() if c.status["state"] != "starting"}
-        return {"pid": os.getpid(), "containers": containers}, ()
+        return {"pid": os.getpid(), "containers": containers, "forks": True}, ()
 
     def _do_namespaces(self, request: dict, fds: list) -> tuple:
         return {}, (os.open("/proc/self/ns/net", os.O_RDONLY | os.O_CLOEXEC),)
@@ -480,11 +460,7 @@ def _settle(pod: dict, step: Steps) -> None:
 
 
 def _write_sysctl(name: str, value: str) -> None:
-    fd = os.open("/proc/sys/" + name.replace(".", "/"), os.O_WRONLY | os.O_CLOEXEC)
-    try:
-        os.write(fd, value.encode())
-    finally:
-        os.close(fd)
+    write("/proc/sys/" + name.replace(".", "/"), value)
 
 
 def _enter_network(path: str) -> None:

@@ -8,6 +8,7 @@ import os
 import signal
 
 from cri_runtime.linux.namespace import clone3, setns, unshare
+from cri_runtime.linux.process import write
 from knarr.linux.constants import CLONE_NEWUSER
 
 TYPE_CHECKING = False
@@ -32,7 +33,7 @@ def make(ids: "UserNamespace", flags: int) -> int:
         os.close(go)
         os.close(told)
         for name, first, length in (("uid", ids["uid"], ids["uids"]), ("gid", ids["gid"], ids["gids"])):
-            _write(f"/proc/{pid}/{name}_map", f"0 {first} {length}\n")
+            write(f"/proc/{pid}/{name}_map", f"0 {first} {length}\n")
         os.write(proceed, b"1")
         if not os.read(ready, 1):
             raise OSError(0, "the namespaces could not be made", "")
@@ -70,18 +71,9 @@ def _join(path: str, own: int) -> None:
         os.close(fd)
 
 
-def _write(path: str, text: str) -> None:
-    fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
-    try:
-        os.write(fd, text.encode())
-    finally:
-        os.close(fd)
-
-
-def give_streams(spec: "Spec", fds: tuple, owner: "list | None" = None) -> None:
-    """Give a process's streams to its user: programs open them by name, as /dev/stdout. ``owner``: [uid, gid] of a
-    process whose user is not the container's. Raises OSError."""
-    uid, gid = owner or (spec["process"]["uid"], spec["process"]["gid"])
+def give_streams(spec: "Spec", fds: tuple) -> None:
+    """Give a process's streams to its user: programs open them by name, as /dev/stdout. Raises OSError."""
+    uid, gid = spec["process"]["uid"], spec["process"]["gid"]
     if spec["userns"]:
         uid, gid = uid + spec["userns"]["uid"], gid + spec["userns"]["gid"]
     for fd in fds if uid else ():

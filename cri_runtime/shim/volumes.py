@@ -1,5 +1,5 @@
-"""What a container gets from elsewhere: volumes, files, images, its terminal. The supervisor adds them to the root that
-the first process has made (``rootfs.py``), in the mount namespace of that process, while it waits.
+"""What a container gets from elsewhere: volumes, files, images, its terminal. The supervisor opens their sources, and
+the first process adds them to the root that it has made (``rootfs.py``).
 
 Sources on the host are opened (open_tree) in the host's mount namespace, so that they keep their propagation. Targets
 are resolved beneath the new root by descriptor, so that no link in an image can lead outside.
@@ -11,7 +11,7 @@ import os
 import stat
 
 from cri_runtime.linux.namespace import setns
-from cri_runtime.shim.masks import hide
+from cri_runtime.shim.stages import Steps
 from knarr.linux.constants import (
     CLONE_NEWNS,
     MNT_DETACH,
@@ -22,10 +22,7 @@ from knarr.linux.constants import (
     MOUNT_ATTR_RDONLY,
     MS_BIND,
     MS_PRIVATE,
-    MS_RDONLY,
     MS_REC,
-    MS_RELATIME,
-    MS_REMOUNT,
     MS_SHARED,
     MS_SLAVE,
     PROC_SUPER_MAGIC,
@@ -177,8 +174,8 @@ class Console(Tree):
 
     def execute(self, root: int) -> None:
         """Mount it beneath ``root``. Raises OSError."""
-        if self.tree < 0:  # the terminal comes from the container's own devpts
-            self.prepare(-1)
+        if self.tree < 0:  # the terminal comes from the container's own devpts, and is standard input by now
+            self.tree = open_tree(0, recursive=False)
         with Held(openat2(root, "/dev", os.O_PATH | os.O_DIRECTORY)) as dev:
             try:
                 os.mknod("console", 0o600, dir_fd=dev)
@@ -245,10 +242,10 @@ class ImageVolume(Tree):
 
         An overlay without an upper directory needs two layers; a single one is bind-mounted.
         """
-        os.makedirs(self.scratch, exist_ok=True)
+        os.makedirs(self.scratch, 0o755, exist_ok=True)
         lower = self.lower
         if self.user_namespace >= 0:
-            lower = _mapped(lower, self.scratch + "-lower", self.user_namespace)
+            lower = map_ids(lower, self.scratch + "-lower", self.user_namespace)
         if len(lower) == 1:
             mount(lower[0], self.scratch, "", MS_BIND)
         else:
@@ -296,13 +293,14 @@ class Volume(Tree):
         self.attach(root)
 
 
-def _mapped(lower: list, scratch: str, user_namespace: int) -> list:
+def map_ids(lower: list, scratch: str, user_namespace: int) -> list:
     """Mount the layers again, with the node's ids mapped to the container's, in this mount namespace only; the new
     paths. Raises OSError."""
+    os.makedirs(scratch, 0o700, exist_ok=True)
     places = []
     for number, layer in enumerate(lower):
         place = f"{scratch}/{number}"
-        os.makedirs(place, exist_ok=True)
+        os.makedirs(place, 0o700, exist_ok=True)
         with (
             Held(open_tree(layer, recursive=False)) as tree,
             Held(os.open(place, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as target,
@@ -334,18 +332,8 @@ def _wanted(row: "Mount") -> Tree:
     return Bind(row["source"], row["target"], row["readonly"], row["propagation"], row.get("idmap", False))
 
 
-def add(root: int, operations: list, step) -> None:  # type: ignore[no-untyped-def]
-    """Carry out the operations beneath ``root``, whose mount namespace this process must be in. Raises OSError."""
+def add(root: int, operations: list, step: Steps) -> None:
+    """Carry out the operations beneath ``root``. Raises OSError."""
     for operation in operations:
         step(operation.describe())
         operation.execute(root)
-
-
-def seal(root: int, spec: "Spec", step) -> None:  # type: ignore[no-untyped-def]
-    """Mask paths beneath ``root``, and make it read-only if the container asks for that. Raises OSError."""
-    step("mask paths")
-    hide(root, spec["masked"], spec["readonly"])
-    if spec["readonly_rootfs"]:
-        step("make the working directory")
-        os.close(ensure(root, spec["process"]["cwd"]))
-        mount("", f"/proc/self/fd/{root}", "", MS_BIND | MS_REMOUNT | MS_RDONLY | MS_RELATIME)

@@ -6,7 +6,7 @@ import os
 import signal
 import socket
 
-from cri_runtime.linux import calls
+from cri_runtime.linux.namespace import setns
 from cri_runtime.linux.process import IGNORED, prctl, set_name
 from cri_runtime.shim import messages, pause, supervisor
 from cri_runtime.shim.birth import Home
@@ -19,7 +19,6 @@ def main(connection: socket.socket) -> None:
     # Forbid others to trace this process and all that it forks: a container may share the node's processes, or see a
     # process that is about to enter it.
     prctl(PR_SET_DUMPABLE, 0)
-    calls.prepare()
     pause.executable()
     for number in signal.valid_signals() - set(IGNORED):
         # Containers would inherit what the daemon's parent ignores. A shell, for instance, ignores SIGQUIT in its
@@ -29,8 +28,8 @@ def main(connection: socket.socket) -> None:
     for number in (signal.SIGCHLD, signal.SIGINT, signal.SIGHUP, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)  # SIGCHLD: the kernel reaps the supervisors, which inherit the rest
     home = Home()
-    with home:
-        empty_root = pause.empty_root()
+    empty_root = pause.empty_root()
+    setns(home.mounts)
     reader = messages.Reader(connection)
     # Forked pages stay shared while nobody writes to them. The garbage collector writes to every object that it checks:
     # excluding those of this process saves 1.8 MiB per supervisor.

@@ -4,7 +4,6 @@ The attacks are Python scripts in the container, which print what became of them
 """
 
 import ctypes
-import errno
 import io
 import json
 import os
@@ -84,21 +83,22 @@ def start_error(runtime: Any, sandbox: Any, *mounts: cri.Mount, name: str = "x")
 def test_a_first_process_that_executes_itself_gets_nowhere(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
     """CVE-2019-5736: a container makes the runtime its interpreter, and so gets hold of the runtime's file.
 
-    Here that is a list of system calls, made for this container and sealed; it misses the descriptors it is made for.
+    Here that is a sealed copy of the dynamic linker, which refuses the script.
     """
     (tmp_path / "trap").write_text("#!/proc/self/exe\n")
     (tmp_path / "trap").chmod(0o755)
     container = runtime.create(sandbox, runtime.container_config("/volume/trap", mounts=[volume(tmp_path, "/volume")]))
     runtime.start_container(container)
-    assert runtime.exited(container).exit_code == errno.EBADF
+    assert runtime.exited(container).exit_code == 127
+    assert "error while loading shared libraries" in runtime.log_of(container)
 
 
 def test_an_exec_that_executes_itself_gets_nowhere(runtime: Any, sandbox: Any) -> None:
-    """What a later process gets hold of that way is a list of system calls that made it what it is."""
+    """What a later process gets hold of that way is the same sealed copy."""
     container = start(runtime, sandbox)
     attack(runtime, container, "found = write('/trap', '#!/proc/self/exe\\n'); os.chmod('/trap', 0o755)")
     result = runtime.exec(container, "/trap")
-    assert (result.exit_code, result.stdout, result.stderr) == (errno.EBADF, b"", b"")
+    assert result.exit_code == 127 and b"error while loading shared libraries" in result.stderr
 
 
 def test_the_first_process_and_later_ones_have_three_descriptors(runtime: Any, sandbox: Any) -> None:

@@ -1,5 +1,6 @@
 """First processes that never come to wait for their start."""
 
+import fcntl
 import os
 import resource
 import signal
@@ -9,9 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from cri_runtime.linux.calls import REPORT_FD
 from cri_runtime.linux.namespace import unshare
 from cri_runtime.pod.client import Zygote
-from cri_runtime.shim import birth, init
+from cri_runtime.shim import birth
 from cri_runtime.shim.stages import Failure
 from knarr.linux.constants import CLONE_NEWNS
 from tests.forked import in_child
@@ -27,7 +29,7 @@ def test_one_that_was_killed_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     newborn = birth.Newborn()
     theirs.close()
     with pytest.raises(Failure, match="was killed"):
-        newborn.ready(SPEC)
+        newborn.wait_for_mounts()
     newborn.discard()
 
 
@@ -44,7 +46,7 @@ def test_one_that_does_nothing_holds_its_supervisor_up_for_a_while_only(
         os.kill(newborn.pid, number)
         os.waitid(os.P_PID, newborn.pid, seen | os.WNOWAIT)
     with pytest.raises(Failure, match=text):
-        newborn.ready(SPEC)
+        newborn.wait_for_mounts()
     newborn.discard()
 
 
@@ -67,7 +69,7 @@ def leaves_none(room: int, tty: bool) -> None:
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (last + 1 + room, hard))
     try:
-        birth.bear(home, {**SPEC, "tty": tty}, (), -1)
+        birth.bear(home, {**SPEC, "tty": tty}, -1)
     except (Failure, OSError):  # while it is handled it keeps all that there was, and so what nobody has closed
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
         assert len(list(Path("/proc/self/fd").iterdir())) == before
@@ -75,18 +77,16 @@ def leaves_none(room: int, tty: bool) -> None:
     pytest.fail("it was born")
 
 
-def test_a_supervisor_has_no_file_where_a_first_process_expects_its_own() -> None:
-    """Giving a descriptor its own number fails (dup3)."""
-    most = specification("/x") | {"init": True, "userns": {"uid": 1, "uids": 1, "gid": 1, "gids": 1}, "pid": "pod"}
-    assert init._others_fd(most) == birth.LAST_FD
+def test_the_zygote_runs_from_a_sealed_file_and_keeps_the_low_descriptors_taken() -> None:
+    """A container could write to the interpreter's own file, once it has opened /proc/PID/exe of a fork."""
     zygote = Zygote()
     zygote.start()
     try:
         home = Path(f"/proc/{zygote._process.pid}")
         while (home / "comm").read_text() != "knarr-zygote\n":
             time.sleep(0.01)
-        places = {int(fd.name): str(fd.readlink()) for fd in (home / "fd").iterdir()}
-        assert [fd for fd in range(birth.LAST_FD + 1) if places[fd] != "/dev/null"] in ([], [1, 2])
-        assert str(places[birth.LAST_FD + 1]).startswith("socket:")
+        with (home / "exe").open("rb") as program:
+            assert fcntl.fcntl(program, fcntl.F_GET_SEALS) & fcntl.F_SEAL_WRITE
+        assert (home / "fd" / str(REPORT_FD)).readlink() == Path("/dev/null")
     finally:
         zygote.close()

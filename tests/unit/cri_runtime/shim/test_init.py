@@ -1,29 +1,96 @@
-"""What containers of a kind have in common of their first processes' programs."""
+"""What a process gives up before the container's program runs, and what is said when that cannot run."""
 
+import errno
+import json
 import os
+import socket
+from pathlib import Path
+from typing import Any
 
 import pytest
 
-from cri_runtime.linux.calls import CODE
-from cri_runtime.shim import init
+from cri_runtime.linux import bpf
+from cri_runtime.linux.namespace import clone3
+from cri_runtime.shim import init, reaper
 from tests.unit.cri_runtime.shim.specs import specification
 
+pytestmark = [pytest.mark.root, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
 
-def spec(pod: str) -> dict:
-    """A container of ``pod``, as the daemon makes them."""
-    name = os.urandom(32).hex()
-    group = f"/kubepods/{pod}/{name}"
-    made = specification(f"/containers/{name}")
-    return made | {"container": name, "cgroup": {"directory": group, "tasks": [f"{group}/tasks"], "oom_file": group}}
+CHOWN, KILL = 1 << 0, 1 << 5
 
 
-@pytest.mark.parametrize("machine", CODE)
-def test_containers_of_other_pods_share_what_is_made_once(machine: str) -> None:
-    init._common.cache_clear()
-    one, other = spec("pod-1"), spec("another-pod")
-    init.programs(one, machine)
-    (shared,) = init.programs(other, machine)
-    assert init._common.cache_info().misses == 1
-    assert one["container"].encode() not in shared and b"/kubepods/pod-1/" not in shared
-    init._common.cache_clear()
-    assert init.programs(other, machine) == [shared]
+def run(command: list[str], is_kept: bool = False, **changes: Any) -> tuple[int, str, dict[str, Any]]:
+    """The exit code and output of ``command``, and its error. It runs as an exec into this process's namespaces."""
+    spec = specification("/none") | {"oom_score_adj": None}
+    spec["process"] |= {"args": command, "env": ["PATH=/nowhere:/usr/bin:/bin"], **changes}
+    (read, write), (ours, theirs) = os.pipe(), socket.socketpair()
+    given = init.Given((os.open("/dev/null", os.O_RDWR), write, write), theirs.fileno())
+    given.container, given.keeper = os.pidfd_open(os.getpid()), reaper.executable(spec["process"]) if is_kept else -1
+    pid, pidfd = clone3(0)  # unlike os.fork, it does not let gRPC start threads in the child
+    if pid == 0:
+        init.main(spec, given)
+    for fd in {*given.streams, given.container, given.keeper, pidfd, theirs.detach()} - {-1}:
+        os.close(fd)
+    with os.fdopen(read) as output, ours, ours.makefile("rb") as reports:
+        text, report = output.read(), reports.read()
+    code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    return code, text, json.loads(report[4:])["error"] if report else {}
+
+
+def test_capabilities_are_dropped_and_kept() -> None:
+    masks = {"bounding": CHOWN | KILL, "permitted": CHOWN | KILL, "effective": CHOWN, "inheritable": KILL}
+    _, status, _ = run(["cat", "/proc/self/status"], uid=1234, ambient=KILL, **masks)
+    rows = dict(line.split(":\t") for line in status.splitlines() if ":\t" in line)
+    found = {name: int(rows[name], 16) for name in ("CapBnd", "CapPrm", "CapEff", "CapInh", "CapAmb")}
+    # Executing leaves a user who is not root what is ambient, and that is effective then.
+    assert found == {"CapBnd": CHOWN | KILL, "CapPrm": KILL, "CapEff": KILL, "CapInh": KILL, "CapAmb": KILL}
+
+
+@pytest.mark.parametrize("no_new_privs", [False, True])
+def test_the_seccomp_program_is_installed(no_new_privs: bool) -> None:
+    profile = bpf.Profile(bpf.ALLOW, (bpf.Rule(("mkdir", "mkdirat"), bpf.ERRNO | errno.EXDEV),))
+    program = bpf.assemble(profile, os.uname().machine).hex()
+    code, text, _ = run(["sh", "-c", "mkdir /tmp/x 2>&1"], seccomp=program, no_new_privs=no_new_privs)
+    assert code == 1 and os.strerror(errno.EXDEV) in text
+
+
+def test_only_the_streams_stay_open() -> None:
+    assert run(["ls", "/proc/self/fd"])[1].split() == ["0", "1", "2", "3"]  # 3 is the directory
+
+
+def test_a_missing_working_directory_is_made(tmp_path: Path) -> None:
+    assert run(["pwd"], cwd=f"{tmp_path}/a/b")[1] == f"{tmp_path}/a/b\n"
+
+
+def test_a_working_directory_behind_a_descriptor_is_refused() -> None:
+    code, _, error = run(["pwd"], cwd="/proc/self/cwd")
+    assert (code, error["step"], error["path"]) == (errno.ELOOP, "enter the working directory", "/proc/self/cwd")
+
+
+@pytest.mark.parametrize("is_kept", [False, True])
+def test_a_program_that_cannot_run_is_named(tmp_path: Path, is_kept: bool) -> None:
+    plain = tmp_path / "plain"
+    plain.write_text("text")
+    code, _, error = run([str(plain)], is_kept)
+    assert (code, error["step"], error["path"]) == (errno.EACCES, "exec", str(plain))
+    code, _, error = run(["no-such-thing"], is_kept)
+    assert code == errno.ENOENT and error["text"] == "no such program in $PATH"
+
+
+def test_no_module_is_imported_on_the_way_in(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It would come from the image."""
+    monkeypatch.setattr(init, "_enter_directory", lambda path, make: __import__("this"))
+    assert "No module named 'this'" in run(["true"])[2]["text"]
+
+
+@pytest.mark.parametrize(
+    ("script", "code"),
+    [
+        ("exit 7", 7),
+        ("kill -9 $$", 128 + 9),
+        ("(sleep 0.01 & exec sleep 0.05 & ) ; exit 3", 3),
+        ("trap 'exit 5' TERM; kill -TERM $PPID; while :; do sleep 0.05; done", 5),
+    ],
+)
+def test_init_ends_as_its_program_does(script: str, code: int) -> None:
+    assert run(["sh", "-c", script], is_kept=True)[0] == code

@@ -10,9 +10,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from cri_runtime.linux.elf import in_memory
 from cri_runtime.pod import client
-from cri_runtime.shim import init, messages
+from cri_runtime.shim import messages
 from cri_runtime.shim.birth import Home, status_socket
 from cri_runtime.shim.execs import Exec
 from cri_runtime.shim.loop import Loop
@@ -44,20 +43,12 @@ def test_the_terminal_of_an_exec_that_nobody_waits_for_is_closed(supervisor: Sup
     connections = [socket.socketpair() for _ in range(2)]
     supervisor._adopt(connections[0][0])
     terminal, ours, theirs = os.open("/dev/null", os.O_RDONLY), *socket.socketpair()
-    started = FIRST, None, ours
+    started = FIRST, ours
     supervisor._execs.append(Exec(supervisor._loop, {"exec": "x", "seq": 1}, started, supervisor._send, (terminal,)))
     theirs.close()  # its program runs
     supervisor._adopt(connections[1][0])
     with pytest.raises(OSError, match="Bad file descriptor"):
         os.fstat(terminal)
-
-
-def test_no_first_process_inherits_the_pods_proc(supervisor: Supervisor) -> None:
-    supervisor._life, theirs = socket.socketpair()
-    socket.send_fds(theirs, [b"."], [theirs.fileno()])
-    supervisor._others({"pid": "pod"})
-    assert not os.get_inheritable(supervisor._pod_proc)
-    os.close(supervisor._pod_proc)
 
 
 def test_an_end_is_that_of_all_for_whom_the_process_passes(supervisor: Supervisor) -> None:
@@ -76,7 +67,7 @@ def test_an_exec_that_is_killed_before_it_says_who_it_is_has_ended(said: bytes) 
     told: list[dict] = []
     ours, theirs = status_socket()
     theirs.sendall(said)
-    running = Exec(Loop(), {"exec": "x", "seq": 1}, (FIRST, None, ours), lambda message, *_: told.append(message), ())
+    running = Exec(Loop(), {"exec": "x", "seq": 1}, (FIRST, ours), lambda message, *_: told.append(message), ())
     theirs.close()
     assert not running.ended(OTHER, 137)
     assert running.ended(FIRST, 0)
@@ -90,7 +81,7 @@ def test_who_says_something_else_on_the_socket_of_an_exec_is_heard_no_longer(sai
     """Who may trace others can get hold of it."""
     told: list[dict] = []
     ours, theirs = status_socket()
-    running = Exec(Loop(), {"exec": "x", "seq": 1}, (FIRST, None, ours), lambda message, *_: told.append(message), ())
+    running = Exec(Loop(), {"exec": "x", "seq": 1}, (FIRST, ours), lambda message, *_: told.append(message), ())
     theirs.sendall(said)
     running._hearing.hear()
     assert [answer["seq"] for answer in told] == [1]
@@ -115,9 +106,7 @@ async def test_a_supervisor_can_quit_while_its_container_waits(tmp_path: Path, m
             supervisor = await client.Supervisor.start(
                 zygote, pod | rest, tmp_path / "state", lambda _: None, lambda: None
             )
-            program = in_memory("begin", *init.programs(spec, os.uname().machine))
-            await supervisor.connection.tell("prepare", [program], container="c", directory=str(tmp_path))
-            os.close(program)
+            await supervisor.connection.tell("prepare", container="c", directory=str(tmp_path))
             await supervisor.quit()
     finally:
         zygote.close()

@@ -1,0 +1,49 @@
+"""Starts the shim's interpreter so that no container can reach its file, and serves the supervisors of older versions.
+
+A process on its way into a container is a fork of this interpreter. A container that opens ``/proc/PID/exe`` of it, or
+whose program is ``#!/proc/self/exe``, could later overwrite that file on the node (CVE-2019-5736). So the kernel
+executes a sealed copy of the dynamic linker, which then loads Python.
+"""
+
+import functools
+import json
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from cri_runtime.images.host.elf import read_elf
+from cri_runtime.linux import calls
+from cri_runtime.linux.elf import in_memory
+from knarr.linux.paths import Held
+
+SHIM = Path(__file__).parent.parent / "shim"
+
+
+@functools.cache
+def _sealed() -> tuple[int, list[str]]:
+    """A sealed copy of the file that the kernel executes, and its first arguments. A static Python is copied itself."""
+    with Path(sys.executable).open("rb") as file:
+        linker = elf.interpreter if (elf := read_elf(file)) else None
+    return in_memory("shim", Path(linker or sys.executable).read_bytes()), [sys.executable] * (2 if linker else 1)
+
+
+def command() -> tuple[str, list[str]]:
+    """The executable and the arguments that start the shim. Raises OSError."""
+    fd, first = _sealed()
+    return f"/proc/{os.getpid()}/fd/{fd}", [*first, "-I", "-S", "-X", "utf8", str(SHIM)]
+
+
+@contextmanager
+def program_for(request: dict[str, Any]) -> Iterator[int]:
+    """A program that starts a new interpreter for a request's process (``shim/__main__.py``). Raises OSError.
+
+    Supervisors outlive an upgrade, and older ones do not fork: they execute a program that comes with the request.
+    """
+    executable, arguments = command()
+    variables = (f"REQUEST={json.dumps(request)}".encode(), 0)
+    execute = calls.Call("execve", os.fsencode(executable), (*map(os.fsencode, arguments), 0), variables)
+    with Held(in_memory("begin", calls.program([execute], os.uname().machine))) as fd:
+        yield fd

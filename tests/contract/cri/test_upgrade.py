@@ -1,0 +1,51 @@
+"""Supervisors outlive an upgrade, so the daemon starts processes in the pods of a released version."""
+
+import shutil
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from protos.cri import runtime_pb2 as cri
+
+pytestmark = pytest.mark.root
+
+ROOT, RELEASED = Path(__file__).parents[3], "0d933ba"
+IDS = [{"host_id": 1 << 20, "length": 65536}]
+USERS = {"mode": cri.POD, "uids": IDS, "gids": IDS}
+
+
+def test_the_pods_of_a_released_version_take_commands_and_containers(
+    mortal: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    archive = ["git", "-C", str(ROOT), "archive", RELEASED, "cri_runtime", "knarr"]
+    packed = subprocess.run(archive, capture_output=True, check=False)
+    if packed.returncode:
+        pytest.skip(f"this checkout lacks commit {RELEASED}")
+    subprocess.run(["tar", "-x", "-C", tmp_path], input=packed.stdout, check=True)
+    shutil.copytree(ROOT / "protos", tmp_path / "protos")
+    mortal.stop()
+    with monkeypatch.context() as older:
+        older.chdir(tmp_path)
+        mortal.start()
+    pods = []
+    for options in ({"pid": cri.CONTAINER}, {"pid": cri.POD}, {"pid": cri.CONTAINER, "userns_options": USERS}):
+        config = mortal.sandbox_config()
+        config.linux.security_context.namespace_options.CopyFrom(cri.NamespaceOption(**options))
+        sandbox = mortal.run_sandbox(config)
+        pods.append((sandbox, mortal.run(sandbox, "sleep", "1000", name="old")))
+    supervisor = (mortal.base / "state" / "pods" / pods[0][0][0] / "supervisor.pid").read_text()
+    assert str(tmp_path) in Path(f"/proc/{supervisor}/cmdline").read_text()
+    mortal.stop()
+    mortal.start()
+
+    def with_init_and_terminal(config: cri.ContainerConfig) -> None:
+        config.annotations["dev.knarr/init"], config.tty = "true", True
+
+    for sandbox, old in pods:
+        assert mortal.sh(old, "id -u; echo shared > /dev/shm/file") == "0"
+        for name, change in (("plain", lambda config: None), ("kept", with_init_and_terminal)):
+            new = mortal.run(sandbox, "sh", "-c", "cat /dev/shm/file; exit 3", name=name, change=change)
+            assert mortal.exited(new).exit_code == 3
+            assert "shared" in mortal.log_of(new)
