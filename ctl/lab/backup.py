@@ -135,8 +135,8 @@ def restore(
     with exclusive(layout):
         if layout.settings.exists():
             raise LabError(
-                f"there is a cluster in {layout.state_dir}, which a backup does not replace: remove it first with "
-                f"'ctl down --purge', or choose another --state-dir"
+                f"there is a cluster in {layout.state_dir}, which a backup does not replace: choose another "
+                "--state-dir, or copy the volumes and backups that you need out of it, and run 'ctl down --purge'"
             )
         with tempfile.TemporaryDirectory(dir=layout.state_dir) as scratch:
             about = unpack(file, Path(scratch))

@@ -39,8 +39,8 @@ def chosen(layout: Layout, flag: str | None) -> str | None:
     if layout.config.exists() and (before := read_settings(layout)).runtime != asked:
         now = before.runtime or "a runtime of its own"
         raise LabError(
-            f"node {before.node_name} runs its pods with {now}, and keeps it: begin anew with 'ctl down --purge', or "
-            "choose another --state-dir"
+            f"node {before.node_name} runs its pods with {now}, and keeps it: choose another --state-dir, or remove "
+            "the cluster with all its objects, volumes and images ('ctl down --purge')"
         )
     return asked
 

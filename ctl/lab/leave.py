@@ -69,7 +69,10 @@ def leave(context: Context, force: bool, delete_volumes: bool = False) -> None:
     cli.echo(f"left; nothing of node {settings.node_name} stays here")
     if not is_deleted:
         program = "kubectl" if settings.is_guest else "ctl"
-        cli.echo(f"if the cluster still has its node, run '{program} delete node {settings.node_name}' there")
+        name = settings.node_name
+        cli.echo(
+            f"if the cluster still has a node {name} at {settings.node_ip}, run '{program} delete node {name}' there"
+        )
     if lost := [what for what in volumes.values() if what.startswith("claim ")]:
         cli.echo(f"deleted the data of {', '.join(lost)}: their pods start elsewhere once you delete claim and pod")
 

@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
 from typing import Any
 
 from control.api import apiservers
@@ -52,6 +53,7 @@ def make_way(layout: Layout, settings: Settings, say: Say) -> None:
     running = [(each, process) for each in before if (process := processes.find(each, layout))]
     if supervision.running(layout):  # else it would restart them as they were
         supervision.keep(layout, stored, [each for each, _ in running if each.name not in changed])
+        supervision.expect(layout, stored, is_due=True)  # it starts them again if this command does not
     asyncio.run(_stop([process for each, process in running if each.name in changed]))
 
 
@@ -60,23 +62,29 @@ async def _stop(running: Iterable[processes.Process]) -> None:
 
 
 def check_place(layout: Layout, settings: Settings, say: Say) -> None:
-    """Before a joined machine starts: say if it finds no API server. Raises LabError if another has its node now."""
+    """Before a joined machine starts, look what has become of its node. Raises LabError if another machine has it."""
     from protos.k8s.core_v1_pb2 import Node
 
     async def own_node() -> Node:
         async with client_of(layout, settings, timeout_s=ANSWER_S) as client:
             return await client.get(Node, settings.node_name)
 
-    if (servers := api_servers(layout, settings)) and not addresses.reachable(servers):
-        return say(f"waiting for an API server at {', '.join(servers)}: run 'ctl up' there, too{IF_MOVED}")
-    with suppress(ApiError):
+    if not addresses.reachable(servers := api_servers(layout, settings)):
+        say(f"waiting for an API server at {', '.join(servers)}: run 'ctl up' there, too{IF_MOVED}")
+        return
+    try:
         node = asyncio.run(own_node())
-        if machine_of(node) not in ("", *settings.addresses) and condition_is(node.status.conditions, "Ready"):
-            raise LabError(
-                f"the machine at {machine_of(node)} has replaced this one as node {settings.node_name}: run what "
-                "'ctl token create' prints, with --again and another --node-name; 'ctl leave' removes the files here"
-            )
-    return None
+    except NotFound:  # it gets a new range of pod addresses; without a bridge, no pod has one of the recorded range
+        if not Path("/sys/class/net", settings.bridge).exists():
+            (layout.state_dir / "cri" / "pod-cidr").unlink(missing_ok=True)
+        return
+    except ApiError:
+        return
+    if machine_of(node) not in ("", *settings.addresses) and condition_is(node.status.conditions, "Ready"):
+        raise LabError(
+            f"the machine at {machine_of(node)} has replaced this one as node {settings.node_name}: run what "
+            "'ctl token create' prints, with --again and another --node-name; 'ctl leave' removes the files here"
+        )
 
 
 def add_control_plane(layout: Layout, host: str) -> None:

@@ -209,14 +209,17 @@ def keep(layout: Layout, settings: Settings, wanted: Sequence[Component]) -> Non
     connection.close()
 
 
-def expect(layout: Layout, settings: Settings) -> None:
-    """Tell the supervisor the address and the range with which all components run, so that it notices a change."""
+def expect(layout: Layout, settings: Settings, is_due: bool) -> None:
+    """Tell the supervisor the address and the range with which all components run, so that it notices a change.
+
+    ``is_due``: a change is not complete, and the supervisor has to go on with it.
+    """
     program = [sys.executable, "-P", "-m", "ctl.lab.service", "follow", str(layout.state_dir.absolute())]
     expected = {
         "address": settings.node_ip,
         "file": str(layout.lan.absolute()),
         "content": settings.lan,
-        "is_due": bool(settings.moved_from),
+        "is_due": is_due,
         "argv": program if settings.restart else [],
         "env": processes.environment(),
     }

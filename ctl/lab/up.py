@@ -290,7 +290,7 @@ def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Compone
                 (layout.pki / name).unlink(missing_ok=True)
             write_configs(layout, settings)
             supervision.keep(layout, settings, wanted)
-            supervision.expect(layout, _arrived(layout, settings, say))
+            supervision.expect(layout, settings, is_due=not _is_known(layout, settings, say))
     except* LabError as group:
         text = "; ".join(str(err) for err in group.exceptions)
         raise LabError(members.DELETED if members.REMOVED in text else text) from group
@@ -301,15 +301,15 @@ def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Compone
     return bool(absent or old)
 
 
-def _arrived(layout: Layout, settings: Settings, say: Say) -> Settings:
-    """Tell the other machines this one's new address. Returns the settings, without the former ones if all know."""
+def _is_known(layout: Layout, settings: Settings, say: Say) -> bool:
+    """Tell the other machines this one's new address. Returns whether all know it, and then forgets the former ones."""
     if not settings.moved_from:
-        return settings
+        return True
     if not settings.joined and (silent := asyncio.run(moving.tell_nodes(layout, settings))):
         say(f"no answer from {' and '.join(silent)}: the supervisor goes on telling them this machine's new address")
-        return settings
-    write_settings(layout, settings := replace(settings, moved_from=""))
-    return settings
+        return False
+    write_settings(layout, replace(settings, moved_from=""))
+    return True
 
 
 def write_configs(layout: Layout, settings: Settings) -> None:

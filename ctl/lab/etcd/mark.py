@@ -81,7 +81,8 @@ def obstacle(settings: Settings, mark: str, count: int, own: str, was_up: bool) 
     if was_up:
         return (
             f"the etcd cluster at {settings.store} has none of this cluster's objects below {place}: name the one that "
-            "has them. If they are lost, run 'ctl down --purge', and 'ctl backup restore' if there is a backup"
+            "has them. If they are lost, copy the volumes and backups that you need out of the state directory, then "
+            "run 'ctl down --purge', and 'ctl backup restore'"
         )
     return ""
 
