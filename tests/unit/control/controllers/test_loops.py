@@ -137,3 +137,21 @@ async def test_refused_pods_are_tried_again_without_a_new_status_each_time(
         return is_late and stored.status.conditions and stored.status.conditions[0].message
 
     assert await until(lambda: after(1)) == await until(lambda: after(6))
+
+
+async def test_the_taint_out_of_service_frees_the_pods_of_a_dead_node(
+    client: Client, controllers: Environment, until: Until
+) -> None:
+    await client.create(core.Node(metadata={"name": "dead"}))
+    for name in ("before", "after"):
+        spec = {"nodeName": "dead", "containers": [{"name": "c", "image": "i"}]}
+        await client.create(core.Pod(metadata={"name": name, "namespace": "default"}, spec=spec))
+    await client.delete(core.Pod, "before", "default")
+    assert meta.is_deleting(await client.get(core.Pod, "before", "default"))
+    taint = {"key": "node.kubernetes.io/out-of-service", "value": "nodeshutdown", "effect": "NoExecute"}
+    await client.patch(core.Node, "dead", {"spec": {"taints": [taint]}})
+
+    async def freed() -> bool:
+        return not (await client.list(core.Pod, "default")).items
+
+    await until(freed)
