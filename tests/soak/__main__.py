@@ -23,7 +23,7 @@ from protos.k8s import core_v1_pb2 as core
 SETTLES_S = 240.0
 
 
-async def run(cluster: Cluster, seconds: float, seed: int) -> list[str]:
+async def run(cluster: Cluster, seconds: float, seed: int, kinds: list[str]) -> list[str]:
     """One run. Prints its figures, and returns what is wrong."""
     told, samples, end = Promises(), growth.new_samples(), asyncio.Event()
     async with cluster.client() as client, asyncio.TaskGroup() as clients:
@@ -39,7 +39,7 @@ async def run(cluster: Cluster, seconds: float, seed: int) -> list[str]:
         clients.create_task(growth.watch(cluster.layout, samples, end))
         began = time.monotonic()
         try:
-            happened = await faults.trouble(cluster, client, told, random.Random(seed), began + seconds)
+            happened = await faults.trouble(cluster, client, told, random.Random(seed), began + seconds, kinds)
         finally:
             end.set()
     _print(happened, told, samples, time.monotonic() - began)
@@ -48,7 +48,7 @@ async def run(cluster: Cluster, seconds: float, seed: int) -> list[str]:
 
 def _print(happened: list[faults.Fault], told: Promises, samples: growth.Samples, took_s: float) -> None:
     print(f"\n{took_s:.0f} s, times in seconds:\n")
-    print(render(faults.HEADER, [fault.row(told) for fault in happened]))
+    print(render(faults.HEADER, [*faults.rows(happened, told)]))
     calm = [good for at, good in told.requests if not any(each.began <= at <= each.whole for each in happened)]
     print(f"requests without a fault: {calm.count(False)} of {len(calm)} failed")
     writes = [good for _, good in told.writes]
@@ -87,7 +87,8 @@ async def _settled(client: Client) -> list[str]:
     """Wait until the deployment has its pods, and no others."""
     end = time.monotonic() + SETTLES_S
     while True:
-        pods = (await client.list(core.Pod, NAMESPACE, label_selector="soak=web")).items
+        every = (await client.list(core.Pod, NAMESPACE, label_selector="soak=web")).items
+        pods = [pod for pod in every if pod.status.phase != "Failed"]  # those that a full disk has evicted stay
         deployment = await client.get(apps.Deployment, "web", NAMESPACE)
         if len(pods) == REPLICAS == deployment.status.availableReplicas:
             return []
@@ -101,11 +102,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.soak", description=__doc__)
     parser.add_argument("--seconds", type=float, default=3600, help="length of the run (%(default)s)")
     parser.add_argument("--seed", type=int, default=0, help="decides the faults (%(default)s)")
+    parser.add_argument("--fault", action="append", choices=[*faults.LASTS_S], help="only this kind; repeatable")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # clean up too
-    with Cluster(machines=3) as cluster:
+    with faults.with_small_disk() as cluster:
         cluster.ctl("image", "from-host", "busybox", "--tag", load.IMAGE)
-        wrong = asyncio.run(run(cluster, options.seconds, options.seed))
+        wrong = asyncio.run(run(cluster, options.seconds, options.seed, options.fault or [*faults.LASTS_S]))
     for each in wrong[:20]:
         print("WRONG:", each)
     print("nothing lost, nothing doubled, nothing grew" if not wrong else f"{len(wrong)} promises were broken")

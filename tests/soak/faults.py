@@ -3,8 +3,12 @@
 import asyncio
 import itertools
 import random
+import shutil
+import subprocess
 import time
-from collections.abc import Iterable
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 
 from soak.load import Promises, Times
@@ -12,6 +16,8 @@ from soak.load import Promises, Times
 from control.api.meta import condition_is
 from control.client import Client, errors
 from ctl.lab.cluster import Cluster
+from ctl.lab.machines.lab import Lab
+from ctl.trees import remove_tree
 from protos.k8s import core_v1_pb2 as core
 
 LASTS_S = {
@@ -20,8 +26,14 @@ LASTS_S = {
     "drain": (10.0, 20.0),
     "cut": (20.0, 60.0),
     "cut one way": (20.0, 60.0),
+    "fill": (20.0, 60.0),
+    "replace": (20.0, 60.0),
 }
 """All faults, and how long they last. After 40 s, a silent node counts as lost, and its pods go elsewhere."""
+SMALL, DISK = "c", "size=1g"
+"""The machine whose disk can be filled, and the option for its size. The disk is in memory."""
+VICTIMS = {"kill": "bc", "replace": "bc", "fill": SMALL}
+"""The machines of the faults that spare some. The processes of a live as long as the run."""
 PEACE_S, RECOVERY_S = 15.0, 240.0
 LEADER = 0.5
 """How often the machine with the store's leader is chosen on purpose."""
@@ -39,20 +51,45 @@ class Fault:
     ended: float
     whole: float
 
-    def row(self, told: Promises) -> tuple[str, ...]:
-        """What the clients noticed."""
-        tried = [good for at, good in told.requests if self.began <= at <= self.whole]
-        return (
-            self.what + (" the leader" if self.led else ""),
-            self.machine,
-            f"{longest_gap(told.writes, self.began, self.whole):.1f}",
+
+HEADER = ("FAULT", "TIMES", "NO WRITE FOR", "REQUESTS FAILED", "NO ANSWER FOR", "WHOLE AGAIN AFTER")
+
+
+def rows(happened: Iterable[Fault], told: Promises) -> Iterator[tuple[str, ...]]:
+    """The worst that the clients noticed of each kind of fault."""
+    kinds = defaultdict[str, list[Fault]](list)
+    for fault in happened:
+        kinds[fault.what + (", the leader" if fault.led else "")].append(fault)
+    for kind, faults in sorted(kinds.items()):
+        tried = [good for at, good in told.requests if any(each.began <= at <= each.whole for each in faults)]
+        yield (
+            kind,
+            str(len(faults)),
+            f"{max(longest_gap(told.writes, each.began, each.whole) for each in faults):.1f}",
             f"{tried.count(False)} of {len(tried)}",
-            f"{longest_gap(told.requests, self.began, self.whole):.1f}",
-            f"{self.whole - self.ended:.0f}",
+            f"{max(longest_gap(told.requests, each.began, each.whole) for each in faults):.1f}",
+            f"{max(each.whole - each.ended for each in faults):.0f}",
         )
 
 
-HEADER = ("FAULT", "MACHINE", "NO WRITE FOR", "REQUESTS FAILED", "NO ANSWER FOR", "WHOLE AGAIN AFTER")
+@contextmanager
+def with_small_disk() -> Iterator[Cluster]:
+    """A cluster on three machines, of which ``SMALL`` has a disk of its own."""
+    cluster = Cluster(machines=3)
+    lab, disk = Lab(cluster.state_dir), cluster.state_dir / SMALL
+    with ExitStack() as stack:
+        stack.callback(cluster.close)
+        lab.start(cluster.machines)
+        lab.kill(SMALL)  # a machine sees only the mounts from before its start
+        subprocess.run(["mount", "-t", "tmpfs", "-o", DISK, "disk", disk], check=True)
+        stack.callback(subprocess.run, ["umount", disk], check=True)
+        stack.callback(lab.kill, SMALL)
+        cluster.up()
+        yield cluster
+
+
+def _resize(cluster: Cluster, option: str) -> None:
+    subprocess.run(["mount", "-o", f"remount,{option}", cluster.state_dir / SMALL], check=True)
 
 
 def longest_gap(times: Times | Iterable[tuple[float, bool]], begin: float, end: float) -> float:
@@ -62,14 +99,16 @@ def longest_gap(times: Times | Iterable[tuple[float, bool]], begin: float, end: 
     return max(gaps, default=0.0)
 
 
-async def trouble(cluster: Cluster, client: Client, told: Promises, chance: random.Random, until: float) -> list[Fault]:
+async def trouble(
+    cluster: Cluster, client: Client, told: Promises, chance: random.Random, until: float, kinds: Sequence[str]
+) -> list[Fault]:
     """One fault after the other, until the end of the run, or until the cluster does not recover."""
     found: list[Fault] = []
     left: list[str] = []
     while time.monotonic() < until:
-        left = left or chance.sample([*LASTS_S], len(LASTS_S))
+        left = left or chance.sample(kinds, len(kinds))
         what, leading = left.pop(), await asyncio.to_thread(leader, cluster)
-        victims = "bc" if what == "kill" else "abc"  # a's processes live as long as the run
+        victims = VICTIMS.get(what, "abc")
         machine = leading if leading and leading in victims and chance.random() < LEADER else chance.choice(victims)
         led = leading == machine
         began = time.monotonic()
@@ -99,6 +138,14 @@ def _begin(cluster: Cluster, what: str, machine: str) -> None:
         cluster.ctl("drain", machine, "--ignore-daemonsets", "--force", "--delete-emptydir-data")
     elif what.startswith("cut"):
         cluster.cut(machine, one_way=what == "cut one way")
+    elif what == "fill":
+        _resize(cluster, f"size={shutil.disk_usage(cluster.state_dir / SMALL).used + (8 << 20)}")
+        with suppress(OSError), (cluster.state_dir / SMALL / "filler").open("wb", buffering=0) as filler:
+            while True:
+                filler.write(bytes(4096))
+    elif what == "replace":
+        cluster.kill(machine)
+        remove_tree(cluster.state_dir / machine / "state")
     else:
         getattr(cluster, what)(machine)
 
@@ -108,6 +155,12 @@ def _end(cluster: Cluster, what: str, machine: str) -> None:
         cluster.ctl("uncordon", machine)
     elif what.startswith("cut"):
         cluster.heal()
+    elif what == "fill":
+        (cluster.state_dir / SMALL / "filler").unlink()
+        _resize(cluster, DISK)
+    elif what == "replace":
+        cluster.ctl("delete", "node", machine)
+        cluster.up()  # the empty machine starts, and joins
     else:
         {"kill": cluster.start, "pause": cluster.resume}[what](machine)
 
