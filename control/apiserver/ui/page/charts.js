@@ -6,19 +6,18 @@ const [WIDTH, HEIGHT] = [440, 74];
 
 /**
  * A chart of `samples` ({at, [name]}), the oldest first. `marks` are [value, label] of horizontal lines; those of 0 are
- * left out. `write` turns a value into text.
+ * left out, and the highest gives the scale. `write` turns a value into text.
  */
 export function chart(title, samples, name, marks, write) {
   if (samples.length === 1) samples = [{ ...samples[0], at: samples[0].at - 1 }, samples[0]]; // a line, not a point
   const lines = marks.filter(([value]) => value > 0);
   const values = samples.map((each) => each[name]);
   const now = values.at(-1) ?? 0;
-  const top = Math.max(...values, ...lines.map(([value]) => value).filter((value) => value < 20 * Math.max(...values)), 1e-9) * 1.1;
+  const top = Math.max(...values, ...lines.map(([value]) => value), 1e-9) * 1.1;
   const y = (value) => HEIGHT - (value / top) * HEIGHT;
   const [first, last] = [samples[0]?.at ?? 0, samples.at(-1)?.at ?? 1];
   const x = (at) => (last === first ? WIDTH : ((at - first) / (last - first)) * WIDTH);
   const points = samples.map((each) => `${x(each.at).toFixed(1)},${y(each[name]).toFixed(1)}`);
-  const drawn = lines.filter(([value]) => value <= top);
   const words = [`${write(now)} now`, ...lines.map(([value, label]) => `${write(value)} ${label}`)];
   return el(
     "figure",
@@ -29,7 +28,7 @@ export function chart(title, samples, name, marks, write) {
       { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", "aria-hidden": "true" },
       svg("path", { class: "area", d: `M${points.join(" L")} V${HEIGHT} H0z` }),
       svg("polyline", { points: points.join(" ") }),
-      drawn.map(([value]) => svg("path", { class: "mark", d: `M0 ${y(value)}H${WIDTH}` })),
+      lines.map(([value]) => svg("path", { class: "mark", d: `M0 ${y(value)}H${WIDTH}` })),
     ),
   );
 }

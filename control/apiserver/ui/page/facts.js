@@ -1,15 +1,16 @@
 // What a story tells: the state in words, what happened, what is used, and the facts.
 
+import { actions } from "./actions.js";
 import { chart } from "./charts.js";
 import { el, renew } from "./dom.js";
 import { VERSIONS, pluralOf } from "./kinds.js";
 import { appOf } from "./model.js";
-import { now } from "./past.js";
+import { moment, now } from "./past.js";
 import { linkTo } from "./picture.js";
 import { count, duration, number, processors, reserved, size } from "./quantities.js";
 import { answers } from "./ways.js";
 import { changes, reasons, steps, timeline, tree } from "./why.js";
-import { compare, machineState, refusal, stateOf } from "./words.js";
+import { compare, machineState, refusal, stateOf, timeOf } from "./words.js";
 
 /** Events of ordinary life, in words. All others show their message. */
 const ORDINARY = {
@@ -27,21 +28,30 @@ export function tell(body, about) {
   const { object, remark, plural } = about;
   const parts = [remark && el("p", { class: "remark" }, remark)];
   if (object) parts.push(...(TELLERS[plural] ?? others)(about));
+  if (object && !about.isGone) parts.push(actions(about));
   parts.push(tree(about.answer), happened(about));
   if (object) parts.push(timeline(about.answer), changes(about.answer), conditions(object), labels(object));
   renew(body, parts.flat().filter(Boolean));
 }
+
+const untilShown = (samples = []) => samples.filter(({ at }) => at <= now());
+
+/** The scale of a chart if the pod has neither request nor limit, and the user may not see its machine. */
+const SCALES = { cpu: [1, "for comparison"], memory: [2 ** 30, "for comparison"] };
 
 const TELLERS = { pods: ofPod, nodes: ofMachine, services: ofService, ingresses: ofIngress };
 
 /** The state, why it is so, and what to do. What the cluster says itself (`answer`) is better than what we can say. */
 function sentence(state, answer) {
   const next = state.next && el("p", { class: "next" }, el("b", {}, "Next: "), state.next);
+  const { isProblem, summary, lastLine } = answer.why ?? {};
+  const mood = isProblem && state.mood === "ready" ? "failing" : state.mood;
+  const detail = isProblem ? !summary.includes(lastLine) && `The last line of its log: ${lastLine}` : state.detail;
   return [
-    el("p", { class: "sentence", "data-mood": state.mood }, state.sentence),
+    el("p", { class: "sentence", "data-mood": mood }, isProblem ? summary : state.sentence),
+    detail && el("p", { class: "detail" }, detail),
+    steps(answer) ?? (!moment() && next),
     reasons(answer),
-    steps(answer) ?? next,
-    state.detail && el("p", { class: "detail" }, state.detail),
   ];
 }
 
@@ -49,12 +59,15 @@ function ofPod({ object: pod, model, usage, answer }) {
   const machine = model.machines.find((each) => each.name === pod.spec.nodeName);
   const state = stateOf(pod, machine);
   const { name, namespace, uid } = pod.metadata;
-  const samples = usage.pods.get(`${namespace}/${name}`) ?? [];
+  const samples = untilShown(usage.pods.get(`${namespace}/${name}`));
   const limit = (what) => {
     const all = pod.spec.containers.map((each) => number(each.resources?.limits?.[what]));
     return all.every(Boolean) ? all.reduce((sum, each) => sum + each, 0) : 0;
   };
-  const marks = (what) => [[reserved(pod)[what], "reserved"], [limit(what), "at most"]];
+  const marks = (what) => {
+    const own = [[reserved(pod)[what], "reserved"], [limit(what), "at most"]];
+    return own.some(([value]) => value) ? own : [machine?.[what] ? [machine[what], "on its machine"] : SCALES[what]];
+  };
   const ways = model.services.filter((each) => each.answering.has(uid) || each.silent.has(uid));
   return [
     sentence(state, answer),
@@ -93,7 +106,7 @@ function ofMachine({ object: node, model, usage, answer }) {
   const machine = model.machines.find((each) => each.name === node.metadata.name);
   if (!machine) return [];
   const said = machineState(machine);
-  const samples = usage.nodes.get(machine.name) ?? [];
+  const samples = untilShown(usage.nodes.get(machine.name));
   const marks = (what) => [[machine.reserved[what], "reserved"], [machine[what], "in all"]];
   const { nodeInfo = {}, addresses = [] } = node.status;
   return [
@@ -137,23 +150,22 @@ function ofIngress({ object: ingress, model, answer }) {
 
 function others({ object: { spec = {}, status = {} }, answer }) {
   const wanted = spec.replicas ?? status.desiredNumberScheduled ?? spec.completions;
-  if (wanted === undefined) return [];
+  if (wanted === undefined) return answer.why ? sentence({ sentence: answer.why.summary, mood: "ready" }, answer) : [];
   const ready = status.readyReplicas ?? status.numberReady ?? status.succeeded ?? 0;
-  const mood = ready >= wanted ? "ready" : "waiting";
+  const mood = ready >= wanted ? "ready" : ready ? "waiting" : "failing";
   const word = spec.completions === undefined ? "ready" : "done";
   return sentence({ sentence: `${ready} of ${wanted} pods are ${word}.`, mood }, answer);
 }
 
 function happened({ events, object }) {
-  const time = (event) => Date.parse(event.lastTimestamp ?? event.eventTime ?? event.metadata.creationTimestamp);
-  const sorted = [...events].sort((a, b) => time(a) - time(b));
+  const sorted = [...events].sort((a, b) => timeOf(a) - timeOf(b));
   const last = sorted.filter((event, place) => event.reason !== "FailedScheduling" || sorted[place + 1]?.reason !== event.reason);
   const first = object ? Date.parse(object.metadata.creationTimestamp) : 0;
   const created = object && el("li", {}, el("time", {}, `${duration(now() - first)} ago`), el("span", {}, "It was created."));
   const items = last.map((event) => {
     const times = event.count > 1 ? ` (${event.count} times)` : "";
     const text = ORDINARY[event.reason]?.(event) ?? event.message;
-    const when = el("time", { datetime: new Date(time(event)).toISOString() }, `${duration(now() - time(event))} ago`);
+    const when = el("time", { datetime: new Date(timeOf(event)).toISOString() }, `${duration(now() - timeOf(event))} ago`);
     return el("li", { class: event.type === "Warning" && "warning" }, when, el("span", {}, text, times));
   });
   return [el("h3", {}, "What happened"), el("ol", { class: "events" }, created, items)];

@@ -18,6 +18,8 @@ export const VERSIONS = {
 /** "ReplicaSet" is "replicasets" in addresses, and "Ingress" "ingresses". */
 export const pluralOf = (kind) => `${kind.toLowerCase()}${kind.endsWith("s") ? "es" : "s"}`;
 
+export const singularOf = (plural) => (plural === "ingresses" ? "ingress" : plural.slice(0, -1));
+
 /** The path of a kind in the API. */
 export function pathOf(plural, namespace) {
   const version = VERSIONS[plural];

@@ -74,6 +74,7 @@ export class Live {
 
   #again(err) {
     if (!(err instanceof Lost) && !(err instanceof Refused)) throw err;
+    this.#unopened = 0; // the server was away, which says nothing about WebSockets
     this.#tell("lost");
     this.#later(() => this.#list(), WAIT_MS[Math.min(this.#failures++, WAIT_MS.length - 1)]);
   }
@@ -122,3 +123,21 @@ export class Live {
     });
   }
 }
+
+/** A list as it was at a version of the store. It has the members of `Live`, and calls `changed()` once. */
+export class Former {
+  state = "loading";
+  why = "";
+  items = [];
+
+  constructor(path, changed, query, version) {
+    read(`${path}?${query}&${exactly(version)}`)
+      .then(({ items }) => Object.assign(this, { items, state: "past" }), (err) => Object.assign(this, { why: err.message, state: "refused" }))
+      .then(() => changed(this));
+  }
+
+  close() {}
+}
+
+/** The query for a list at a version. */
+export const exactly = (version) => `resourceVersion=${version}&resourceVersionMatch=Exact`;

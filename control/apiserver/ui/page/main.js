@@ -1,11 +1,13 @@
 // Signs in, watches the cluster, and draws it.
 
-import { byId, el, say } from "./dom.js";
+import { drawCards } from "./cards.js";
+import { byId, el, renew, say } from "./dom.js";
+import { Filter, linkToFilter } from "./filter.js";
 import { Live } from "./live.js";
 import { picture, summary } from "./model.js";
 import { notice } from "./news.js";
 import { Past } from "./past.js";
-import { draw } from "./picture.js";
+import { draw, linkTo } from "./picture.js";
 import { ask, hasSockets, session, signIn, signOut } from "./session.js";
 import { Story } from "./story.js";
 import { Usage } from "./usage.js";
@@ -31,6 +33,7 @@ const lists = {};
 let usage = null;
 let past = null;
 let story = null;
+let filter = null;
 let drawing = 0;
 let storeTrouble = "";
 
@@ -48,13 +51,20 @@ async function start() {
   for (const name of Object.keys(SOURCES)) follow(name, "");
   usage = new Usage(redraw);
   past = new Past((name) => lists[name].path, redraw);
-  story = new Story(byId("story"), { lists, usage, model: () => model() });
+  filter = new Filter(redraw);
+  story = new Story(byId("story"), { lists, past, usage, model });
+  byId("changing").addEventListener("change", () => story.update());
   byId("namespace").addEventListener("change", changeNamespace);
-  addEventListener("hashchange", () => story.route());
+  addEventListener("hashchange", route);
   addEventListener("online", () => Object.values(lists).forEach((each) => each.retry()));
-  story.route();
+  route();
   setInterval(redraw, REDRAW_MS);
   followStore();
+}
+
+function route() {
+  story.route();
+  filter.route();
 }
 
 /** Ask again and again whether the store takes writes. No list would tell: while it does not, nothing changes. */
@@ -108,13 +118,15 @@ function redraw() {
   const soon = lists.pods.objects.size > MANY ? 500 : 50; // a big cluster changes all the time
   drawing ||= setTimeout(() => {
     drawing = 0;
-    if (["nodes", "pods"].some((name) => lists[name].state === "loading")) return;
+    if (lists.pods.state === "closed" || ["nodes", "pods"].some((name) => lists[name].state === "loading")) return;
     const now = model();
     offerNamespaces();
     tellState();
     drawSummary(now);
     draw(now, past.objects ? null : usage);
-    drawWays(now);
+    drawCards(now, filter);
+    filter.draw(now);
+    drawWays(now.services.filter(filter.service));
     if (!past.objects) notice(now, lists.warnings.items, scope());
     story.update();
   }, soon);
@@ -122,11 +134,11 @@ function redraw() {
 
 function drawSummary(now) {
   const told = lists.pods.state === "refused" ? ["You may not see these pods."] : summary(now);
-  const parts = told.map((part) => (typeof part === "string" ? [part, ""] : part));
+  const parts = told.map((part) => (typeof part === "string" ? [part] : part));
+  const target = (mood, machine) => (machine ? linkTo(machine.node, "nodes") : linkToFilter(`is:${mood}`));
+  const part = ([words, mood, machine]) => el(mood ? "a" : "span", { "data-mood": mood, href: mood && target(mood, machine) }, `${words} `);
   const heading = byId("summary");
-  const text = parts.map(([words]) => words).join(" ");
-  if (heading.textContent.trim() === text) return;
-  heading.replaceChildren(...parts.flatMap(([words, mood]) => [el("span", { "data-mood": mood || null }, words), " "]));
+  renew(heading, parts.map(part));
 }
 
 function offerNamespaces() {
@@ -164,7 +176,7 @@ function tellState() {
   else if (lists.nodes.state === "refused") told.push("You may not see machines, only which pods are on each.");
   if (isPolling) told.push(`${hasSockets() ? "Something refuses WebSockets on the way to the cluster" : "This browser has no WebSocket"}, so changes appear late and there is no terminal.`);
   if (storeTrouble) told.push(`Nothing can change: ${storeTrouble}. “ctl status” names the directory.`);
-  if (isLost) told.push("The cluster does not answer. If it was restarted, run “ctl ui” again.");
+  if (isLost) told.push("The cluster does not answer, so this is how it was last seen. The page goes on when it is back: “ctl up” starts it.");
   show(told.join(" "));
 }
 

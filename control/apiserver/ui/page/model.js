@@ -91,7 +91,7 @@ function wayOf(service, slices, ingresses) {
 }
 
 function addressesOf({ spec, status }) {
-  const ports = (spec.ports ?? []).map((each) => each.port);
+  const ports = [...new Set((spec.ports ?? []).map((each) => each.port))];
   const outside = (status?.loadBalancer?.ingress ?? []).map((each) => each.ip ?? each.hostname);
   if (spec.type === "ExternalName") return [spec.externalName];
   const hosts = outside.length ? outside : [spec.clusterIP === "None" ? "no address of its own" : spec.clusterIP];
@@ -109,7 +109,7 @@ function doorsOf(ingress, service) {
   return leads(ingress.spec.defaultBackend) ? [...found, { ingress, text: "everything else", address }] : found;
 }
 
-/** The sentence above the picture, in parts: texts and [text, mood]. */
+/** The sentence above the picture, in parts: texts, [text, mood] and [text, mood, machine]. */
 export function summary({ machines, pods, moods }) {
   if (!machines.length && !pods.length) return ["No machine and no pod yet."];
   const carrying = machines.filter((each) => each.ready).length;
@@ -117,13 +117,23 @@ export function summary({ machines, pods, moods }) {
   const parts = [];
   const ready = moods.find(([mood]) => mood === "ready")[1].length;
   const on = carrying === 1 ? "one machine" : `${carrying} machines`;
-  if (ready) parts.push(`${ready === 1 ? "One pod runs" : `${ready} pods run`} on ${on}.`);
+  if (ready) parts.push([`${ready === 1 ? "One pod runs" : `${ready} pods run`} on ${on}.`, "ready"]);
   else parts.push(pods.length ? "No pod is ready." : `${on[0].toUpperCase()}${on.slice(1)}, and no pod yet.`);
-  if (silent) parts.push([`${silent === 1 ? "One machine does" : `${silent} machines do`} not answer.`, "lost"]);
+  if (silent) parts.push([`${silent === 1 ? "One machine does" : `${silent} machines do`} not answer.`, "lost", machines.find((each) => !each.ready)]);
   for (const [mood, entries] of moods) {
     if (mood === "ready" || mood === "done" || !entries.length) continue;
     const { one, many } = MOODS[mood];
     parts.push([entries.length === 1 ? `One ${one}.` : `${entries.length} ${many}.`, mood]);
   }
   return parts;
+}
+
+/** The pods that a workload or a service selects. */
+export function selectedBy({ metadata, spec: { selector } }, pods) {
+  if (!selector) return [];
+  const isPlain = Object.values(selector).every((value) => typeof value === "string");
+  const { matchLabels = {}, matchExpressions = [] } = isPlain ? { matchLabels: selector } : selector;
+  const rules = [...Object.entries(matchLabels).map(([key, value]) => ({ key, operator: "In", values: [value] })), ...matchExpressions];
+  const holds = (labels, { key, operator, values }) => (values?.length ? values.includes(labels[key]) : key in labels) !== operator.includes("Not");
+  return pods.filter((pod) => pod.metadata.namespace === metadata.namespace && rules.every((rule) => holds(pod.metadata.labels ?? {}, rule)));
 }

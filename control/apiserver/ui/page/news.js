@@ -3,13 +3,14 @@
 import { arrange, byId, el } from "./dom.js";
 import { linkTo } from "./picture.js";
 import { duration } from "./quantities.js";
-import { MOODS } from "./words.js";
+import { MOODS, timeOf } from "./words.js";
 
 const KEPT = 40;
 const SHOWN = 12;
+const OPENED = Date.now();
 
 let before = null; // uid to {name, mood, machine}
-let warned = null; // uid to count
+let warned = new Map(); // the version of each event, by its uid
 let news = [];
 
 /** Compare a model with the last one, and add what is new. */
@@ -28,17 +29,19 @@ export function notice({ pods }, warnings, scope) {
   }
   before = now;
   before.scope = scope;
-  tellWarnings(warnings);
+  tellWarnings(warnings.filter((each) => !scope || each.metadata.namespace === scope));
   show();
 }
 
 /** Warnings about pods are in their state already. Others say, for example, why a deployment gets no pods. */
 function tellWarnings(warnings) {
   const others = warnings.filter((each) => each.involvedObject.kind !== "Pod");
-  const isNew = (each) => warned && warned.get(each.metadata.uid) !== each.metadata.resourceVersion;
-  for (const { involvedObject, message } of others.filter(isNew)) {
-    const name = `${involvedObject.kind.toLowerCase()} ${involvedObject.name}`;
-    add({ name, mood: "failing", text: message });
+  // An event may arrive long after it happened, so its own time counts.
+  const isNew = (each) => timeOf(each) >= OPENED - 1000 && warned.get(each.metadata.uid) !== each.metadata.resourceVersion;
+  for (const event of others.filter(isNew)) {
+    const name = `${event.involvedObject.kind.toLowerCase()} ${event.involvedObject.name}`;
+    news = news.filter((each) => each.name !== name || each.reason !== event.reason); // a repetition replaces it
+    add({ name, mood: "failing", text: event.message, reason: event.reason, at: timeOf(event) });
   }
   warned = new Map(others.map((each) => [each.metadata.uid, each.metadata.resourceVersion]));
 }
@@ -46,7 +49,7 @@ function tellWarnings(warnings) {
 const tell = ({ pod, mood }, text) => add({ name: pod.metadata.name, link: linkTo(pod), mood, text });
 
 function add(entry) {
-  news = [{ ...entry, at: Date.now() }, ...news].slice(0, KEPT);
+  news = [{ at: Date.now(), ...entry }, ...news].sort((a, b) => b.at - a.at).slice(0, KEPT);
 }
 
 function show() {

@@ -1,31 +1,44 @@
 // The slider of time: the cluster as it was at any moment that the store still has.
 
 import { arrange, byId, el, say } from "./dom.js";
+import { exactly } from "./live.js";
 import { duration } from "./quantities.js";
-import { read } from "./session.js";
+import { Refused, read } from "./session.js";
 
 const LISTS = ["nodes", "pods", "services", "slices", "ingresses"];
 const SETTLE_MS = 150;
 const REFRESH_MS = 20_000;
 
-/** What sentences count from: the moment that is shown. */
 let shown = null;
-export const now = () => shown ?? Date.now();
+/** The moment that is shown: {at, version}; null for now. */
+export const moment = () => shown;
+/** What sentences count from. */
+export const now = () => shown?.at ?? Date.now();
 
 export class Past {
   /** The lists of the moment that is shown, by their names; null for now. */
   objects = null;
   #timer = 0;
   #asked = 0;
+  #commands = []; // {at, text}, the newest first
+  #oldest = Date.now();
+  #end = Date.now(); // the time at the slider's right end, which stands still while the slider is in the past
+  #isAway = false;
 
   /** `pathOf(name)` is the path of a list, and `changed` is called when there is something to draw. */
   constructor(pathOf, changed) {
     Object.assign(this, { pathOf, changed, root: byId("time"), slider: byId("moment"), back: byId("back") });
-    this.slider.addEventListener("input", () => this.#move());
-    this.back.addEventListener("click", () => {
-      this.slider.value = this.slider.max;
+    this.slider.addEventListener("input", () => {
+      this.#scale();
       this.#move();
     });
+    for (const name of ["pointerenter", "focusin"]) this.root.addEventListener(name, () => this.#refresh());
+    this.back.addEventListener("click", () => {
+      this.slider.focus();
+      this.#go(null);
+    });
+    byId("earlier").addEventListener("click", () => this.#step(-1));
+    byId("later").addEventListener("click", () => this.#step(1));
     this.#refresh();
     setInterval(() => document.hidden || this.objects || this.#refresh(), REFRESH_MS);
   }
@@ -35,61 +48,103 @@ export class Past {
     try {
       const { oldestTime } = await read("/knarr/v1/moment");
       const { versions } = await read("/knarr/v1/changes?limit=200");
-      const past = Math.floor((Date.now() - Date.parse(oldestTime)) / 1000);
-      this.root.hidden = !(past > 10);
-      this.slider.min = -past;
-      if (!this.objects) this.slider.value = 0;
-      this.#mark(versions, past);
+      this.#oldest = Date.parse(oldestTime);
+      this.root.hidden = !(Date.now() - this.#oldest > 10_000);
+      this.#commands = commandsOf(versions);
+      this.#scale();
       this.#name();
-    } catch {
-      this.root.hidden = true; // this cluster keeps no history, or the user may not read it
+    } catch (err) {
+      if (err instanceof Refused) this.root.hidden = true; // this cluster keeps no history, or the user may not read it
     }
   }
 
-  /** A mark for each command of a user. */
-  #mark(versions, past) {
-    const marks = versions.map(({ time, user, verb, object }) => {
-      const ago = (Date.now() - Date.parse(time)) / 1000;
-      const mark = el("i", { title: `${duration(ago * 1000)} ago, ${user}: ${verb} ${object.kind.toLowerCase()} ${object.name}` });
-      mark.style.left = `${100 - (100 * ago) / past}%`;
+  /** Let the slider end now, with a mark above it for each command. Pointing at one tells it, and a click goes there. */
+  #scale() {
+    if (this.#isAway) return;
+    this.#end = Date.now();
+    const past = Math.floor((this.#end - this.#oldest) / 1000);
+    this.slider.min = -past;
+    const marks = this.#commands.map((command) => {
+      const mark = el("i", { onclick: () => this.#go(command), onpointerenter: () => this.#tell(command), onpointerleave: () => this.#name() });
+      mark.style.left = `${100 - (100 * (this.#end - command.at)) / 1000 / past}%`;
       return mark;
     });
     arrange(byId("marks"), marks);
   }
 
+  /** The slider's first position after a command. */
+  #place({ at }) {
+    return Math.min(-1, Math.ceil((at - this.#end) / 1000));
+  }
+
+  #step(direction) {
+    this.#scale();
+    const beyond = this.#commands.filter((each) => Math.sign(this.#place(each) - this.slider.value) === direction);
+    if (beyond.length || direction > 0) this.#go(direction < 0 ? beyond[0] : beyond.at(-1));
+  }
+
+  #go(command) {
+    this.#scale();
+    this.slider.value = command ? this.#place(command) : 0;
+    this.#move();
+  }
+
+  /** The time at the slider's position; null for now. */
+  get #at() {
+    return Number(this.slider.value) ? this.#end + this.slider.value * 1000 : null;
+  }
+
   #move() {
+    this.#isAway = Boolean(this.#at);
     this.#name();
     clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => this.#show(-this.slider.value), SETTLE_MS);
+    this.#timer = setTimeout(() => this.#show(this.#at), SETTLE_MS);
   }
 
   #name() {
-    const ago = -this.slider.value;
-    const text = ago ? `${duration(ago * 1000)} ago` : "now";
+    const at = this.#at;
+    const text = at ? `${new Date(at).toLocaleTimeString("en-GB")}, ${duration(Date.now() - at)} ago` : "now";
     say(byId("when"), text);
     this.slider.setAttribute("aria-valuetext", text);
-    this.back.hidden = !ago;
-    document.body.classList.toggle("past", ago > 0);
+    this.back.hidden = !at;
+    document.body.classList.toggle("past", Boolean(at));
+    this.#tell(at && this.#commands.find((each) => this.#place(each) <= this.slider.value), "The last command: ");
   }
 
-  async #show(ago) {
+  #tell(command, lead = "") {
+    say(byId("last-command"), command ? `${lead}${new Date(command.at).toLocaleTimeString("en-GB")}, ${command.text}` : "");
+  }
+
+  async #show(at) {
     const asked = (this.#asked += 1);
     try {
-      const objects = ago ? await this.#lists(ago) : null;
+      const version = at && (await read(`/knarr/v1/moment?secondsAgo=${(Date.now() - at) / 1000}`)).resourceVersion;
+      const objects = at && (await this.#lists(version));
       if (asked !== this.#asked) return; // the slider has moved on
       this.objects = objects;
-      shown = ago ? Date.now() - ago * 1000 : null;
+      shown = at && { at, version };
       this.changed();
     } catch (err) {
       if (asked === this.#asked) say(byId("when"), err.message);
     }
   }
 
-  async #lists(ago) {
-    const { resourceVersion } = await read(`/knarr/v1/moment?secondsAgo=${ago}`);
-    const query = `?resourceVersion=${resourceVersion}&resourceVersionMatch=Exact`;
-    const answers = await Promise.allSettled(LISTS.map((name) => read(this.pathOf(name) + query)));
+  async #lists(version) {
+    const answers = await Promise.allSettled(LISTS.map((name) => read(`${this.pathOf(name)}?${exactly(version)}`)));
     if (answers[1].status === "rejected") throw answers[1].reason;
     return Object.fromEntries(LISTS.map((name, place) => [name, answers[place].value?.items ?? []]));
   }
+}
+
+/** The commands of users, from their writes. All writes of a command have the same trace id. */
+function commandsOf(versions) {
+  const writes = new Map();
+  for (const each of versions) {
+    const key = each.traceId || each.resourceVersion;
+    writes.set(key, [...(writes.get(key) ?? []), each]);
+  }
+  return [...writes.values()].map(([{ time, user, verb, object }, ...more]) => {
+    const what = `${verb === "update deletion" ? "delete" : verb} ${object.kind.toLowerCase()} ${object.name}`;
+    return { at: Date.parse(time), text: `${user}: ${what}${more.length ? `, and ${more.length} more` : ""}` };
+  });
 }

@@ -1,17 +1,16 @@
-// Draws the machines and their pods, and the pods that have none. Elements stay as long as their object, so that the
-// browser animates what changes, and a thousand pods cost little.
+// Draws the machines and their pods. Elements stay as long as their object, so that the browser
+// animates what changes, and a thousand pods cost little.
 
-import { arrange, byId, el, renew, say, set } from "./dom.js";
+import { arrange, byId, el, say, set } from "./dom.js";
 import { processors, size } from "./quantities.js";
-import { MOODS, compare, machineState, wants } from "./words.js";
+import { MOODS, machineState } from "./words.js";
 
 const ROOMY = 150;
 const DENSE = 500;
-const COMPARED = 6;
 
 const crates = new Map(); // by the pod's uid
 const ships = new Map(); // by the machine's name
-const rows = new Map(); // pods that wait, by uid
+let [pointed, filtered] = [null, null]; // the uids of the pods that a service, and the filter, light
 
 /** Draw a model of model.js. `usage` has what machines use now, if the cluster measures it. */
 export function draw(model, usage) {
@@ -21,7 +20,6 @@ export function draw(model, usage) {
   forget(crates, (uid) => !alive.has(uid));
   const names = new Set(model.machines.map((each) => each.name));
   forget(ships, (name) => !names.has(name));
-  drawWaiting(model);
   const fleet = byId("fleet");
   fleet.hidden = !model.machines.length;
   arrange(fleet.querySelector(".ships"), model.machines.map((machine) => ship(machine, usage)));
@@ -80,7 +78,7 @@ function drawCargo(parts, pods) {
   if (buttons.length && !parts.cargo.querySelector('a[tabindex="0"]')) buttons[0].tabIndex = 0;
 }
 
-const appKey = (entry) => `${entry.pod.metadata.namespace}/${entry.app}`;
+export const appKey = (entry) => `${entry.pod.metadata.namespace}/${entry.app}`;
 
 function grouped(entries) {
   const groups = new Map();
@@ -138,34 +136,6 @@ function gauge(name) {
   };
 }
 
-function drawWaiting({ waiting, machines }) {
-  const section = byId("waiting");
-  section.hidden = !waiting.length;
-  const alike = new Map(); // a hundred copies that wait for the same reason are one row
-  for (const entry of waiting) {
-    const key = `${appKey(entry)} ${entry.state.sentence}`;
-    alike.set(key, [...(alike.get(key) ?? []), entry]);
-  }
-  forget(rows, (key) => !alike.has(key));
-  arrange(section.querySelector("ul"), [...alike].map(([key, entries]) => row(key, entries, machines)));
-}
-
-function row(key, entries, machines) {
-  const [{ pod, state, app }] = entries;
-  let parts = rows.get(key);
-  if (!parts) {
-    parts = { link: el("a", { href: linkTo(pod) }), why: el("p"), table: el("ul", { class: "compared" }) };
-    parts.root = el("li", {}, el("span", { class: "crate", "data-mood": "waiting", "aria-hidden": "true" }), el("div", {}, parts.link, parts.why, parts.table));
-    rows.set(key, parts);
-  }
-  say(parts.link, entries.length === 1 ? pod.metadata.name : `${app}, ${entries.length} pods`);
-  const asks = wants(pod);
-  say(parts.why, `${state.sentence}${asks ? ` It asks for ${asks}.` : ""}`);
-  const groups = compare(pod, machines.filter((each) => each.node)).slice(0, COMPARED);
-  renew(parts.table, groups.map((each) => el("li", {}, el("b", {}, each.machines), ` ${each.lacks}`)));
-  return parts.root;
-}
-
 function drawLegend(list, { moods }) {
   const used = moods.filter(([mood, entries]) => entries.length && mood !== "waiting").reverse();
   const key = used.map(([mood]) => mood).join();
@@ -177,8 +147,16 @@ function drawLegend(list, { moods }) {
   arrange(list, items);
 }
 
-/** Mark the pods with these uids, and dim the others. Without uids, show all alike. */
+/** Mark the pods with these uids, and dim the others. Without uids, mark those of the filter, if there is one. */
 export function highlight(uids) {
-  byId("fleet").classList.toggle("choosing", Boolean(uids));
-  for (const [uid, item] of crates) item.classList.toggle("chosen", Boolean(uids?.has(uid)));
+  pointed = uids;
+  const marked = pointed ?? filtered;
+  byId("fleet").classList.toggle("choosing", Boolean(marked));
+  for (const [uid, item] of crates) item.classList.toggle("chosen", Boolean(marked?.has(uid)));
+}
+
+/** Set the pods that pass the filter; null without a filter. */
+export function light(uids) {
+  filtered = uids;
+  highlight(pointed);
 }

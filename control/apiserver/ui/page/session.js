@@ -1,7 +1,8 @@
 // Who is signed in, and all requests to the cluster.
 //
-// The address that `ctl ui` opens ends in "#SECRET". The secret becomes a token here, once. The token stays in this tab:
-// it is in no cookie, so no other page can make this browser use it.
+// The address that `ctl ui` opens ends in "#SECRET". The secret becomes a ticket and a token here, once. Both stay in the
+// tabs of this page: they are in no cookie, so no other page can make this browser use them. The token ends when the API
+// server restarts, and the ticket then gets a new one.
 
 const KEY = "knarr-session";
 const BEARER = "base64url.bearer.authorization.k8s.io.";
@@ -9,7 +10,11 @@ const BEARER = "base64url.bearer.authorization.k8s.io.";
 /** Told when the session has ended: `addEventListener("ended", ...)`. */
 export const session = new EventTarget();
 
-let signedIn = null; // {token, user, namespace}
+const TABS_MS = 3000;
+
+let signedIn = null; // {token, ticket, user, namespace}
+let renewal = null;
+
 
 /** The server refused a request. */
 export class Refused extends Error {
@@ -22,8 +27,10 @@ export class Refused extends Error {
 /** No answer came. */
 export class Lost extends Error {}
 
-/** Use the secret in the address, or the session that this tab has. Returns {user, namespace}; throws Refused, Lost. */
+/** Use the secret in the address, or the session of this or another tab. Returns {user, namespace}; throws Refused, Lost. */
 export async function signIn() {
+  const tabs = new BroadcastChannel(KEY); // a new tab asks the others for the session; only this origin hears it
+  tabs.addEventListener("message", ({ data }) => !data && signedIn && tabs.postMessage(signedIn));
   const [secret, ...rest] = location.hash.slice(1).split("&");
   if (secret && !secret.startsWith("/") && secret !== "picture") {
     history.replaceState(null, "", location.pathname); // out of the address bar and the history
@@ -31,7 +38,7 @@ export async function signIn() {
     const namespace = new URLSearchParams(rest.join("&")).get("namespace") ?? "";
     remember({ ...(await answer.json()), namespace });
   } else {
-    remember(recall());
+    remember(recall() ?? (await fromOtherTabs(tabs)));
   }
   if (!signedIn) throw new Refused(401, "You are not signed in.");
   return signedIn;
@@ -41,6 +48,23 @@ export async function signIn() {
 export async function signOut() {
   await ask("/ui/session", { method: "DELETE" }).catch(() => {});
   end("You have signed out.");
+}
+
+function fromOtherTabs(tabs) {
+  return new Promise((resolve) => {
+    tabs.addEventListener("message", ({ data }) => data && resolve(data));
+    tabs.postMessage(null);
+    setTimeout(resolve, TABS_MS, null);
+  });
+}
+
+/** Get a new token for the ticket, once for all requests that wait for it. Throws Refused, Lost. */
+function renew() {
+  renewal ??= reach("/ui/session", { method: "POST", body: signedIn.ticket })
+    .then((answer) => answer.json())
+    .then(({ token }) => signedIn && remember({ ...signedIn, token }))
+    .finally(() => (renewal = null));
+  return renewal;
 }
 
 function remember(value) {
@@ -83,8 +107,9 @@ async function reach(path, options) {
 
 /** A request to the cluster. Throws Refused, Lost. */
 export async function ask(path, { headers = {}, ...options } = {}) {
+  const send = () => reach(path, { ...options, headers: { ...headers, Authorization: `Bearer ${signedIn?.token}` } });
   try {
-    return await reach(path, { ...options, headers: { ...headers, Authorization: `Bearer ${signedIn?.token}` } });
+    return await send().catch((err) => (err.code === 401 && signedIn ? renew().then(send) : Promise.reject(err)));
   } catch (err) {
     if (err.code === 401) end("Your session has ended.");
     throw err;

@@ -6,8 +6,8 @@ import { highlight, linkTo } from "./picture.js";
 
 const items = new Map();
 
-/** Draw the services of a model. */
-export function drawWays({ services }) {
+/** Draw services of a model. */
+export function drawWays(services) {
   const section = byId("ways");
   section.hidden = !services.length;
   const alive = new Set(services.map((each) => each.service.metadata.uid));

@@ -1,23 +1,28 @@
 // The reasons that the cluster itself gives for an object's state, what to try next, and who changed it.
 
+import { command } from "./actions.js";
 import { el } from "./dom.js";
 import { VERSIONS, pluralOf } from "./kinds.js";
-import { now } from "./past.js";
+import { moment, now } from "./past.js";
 import { linkTo } from "./picture.js";
 import { duration } from "./quantities.js";
 import { read } from "./session.js";
 
 const PAUSE_MS = 2000;
+const STALE_MS = 10_000; // the reasons also depend on other objects, on logs and on traffic
 
-/** Asks again when the object has changed. `answer` has {why, history, trace, tree}, or what there is of them. */
+/** Asks again when the object has changed. `answer` has {why, history, trace, tree}, or what there is of them.
+ * The cluster explains only the present, so a moment of the past has just the history up to it. */
 export class Reasons {
   answer = {};
   #version = "";
   #timer = 0;
+  #askedAt = 0;
 
   constructor({ plural, namespace, name }, changed) {
     this.query = new URLSearchParams({ kind: plural, ...(namespace && { namespace }), name });
-    this.names = ["why", "history", plural === "pods" ? "trace" : "tree"];
+    this.names = moment() ? ["history"] : ["why", "history", plural === "pods" ? "trace" : "tree"];
+    this.until = Number(moment()?.version ?? Infinity);
     this.changed = changed;
   }
 
@@ -27,16 +32,19 @@ export class Reasons {
 
   /** The object is now at this version. */
   follow(version) {
-    if (version === this.#version) return;
+    const isNew = version !== this.#version;
+    const isStale = !moment() && !document.hidden && Date.now() - this.#askedAt > STALE_MS;
+    if (!isNew && !isStale) return;
     const pause = this.#version ? PAUSE_MS : 0; // an object that starts changes several times a second
-    this.#version = version;
+    [this.#version, this.#askedAt] = [version, Date.now()];
     clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => this.#ask(), pause);
+    this.#timer = setTimeout(() => this.#ask(isNew ? this.names : ["why"]), pause);
   }
 
-  async #ask() {
-    const work = this.names.map(async (name) => {
-      const found = await read(`/knarr/v1/${name}?${this.query}`);
+  async #ask(names) {
+    const work = names.map(async (name) => {
+      const found = await read(`/knarr/v1/${name}?${this.query}${moment() ? "&limit=1000" : ""}`);
+      if (found.versions) found.versions = found.versions.filter((each) => Number(each.resourceVersion) <= this.until).slice(0, 50);
       this.answer = { ...this.answer, [name]: found };
       this.changed();
     });
@@ -44,21 +52,42 @@ export class Reasons {
   }
 }
 
-/** The reasons as a list. Reasons of reasons are folded away. */
+/** The reasons as a list. Reasons of reasons are folded away, but for the clients of a service. */
 export function reasons({ why }) {
   if (!why?.reasons.length) return null;
-  const item = ({ text, because }) => {
-    if (!because.length) return el("li", {}, text);
-    return el("li", {}, el("details", {}, el("summary", {}, text), el("ul", {}, because.map(item))));
+  const item = ({ text, because, object }) => {
+    const plural = object && pluralOf(object.kind);
+    const words = plural in VERSIONS ? el("a", { href: linkTo({ metadata: object }, plural) }, text) : text;
+    if (!because.length) return el("li", {}, words);
+    const below = el("ul", {}, because.map(item));
+    return why.object.kind === "Service" ? el("li", {}, words, below) : el("li", {}, el("details", {}, el("summary", {}, text), below));
   };
   return el("ul", { class: "reasons" }, why.reasons.map(item));
 }
 
-/** Commands to try next. */
+/** What to try next: buttons for what this page can show, and commands for all else. */
 export function steps({ why }) {
   if (!why?.next.length) return null;
-  const step = ({ command, purpose }) => el("li", {}, el("code", {}, command), ` ${purpose}`);
-  return el("div", { class: "next" }, el("b", {}, "Next"), el("ul", {}, why.next.map(step)));
+  const step = ({ command: text, purpose }) => {
+    const [label, href] = shownHere(text) ?? [];
+    if (href) return el("li", {}, el("a", { class: "button", href, title: text }, label), ` ${purpose}`);
+    return el("li", {}, ...command(text), el("br"), purpose);
+  };
+  const pod = [why.cause, why.object].find((each) => each?.kind === "Pod");
+  const runs = pod && why.summary.includes(`Pod ${pod.name} runs`);
+  const terminal = runs && el("li", {}, el("a", { class: "button", href: linkTo({ metadata: pod }, "pods", "terminal") }, "Terminal"), " look inside");
+  return el("div", { class: "next" }, el("b", {}, "Next"), el("ul", {}, why.next.map(step), terminal));
+}
+
+/** [label, address] of the part of this page that shows what a command would print. */
+function shownHere(text) {
+  const [, verb, kind = "pod", name, flags] = /^ctl (logs|get|why|describe) (?:(\w+)\/)?([-\w.]+)((?: [-\w.]+)*)$/.exec(text) ?? [];
+  if (!verb || !(pluralOf(kind) in VERSIONS) || (verb === "get" && !(text.includes("/") && flags.endsWith("-o yaml")))) return null;
+  const flag = (letter) => new RegExp(` -${letter} (\\S+)`).exec(flags)?.[1];
+  const object = { metadata: { name, namespace: kind === "node" ? "" : (flag("n") ?? "default") } };
+  const link = (part) => linkTo(object, pluralOf(kind), part);
+  if (verb === "logs") return ["Log", `${link("log")}/${flag("c") ?? ""}${flags.includes("--previous") ? "/previous" : ""}`];
+  return verb === "get" ? ["YAML", link("yaml")] : verb === "describe" && kind === "pod" ? ["YAML", link("yaml")] : [`Open ${kind}`, link("")];
 }
 
 /** What each service did for the object, and how long it took: a bar for each, on one line of time. */

@@ -14,6 +14,9 @@ export const MOODS = {
   done: { name: "Finished", many: "have finished", one: "has finished" },
 };
 
+const PATIENCE_S = 60; // for a running container to become ready
+const SETTLED_S = 10;
+
 const IMAGE = "Check the name and tag of the image. “ctl image ls” lists the images that this cluster has.";
 
 /** Why a container does not run, by the reason that Kubernetes gives: [sentence, next step]. */
@@ -30,7 +33,8 @@ const HELD = {
   RunContainerError: ["Its program cannot be started.", "Check the command in the pod's description."],
 };
 
-/** The state of a pod: {mood, sentence, detail, next}. `machine` is where it runs, if that is known. */
+/** The state of a pod: {mood, sentence, detail, next}. `machine` is where it runs, if that is known.
+ * A failing one may have `container`, the status of the one whose log says why, and `cause`, the same for like pods. */
 export function stateOf(pod, machine) {
   const { status = {}, metadata, spec } = pod;
   const containers = [...(status.initContainerStatuses ?? []), ...(status.containerStatuses ?? [])];
@@ -46,17 +50,29 @@ export function stateOf(pod, machine) {
   if (held) {
     const { reason, message } = held.state.waiting;
     const [sentence, next] = HELD[reason];
-    return { mood: "failing", sentence, detail: message, next };
+    return { mood: "failing", sentence, detail: message, next, cause: next };
   }
-  const crashing = containers.find((each) => each.state?.waiting?.reason === "CrashLoopBackOff");
+  const crashing = containers.find((each) => isCrashing(each, pod));
   if (crashing) return crashed(crashing);
   if (is(pod, "Ready")) return { mood: "ready", sentence: running(status), detail: restarts(containers) };
   const late = containers.find((each) => each.state?.running && !each.ready && each.started !== false);
   if (late && !spec.initContainers?.some((each) => each.name === late.name)) {
     const sentence = "It runs, but has not said that it is ready, so it gets no traffic.";
-    return { mood: "starting", sentence, next: "Its readiness probe decides. The events below say why it fails." };
+    const { initialDelaySeconds = 0 } = spec.containers.find((each) => each.name === late.name)?.readinessProbe ?? {};
+    const mood = age(late.state.running.startedAt) > PATIENCE_S + initialDelaySeconds ? "failing" : "starting";
+    return { mood, sentence, container: late, next: "Its readiness probe decides. The events below say why it fails." };
   }
   return { mood: "starting", sentence: `It is being started on ${spec.nodeName}.`, detail: condition(pod, "Ready")?.message };
+}
+
+const age = (time) => (now() - Date.parse(time)) / 1000;
+
+/** Whether a container waits for its restart, or is in the first seconds after several short runs. */
+function isCrashing({ name, state = {}, lastState, restartCount }, { spec }) {
+  if (state.terminated) return state.terminated.exitCode !== 0 || (spec.restartPolicy === "Always" && spec.containers.some((each) => each.name === name));
+  const last = lastState?.terminated;
+  const wasShort = last && age(last.startedAt ?? last.finishedAt) - age(last.finishedAt) < SETTLED_S;
+  return state.waiting?.reason === "CrashLoopBackOff" || (restartCount > 1 && wasShort && age(state.running?.startedAt) < SETTLED_S);
 }
 
 function running(status) {
@@ -71,15 +87,18 @@ function restarts(containers) {
 
 function crashed(container) {
   const times = count(container.restartCount, "restart");
-  const sentence = `Its program ${ended(container.lastState?.terminated)}, again and again: ${times} so far.`;
-  return { mood: "failing", sentence, next: "Read its log: the last lines before the end usually say why." };
+  const last = container.state.terminated ?? container.lastState?.terminated;
+  const sentence = `Its program ${ended(last)}${container.restartCount ? `, again and again: ${times} so far` : ""}.`;
+  return { mood: "failing", sentence, container, cause: ended(last), detail: last?.reason === "StartError" ? last.message : "", next: "Read its log: the last lines before the end usually say why." };
 }
 
 function failed(pod, containers) {
-  const why = pod.status.reason === "Evicted" ? "Its machine ran out of something and removed it." : "";
-  const last = containers.map((each) => each.state?.terminated).find((each) => each && each.exitCode !== 0);
-  const sentence = why || (last ? `Its program ${ended(last)}.` : "It has failed.");
-  return { mood: "failing", sentence, detail: pod.status.message, next: why ? "" : "Read its log to see why." };
+  const isOwnLimit = /exceeds the (total )?limit|exceeded its local/.test(pod.status.message);
+  const evicted = isOwnLimit ? "It wrote more than its own limit allows, and was removed." : "Its machine ran out of something and removed it.";
+  const why = pod.status.reason === "Evicted" ? evicted : "";
+  const container = containers.find((each) => each.state?.terminated?.exitCode);
+  const sentence = why || (container ? `Its program ${ended(container.state.terminated)}.` : "It has failed.");
+  return { mood: "failing", sentence, container, detail: pod.status.message, next: why ? "" : "Read its log to see why." };
 }
 
 function ended(state) {
@@ -157,6 +176,9 @@ export function wants(pod) {
   const parts = [cpu && (cpu === 1 ? "one processor" : `${processors(cpu)} processors`), memory && `${size(memory)} of memory`].filter(Boolean);
   return listed(parts);
 }
+
+/** When an event happened the last time, in milliseconds since 1970. */
+export const timeOf = (event) => Date.parse(event.series?.lastObservedTime ?? event.lastTimestamp ?? event.eventTime ?? event.metadata.creationTimestamp);
 
 export const condition = (object, type) => object?.status?.conditions?.find((each) => each.type === type);
 export const is = (object, type) => condition(object, type)?.status === "True";
