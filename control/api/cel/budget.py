@@ -3,6 +3,8 @@
 import time
 from collections.abc import Callable
 from contextvars import ContextVar
+from functools import cache
+from timeit import repeat
 from typing import TypeVar
 
 T = TypeVar("T")
@@ -44,13 +46,13 @@ class Budget:
 
     def _tick(self) -> None:
         before, self._clock = self._clock, time.thread_time()
-        self.seconds += min(self._clock - before, TICK_S_MAX)
+        self.seconds += min((self._clock - before) / _slowness(), TICK_S_MAX)
         if self.cost > REQUEST_COST_MAX or self.seconds > REQUEST_S_MAX:
             raise TooCostly("validation failed due to running out of cost budget")
         if self.cost > self._cost_max:
             raise TooCostly("operation cancelled: actual cost limit exceeded")
         if self.seconds > self._seconds_max:
-            raise TooCostly(f"operation cancelled: actual cost limit exceeded ({EXPRESSION_S_MAX} s of processor time)")
+            raise TooCostly("operation cancelled: actual cost limit exceeded (processor time)")
         self._next_tick = self.cost + TICK_COST
 
     def run(self, expression: Callable[..., T], *args: object) -> T:
@@ -65,6 +67,12 @@ class Budget:
         finally:
             _budget.reset(token)
             self._cost_max, self._seconds_max = self.cost + cost_left, self.seconds + seconds_left
+
+
+@cache
+def _slowness() -> float:
+    """By how much this machine's limits of time are longer. A slow machine must accept the same objects."""
+    return max(1.0, min(repeat("sum(n for n in range(10_000))", number=1, timer=time.thread_time)) / 0.0004)
 
 
 _budget: ContextVar[Budget] = ContextVar("budget")

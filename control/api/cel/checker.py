@@ -68,7 +68,7 @@ class _Checker:
     def check(self, node: Node, scope: Scope) -> Checked:
         spend(1)
         if (name := dotted(node)) in scope or name in TYPE_VALUES:
-            return Checked(scope.get(name, Type("type")), 1)
+            return Checked(scope.get(name, Type("type")), int(name in scope))
         match node.kind:
             case "literal":
                 size = len(node.value) if isinstance(node.value, str | bytes) else 1
@@ -124,7 +124,7 @@ class _Checker:
             field = self._error(node, f"type '{operand}' does not support field selection")
         if node.kind == "has":
             return Checked(BOOL, cost)
-        return Checked(optional_of(field) if is_optional or node.kind == "maybe" else field, cost + 1)
+        return Checked(optional_of(field) if is_optional or node.kind == "maybe" else field, cost + (not is_optional))
 
     def _call(self, node: Node, scope: Scope) -> Checked:
         errors = len(self.errors)

@@ -37,6 +37,7 @@ class Url:
 @defines("url(string) kubernetes.URL", cost=scan)
 def url(text: str) -> Url:
     """Read an absolute URL, or an absolute path."""
+    spend(len(text) // 10)
     parts = None if NO_URL.search(text) else URL.fullmatch(text)
     if parts is None:
         raise ValueError(f'URL parse error during conversion from string: parse "{text}": invalid URI for request')
@@ -57,7 +58,7 @@ def _query(address: Url) -> dict[str, list[str]]:
     return parse_qs(address.query, keep_blank_values=True)
 
 
-define("isURL(string) bool", succeeds(url), scan)
+define("isURL(string) bool", succeeds(url))
 for part in ("Scheme", "Host", "Hostname", "Port"):
     define(f"kubernetes.URL:get{part}() string", lambda address, part=part: getattr(address, part.lower()))
 

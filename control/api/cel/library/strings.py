@@ -101,7 +101,7 @@ def _find_all(text: str, pattern: str, count: int = -1) -> list[str]:
     parts: list[str] = []
     end = -1
     for match in patterns.regex(pattern).finditer(text) if _matches(text, pattern) else ():
-        spend(1)
+        spend(1 + len(text) // 5000)  # a search for the next match may read all the rest
         if len(parts) == count:
             break
         if match.end() != end:  # Go skips an empty match directly after another match

@@ -166,6 +166,7 @@ def doubled(start: str, step: str, times: int) -> str:
         "text.replace('', text)",
         "numbers.map(n, text).join(text)",
         "text.matches('(.*a){1000}b')",
+        "text.findAll('.*b|a')",
         "numbers.map(n, text).sort()",
         doubled("text", "x + x", 40),
         doubled("numbers", "x + x", 40),
