@@ -27,7 +27,7 @@ INVISIBLE = {
     "\ufeff": "a byte order mark (U+FEFF)",
 }
 """Characters that look like a space when copied from a web page, but are letters to YAML."""
-_AFTER_COLON = rf"[\s-]*[\w./-]+:[{''.join(INVISIBLE)}]"
+_AFTER_COLON = rf"[\s-]*+[\w./-]+:[{''.join(INVISIBLE)}]"
 MISTAKES = {
     r"\s*\t": "is indented with a tab: YAML takes blanks",
     _AFTER_COLON: "has a no-break space after the colon: YAML takes a blank",
@@ -100,6 +100,10 @@ def load(text: str, loader: type[Any] = Loader, duplicates: list[str] | None = N
         return [data for data in yaml.load_all(text, Loader=loader) if data is not None]
     except yaml.YAMLError as err:
         raise DecodeError([("", f"not YAML: {_cause(err, text)}")]) from err
+    except DecodeError:
+        raise
+    except (ValueError, KeyError, AttributeError) as err:  # the library's constructors, as for "!!int x"
+        raise DecodeError([("", f"not YAML: a value does not fit its type: {str(err)[:100]}")]) from err
 
 
 def _check_extent(text: str) -> None:

@@ -9,6 +9,8 @@ from typing import Any, NamedTuple
 
 from google.protobuf.descriptor import Descriptor
 
+from control.api.encode import encode
+from control.api.errors import BadRequest
 from control.api.fields import Field, fields_of
 from control.api.scalars import JSON
 
@@ -47,7 +49,25 @@ def syntax(data: bytes) -> str:
         return f"invalid character '{char}' {SYNTAX[err.msg]}" if char and err.msg in SYNTAX else UNFINISHED
     except RecursionError:
         return "exceeded max depth"
+    except ValueError:
+        return "a number has too many digits"
     return "invalid value"
+
+
+def check_json(data: JSON) -> None:
+    """Raise BadRequest for data that JSON cannot express. One such object would spoil every list of its kind."""
+    try:
+        json.dumps(data, allow_nan=False, ensure_ascii=False).encode()
+    except (ValueError, TypeError) as err:
+        raise BadRequest(f"the object has a value that JSON cannot express: {err}") from err
+
+
+def check_message(message: Any) -> None:
+    """The same for a protobuf message, which takes any bytes for a quantity, a time or embedded JSON."""
+    try:
+        check_json(encode(message))
+    except (ValueError, TypeError, OverflowError) as err:
+        raise BadRequest(f"the object has a value that JSON cannot express: {err}") from err
 
 
 def misfit(data: JSON, message: type[Any], path: str) -> str:

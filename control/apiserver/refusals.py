@@ -51,7 +51,7 @@ def _limits() -> Iterator[None]:
         yield
     except RecursionError as err:
         raise errors.BadRequest(TOO_DEEP) from err
-    except (DecodeError, ProtobufError) as err:
+    except (DecodeError, ProtobufError, OverflowError) as err:
         raise errors.BadRequest(f"the object cannot be read: {err}") from err
     except (TooLong, HeldLoop) as err:
         raise errors.Timeout(f"the request is too costly: {err}; send or ask for less at once") from err

@@ -24,6 +24,7 @@ from control.apiserver.feed import Feed
 from control.apiserver.identity import LOCAL, User
 from control.apiserver.issuer import Issuer
 from control.apiserver.journal import signed
+from control.apiserver.misfits import check_message
 from control.apiserver.podranges import NODES, PodRanges
 from control.apiserver.podsecurity import check_security
 from control.apiserver.reading import FRESH_S, Reader, check_stored, check_subresource
@@ -171,7 +172,9 @@ class Writer(Reader):
         return basis
 
     def _check(self, request: admission.Request) -> None:
-        """Collect the warnings about a valid object, and check it against the rules of its namespace."""
+        """Collect the warnings about a valid object, and check its JSON form and the rules of its namespace."""
+        if request.subresource != "binding":
+            check_message(request.obj)
         if not request.subresource:
             remark(request.kind, request.obj, request.old)
         if request.verb == "create" or request.subresource == "resize":

@@ -11,7 +11,7 @@ from control.api.decode import TYPE
 from control.api.kind import Kind
 from control.api.kinds import UnknownKind, by_kind
 from control.api.scalars import JSON
-from control.apiserver.misfits import misfit, syntax
+from control.apiserver.misfits import check_json, check_message, misfit, syntax
 from control.apiserver.patching import strict_error
 from control.apiserver.rest.negotiation import PROTOBUF
 
@@ -55,7 +55,9 @@ def decode_object(kind: Kind, message: type[Any], data: bytes, content_type: str
             raise errors.unknown_format((JSON_TYPES[0], YAML_TYPES[0]))
         if type_ == PROTOBUF:
             # Go's clients send zero values explicitly. As JSON the object has none, and equals what other clients send.
-            return Body(from_json(to_json(expect(message, from_envelope(data, message))), message))
+            sent = expect(message, from_envelope(data, message))
+            check_message(sent)
+            return Body(from_json(to_json(sent), message))
         unknown: list[tuple[str, str]] = []
         duplicates: list[str] = []
         content = plain(data, type_, duplicates)
@@ -84,11 +86,13 @@ def plain(data: bytes, type_: str, duplicates: list[str] | None = None) -> JSON:
     if (type_ in JSON_TYPES or data.lstrip().startswith(b"{")) and _has_too_many_values(data):
         raise errors.TooLarge(f"Request entity too large: the body has more than {VALUES_MAX} values")
     if type_ in JSON_TYPES:
-        return parse_json(data, duplicates)
-    if type_ in YAML_TYPES or type_ == "application/apply-patch+yaml":
-        documents = yaml_documents(data.decode("utf-8", "replace"), duplicates)
-        return documents[0] if documents else None
-    raise errors.unknown_format((JSON_TYPES[0], YAML_TYPES[0], PROTOBUF))
+        content = parse_json(data, duplicates)
+    elif type_ in YAML_TYPES or type_ == "application/apply-patch+yaml":
+        content = next(iter(yaml_documents(data.decode("utf-8", "replace"), duplicates)), None)
+    else:
+        raise errors.unknown_format((JSON_TYPES[0], YAML_TYPES[0], PROTOBUF))
+    check_json(content)
+    return content
 
 
 def _has_too_many_values(text: bytes) -> bool:

@@ -15,7 +15,8 @@ from yarl import URL
 
 from control.api.codec import to_json
 from control.apiserver.rest import connections
-from control.client import Client
+from control.client import Client, errors
+from protos.k8s import core_v1_pb2 as core
 from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
 HELD_S_MAX = 0.05
@@ -218,3 +219,23 @@ async def test_a_head_that_never_ends_is_closed_and_an_idle_connection_is_not(
     idle[1].write(b"GET /livez HTTP/1.1\r\nHost: a\r\nX-Long: " + b"a" * 900_000 + b"\r\n\r\n")
     assert await idle[0].readline() == b"HTTP/1.1 200 OK\r\n"
     idle[1].close()
+
+
+async def test_no_object_is_stored_that_would_spoil_the_lists_of_its_kind(
+    served: Any, http: aiohttp.ClientSession
+) -> None:
+    await ask(http, Case(201, "uid", "POST", DEFINITIONS, definition("thing", THING)), stores=True)
+    for value in (".nan", "!!binary aGk=", "!!set {a}", "!!bool x", "9" * 5000):
+        await ask(http, Case(400, "value", "POST", THINGS, f"spec:\n  free:\n    a: {value}", YAML))
+    for value in ("NaN", "1e999", "9" * 5000):
+        await ask(http, Case(400, "BadRequest", "POST", THINGS, f'{{"spec":{{"free":{{"a":{value}}}}}}}'))
+    metadata = {"name": "a", "namespace": "default"}
+    volume = {"name": "v", "volumeSource": {"emptyDir": {"sizeLimit": {"string": "much"}}}}
+    async with Client(served.address) as client:
+        for obj in (
+            core.ConfigMap(metadata={**metadata, "managedFields": [{"fieldsV1": {"Raw": b"{"}}]}),
+            core.Event(metadata=metadata, involvedObject={"namespace": "default"}, firstTimestamp={"seconds": 2**60}),
+            core.Pod(metadata=metadata, spec={"containers": [{"name": "c", "image": "i"}], "volumes": [volume]}),
+        ):
+            with pytest.raises(errors.BadRequest, match="a value that JSON cannot express"):
+                await client.create(obj)
