@@ -53,7 +53,7 @@ def _written(version: pb.Version) -> Iterator[pb.Span]:
     author = version.user.removeprefix("system:").partition(":")[0]
     by = COMPONENTS.get(author, author)
     what = version.changes[0] if version.verb.startswith("update") and version.changes else f"{version.verb} {named}"
-    more = f" (+{len(version.changes) - 1})" if what == version.changes[0] and len(version.changes) > 1 else ""
+    more = f" (+{len(version.changes) - 1})" if len(version.changes) > 1 and what == version.changes[0] else ""
     begin = text(end - version.request_seconds)
     yield pb.Span(
         service="apiserver", name=what + more, begin=begin, seconds=version.request_seconds, detail=f"by {by}"
