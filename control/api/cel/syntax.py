@@ -7,13 +7,11 @@ from typing import Any, NamedTuple, TypeVar
 
 from control.api.cel.budget import Failed
 from control.api.cel.library import OVERLOADS
-from control.api.cel.values import INT_MAX, INT_MIN, UINT_MAX, Uint
+from control.api.cel.values import INT_MAX, INT_MIN, RESERVED, UINT_MAX, Uint
 
 T = TypeVar("T")
 
 LENGTH_MAX, DEPTH_MAX = 100_000, 250
-_RESERVED = "as break const continue else for function if import let loop package namespace return var void while"
-RESERVED = frozenset(_RESERVED.split())
 WORDS = {"true": True, "false": False, "null": None}
 TOKEN = re.compile(
     r"""(?P<space>[ \t\r\n\f]+|//[^\n]*)

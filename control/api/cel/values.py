@@ -21,7 +21,8 @@ SIGNS = {"underscores": "__", "dot": ".", "dash": "-", "slash": "/"}
 _KEYWORDS = """
 true false null in as break const continue else for function if import let loop package namespace return var void while
 """
-ESCAPED = re.compile(rf"__(underscores|dot|dash|slash)__|^__({'|'.join(_KEYWORDS.split())})__$")
+RESERVED = frozenset(_KEYWORDS.split())
+ESCAPED = re.compile(rf"__(underscores|dot|dash|slash)__|^__({'|'.join(RESERVED)})__$")
 TYPE_NAMES: dict[type, str] = {type(None): "null", str: "string", float: "double", dict: "map"}
 TYPE_NAMES |= {each: each.__name__ for each in (bool, int, bytes, list)}
 """The name of the type for each class of values."""

@@ -4,7 +4,7 @@ from typing import Any
 
 from control.api.cel.checker import Scope
 from control.api.cel.declarations import MUTATION, policy_scope, validate_expression, with_variables
-from control.api.cel.syntax import RESERVED
+from control.api.cel.values import RESERVED
 from control.api.validation import names
 from control.api.validation.faults import Faults
 from control.api.validation.objectmeta import validate_selector

@@ -98,16 +98,14 @@ def test_mistakes_are_told_as_kubernetes_does(kubectl: Kubectl) -> None:
     assert "application/strategic-merge-patch+json is not supported by stable.example.com/v1" in strategic
 
 
-def test_what_is_deprecated_or_not_evaluated_is_told(kubectl: Kubectl, ctl: Kubectl) -> None:
-    rules = 'x-kubernetes-validations: [{rule: "nobody(self)"}]'
-    odd = DEFINITION.replace("served: true", "served: true\n    deprecated: true").replace(
-        "required: [cronSpec]", rules
-    )
+def test_a_rule_that_cannot_run_is_refused(kubectl: Kubectl, ctl: Kubectl) -> None:
+    odd = DEFINITION.replace("required: [cronSpec]", 'x-kubernetes-validations: [{rule: "nobody(self)"}]')
     for create in (ctl, kubectl):
-        told = create("create", "-f", "-", stdin=odd).stderr
-        assert "Warning: x-kubernetes-validations that this server does not evaluate: v1.spec: nobody(self)" in told
-        create("delete", "-f", "-", stdin=odd)
-    kubectl("create", "-f", "-", stdin=odd)
+        assert "undeclared reference to 'nobody'" in create("create", "-f", "-", stdin=odd, code=1).stderr
+
+
+def test_a_deprecated_version_has_a_warning(kubectl: Kubectl) -> None:
+    kubectl("create", "-f", "-", stdin=DEFINITION.replace("served: true", "served: true\n    deprecated: true"))
     assert "Warning: stable.example.com/v1 CronTab is deprecated" in kubectl("get", "ct").stderr
     kubectl("delete", "crd", "crontabs.stable.example.com")
 

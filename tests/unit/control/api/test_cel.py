@@ -11,6 +11,8 @@ from control.api.cel.checker import check
 from control.api.cel.library import OVERLOADS
 from control.api.cel.program import evaluate
 from control.api.cel.types import BOOL
+from control.api.validation import validate
+from protos.k8s.resource_v1_pb2 import DeviceClass
 
 TRUE = r"""
 1 + 2 * 3 == 7 && -7 / 2 == -3 && -7 % 2 == -1 && 0x10 == 16 && 7u / 2u == 3u && 1.0 / 0.0 > 1e308
@@ -236,3 +238,19 @@ def test_any_expression_has_a_value_or_fails_cleanly() -> None:
         for examine in (check, evaluate):
             with contextlib.suppress(Failed):
                 examine(text, {})
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("cel.bind(gpu, device.attributes['gpu.test'], gpu.model == 'a' && gpu.cores > 2)", ""),
+        ("device.capacity['gpu.test'].memory.compareTo(quantity('1Gi')) >= 0", ""),
+        ("device.attributes['gpu.test'].healthy", ""),
+        ("device.model == 'a'", "undefined field 'model'"),
+        ("device.driver", "must evaluate to bool or the unknown type, not string"),
+        (f"{'device.capacity.all(a, ' * 4}true))))", "too complex, exceeds cost limit"),
+    ],
+)
+def test_a_device_selector_is_checked_when_it_is_written(text: str, message: str) -> None:
+    causes = validate(DeviceClass(metadata={"name": "a"}, spec={"selectors": [{"cel": {"expression": text}}]}))
+    assert [message in cause.message for cause in causes] == ([True] if message else [])
