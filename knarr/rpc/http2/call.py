@@ -14,6 +14,7 @@ from typing import Any, NoReturn, TypeVar
 import grpc
 
 from knarr.rpc.http2 import headers
+from knarr.rpc.http2.core import Stream
 from knarr.rpc.http2.frames import ErrorCode, StreamFault
 from knarr.rpc.http2.headers import Head
 from knarr.rpc.http2.interfaces import ConnectionLike
@@ -57,28 +58,17 @@ def prompt(attempt: Callable[[Any, Any, bytes, "UnaryCall"], bool]) -> Callable[
     return mark
 
 
-class Call(ABC):
+class Call(Stream, ABC):
     """One call, which is one stream of the connection. Subclasses run the handler."""
 
     def __init__(self, connection: ConnectionLike, id: int, head: Head, handler: Any) -> None:
+        Stream.__init__(self, id, connection.sender.initial_window)
         self.connection = connection
-        self.id = id
         self.head = head
         self.handler = handler
-        self.window = connection.sender.initial_window
-        """Bytes that we may send on this stream."""
-        self.received = 0
-        """Bytes that arrived and are not yet acknowledged with a WINDOW_UPDATE."""
-        self.pending: deque[bytes | memoryview] | None = None
-        """Payloads that wait until the client's flow-control windows allow them."""
-        self.pending_bytes = 0
-        self.ending: bytes | None = None
-        """The frames that end the stream after ``pending``."""
         self.metadata = b""
         """Fields for the trailers, encoded."""
         self.headers_sent = False
-        self.ended = False
-        """Whether the client has half-closed the stream."""
         self.done = False
         self._buffer: bytearray | None = None
         self._task: asyncio.Task[None] | None = None
@@ -103,7 +93,7 @@ class Call(ABC):
             self.connection.hold(-_PREFIX_BYTES - size)
             self.on_message(message)
         if self._buffer and self.received > self.connection.server.stream_window_bytes // 2:
-            self.connection.sender.send_window_update(self)  # a message may be larger than the window
+            self.connection.sender.credit(self)  # a message may be larger than the window
 
     def _next_size(self) -> int | None:
         """Return the size of the next message if it has arrived completely."""
@@ -123,7 +113,7 @@ class Call(ABC):
 
     def end(self) -> None:
         """Handle the client's half-close. Raises StreamFault if it comes in the middle of a message."""
-        self.ended = True
+        self.has_ended = True
         if self._buffer:
             raise StreamFault(ErrorCode.PROTOCOL_ERROR, "the request ends within a message")
         self.on_end()
@@ -324,14 +314,14 @@ class StreamCall(Call):
     async def __anext__(self) -> Any:
         """The next request."""
         while not self._inbox:
-            if self.ended or self.done:
+            if self.has_ended or self.done:
                 raise StopAsyncIteration
             self._wanted = self.connection.loop.create_future()
             await self._wanted
         message = self._inbox.popleft()
         self.connection.hold(-len(message))
-        if self.received >= _STREAM_CREDIT_BYTES and not self.ended:
-            self.connection.sender.send_window_update(self)
+        if self.received >= _STREAM_CREDIT_BYTES and not self.has_ended:
+            self.connection.sender.credit(self)
         try:
             return self.handler.request_deserializer(message)
         except Exception as err:  # protobuf's DecodeError

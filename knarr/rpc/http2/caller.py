@@ -11,9 +11,8 @@ import grpc
 import hpack
 
 from knarr.rpc.http2 import frames, headers
-from knarr.rpc.http2.frames import FRAME_BYTES_MAX, WINDOW_DEFAULT, WINDOW_MAX, ConnectionFault, ErrorCode
-from knarr.rpc.http2.headers import HEADER_LIST_BYTES_MAX
-from knarr.rpc.http2.reading import Reader
+from knarr.rpc.http2.core import Events
+from knarr.rpc.http2.frames import FRAME_BYTES_MAX, WINDOW_MAX, ConnectionFault, ErrorCode
 from knarr.rpc.http2.replies import Reply, status_of
 from knarr.rpc.http2.writing import DATA_HEAD, Writer
 
@@ -23,7 +22,7 @@ _PING = b"alive?\0\0"
 LOST = "the connection was lost"
 
 
-class Caller(asyncio.Protocol):
+class Caller(asyncio.Protocol, Events):
     """One connection to a server. A server that is silent during a call gets a PING, and is given up without answer."""
 
     def __init__(self, silence_s: float, patience_s: float, ends_at_goodbye: bool = False) -> None:
@@ -32,12 +31,9 @@ class Caller(asyncio.Protocol):
         self._silence_s, self._patience_s = silence_s, patience_s
         self._ends_at_goodbye = ends_at_goodbye
         self._transport: Any = None
-        self._replies: dict[int, Reply] = {}
-        self._reader = Reader(self._handle)
-        self._decoder = hpack.Decoder(max_header_list_size=HEADER_LIST_BYTES_MAX)
-        self._writer = Writer(self._replies)
-        self._next = 1
-        self._received = 0
+        self._decoder = hpack.Decoder(max_header_list_size=frames.HEADER_LIST_BYTES_MAX)
+        self._writer = Writer(self, is_client=True)
+        self._replies: dict[int, Reply] = self._writer.streams
         self._heard_at = self._loop.time()
         self._timer: asyncio.TimerHandle | None = None
         self.is_open = True
@@ -53,11 +49,10 @@ class Caller(asyncio.Protocol):
     def start(self, head: bytes, message: bytes | None, timeout_s: float | None) -> Reply:
         """Begin a call with an encoded header block. With a ``message``, that is the whole request."""
         writer = self._writer
-        reply = Reply(self._next, writer.initial_window)
+        reply = Reply(writer.next_id(), writer.initial_window)
         if timeout_s is not None:
             reply.timer = self._loop.call_later(timeout_s, self._expire, reply)
-        self._next += 2
-        self.is_open = self._next < WINDOW_MAX
+        self.is_open = reply.id + 2 < WINDOW_MAX
         self._replies[reply.id] = reply
         opening = frames.frame(frames.HEADERS, frames.END_HEADERS, reply.id, head)
         size = 0 if message is None else len(message) + 5
@@ -77,7 +72,7 @@ class Caller(asyncio.Protocol):
         if reply.status is not None:
             return
         if message is None:
-            self._writer.end(reply, frames.frame(frames.DATA, frames.END_STREAM, reply.id, b""))
+            self._writer.end(reply)
         elif not self._writer.send_nowait(reply, message):
             self._writer.queue(reply, [message])
 
@@ -114,11 +109,7 @@ class Caller(asyncio.Protocol):
     def connection_made(self, transport: Any) -> None:
         """See asyncio.Protocol."""
         self._transport = self._writer.transport = transport
-        self._writer.send(
-            frames.PREFACE
-            + frames.settings_frame({frames.SETTINGS_ENABLE_PUSH: 0, frames.SETTINGS_INITIAL_WINDOW_SIZE: WINDOW_BYTES})
-            + frames.window_update(0, WINDOW_BYTES - WINDOW_DEFAULT)
-        )
+        self._writer.begin({frames.SETTINGS_INITIAL_WINDOW_SIZE: WINDOW_BYTES}, WINDOW_BYTES)
         self._timer = self._loop.call_later(self._silence_s, self._ask)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -137,7 +128,7 @@ class Caller(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         """See asyncio.Protocol."""
-        self._writer.pause()
+        self._writer.is_paused = True
 
     def resume_writing(self) -> None:
         """See asyncio.Protocol."""
@@ -147,69 +138,51 @@ class Caller(asyncio.Protocol):
         """See asyncio.Protocol."""
         self._heard_at = self._loop.time()
         try:
-            self._reader.read(data)
+            self._writer.receive(data)
         except (ConnectionFault, hpack.HPACKError) as err:
             self._give_up(f"the server does not speak HTTP/2: {err}")
 
-    def _handle(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
-        if kind == frames.DATA:
-            self._on_data(flags, stream, payload)
-        elif kind == frames.HEADERS:
-            self._on_headers(flags, stream, payload)
-        elif kind == frames.WINDOW_UPDATE:
-            credit = frames.parse_window_update(payload)
-            if not stream:
-                self._writer.grant(credit)
-            elif reply := self._replies.get(stream):
-                reply.window += credit
-                self._writer.pump(reply)
-        elif kind == frames.SETTINGS and not flags & frames.ACK:
-            self._writer.configure(payload)
-        elif kind == frames.PING and not flags & frames.ACK:
-            self._writer.send(frames.frame(frames.PING, frames.ACK, 0, payload))
-        elif kind == frames.RST_STREAM and (reply := self._replies.pop(stream, None)):
-            code = int.from_bytes(payload, "big")
-            reply.unprocessed = code == ErrorCode.REFUSED_STREAM
-            reply.end(grpc.StatusCode.UNAVAILABLE, f"the server has reset the call (HTTP/2 error {code})")
-            self._tidy()
-        elif kind == frames.GOAWAY:
-            self._on_goaway(payload)
+    # -- core.Events ---------------------------------------------------------------------------------------------
 
-    def _on_data(self, flags: int, stream: int, payload: bytes) -> None:
-        self._received += len(payload)
-        if self._received > WINDOW_BYTES // 4:
-            self._writer.send(frames.window_update(0, self._received))
-            for each in self._replies:  # none has got more than all together
-                self._writer.send(frames.window_update(each, self._received))
-            self._received = 0
-        reply = self._replies.get(stream)
-        if reply is None:  # given up
-            return
-        reply.take(frames.unpadded(flags, payload) if flags & frames.PADDED else payload)
-        if flags & frames.END_STREAM:
-            self._finish(reply, grpc.StatusCode.INTERNAL, "the server has ended the call without a status")
-        elif reply.messages:
-            reply.wake()
+    def on_data(self, stream: Reply, data: bytes, ends: bool) -> None:
+        """See Events."""
+        stream.take(data)
+        if ends:
+            return self._finish(stream, grpc.StatusCode.INTERNAL, "the server has ended the call without a status")
+        if stream.received > WINDOW_BYTES // 4:
+            self._writer.credit(stream)
+        if stream.messages:
+            stream.wake()
 
-    def _on_goaway(self, payload: bytes) -> None:
+    def on_reset(self, stream: Reply, code: int) -> None:
+        """See Events."""
+        stream.unprocessed = code == ErrorCode.REFUSED_STREAM
+        stream.end(grpc.StatusCode.UNAVAILABLE, f"the server has reset the call (HTTP/2 error {code})")
+        self._tidy()
+
+    def on_drained(self, stream: Reply) -> None:
+        """See Events."""
+        self._writer.wake_writers()
+
+    def on_goaway(self, last: int, text: str) -> None:
+        """See Events."""
         self.is_open = False
-        last = 0 if self._ends_at_goodbye else int.from_bytes(payload[:4], "big") & WINDOW_MAX
-        text = payload[8:].decode(errors="replace")
+        last = 0 if self._ends_at_goodbye else last
         for stream in [stream for stream in self._replies if stream > last]:
             reply = self._replies.pop(stream)
             reply.unprocessed = True
             reply.end(grpc.StatusCode.UNAVAILABLE, f"the server goes away: {text}" if text else "the server goes away")
         self._tidy()
 
-    def _on_headers(self, flags: int, stream: int, block: bytes) -> None:
-        reply = self._replies.get(stream)
+    def on_headers(self, reply: Reply | None, block: bytes, ends: bool) -> None:
+        """See Events."""
         if block == headers.TRAILERS_OK:  # most calls of our own server end so; it leaves HPACK's table as it is
-            if reply is not None and flags & frames.END_STREAM:
+            if reply is not None and ends:
                 reply.is_told = True
                 self._finish(reply, grpc.StatusCode.OK, "")
         elif block != headers.RESPONSE:
             fields = [(bytes(name), bytes(value)) for name, value in self._decoder.decode(block, raw=True)]
-            if reply is not None and flags & frames.END_STREAM:
+            if reply is not None and ends:
                 reply.is_told = True
                 self._finish(reply, *status_of(fields))
 

@@ -12,15 +12,16 @@ from typing import Any
 
 import grpc
 
-from knarr.rpc.http2 import frames, headers
+from knarr.rpc.http2 import frames
 from knarr.rpc.http2.call import Call
-from knarr.rpc.http2.frames import WINDOW_DEFAULT, ConnectionFault, ErrorCode, StreamFault
+from knarr.rpc.http2.frames import ConnectionFault, ErrorCode, StreamFault
 from knarr.rpc.http2.interfaces import ServerLike
-from knarr.rpc.http2.receiving import CONNECTION_WINDOW_BYTES, STREAMS_MAX, Receiver
+from knarr.rpc.http2.receiving import STREAMS_MAX, Receiver
 from knarr.rpc.http2.sending import Sender
 
 log = logging.getLogger(__name__)
 
+CONNECTION_WINDOW_BYTES = 16 << 20
 HELD_BYTES_MAX = 64 << 20
 """The limit for all unfinished and unread messages of one connection."""
 PREFACE_TIMEOUT_S = 20.0
@@ -35,13 +36,11 @@ class Connection(asyncio.Protocol):
         self.loop = asyncio.get_running_loop()
         self.auth_context: dict[str, list[bytes]] = {}
         self.peer = ""
-        self.calls: dict[int, Call] = {}
+        self.sender = Sender(Receiver(self))
+        self.calls: dict[int, Call] = self.sender.streams
         """The running calls by stream."""
-        self.sender = Sender(self.calls)
-        self._receiver = Receiver(self, self._watch_silence)
         self.draining = False
         """Whether new calls are refused."""
-        self.closing = False
         self._transport: Any = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._held = 0
@@ -59,20 +58,16 @@ class Connection(asyncio.Protocol):
         if secure is not None:
             self.auth_context = _auth_context(secure)
         self._timer = self.loop.call_later(PREFACE_TIMEOUT_S, self._greeting_missed)
-        self.sender.send(
-            frames.settings_frame(
-                {
-                    frames.SETTINGS_MAX_CONCURRENT_STREAMS: STREAMS_MAX,
-                    frames.SETTINGS_INITIAL_WINDOW_SIZE: self.server.stream_window_bytes,
-                    frames.SETTINGS_MAX_HEADER_LIST_SIZE: headers.HEADER_LIST_BYTES_MAX,
-                }
-            )
-            + frames.window_update(0, CONNECTION_WINDOW_BYTES - WINDOW_DEFAULT)
-        )
+        settings = {
+            frames.SETTINGS_MAX_CONCURRENT_STREAMS: STREAMS_MAX,
+            frames.SETTINGS_INITIAL_WINDOW_SIZE: self.server.stream_window_bytes,
+            frames.SETTINGS_MAX_HEADER_LIST_SIZE: frames.HEADER_LIST_BYTES_MAX,
+        }
+        self.sender.begin(settings, CONNECTION_WINDOW_BYTES)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """See asyncio.Protocol."""
-        self.closing = True
+        self.sender.is_closed = True
         self.server.connections.discard(self)
         if self._timer is not None:
             self._timer.cancel()
@@ -85,23 +80,25 @@ class Connection(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         """See asyncio.Protocol: the client does not read, so we do not read either."""
-        self.sender.pause()
-        if not self.closing:
+        self.sender.is_paused = True
+        if not self.sender.is_closed:
             self._transport.pause_reading()
 
     def resume_writing(self) -> None:
         """See asyncio.Protocol."""
-        if not self.closing:
+        if not self.sender.is_closed:
             self._transport.resume_reading()
         self.sender.resume()
 
     def data_received(self, data: bytes) -> None:
         """See asyncio.Protocol."""
-        if self.closing:
+        if self.sender.is_closed:
             return
-        self._heard_at = self.loop.time()
+        self._heard_at, was_greeted = self.loop.time(), self.sender.is_greeted
         try:
-            self._receiver.receive(data)
+            self.sender.receive(data)
+            if not was_greeted and self.sender.is_greeted and not self.sender.is_closed:
+                self._watch_silence()
         except ConnectionFault as fault:
             self._give_up(fault)
 
@@ -131,9 +128,9 @@ class Connection(asyncio.Protocol):
         """Return the methods of the running calls."""
         return [call.head.path for call in self.calls.values() if not call.done]
 
-    def uncredited(self) -> tuple[int, int]:
-        """Return the message bytes received and sent since the last WINDOW_UPDATE. The server counted those before."""
-        return self._receiver.received, WINDOW_DEFAULT - self.sender.window
+    def traffic(self) -> tuple[int, int]:
+        """Return the bytes of messages received and sent."""
+        return self.sender.received_bytes, self.sender.granted_bytes - self.sender.window
 
     # -- ending --------------------------------------------------------------------------------------------------
 
@@ -142,7 +139,7 @@ class Connection(asyncio.Protocol):
         if not self.draining:
             self.draining = True
             self.sender.when_idle = self._close_soon
-            self.sender.send(frames.goaway(self._receiver.last_stream, ErrorCode.NO_ERROR))
+            self.sender.send(frames.goaway(self.sender.last_stream, ErrorCode.NO_ERROR))
             if not self.calls:
                 self._close_soon()
 
@@ -159,7 +156,7 @@ class Connection(asyncio.Protocol):
 
     def _close_soon(self) -> None:
         self.sender.flush()
-        self.closing = True
+        self.sender.is_closed = True
         self._transport.close()
         if self._timer is not None:
             self._timer.cancel()
@@ -167,13 +164,13 @@ class Connection(asyncio.Protocol):
 
     def _give_up(self, fault: ConnectionFault) -> None:
         log.info("connection refused", extra={"peer": self.peer, "cause": str(fault)})
-        if self._receiver.greeted:
-            self.sender.send(frames.goaway(self._receiver.last_stream, fault.code, str(fault)))
+        if self.sender.is_greeted:
+            self.sender.send(frames.goaway(self.sender.last_stream, fault.code, str(fault)))
         self._close_soon()
 
     def _greeting_missed(self) -> None:
         self._timer = None
-        if not self._receiver.greeted:
+        if not self.sender.is_greeted:
             self._transport.abort()
 
     def _watch_silence(self) -> None:

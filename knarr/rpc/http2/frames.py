@@ -1,11 +1,12 @@
 """Encode, decode and validate HTTP/2 frames (RFC 9113 §4 and §6). Pure."""
 
-from enum import IntEnum
 from struct import Struct
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
+NAMES = {DATA: "DATA", HEADERS: "HEADERS", PRIORITY: "PRIORITY", RST_STREAM: "RST_STREAM", SETTINGS: "SETTINGS"}
+NAMES |= {PING: "PING", GOAWAY: "GOAWAY", WINDOW_UPDATE: "WINDOW_UPDATE"}
 
 END_STREAM = 0x1
 ACK = 0x1
@@ -13,6 +14,7 @@ END_HEADERS = 0x4
 PADDED = 0x8
 WITH_PRIORITY = 0x20
 
+SETTINGS_HEADER_TABLE_SIZE = 1
 SETTINGS_ENABLE_PUSH = 2
 SETTINGS_MAX_CONCURRENT_STREAMS = 3
 SETTINGS_INITIAL_WINDOW_SIZE = 4
@@ -21,6 +23,7 @@ SETTINGS_MAX_HEADER_LIST_SIZE = 6
 
 FRAME_BYTES_MAX = 16_384
 """The largest payload of a frame that every endpoint must take; we neither send nor allow larger ones."""
+HEADER_LIST_BYTES_MAX = 64 * 1024
 
 WINDOW_DEFAULT = 65_535
 WINDOW_MAX = 2**31 - 1
@@ -32,8 +35,8 @@ _U32 = Struct(">I")
 _SETTING = Struct(">HI")
 
 
-class ErrorCode(IntEnum):
-    """Why a stream or a connection ends (RFC 9113 §7)."""
+class ErrorCode:
+    """Why a stream or a connection ends (RFC 9113 §7). No enumeration: short commands do not load ``enum``."""
 
     NO_ERROR = 0
     PROTOCOL_ERROR = 1
@@ -50,7 +53,7 @@ class ErrorCode(IntEnum):
 class ConnectionFault(Exception):
     """The peer broke the protocol so that the connection cannot go on. Ends with GOAWAY."""
 
-    def __init__(self, code: ErrorCode, text: str) -> None:
+    def __init__(self, code: int, text: str) -> None:
         super().__init__(text)
         self.code = code
 
@@ -58,7 +61,7 @@ class ConnectionFault(Exception):
 class StreamFault(Exception):
     """The peer broke the protocol on one stream. Ends with RST_STREAM; the connection goes on."""
 
-    def __init__(self, code: ErrorCode, text: str) -> None:
+    def __init__(self, code: int, text: str) -> None:
         super().__init__(text)
         self.code = code
 
@@ -67,6 +70,16 @@ def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
     """One frame."""
     size = len(payload)
     return HEAD.pack(size >> 8, size & 0xFF, kind, flags, stream) + payload
+
+
+def header_frames(stream: int, block: bytes, is_end: bool) -> bytes:
+    """A header block in as many frames as it needs."""
+    piece, rest = block[:FRAME_BYTES_MAX], block[FRAME_BYTES_MAX:]
+    out = frame(HEADERS, END_STREAM * is_end | END_HEADERS * (not rest), stream, piece)
+    while rest:
+        piece, rest = rest[:FRAME_BYTES_MAX], rest[FRAME_BYTES_MAX:]
+        out += frame(CONTINUATION, END_HEADERS * (not rest), stream, piece)
+    return out
 
 
 def settings_frame(values: dict[int, int]) -> bytes:
@@ -101,12 +114,12 @@ def parse_window_update(payload: bytes) -> int:
     return _U32.unpack(payload)[0] & WINDOW_MAX
 
 
-def reset(stream: int, code: ErrorCode) -> bytes:
+def reset(stream: int, code: int) -> bytes:
     """A RST_STREAM frame."""
     return frame(RST_STREAM, 0, stream, _U32.pack(code))
 
 
-def goaway(last_stream: int, code: ErrorCode, text: str = "") -> bytes:
+def goaway(last_stream: int, code: int, text: str = "") -> bytes:
     """A GOAWAY frame: streams above ``last_stream`` were not processed."""
     return frame(GOAWAY, 0, 0, _U32.pack(last_stream) + _U32.pack(code) + text.encode())
 

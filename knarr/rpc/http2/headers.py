@@ -10,9 +10,8 @@ from typing import Generic, NamedTuple, TypeVar
 
 import hpack
 
-from knarr.rpc.http2.frames import ConnectionFault, ErrorCode, StreamFault
+from knarr.rpc.http2.frames import HEADER_LIST_BYTES_MAX, ConnectionFault, ErrorCode, StreamFault
 
-HEADER_LIST_BYTES_MAX = 64 * 1024
 _REMEMBERED_BLOCKS_MAX = 64
 _UNITS_S = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
 _CONNECTION_HEADERS = {b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"}

@@ -15,8 +15,6 @@ class ServerLike(Protocol):
     keepalive_interval_s: float
     keepalive_timeout_s: float
     connections: set[Any]
-    received_bytes: int
-    sent_bytes: int
     found: dict[str, Any]
 
     @property
@@ -35,7 +33,7 @@ class SenderLike(Protocol):
 
     initial_window: int
 
-    def send_window_update(self, call: Any) -> None:
+    def credit(self, call: Any) -> None:
         """Send a WINDOW_UPDATE for what the call has read."""
 
     def send_unary(self, call: Any, message: bytes) -> None:
@@ -53,23 +51,17 @@ class SenderLike(Protocol):
     def send_status(self, call: Any, code: int, text: str) -> None:
         """End a call with a status."""
 
-    def send(self, data: bytes | memoryview) -> None:
-        """Send frames."""
-
     def refuse(self, stream: int, code: int, text: str) -> None:
         """End a stream with a status and nothing else."""
 
     def refuse_http(self, stream: int, status: int) -> None:
         """End a stream that is not gRPC with an HTTP status."""
 
-    def grant(self, credit: int) -> None:
-        """Send more on the connection. Raises ConnectionFault."""
+    def forget(self, call: Any) -> None:
+        """Remove a call whose response is complete."""
 
-    def configure(self, payload: bytes) -> None:
-        """Follow the settings of the client, and acknowledge them. Raises ConnectionFault."""
-
-    def pump(self, call: Any) -> None:
-        """Send as much of the call's queue as the windows allow."""
+    def wake_writers(self) -> None:
+        """Resume the calls that wait until their messages are sent."""
 
 
 class ConnectionLike(Protocol):
@@ -79,7 +71,6 @@ class ConnectionLike(Protocol):
     loop: asyncio.AbstractEventLoop
     calls: dict[int, Any]
     draining: bool
-    closing: bool
     auth_context: dict[str, list[bytes]]
     peer: str
 

@@ -7,6 +7,8 @@ from urllib.parse import unquote
 
 import grpc
 
+from knarr.rpc.http2.core import Stream
+
 Status = tuple[grpc.StatusCode, str, tuple[tuple[str, str | bytes], ...]]
 """Code, text, and metadata."""
 
@@ -14,20 +16,13 @@ _PROTOCOL = {b":status", b"content-type", b"grpc-status", b"grpc-message"}
 """Fields of an answer that are no metadata of the server's."""
 
 
-class Reply:
+class Reply(Stream):
     """The answer of one call, as far as it has come. ``status`` is set at its end: code, text, trailing metadata."""
 
-    __slots__ = (
-        "_news", "ending", "id", "is_told", "messages", "partial", "pending", "pending_bytes", "status", "timer",
-        "unprocessed", "window",
-    )  # fmt: skip
-    headers_sent = True
+    __slots__ = ("_news", "is_told", "messages", "partial", "status", "timer", "unprocessed")
 
     def __init__(self, id: int, window: int) -> None:
-        self.id, self.window = id, window
-        self.pending: deque[bytes | memoryview] | None = None
-        self.pending_bytes = 0
-        self.ending: bytes | None = None
+        Stream.__init__(self, id, window)
         self.messages: deque[bytes] = deque()
         self.partial = bytearray()
         self.status: Status | None = None

@@ -8,6 +8,7 @@ import grpc
 
 from knarr.rpc.http2 import frames, headers
 from knarr.rpc.http2.call import Call
+from knarr.rpc.http2.core import Events
 from knarr.rpc.http2.frames import FRAME_BYTES_MAX, ErrorCode
 from knarr.rpc.http2.writing import DATA_HEAD, Writer
 
@@ -18,21 +19,15 @@ _TRAILERS_HEAD = frames.HEAD.pack(
 )[:5]
 
 
-class Sender(Writer[Call]):
-    """Sends the responses of one connection's calls, and control frames."""
+class Sender(Writer):
+    """Sends the responses of one connection's calls, and removes each call whose response is complete."""
 
-    def __init__(self, calls: dict[int, Call]) -> None:
-        """``calls`` are the running calls by stream. The sender removes each whose response is complete."""
-        super().__init__(calls)
+    def __init__(self, events: Events) -> None:
+        super().__init__(events, is_client=False)
         self.when_idle: Callable[[], None] | None = None
         """Called when the last call has ended."""
 
     # -- for calls -----------------------------------------------------------------------------------------------
-
-    def send_window_update(self, call: Call) -> None:
-        """Send a WINDOW_UPDATE for what the call has read."""
-        self.send(frames.window_update(call.id, call.received))
-        call.received = 0
 
     def send_unary(self, call: Call, message: bytes) -> None:
         """End a call with a response message and the status OK."""
@@ -57,7 +52,7 @@ class Sender(Writer[Call]):
                 )
             )
         )
-        self.on_sent(call)
+        self.forget(call)
 
     def send_pieces(self, call: Call, pieces: list[bytes]) -> None:
         """End a call with a response message in parts and the status OK."""
@@ -74,8 +69,9 @@ class Sender(Writer[Call]):
 
     def send_headers(self, call: Call) -> None:
         """See Writer."""
-        call.headers_sent = True
-        self.send(_HEADERS_HEAD + _U32.pack(call.id) + headers.RESPONSE)
+        if not call.headers_sent:
+            call.headers_sent = True
+            self.send(_HEADERS_HEAD + _U32.pack(call.id) + headers.RESPONSE)
 
     def send_status(self, call: Call, code: int, text: str) -> None:
         """End a call with a status."""
@@ -83,10 +79,10 @@ class Sender(Writer[Call]):
             self._end_with(call, headers.trailers(code, text) + call.metadata)
         else:
             self.refuse(call.id, code, text, call.metadata)
-            self.on_sent(call)
+            self.forget(call)
 
     def _end_with(self, call: Call, trailers: bytes) -> None:
-        self.end(call, _last_headers(call.id, trailers))
+        self.end(call, frames.header_frames(call.id, trailers, is_end=True))
 
     # -- for frames of the client --------------------------------------------------------------------------------
 
@@ -95,26 +91,15 @@ class Sender(Writer[Call]):
         block = headers.RESPONSE + headers.trailers(code, text) + metadata
         if code == grpc.StatusCode.UNIMPLEMENTED.value[0]:
             block += headers.ACCEPT_IDENTITY
-        self.send(_last_headers(stream, block))
+        self.send(frames.header_frames(stream, block, is_end=True))
 
     def refuse_http(self, stream: int, status: int) -> None:
         """End a stream that is not gRPC with an HTTP status."""
-        self.send(_last_headers(stream, headers.http_refusal(status)))
+        self.send(frames.header_frames(stream, headers.http_refusal(status), is_end=True))
 
-    def on_sent(self, call: Call) -> None:
+    def forget(self, call: Call) -> None:
         """Remove a call whose response is complete. A client that is still sending is told to stop (§8.1)."""
-        if self._streams.pop(call.id, None) is not None and not call.ended:
+        if self.streams.pop(call.id, None) is not None and not call.has_ended:
             self.send(frames.reset(call.id, ErrorCode.NO_ERROR))
-        if self.when_idle is not None and not self._streams:
+        if self.when_idle is not None and not self.streams:
             self.when_idle()
-
-
-def _last_headers(stream: int, block: bytes) -> bytes:
-    """The frames of a header block that ends a stream."""
-    first, rest = block[:FRAME_BYTES_MAX], block[FRAME_BYTES_MAX:]
-    flags = frames.END_STREAM | (0 if rest else frames.END_HEADERS)
-    out = frames.frame(frames.HEADERS, flags, stream, first)
-    while rest:
-        piece, rest = rest[:FRAME_BYTES_MAX], rest[FRAME_BYTES_MAX:]
-        out += frames.frame(frames.CONTINUATION, 0 if rest else frames.END_HEADERS, stream, piece)
-    return out

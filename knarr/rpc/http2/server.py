@@ -8,10 +8,9 @@ from typing import Any, NamedTuple
 
 import grpc
 
-from knarr.rpc.http2.connection import Connection
+from knarr.rpc.http2.connection import CONNECTION_WINDOW_BYTES, Connection
 from knarr.rpc.http2.headers import Head
 from knarr.rpc.http2.listening import BACKLOG, Listener, listeners
-from knarr.rpc.http2.receiving import CONNECTION_WINDOW_BYTES
 
 _WINDOW_SLACK_BYTES = 64 * 1024
 
@@ -103,7 +102,7 @@ class Server:
 
     def note_closed(self, connection: Connection) -> None:
         """Account for a connection that has closed."""
-        received, sent = connection.uncredited()
+        received, sent = connection.traffic()
         self.received_bytes += received
         self.sent_bytes += sent
         if not self.connections:
@@ -117,7 +116,7 @@ class Server:
 
     def traffic(self) -> tuple[int, int]:
         """Return the bytes of messages received and sent."""
-        each = [(self.received_bytes, self.sent_bytes), *(connection.uncredited() for connection in self.connections)]
+        each = [(self.received_bytes, self.sent_bytes), *(connection.traffic() for connection in self.connections)]
         return sum(received for received, _ in each), sum(sent for _, sent in each)
 
     # -- inside --------------------------------------------------------------------------------------------------

@@ -7,7 +7,7 @@ from typing import Any
 
 from knarr.rpc.http2.frames import ErrorCode, StreamFault
 from proxy.ingress.http2.fields import request_block
-from proxy.ingress.http2.session import Session
+from proxy.ingress.http2.session import STREAMS_MAX, Session
 from proxy.ingress.http2.streams import Stream
 from proxy.ingress.messages import WITHOUT_BODY, Answer, forwarded, value_of
 
@@ -30,7 +30,8 @@ class Backend(Session):
     @property
     def has_room(self) -> bool:
         """Whether it takes another request."""
-        return not self.is_leaving and len(self.streams) < self.streams_max and self.last_stream < 1 << 30
+        most = min(self.core.streams_max, STREAMS_MAX)
+        return not self.is_leaving and len(self.streams) < most and self.core.last_stream < 1 << 30
 
     def connection_made(self, transport: Any) -> None:
         """See asyncio.Protocol."""
@@ -46,8 +47,8 @@ class Backend(Session):
     def open(self, ear: "Call") -> Stream:
         """Open a stream. Its head has to be sent at once, because streams begin in the order of their numbers."""
         self.is_used = True
-        self.last_stream += 2 if self.last_stream else 1
-        stream = self.streams[self.last_stream] = Stream(self, self.last_stream, ear)
+        stream = Stream(self, self.core.next_id(), ear)
+        self.streams[stream.id] = stream
         return stream
 
 
@@ -185,7 +186,7 @@ class Shared:
     async def _join(self, address: Any) -> None:
         try:
             made = await self._open(address, lambda: Backend(lambda gone: self._forget(address, gone)))
-            if not made.is_closed:
+            if not made.core.is_closed:
                 self._backends[address].append(made)
         finally:
             del self._joining[address]

@@ -74,4 +74,4 @@ def test_a_push_loads_no_module_that_takes_longer_than_the_push() -> None:
 
     loaded = modules_after("import ctl.main, ctl.errors, ctl.image.transfer") - modules_after("pass")
     foreign = {name for name in loaded if name.partition(".")[0] not in ("ctl", "knarr", "protos")}
-    assert foreign <= {"__future__", "_socket", "gc", "types"}
+    assert foreign <= {"__future__", "_socket", "_struct", "gc", "struct", "types"}

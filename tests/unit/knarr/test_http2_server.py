@@ -10,7 +10,7 @@ import grpc
 import hpack
 import pytest
 
-from knarr.rpc.http2 import Server, UnaryCall, connection, frames, prompt, receiving
+from knarr.rpc.http2 import Server, UnaryCall, connection, core, frames, prompt
 from knarr.rpc.http2.frames import ErrorCode, frame
 from knarr.rpc.http2.headers import HeadReader, literal, trailers
 
@@ -348,7 +348,7 @@ async def test_a_malformed_request_is_reset(server: Server, more: tuple[bytes, b
 async def test_endless_continuations_are_cut_off(server: Server) -> None:
     client = await Client.open(server)
     client.send(frame(frames.HEADERS, 0, 1, block("Echo")))
-    client.send(*(frame(frames.CONTINUATION, 0, 1, b"") for _ in range(receiving.CONTINUATIONS_MAX)))
+    client.send(*(frame(frames.CONTINUATION, 0, 1, b"") for _ in range(core.CONTINUATIONS_MAX)))
     await client.expect_goaway(ErrorCode.ENHANCE_YOUR_CALM)
 
 
@@ -361,7 +361,7 @@ async def test_a_header_bomb_is_cut_off(server: Server) -> None:
 
 async def test_rapid_resets_are_cut_off(server: Server) -> None:
     client = await Client.open(server)
-    for stream in range(1, 4 * receiving.RESETS_BURST, 2):
+    for stream in range(1, 4 * core.RESETS_BURST, 2):
         client.send(opening(stream, "Echo"), frames.reset(stream, ErrorCode.CANCEL))
     await client.expect_goaway(ErrorCode.ENHANCE_YOUR_CALM)
 

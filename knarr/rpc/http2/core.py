@@ -1,0 +1,351 @@
+"""One end of an HTTP/2 connection without I/O: bytes in, events out, and frames to send (RFC 9113 §4 to §6).
+
+The gRPC server, both gRPC clients and the ingress use it. It checks frames against the states of their streams, answers
+those about the connection, and sends within the windows. It leaves header blocks encoded. Short commands load it, so it
+imports nothing that takes long.
+"""
+
+from __future__ import annotations
+
+from knarr.rpc.http2 import frames
+from knarr.rpc.http2.frames import FRAME_BYTES_MAX, WINDOW_DEFAULT, WINDOW_MAX, ConnectionFault, ErrorCode, StreamFault
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections import deque
+    from collections.abc import Callable, Iterable
+    from typing import Any
+
+CONTINUATIONS_MAX = 16
+RESETS_BURST, RESETS_PER_S = 1_000, 200
+"""Streams that a client may open and reset: more is an attack (CVE-2023-44487)."""
+TURN_BYTES_MAX = 1 << 20
+"""How much of one stream's queue is sent at once."""
+
+IDLE, OPEN, HALF_CLOSED, CLOSED = "idle", "open", "half-closed", "closed"
+"""The states of a stream, as far as the peer's frames are concerned. In HALF_CLOSED the peer has ended its side."""
+FAULTS: dict[tuple[int, str], tuple[type[ConnectionFault | StreamFault], int]] = {
+    (frames.HEADERS, IDLE): (ConnectionFault, ErrorCode.PROTOCOL_ERROR),  # unless a client opens the stream with it
+    (frames.DATA, IDLE): (ConnectionFault, ErrorCode.PROTOCOL_ERROR),
+    (frames.RST_STREAM, IDLE): (ConnectionFault, ErrorCode.PROTOCOL_ERROR),
+    (frames.WINDOW_UPDATE, IDLE): (ConnectionFault, ErrorCode.PROTOCOL_ERROR),
+    (frames.HEADERS, HALF_CLOSED): (ConnectionFault, ErrorCode.STREAM_CLOSED),  # its block would not be decoded
+    (frames.DATA, HALF_CLOSED): (StreamFault, ErrorCode.STREAM_CLOSED),
+}
+"""The frames that a state does not allow (§5.1). Those of a CLOSED stream are dropped: they may be under way."""
+
+
+class Stream:
+    """The state of one stream. Its owner keeps it in ``Core.streams`` until it is closed."""
+
+    __slots__ = ("ending", "has_ended", "id", "pending", "pending_bytes", "received", "window")
+
+    def __init__(self, id: int, window: int) -> None:
+        self.id = id
+        self.window = window
+        """Bytes that we may send."""
+        self.received = 0
+        """Bytes that have arrived since the last WINDOW_UPDATE."""
+        self.has_ended = False
+        """Whether the peer sends no more."""
+        self.pending: deque[bytes | memoryview] | None = None
+        """Payloads that wait until the windows allow them."""
+        self.pending_bytes = 0
+        self.ending: bytes | None = None
+        """The frames that end our side after ``pending``."""
+
+
+class Events:
+    """What happens on a connection. The methods for frames may raise StreamFault and ConnectionFault."""
+
+    def on_open(self, id: int, block: bytes, ends: bool) -> None:
+        """The client has opened a stream with a header block."""
+
+    def on_headers(self, stream: Any, block: bytes, ends: bool) -> None:
+        """A further header block. ``stream`` is None if it is closed; HPACK's table may need the block all the same."""
+
+    def on_data(self, stream: Any, data: bytes, ends: bool) -> None:
+        """A part of a body, which may be empty."""
+
+    def on_reset(self, stream: Any, code: int) -> None:
+        """A stream has ended before its time, and is no longer in ``Core.streams``."""
+
+    def on_goaway(self, last: int, text: str) -> None:
+        """The peer opens or takes no more streams. A server has not looked at those above ``last``."""
+
+    def on_drained(self, stream: Any) -> None:
+        """The queue of a stream is empty again."""
+
+    def on_sent(self, stream: Any) -> None:
+        """The last frame of a stream is sent."""
+
+
+class Core:
+    """The state of a connection. ``receive`` takes the peer's bytes, and ``out`` collects those for it."""
+
+    def __init__(self, events: Events, is_client: bool, clock: Callable[[], float]) -> None:
+        self._events, self.is_client, self._clock = events, is_client, clock
+        self.streams: dict[int, Any] = {}
+        self.last_stream = 0
+        """The newest stream that the client has opened."""
+        self.out: list[bytes | memoryview] = []
+        self.window = self.initial_window = self.granted_bytes = WINDOW_DEFAULT
+        """Bytes that we may send on the connection, and on a new stream; all that the peer has ever allowed."""
+        self.streams_max = WINDOW_MAX
+        """How many streams the peer takes at once."""
+        self.received_bytes = self._credited_bytes = 0
+        self.is_greeted, self.is_configured = is_client, False
+        """Whether the client's preface has come, and the peer's first SETTINGS."""
+        self.is_paused = self.is_closed = False
+        """The owner sets these: while the peer does not read, and when no more frames are to be handled."""
+        self._own_window = self._own_stream_window = WINDOW_DEFAULT
+        self._rest = b""
+        self._block: tuple[int, int, bytearray, int] | None = None
+        """An incomplete header block: stream, flags, bytes, frames so far."""
+        self._resets_left, self._reset_at = float(RESETS_BURST), clock()
+
+    # -- sending -------------------------------------------------------------------------------------------------
+
+    def send(self, data: bytes | memoryview) -> None:
+        """Send frames."""
+        self.out.append(data)
+
+    def send_later(self) -> None:
+        """Have ``pump_all`` called soon: a queue has more than is sent at once."""
+
+    def begin(self, settings: dict[int, int], window: int) -> None:
+        """Send our settings, and let the peer send ``window`` bytes on the connection."""
+        self._own_window, self._own_stream_window = window, settings[frames.SETTINGS_INITIAL_WINDOW_SIZE]
+        if self.is_client:
+            self.send(frames.PREFACE)
+            settings = {frames.SETTINGS_ENABLE_PUSH: 0, **settings}
+        self.send(frames.settings_frame(settings) + frames.window_update(0, window - WINDOW_DEFAULT))
+
+    def next_id(self) -> int:
+        """The id of a client's new stream. Send its headers at once, since streams begin in the order of their ids."""
+        self.last_stream += 2 if self.last_stream else 1
+        return self.last_stream
+
+    def fits(self, stream: Stream, size: int) -> bool:
+        """Whether a frame with so many bytes may be sent now. If so, they are taken from the windows."""
+        if stream.pending or self.is_paused or size > FRAME_BYTES_MAX or size > self.window or size > stream.window:
+            return False
+        self.window -= size
+        stream.window -= size
+        return True
+
+    def write(self, stream: Stream, pieces: Iterable[bytes]) -> None:
+        """Send parts of a body after those that wait, as soon as the windows allow."""
+        if stream.pending is None:
+            from collections import deque  # short commands seldom get here
+
+            stream.pending = deque()
+        for piece in filter(None, pieces):
+            stream.pending.append(piece)
+            stream.pending_bytes += len(piece)
+        self.pump(stream)
+
+    def end(self, stream: Stream, ending: bytes = b"") -> None:
+        """End our side of a stream after its queue, with these frames or an empty one."""
+        stream.ending = ending or frames.frame(frames.DATA, frames.END_STREAM, stream.id, b"")
+        if not stream.pending:
+            self.send(stream.ending)
+            self._events.on_sent(stream)
+
+    def credit(self, stream: Stream) -> None:
+        """Let the peer send as much again as it has sent on a stream."""
+        self.send(frames.window_update(stream.id, stream.received))
+        stream.received = 0
+
+    def pump(self, stream: Stream) -> None:
+        """Send as much of the stream's queue as the windows allow."""
+        if not (pending := stream.pending):
+            return
+        left = TURN_BYTES_MAX
+        while pending:
+            data = pending[0]
+            size = min(self.window, stream.window, FRAME_BYTES_MAX, len(data))
+            if size <= 0 or self.is_paused:
+                return
+            if left <= 0:
+                return self.send_later()
+            self.send(frames.HEAD.pack(size >> 8, size & 0xFF, frames.DATA, 0, stream.id))
+            if size == len(data):
+                self.send(pending.popleft())
+            else:
+                rest = memoryview(data)
+                self.send(rest[:size])
+                pending[0] = rest[size:]
+            self.window -= size
+            stream.window -= size
+            stream.pending_bytes -= size
+            left -= size
+        if stream.ending is not None:
+            self.end(stream, stream.ending)
+        self._events.on_drained(stream)
+
+    def pump_all(self) -> None:
+        """See ``pump``, for all streams."""
+        for stream in [stream for stream in self.streams.values() if stream.pending]:
+            self.pump(stream)
+
+    # -- receiving -----------------------------------------------------------------------------------------------
+
+    def receive(self, data: bytes) -> None:
+        """Handle the frames that are complete with ``data``. Raises ConnectionFault."""
+        if self._rest:
+            data = self._rest + data
+        at, end, unpack = 0, len(data), frames.HEAD.unpack_from
+        if not self.is_greeted:
+            if not data.startswith(frames.PREFACE[:end]):
+                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "this port speaks HTTP/2")
+            if end < len(frames.PREFACE):
+                self._rest = data
+                return
+            self.is_greeted, at = True, len(frames.PREFACE)
+        while end - at >= 9 and not self.is_closed:
+            upper, lower, kind, flags, id = unpack(data, at)
+            start, id = at + 9, id & WINDOW_MAX
+            stop = start + (upper << 8 | lower)
+            if stop - start > FRAME_BYTES_MAX:
+                raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "a frame is larger than allowed")
+            if stop > end:
+                break
+            at = stop
+            if not self.is_configured and (kind not in (frames.SETTINGS, frames.GOAWAY) or flags & frames.ACK):
+                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "SETTINGS comes first")
+            if self._block is not None and (kind != frames.CONTINUATION or id != self._block[0]):
+                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "a header block was interrupted")
+            try:
+                if kind < len(_HANDLERS):  # unknown types are ignored (§5.5)
+                    _HANDLERS[kind](self, flags, id, data[start:stop])
+            except StreamFault as fault:
+                self.send(frames.reset(id, fault.code))
+                if (stream := self.streams.pop(id, None)) is not None:
+                    self._events.on_reset(stream, fault.code)
+        self._rest = data[at:]
+
+    def _stream_for(self, kind: int, id: int) -> Any:
+        """The stream of a frame; None if it is closed. Raises a fault of ``FAULTS``."""
+        if (stream := self.streams.get(id)) is not None:
+            state = HALF_CLOSED if stream.has_ended else OPEN
+        else:
+            state = CLOSED if id & 1 and id <= self.last_stream else IDLE
+        if state is not OPEN and (fault := FAULTS.get((kind, state))):
+            raise fault[0](fault[1], f"{frames.NAMES[kind]} on a stream that is {state}")
+        return stream
+
+    def _on_data(self, flags: int, id: int, payload: bytes) -> None:
+        self.received_bytes += len(payload)
+        if (owed := self.received_bytes - self._credited_bytes) >= self._own_window // 2:
+            self.send(frames.window_update(0, owed))
+            self._credited_bytes = self.received_bytes
+        if (stream := self._stream_for(frames.DATA, id)) is None:
+            return
+        stream.received += len(payload)
+        if stream.received > self._own_stream_window:
+            raise StreamFault(ErrorCode.FLOW_CONTROL_ERROR, "more than there was credit for")
+        ends = stream.has_ended = bool(flags & frames.END_STREAM)
+        self._events.on_data(stream, frames.unpadded(flags, payload) if flags & frames.PADDED else payload, ends)
+
+    def _on_headers(self, flags: int, id: int, block: bytes) -> None:
+        if flags & (frames.PADDED | frames.WITH_PRIORITY):
+            block = frames.header_fragment(flags, id, block)
+        ends = bool(flags & frames.END_STREAM)
+        if not flags & frames.END_HEADERS:
+            self._block = id, flags & frames.END_STREAM, bytearray(block), 1
+        elif id > self.last_stream and id & 1 and not self.is_client:
+            self.last_stream = id
+            self._events.on_open(id, block, ends)
+        else:
+            if (stream := self._stream_for(frames.HEADERS, id)) is not None:
+                stream.has_ended = ends
+            self._events.on_headers(stream, block, ends)
+
+    def _on_continuation(self, flags: int, id: int, payload: bytes) -> None:
+        if self._block is None:
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "CONTINUATION of nothing")
+        _, first_flags, block, count = self._block
+        block += payload
+        if len(block) > frames.HEADER_LIST_BYTES_MAX or count >= CONTINUATIONS_MAX:
+            raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "the headers are too large")
+        self._block = id, first_flags, block, count + 1
+        if flags & frames.END_HEADERS:
+            self._block = None
+            self._on_headers(first_flags | frames.END_HEADERS, id, bytes(block))
+
+    def _on_window_update(self, flags: int, id: int, payload: bytes) -> None:
+        credit = frames.parse_window_update(payload)
+        if (owner := self._stream_for(frames.WINDOW_UPDATE, id) if id else self) is None:
+            return
+        owner.window += credit
+        if not credit or owner.window > WINDOW_MAX:
+            code = ErrorCode.FLOW_CONTROL_ERROR if credit else ErrorCode.PROTOCOL_ERROR
+            raise (StreamFault if id else ConnectionFault)(code, "bad credit")
+        if id:
+            return self.pump(self.streams[id])
+        self.granted_bytes += credit
+        self.pump_all()
+
+    def _on_settings(self, flags: int, id: int, payload: bytes) -> None:
+        _expect(frames.SETTINGS, not id, not (flags & frames.ACK and payload))
+        if flags & frames.ACK:
+            return
+        for name, value in frames.parse_settings(payload):
+            if name == frames.SETTINGS_MAX_CONCURRENT_STREAMS:
+                self.streams_max = value
+            elif name == frames.SETTINGS_INITIAL_WINDOW_SIZE:  # it changes the windows of open streams, too
+                more, self.initial_window = value - self.initial_window, value
+                for stream in self.streams.values():
+                    stream.window += more
+                    if stream.window > WINDOW_MAX:
+                        raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "a window grew too large")
+        self.is_configured = True
+        self.send(frames.frame(frames.SETTINGS, frames.ACK, 0, b""))
+        self.pump_all()
+
+    def _on_ping(self, flags: int, id: int, payload: bytes) -> None:
+        _expect(frames.PING, not id, len(payload) == 8)
+        if not flags & frames.ACK:
+            self.send(frames.frame(frames.PING, frames.ACK, 0, payload))
+
+    def _on_reset(self, flags: int, id: int, payload: bytes) -> None:
+        _expect(frames.RST_STREAM, True, len(payload) == 4)
+        stream = self._stream_for(frames.RST_STREAM, id)
+        if not self.is_client:  # a token bucket
+            before, self._reset_at = self._reset_at, self._clock()
+            self._resets_left = min(self._resets_left + (self._reset_at - before) * RESETS_PER_S, RESETS_BURST) - 1
+            if self._resets_left < 0:
+                raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "too many resets")
+        if stream is not None:
+            del self.streams[id]
+            self._events.on_reset(stream, int.from_bytes(payload))
+
+    def _on_goaway(self, flags: int, id: int, payload: bytes) -> None:
+        _expect(frames.GOAWAY, not id, len(payload) >= 8)
+        self._events.on_goaway(int.from_bytes(payload[:4]) & WINDOW_MAX, payload[8:].decode(errors="replace"))
+
+    def _on_priority(self, flags: int, id: int, payload: bytes) -> None:
+        _expect(frames.PRIORITY, id > 0, True)
+        if len(payload) != 5:
+            raise StreamFault(ErrorCode.FRAME_SIZE_ERROR, "PRIORITY has 5 bytes")
+        if int.from_bytes(payload[:4]) & WINDOW_MAX == id:
+            raise StreamFault(ErrorCode.PROTOCOL_ERROR, "a stream cannot depend on itself")
+
+    def _on_push(self, flags: int, id: int, payload: bytes) -> None:
+        raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "nobody may push")
+
+
+def _expect(kind: int, has_its_stream: bool, has_its_size: bool) -> None:
+    """Raise ConnectionFault for a frame on the wrong stream, or of the wrong size."""
+    if not has_its_stream:
+        raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"{frames.NAMES[kind]} on the wrong stream")
+    if not has_its_size:
+        raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, f"{frames.NAMES[kind]} of the wrong size")
+
+
+_HANDLERS = [
+    *(Core._on_data, Core._on_headers, Core._on_priority, Core._on_reset, Core._on_settings),
+    *(Core._on_push, Core._on_ping, Core._on_goaway, Core._on_window_update, Core._on_continuation),
+]
+"""By the number of the frame's type."""
