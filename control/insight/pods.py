@@ -89,15 +89,19 @@ def _blocked(pod: core.Pod, world: World) -> pb.WhyResponse | None:
     for status in (*pod.status.initContainerStatuses, *pod.status.containerStatuses):
         if status.state.waiting.reason not in ORDINARY:
             return why_stuck(pod, status.name, status.state.waiting.reason, status.state.waiting.message, world)
+        if status.state.terminated.reason == "ContainerStatusUnknown":
+            return _absent(pod)
         if _is_crashing(pod, status, world.now):
             return _ended(pod, status, world)
     if pod.status.phase in ("", "Pending") or any(s.state.HasField("waiting") for s in pod.status.containerStatuses):
         return _starting(pod, world)
-    if world.is_absent(pod):
-        text = f"{_name(pod)} does not run: its status is out of date, and node {name} runs no container of it."
-        why = ["After a restore or a reboot the kubelet starts it again, and then reports what is missing."]
-        return answer(pod, text, why, [(f"ctl why {named(pod)}{within(pod)}", "ask again in some seconds")])
-    return None
+    return _absent(pod) if world.is_absent(pod) else None
+
+
+def _absent(pod: core.Pod) -> pb.WhyResponse:
+    text = f"{_name(pod)} does not run: node {pod.spec.nodeName} no longer has its container."
+    why = ["After a restore or a reboot the kubelet starts it again, and then reports what is missing."]
+    return answer(pod, text, why, [(f"ctl why {named(pod)}{within(pod)}", "ask again in some seconds")])
 
 
 def _is_crashing(pod: core.Pod, status: core.ContainerStatus, now: float) -> bool:

@@ -1,11 +1,12 @@
 """Why the API server refuses the pods of a workload: a quota, a webhook, Pod Security, a missing account. Pure."""
 
 import re
+from shlex import quote
 from typing import Any
 
 from control.api import resources
 from control.insight import remedies
-from control.insight.words import NAME, Finding, listed, within
+from control.insight.words import NAME, Finding, listed, named, within
 from control.insight.world import World
 
 WEBHOOKS = ("ValidatingWebhookConfiguration", "MutatingWebhookConfiguration")
@@ -56,7 +57,7 @@ def _webhook(owner: Any, name: str, refusal: str, world: World) -> Finding:
     for kind in WEBHOOKS:
         for configuration in world.list(f"{kind.lower()}s"):
             if hook := next((each for each in configuration.Webhooks if each.name == name), None):
-                what, service = f"{kind.lower()}/{configuration.metadata.name}", hook.clientConfig.service
+                what, service = named(configuration), hook.clientConfig.service
                 steps = [(f"ctl get {what} -o yaml", "see which requests it gets, and where it is")]
                 if refusal:
                     steps.insert(0, remedies.manifest(owner, world, "see the template, and change what it refuses"))
@@ -64,6 +65,7 @@ def _webhook(owner: Any, name: str, refusal: str, world: World) -> Finding:
                     trouble += f", and its service {service.namespace}/{service.name} does not exist"
                     steps.insert(0, (f"ctl delete {what}", "only if its program is uninstalled: this ends its checks"))
                 elif service.name:
-                    steps.insert(0, (f"ctl why service/{service.name} -n {service.namespace}", "see why it is silent"))
+                    command = f"ctl why service/{quote(service.name)} -n {quote(service.namespace)}"
+                    steps.insert(0, (command, "see why it is silent"))
                 return f"webhook {name} of {kind} {configuration.metadata.name} {trouble}", steps
     return f"webhook {name} {trouble}", [remedies.manifest(owner, world, "show this to an administrator")]

@@ -1,6 +1,7 @@
 """Parts of explanations: sentences, and the reasons below them. Pure."""
 
 from collections.abc import Iterable, Sequence
+from shlex import quote
 from typing import Any
 
 from control.api import times
@@ -35,8 +36,8 @@ def reference(obj: Any) -> pb.ObjectRef:
 
 
 def named(obj: Any) -> str:
-    """``pod/web-1``, as commands take it."""
-    return f"{kind_name(obj).lower()}/{obj.metadata.name}"
+    """``pod/web-1``, as commands take it. Names of some kinds may have characters that a shell interprets."""
+    return quote(f"{kind_name(obj).lower()}/{obj.metadata.name}")
 
 
 def within(obj: Any) -> str:

@@ -151,7 +151,8 @@ def why_job(job: Any, world: World) -> pb.WhyResponse:
             text = f"{name} has failed: it ran longer than its deadline of {job.spec.activeDeadlineSeconds} s."
             return answer(job, text, why, [look])
         if not bad:
-            return answer(job, f"{name} has failed, and has no pod left whose log could say why.", why, [look])
+            pods_are = "You may not list its pods." if "pods" in world.hidden else "No pod is left whose log says why."
+            return answer(job, f"{name} has failed. {pods_are}", why, [look])
         return answer(job, f"{name} has failed.", why, cause=_worst(bad))
     if job.spec.suspend:
         step = f"ctl patch {named(job)}{within(job)} {remedies.as_patch({'spec': {'suspend': False}})}", "let it run"

@@ -170,6 +170,12 @@ class _Status:
                 lost.startedAt.CopyFrom(old.state.running.startedAt)
                 lost.finishedAt.CopyFrom(time_of(self.now))
                 status.state.ClearField("running")
+            if spec.name in self.view.failures and not self._ending():  # as after a restore without the image
+                if status.state.HasField("terminated"):
+                    status.lastState.CopyFrom(status.state)
+                status.state.CopyFrom(core.ContainerState(waiting=self._waiting(spec)))
+            elif self._ending() and status.state.HasField("waiting") and status.lastState.HasField("terminated"):
+                status.state.CopyFrom(status.lastState)
             return status
         status.state.waiting.CopyFrom(self._waiting(spec))
         return status

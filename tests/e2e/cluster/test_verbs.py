@@ -122,6 +122,33 @@ def test_logs_show_what_was_written_and_follow(cluster: Any) -> None:
     cluster.ctl("delete", "pod", "talk")
 
 
+def test_the_way_from_a_workloads_name_to_its_last_words(cluster: Any, eventually: Callable[..., Any]) -> None:
+    crash = ("sh", "-c", "echo password is hunter2; exit 3")
+    cluster.ctl("create", "deployment", "bill", "--image=python:host", "--", *crash)
+    eventually(lambda: "Its last line: password is hunter2" in cluster.ctl("why") or None, "the last line")
+    assert re.search("^deployment/bill +has 0 of 1 pod ready", cluster.ctl("why"), re.MULTILINE)
+    for verb in ("why", "logs"):
+        done = eventually(lambda verb=verb: d if "hunter2" in (d := cluster.run(verb, "bill")).stdout else None, verb)
+        assert done.stderr == "No pod is named bill: using deployment/bill\n"
+    assert "using deployment/bill" in cluster.run("exec", "bill", "--", "true").stderr
+    assert "using" not in cluster.run("logs", "pod/bill").stderr
+
+    cluster.ctl("create", "role", "lister", "--verb=get,list", "--resource=pods,deployments,replicasets")
+    cluster.ctl("create", "rolebinding", "lister", "--role=lister", "--user=lisa")
+    for words in (["why"], ["why", "bill", "-o", "json"]):
+        without_logs = cluster.ctl(*words, "--as", "lisa")
+        assert "Pod bill-" in without_logs and "hunter2" not in without_logs
+
+    cluster.ctl("scale", "deployment/bill", "--replicas=0")
+    assert [line.split()[3] for line in cluster.ctl("history", "deployment/bill").splitlines()[1:]] == [
+        "kubernetes-admin"
+    ] * 2
+    assert "status." in cluster.ctl("history", "deployment/bill", "--all")
+    assert "deployment/bill: spec.replicas: 1 → 0" in cluster.ctl("history")
+    assert "ctl container run" in cluster.run("run", "-it", "--rm", "python:host").stderr
+    cluster.ctl("delete", "deployment/bill", "role/lister", "rolebinding/lister")
+
+
 def test_a_pod_is_explained_traced_and_brought_back(cluster: Any) -> None:
     """One pod from its creation to its return: the story that the commands tell of it."""
     run = ["run", "story", "--image=python:host", "--image-pull-policy=Never", "--restart=Never", "--command", "--"]

@@ -280,7 +280,8 @@ WAITS = "phase: Running, containerStatuses: [{name: main, state: {waiting: {reas
 @pytest.mark.parametrize(
     ("status", "words"),
     [
-        (RUNS, "does not run: its status is out of date"),
+        (RUNS, "does not run: node n1 no longer has its container"),
+        (RUNS.replace("running: {}", "terminated: {exitCode: 137, reason: ContainerStatusUnknown}"), "no longer has"),
         (WAITS % ("ContainerCreating", ""), "is starting on node n1"),
         (WAITS % ("ErrImagePull", "no such host"), "ctl image build -t kubia:v1 DIRECTORY"),
         (WAITS % ("CreateContainerConfigError", "persistent volume v: /a b is not on this node"), "COPY/. '/a b'"),

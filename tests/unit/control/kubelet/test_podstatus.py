@@ -104,6 +104,18 @@ def test_container_that_vanished_while_reported_running_is_unknown(pod: Any, sta
     assert (ended.reason, ended.exitCode, ended.startedAt.seconds) == ("ContainerStatusUnknown", 137, 5)
 
 
+def test_container_that_vanished_and_cannot_start_again_shows_why(pod: Any, state: Any, now: float) -> None:
+    web = pod()
+    web.status.containerStatuses.add(name="main", containerID="knarr://gone").state.running.startedAt.seconds = 5
+    view = View(failures={"main": Failure("ErrImageNeverPull", "not present", now, now + 10)})
+    for _ in range(2):
+        web.status.CopyFrom(pod_status(web, state(), view, now))
+        main = web.status.containerStatuses[0]
+        assert (main.state.waiting.reason, main.lastState.terminated.exitCode) == ("ErrImageNeverPull", 137)
+    web.metadata.deletionTimestamp.seconds = int(now)
+    assert pod_status(web, state(), view, now).containerStatuses[0].state.terminated.exitCode == 137
+
+
 def test_failed_pull_shows_as_itself_then_as_back_off(pod: Any, state: Any, sandbox: Any, now: float) -> None:
     view = View(failures={"main": Failure("ErrImagePull", "not found", now, now + 10)})
     shown = [pod_status(pod(), state(sandbox()), view, at).containerStatuses[0].state.waiting for at in (now, now + 2)]
