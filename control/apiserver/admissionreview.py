@@ -82,7 +82,7 @@ async def _in_version(obj: Any, kind: Kind, line: Line) -> JSON:
     return {**data, "apiVersion": kind.api_version}
 
 
-async def replace_object(request: Request, data: JSON, kind: Kind, line: Line, unknown: list[str] | None) -> None:
+async def replace_object(request: Request, data: JSON, kind: Kind, line: Line, unknown: list[Any] | None) -> None:
     """Make ``data``, which is in the version of ``kind``, the object of the request. Raises DecodeError.
 
     Unknown fields are added to ``unknown``; without that list they are an error.

@@ -8,9 +8,10 @@ import json
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
+from operator import methodcaller
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from control.api import errors, patch, structure
+from control.api import errors, meta, patch, structure
 from control.api.cel.budget import Failed
 from control.api.codec import DecodeError, to_json
 from control.api.kind import Kind
@@ -125,19 +126,26 @@ def _act(bound: Bound, request: Request, verdict: Verdict) -> None:
             raise error
 
 
-async def mutate(request: Request, feed: Feed, line: Line) -> bool:
-    """Apply all mutating policies to ``request.obj``. Returns whether one changed it. Raises ApiError."""
-    changed = False
+async def mutate(request: Request, feed: Feed, line: Line, results: dict[str, Any], again: bool) -> bool:
+    """Apply all mutating policies to ``request.obj``. Returns whether one changed it. Raises ApiError.
+
+    ``results`` collects the object as each binding has left it. In the second round, ``again``, only the policies run
+    that want to see what others did after them.
+    """
+    changed, earlier = False, {**results}
     for bound in _in_force(MUTATING, request, feed):
-        spec = bound.policy.spec
+        spec, binding = bound.policy.spec, bound.binding.metadata.name
+        if again and (spec.reinvocationPolicy != "IfNeeded" or earlier.get(binding, request.obj) == request.obj):
+            continue
         try:
-            if not await _run(lambda each, spec=spec: each.match(spec.matchConditions), bound, request, feed, line):
+            if not await _run(methodcaller("match", spec.matchConditions), bound, request, feed, line):
                 continue
             for mutation in spec.mutations:
                 data = await _run(partial(_mutated, mutation, bound.kind), bound, request, feed, line)
                 if data is not None:
                     await replace_object(request, data, bound.kind, line, None)
                     changed = True
+            results[binding] = meta.copy_of(request.obj)
         except (Failed, DecodeError, patch.PatchError, structure.BadItem) as err:
             if spec.failurePolicy == "Ignore":
                 continue

@@ -55,12 +55,13 @@ class Webhooks:
         """Let policies and then webhooks change ``request.obj`` in place. Raises ApiError.
 
         ``readmit`` is called after each of the two rounds in which the object has changed. The second round is for the
-        webhooks that want to see what others did after them.
+        policies and webhooks that want to see what others did after them.
         """
-        changed = request.obj is not None and await policies.mutate(request, self._feed, self._line)
         hooks = list(self._hooks(MUTATING, request.kind))
         asked: dict[int, Any] = {}
+        results: dict[str, Any] = {}
         for again in (False, True):
+            changed = request.obj is not None and await policies.mutate(request, self._feed, self._line, results, again)
             for index, hook in enumerate(hooks):
                 if again and (hook.reinvocationPolicy != "IfNeeded" or asked.get(index) in (None, _content(request))):
                     continue
@@ -71,7 +72,6 @@ class Webhooks:
                 break
             if readmit is not None:
                 await readmit()
-            changed = False
 
     async def _mutate(self, hook: Any, request: Request) -> bool:
         call = await self._call(hook, request)
@@ -111,9 +111,8 @@ class Webhooks:
 
         try:
             inputs = {"request": call.review, "namespaceObject": None}
-            return (
-                call if await run(lambda each: each.match(hook.matchConditions), inputs, request, self._feed) else None
-            )
+            is_matched = await run(lambda each: each.match(hook.matchConditions), inputs, request, self._feed)
+            return call if is_matched else None
         except Failed as err:
             if hook.failurePolicy == "Ignore":
                 return None

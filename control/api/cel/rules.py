@@ -66,13 +66,13 @@ def _field_path(schema: Schema, text: str) -> str | None:
 class _Place(NamedTuple):
     """A part of a schema.
 
-    ``count`` is how many values of it an object can have, None if the schema sets no limit. ``unordered`` is the path
+    ``copies`` is how many values of it an object can have, None if the schema sets no limit. ``unordered`` is the path
     of the outermost list around it whose items have no keys. The previous value of such an item is unknown.
     """
 
     schema: Schema
     path: str
-    count: int | None = 1
+    copies: int | None = 1
     unordered: str = ""
 
 
@@ -102,7 +102,7 @@ def _places_below(place: _Place) -> Iterator[_Place]:
     schema = place.schema
     for step, below in schemas_below(schema):
         most = {"items": schema.get("maxItems"), "additionalProperties": schema.get("maxProperties")}.get(step, 1)
-        count = None if place.count is None or most is None else place.count * most
+        count = None if place.copies is None or most is None else place.copies * most
         is_unordered = step == "items" and schema.get(LIST_TYPE) != "map"
         yield _Place(below, f"{place.path}.{step}", count, place.unordered or (place.path if is_unordered else ""))
 
@@ -119,7 +119,7 @@ def _validate_rule(rule: Schema, path: str, place: _Place, faults: Faults) -> di
     cost = _estimate(rule["rule"], variables, BOOL, f"{path}.rule", faults)
     if cost is None:
         return {}
-    count = REQUEST_BYTES_MAX // (bytes_min(place.schema) + 1) if place.count is None else place.count
+    count = REQUEST_BYTES_MAX // (bytes_min(place.schema) + 1) if place.copies is None else place.copies
     costs = {f"{path}.rule": cost * count}
     if text := rule.get("messageExpression"):
         at = f"{path}.messageExpression"

@@ -119,6 +119,17 @@ async def test_a_mutating_policy_changes_objects(client: Client) -> None:
     )
 
 
+@pytest.mark.parametrize(("reinvocation", "label"), [("Never", "1"), ("IfNeeded", "5")])
+async def test_a_policy_can_see_what_later_ones_change(client: Client, reinvocation: str, label: str) -> None:
+    copies = 'Object{metadata: Object.metadata{labels: {"replicas": string(object.spec.replicas)}}}'
+    for name, expression in (("a", copies), ("b", "Object{spec: Object.spec{replicas: 5}}")):
+        mutations = [{"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}}]
+        spec = {"matchConstraints": {"resourceRules": [RULE]}, "mutations": mutations}
+        await put(client, "MutatingAdmissionPolicy", name, **spec, reinvocationPolicy=reinvocation)
+        await put(client, "MutatingAdmissionPolicyBinding", name, policyName=name)
+    assert (await client.create(deployment("a"))).metadata.labels["replicas"] == label
+
+
 async def test_a_bad_policy_is_refused_field_by_field(client: Client) -> None:
     with pytest.raises(errors.Invalid) as caught:
         await put(client, "ValidatingAdmissionPolicy", "p", validations=[{"expression": "object.("}])
