@@ -58,11 +58,9 @@ def test_machines_become_control_planes(machines: list[Machine]) -> None:
     secrets = json.loads(a.ctl("get", "secrets", "-A", "-o", "json"))
     assert "PRIVATE KEY" not in str(secrets) and "UFJJVkFURSBLRV" not in str(secrets)  # neither as base64
     assert "the cluster needs both" in b.ctl(*words)
-    assert "survives the loss of any one" in c.ctl(*invitation(b))
-    assert (
-        "node/c"
-        in c.run("kubectl", "--kubeconfig", str(c.state_dir.parent / "kubeconfig"), "get", "nodes", "-o", "name").stdout
-    )
+    assert "survives the loss of any one" in c.ctl(*invitation(b), "--kubeconfig")
+    own = str(c.state_dir.parent / "kubeconfig")  # the machine's $KUBECONFIG
+    assert "node/c" in c.run("kubectl", "--kubeconfig", own, "get", "nodes", "-o", "name").stdout
     for machine in machines:
         shown = machine.ctl("status")
         assert shown.count("control-plane") == 3 and shown.count("member") == 2, shown
