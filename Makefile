@@ -158,7 +158,7 @@ protos: $(VENV)/knarr
 clean:
 	rm -rf $(VENV) .cache build dist *.egg-info
 	find $(ROOMS) -name '*_pb2*.py*' -delete
-	rm -f protos/fields.tsv
+	rm -f protos/*.tsv
 	find . -name __pycache__ -prune -exec rm -rf {} +
 
 # Who judges us in the tests.

@@ -1,8 +1,8 @@
 """Generate what is made from the .proto files, at build time or by hand: ``python protos/generate.py``.
 
-This is the Python code of every file, beside the file, the tables of plain messages, and fields.tsv. None of it is ever
-committed. setuptools calls :class:`BuildPy` (see ``[tool.setuptools.cmdclass]`` in pyproject.toml) for wheels and for
-editable installs.
+This is the Python code of every file, beside the file, the tables of plain messages, fields.tsv and descriptions.tsv.
+None of it is ever committed. setuptools calls :class:`BuildPy` (see ``[tool.setuptools.cmdclass]`` in pyproject.toml)
+for wheels and for editable installs.
 """
 
 import shutil

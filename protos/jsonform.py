@@ -1,12 +1,14 @@
 """Write fields.tsv: how the fields of Kubernetes objects look in JSON, which is not how proto3 JSON would show them.
 
-The facts stand in the comments of the .proto files, after ``json:``. protos/README.md explains how to write them.
+The facts stand in the comments of the .proto files, after ``json:``. protos/README.md explains how to write them. The
+rest of each comment goes into descriptions.tsv.
 """
 
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import astuple, dataclass, replace
 from pathlib import Path
+from typing import Any
 
 from google.protobuf.descriptor_pb2 import DescriptorProto, FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet
 
@@ -78,6 +80,20 @@ def table(files: FileDescriptorSet) -> str:
     """
     blocks = (block for file in files.file if file.package.startswith(PACKAGES) for block in _blocks(file))
     return "\n\n".join(blocks) + "\n"
+
+
+def descriptions(files: FileDescriptorSet) -> Iterator[str]:
+    """The lines of descriptions.tsv: the full name of a message or field, and its comment without the JSON form."""
+    for file in files.file:
+        for place in file.source_code_info.location if file.package.startswith(PACKAGES) else ():
+            text = " ".join(MARKER.sub("", f"{place.leading_comments}\n{place.trailing_comments}").split())
+            if text and place.path[:1] == [MESSAGE_NUMBER] and {*place.path[2::2]} <= {FIELD_NUMBER, NESTED_NUMBER}:
+                named: Any = file.message_type[place.path[1]]
+                names = [file.package, named.name]
+                for number, index in zip(place.path[2::2], place.path[3::2], strict=True):
+                    named = (named.field if number == FIELD_NUMBER else named.nested_type)[index]
+                    names.append(named.name)
+                yield f"{'.'.join(names)}\t{text}\n"
 
 
 def _blocks(file: FileDescriptorProto) -> Iterator[str]:
@@ -154,9 +170,14 @@ def _known(word: str, kind: str) -> tuple[str, str]:
 
 
 def write(descriptors: Path, target: Path) -> None:
-    """Write the table for protoc's descriptor set, which has source info. Raises SystemExit for a bad comment."""
+    """Write the table for protoc's descriptor set, which has source info, and descriptions.tsv beside it.
+
+    Raises SystemExit for a bad comment.
+    """
+    files = FileDescriptorSet.FromString(descriptors.read_bytes())
     try:
-        text = table(FileDescriptorSet.FromString(descriptors.read_bytes()))
+        text = table(files)
     except BadComment as err:
         raise SystemExit(str(err)) from None
+    target.with_name("descriptions.tsv").write_text("".join(descriptions(files)), encoding="utf-8")
     target.write_text(text)

@@ -1,7 +1,7 @@
 """The JSON form of every protobuf field, from protos/fields.tsv, which has a block of lines for each message.
 
 The table is generated from the comments of the .proto files. It is read once; the fields of a message are resolved on
-first use.
+first use. The descriptions of messages and fields are a second table, which is read only when one is asked for.
 """
 
 from dataclasses import dataclass
@@ -81,18 +81,25 @@ def fields_of(descriptor: Descriptor) -> Fields:
     return found
 
 
+def descriptions() -> dict[str, str]:
+    """The comments of messages and fields, by their full names. Each call reads the table, so no process keeps it."""
+    lines = _generated(TABLE.with_name("descriptions.tsv")).splitlines()
+    return dict(line.split("\t") for line in lines)
+
+
+def _generated(table: Path) -> str:
+    """The text of a table. Raises RuntimeError if it was not generated."""
+    try:
+        return table.read_text(encoding="utf-8")
+    except FileNotFoundError:
+        raise RuntimeError(f"{table} is missing: run `make protos`, which generates it") from None
+
+
 @cache
 def _blocks() -> dict[str, tuple[str, str]]:
-    """For each message the encoding of the whole, and the lines of its fields.
-
-    Raises RuntimeError if the table was not generated.
-    """
-    try:
-        text = TABLE.read_text()
-    except FileNotFoundError:
-        raise RuntimeError(f"{TABLE} is missing: run `make protos`, which generates it") from None
+    """For each message the encoding of the whole, and the lines of its fields."""
     blocks = {}
-    for block in text.removesuffix("\n").split("\n\n"):
+    for block in _generated(TABLE).removesuffix("\n").split("\n\n"):
         head, _, rows = block.partition("\n")
         name, _, special = head.partition("\t")
         blocks[name] = (special, rows)

@@ -74,8 +74,8 @@ def _warnings(spec: Any, kinds: list[Kind], params: Kind | None) -> Iterator[Exp
     from control.api.cel.declarations import policy_scope, with_variables
     from control.api.cel.schemas import type_of
     from control.api.cel.types import DYN, Type
+    from control.api.schemas import name_of, schemas_of
     from control.api.validation.faults import Faults
-    from control.apiserver.rest.openapi import name_of, schemas_of
 
     def typed(kind: Kind | None) -> Type:
         schemas = schemas_of([kind] if kind else [])

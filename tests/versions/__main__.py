@@ -35,7 +35,7 @@ print(count, "modules load")
 """
 NOT_INSTALLED = ("protos.generate", "ctl.fixture")
 """Modules that need what comes with a build, or with the tests of users."""
-NO_SOURCE = shutil.ignore_patterns(".*", "tests", "__pycache__", "*_pb2*", "fields.tsv")
+NO_SOURCE = shutil.ignore_patterns(".*", "tests", "__pycache__", "*_pb2*", "*.tsv")
 
 
 class Failed(Exception):

@@ -13,8 +13,9 @@ from typing import Any, NamedTuple
 
 from control.api.kind import Kind
 from control.api.kinds import SERVED, Kinds
+from control.api.schemas import GVK, REFERENCE, gvk_of, name_of, schemas_of
 from control.apiserver.rest.negotiation import ANY, JSON, parse_accept
-from control.apiserver.rest.openapi import PARAMETERS, REFERENCE, SPECIALS, name_of, schemas_of
+from control.apiserver.rest.openapi import PARAMETERS
 from control.apiserver.rest.paths import path_of
 from protos.k8s import openapi_v2_pb2 as pb
 
@@ -25,7 +26,7 @@ DEFINITIONS = "#/definitions/"
 DEPTH_MAX = 28
 """Deeper schemas allow anything. A level takes three messages of the binary form, whose parsers stop at 100."""
 JUNCTORS = ("allOf", "anyOf", "oneOf", "not")
-ONLY_TEXT = {"quantity": {"type": "string"}, "intorstring": {"type": "string", "format": "int-or-string"}}
+ONLY_TEXT = ("io.k8s.apimachinery.pkg.api.resource.Quantity", "io.k8s.apimachinery.pkg.util.intstr.IntOrString")
 """Swagger 2.0 has no type for a number or text: these are written as text."""
 UNKNOWN_FIELDS = "x-kubernetes-preserve-unknown-fields"
 OPEN: dict[str, Any] = {"type": "object"}
@@ -84,6 +85,8 @@ def _built_in() -> tuple[Part, bytes]:
 def _part(kinds: Iterable[Kind]) -> Part:
     kinds = list(kinds)
     definitions = {name: _older(schema) for name, schema in schemas_of(kinds).items()}
+    for name in definitions.keys() & ONLY_TEXT:
+        definitions[name]["type"] = "string"
     return Part({path_of(kind, name="{name}"): _operations(kind) for kind in kinds}, definitions)
 
 
@@ -91,11 +94,7 @@ def _operations(kind: Kind) -> dict[str, Any]:
     schema = {"$ref": DEFINITIONS + name_of(kind)}
     parameters = [{"name": name, "in": "query", "type": "string", "uniqueItems": True} for name in PARAMETERS]
     body = {"name": "body", "in": "body", "required": True, "schema": schema}
-    gvk = {"group": kind.group, "version": kind.version, "kind": kind.kind}
-    shared = {
-        "responses": {"200": {"description": "OK", "schema": schema}},
-        "x-kubernetes-group-version-kind": gvk,
-    }
+    shared = {"responses": {"200": {"description": "OK", "schema": schema}}, GVK: gvk_of(kind)}
     return {
         "get": {"x-kubernetes-action": "get", **shared},
         "put": {"x-kubernetes-action": "put", "parameters": [body, *parameters], **shared},
@@ -109,8 +108,7 @@ def _operations(kind: Kind) -> dict[str, Any]:
 def _older(schema: dict[str, Any]) -> dict[str, Any]:
     """The schema of a kind or message in Swagger 2.0."""
     if schema.get(UNKNOWN_FIELDS):  # kubectl would refuse the fields that are not declared
-        marks = {name: schema[name] for name in ("x-kubernetes-group-version-kind",) if name in schema}
-        return {**OPEN, **marks}
+        return {**OPEN, GVK: schema[GVK]}
     return _nested(schema)
 
 
@@ -121,9 +119,6 @@ def _nested(schema: dict[str, Any], depth: int = 0) -> dict[str, Any]:
     """
     if depth > DEPTH_MAX:
         return {}
-    for name, text in ONLY_TEXT.items():
-        if schema == SPECIALS[name]:
-            return text
     if "$ref" in schema:
         return {**schema, "$ref": schema["$ref"].replace(REFERENCE, DEFINITIONS)}
     referred = [each for each in schema.get("allOf", ()) if "$ref" in each]

@@ -1,6 +1,61 @@
-"""Descriptions of custom kinds in ``ctl explain``."""
+"""Fields and their descriptions in ``ctl explain``."""
 
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from ctl.errors import CtlError
+from ctl.main import run
 from ctl.verbs.explain import _schema_lines
+
+
+@pytest.fixture
+def explain(capfd: pytest.CaptureFixture[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., str]:
+    """The output of the command, without a cluster."""
+    monkeypatch.setenv("KNARR_STATE_DIR", str(tmp_path))
+
+    def output(*words: str) -> str:
+        run(["explain", *words])
+        return capfd.readouterr().out
+
+    return output
+
+
+def test_a_field_is_shown_with_its_description_that_of_its_type_and_its_fields(explain: Callable[..., str]) -> None:
+    head, description, fields = explain("deploy.spec.strategy").split("\n\n")[1:]
+    assert head == "FIELD: strategy <DeploymentStrategy>"
+    assert description.splitlines() == [
+        "DESCRIPTION:",
+        "    How new pods replace the old ones.",
+        "    The way in which a deployment replaces its pods.",
+    ]
+    assert "\n  type\t<string>\n    RollingUpdate (the default) replaces" in fields
+
+
+@pytest.mark.parametrize(
+    ("path", "type_"),
+    [
+        ("pod.spec.containers", "[]Container"),
+        ("pod.spec.containers.resources.limits", "map[string]Quantity"),
+        ("pod.metadata.creationTimestamp", "string"),
+        ("svc.spec.ports.targetPort", "IntOrString"),
+        ("pod.kind", "string"),
+    ],
+)
+def test_types_are_named_as_kubectl_names_them(explain: Callable[..., str], path: str, type_: str) -> None:
+    assert f" <{type_}>\n\nDESCRIPTION:" in explain(path)
+
+
+def test_a_recursive_listing_has_only_names_and_ends_at_a_cycle(explain: Callable[..., str]) -> None:
+    lines = explain("crd.spec.versions.schema", "--recursive").partition("FIELDS:\n")[2].splitlines()
+    assert all("\t<" in line for line in lines)
+    assert lines.count("    not\t<JSONSchemaProps>") == sum("not\t" in line for line in lines) == 1
+
+
+def test_an_unknown_field_names_the_known_ones(explain: Callable[..., str]) -> None:
+    with pytest.raises(CtlError, match=r"does not exist in deploy\.spec\.strategy; it has: rollingUpdate, type"):
+        explain("deploy.spec.strategy.kind")
 
 
 def test_every_line_of_a_description_is_indented() -> None:

@@ -102,3 +102,27 @@ def test_an_unknown_encoding_is_named_with_its_place(tmp_path: Path) -> None:
     assert str(caught.value).startswith(
         'x.proto:5: json: "tme" does not suit a message; allowed is one of either, duration, '
     )
+
+
+def test_comments_without_their_json_form_are_descriptions(tmp_path: Path) -> None:
+    body = """// A thing.
+message M {
+  // Above it,
+  // on two lines.
+  optional string a = 1;  // json: always
+  optional string b = 2;  // Beside it. json: pointer
+  optional string c = 3;  // json: always
+  // Not a field.
+  reserved 4;
+  message Inner {
+    optional string d = 1;  // Nested.
+  }
+}
+"""
+    table(tmp_path, body)
+    assert (tmp_path / "descriptions.tsv").read_text().splitlines() == [
+        "k8s.io.x.M\tA thing.",
+        "k8s.io.x.M.a\tAbove it, on two lines.",
+        "k8s.io.x.M.b\tBeside it.",
+        "k8s.io.x.M.Inner.d\tNested.",
+    ]
