@@ -115,7 +115,8 @@ def _check_extent(text: str) -> None:
     anchors: dict[str | None, tuple[int, int] | None] = {}  # the nodes and bytes of each; None until its end
     opened: list[tuple[str | None, int, int]] = []
     nodes = size = aliased_nodes = aliased_size = 0
-    for event in yaml.parse(text, _Base):
+    events: Any = yaml.parse(text, _Base)
+    for event in events:
         fault = ""
         if isinstance(event, yaml.ScalarEvent):
             nodes, size = nodes + 1, size + len(event.value)

@@ -6,6 +6,7 @@ Level-triggered: read the caches, write what is missing, and repeat after the ne
 import asyncio
 import logging
 from collections.abc import Iterator
+from typing import Any
 
 from control.api import errors, meta
 from control.api.kinds import by_message, by_name
@@ -52,8 +53,8 @@ async def run_givens(registry: Registry, ca: str) -> None:
 
 
 def _namespace_of(change: Change) -> str:
-    about = (change.now or change.before).metadata
-    return str(about.namespace or about.name)
+    obj: Any = change.now or change.before
+    return str(obj.metadata.namespace or obj.metadata.name)
 
 
 async def _give(registry: Registry, namespace: str, ca: str) -> bool:

@@ -1,6 +1,7 @@
 """A live copy of the objects of one kind, from a list and a watch. It calls handlers for every change, in order."""
 
 import asyncio
+import builtins
 import logging
 import random
 from collections.abc import Callable
@@ -74,7 +75,7 @@ class Informer(Generic[T]):
         """All objects, by key."""
         return self._store.list()
 
-    def by_index(self, name: str, value: str) -> "list[T]":  # type: ignore[valid-type]
+    def by_index(self, name: str, value: str) -> builtins.list[T]:
         """The objects that an index finds under ``value``, by key."""
         return self._store.by_index(name, value)
 

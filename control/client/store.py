@@ -1,5 +1,6 @@
 """The objects of an informer by key, with indexes. Not thread-safe: use it from one event loop only."""
 
+import builtins
 from collections.abc import Callable, Iterable
 from typing import Any, Generic, TypeVar
 
@@ -38,7 +39,7 @@ class Store(Generic[T]):
         """All keys."""
         return set(self._objects)
 
-    def by_index(self, name: str, value: str) -> "list[T]":  # type: ignore[valid-type]
+    def by_index(self, name: str, value: str) -> builtins.list[T]:
         """The objects that index ``name`` finds under ``value``, by key."""
         return [self._objects[key] for key in sorted(self._indexes[name].get(value, ()))]
 

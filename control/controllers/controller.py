@@ -13,7 +13,7 @@ import logging
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
@@ -68,7 +68,7 @@ class Environment:
 
     def in_namespace(self, cls: type[T], namespace: str) -> list[T]:
         """The objects of a kind in a namespace."""
-        return cast(list[T], self.informer(cls).by_index("namespace", namespace))
+        return self.informer(cls).by_index("namespace", namespace)
 
     def services_of_pods(self, add: Callable[[str], None]) -> Callable[[core.Pod | None, core.Pod | None], None]:
         """A pod handler that calls ``add`` with the key of every service that selects the old or the new pod."""
