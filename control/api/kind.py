@@ -74,9 +74,9 @@ class Kind:
             stays the same, nor for a new object where it is "".
         warnings: ``(new, is_new)`` yields warnings about a valid object that is probably a mistake.
         fields: a mapping of the names that field selectors may use to functions that return the value.
-        columns: the columns of ``ctl get``, as ``NAME|READY|+IP``: a plus marks those of ``-o wide`` only.
-        cells: ``(obj, now_s)`` returns one cell per column.
-        description: ``(obj, *related, events, now_s)`` returns the text of ``ctl describe``.
+        columns: the columns of ``ctl get``, as ``NAME|READY|+IP=status.podIP``; ``printers/model.py`` has the syntax.
+        cells: ``(obj, now_s)`` returns the cells of the columns without a path, by the names of the columns.
+        description: ``(obj, *related, events, now_s)`` returns the text of ``ctl describe``; by default all fields.
     """
 
     group: str
@@ -114,8 +114,8 @@ class Kind:
     warnings: str = field(default="", compare=False)
     fields: str = field(default="", compare=False)
     columns: str = field(default="NAME|AGE", compare=False)
-    cells: str = field(default="control.api.printers.parts:name_and_age", compare=False)
-    description: str = field(default="", compare=False)
+    cells: str = field(default="control.api.printers.parts:no_cells", compare=False)
+    description: str = field(default="control.api.describers.generic:describe_object", compare=False)
 
     @property
     def native(self) -> str:

@@ -58,4 +58,8 @@ class CustomPrinter(Printer):
         columns = columns_of(kind)
         self.names = ["NAME", *(column.name.upper() for column in columns)]
         self.narrow = [0, *(index for index, column in enumerate(columns, 1) if not column.priority)]
-        self.cells = lambda obj, now_s: [jsonpath.show(cell) for cell in cells_of(kind, obj, now_s)]
+        self._kind = kind
+
+    def cells(self, obj: Any, now_s: float) -> list[str]:
+        """One cell per column, the wide ones included."""
+        return [jsonpath.show(cell) for cell in cells_of(self._kind, obj, now_s)]

@@ -100,7 +100,6 @@ def kind_of(definition: CustomResourceDefinition, version: CustomResourceDefinit
         subresources=tuple(name for name in ("status", "scale") if version.subresources.HasField(name)),
         categories=tuple(names.categories),
         storage_path=f"{spec.group}/{names.plural}",
-        description="control.api.describers.generic:describe_object",
         custom=Custom(definition.metadata.name, names.listKind, storage, message, version, webhook, classes),
     )
 

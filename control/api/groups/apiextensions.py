@@ -21,7 +21,6 @@ KINDS = (
         on_update="control.apiserver.strategy:update_definition",
         settlement="control.apiserver.settlement:settle_definition",
         columns="NAME|CREATED AT",
-        cells="control.api.printers.extensions:definition_cells",
-        description="control.api.describers.generic:describe_object",
+        cells="control.api.printers.core:created_at",
     ),
 )

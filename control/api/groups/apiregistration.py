@@ -16,6 +16,5 @@ KINDS = (
         status_validation="control.api.validation.conditions:validate_condition_statuses",
         columns="NAME|SERVICE|AVAILABLE|AGE",
         cells="control.api.printers.extensions:api_service_cells",
-        description="control.api.describers.generic:describe_object",
     ),
 )

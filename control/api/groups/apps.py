@@ -17,8 +17,9 @@ KINDS = (
         update_validation="control.api.validation.workloads:validate_fixed_selector",
         status_validation="control.api.validation.statuses:validate_deployment_status",
         warnings="control.api.warnings:named_template_warnings",
-        columns="NAME|READY|UP-TO-DATE|AVAILABLE|AGE|+CONTAINERS|+IMAGES|+SELECTOR",
-        cells="control.api.printers.apps:deployment_cells",
+        columns="NAME|READY|UP-TO-DATE=status.updatedReplicas|AVAILABLE=status.availableReplicas|AGE|+CONTAINERS"
+        "|+IMAGES|+SELECTOR",
+        cells="control.api.printers.apps:ready_cells",
         description="control.api.describers.workload:describe_deployment",
     ),
     GROUP.kind(
@@ -34,8 +35,8 @@ KINDS = (
         status_validation="control.api.validation.statuses:validate_replicas_status",
         warnings="control.api.warnings:named_template_warnings",
         fields="control.api.selectable:REPLICA_SET",
-        columns="NAME|DESIRED|CURRENT|READY|AGE|+CONTAINERS|+IMAGES|+SELECTOR",
-        cells="control.api.printers.apps:replica_set_cells",
+        columns="NAME|DESIRED=spec.replicas|CURRENT=status.replicas|READY=status.readyReplicas|AGE|+CONTAINERS|+IMAGES"
+        "|+SELECTOR",
         description="control.api.describers.workload:describe_replicas",
     ),
     GROUP.kind(
@@ -52,8 +53,9 @@ KINDS = (
         on_create="control.apiserver.strategy:create_daemon_set",
         on_update="control.apiserver.strategy:update_daemon_set",
         warnings="control.api.warnings:template_warnings",
-        columns="NAME|DESIRED|CURRENT|READY|UP-TO-DATE|AVAILABLE|NODE SELECTOR|AGE|+CONTAINERS|+IMAGES|+SELECTOR",
-        cells="control.api.printers.apps:daemon_set_cells",
+        columns="NAME|DESIRED=status.desiredNumberScheduled|CURRENT=status.currentNumberScheduled"
+        "|READY=status.numberReady|UP-TO-DATE=status.updatedNumberScheduled|AVAILABLE=status.numberAvailable"
+        "|NODE SELECTOR=spec.template.spec.nodeSelector|AGE|+CONTAINERS|+IMAGES|+SELECTOR",
         description="control.api.describers.workload:describe_daemon_set",
     ),
     GROUP.kind(
@@ -70,7 +72,7 @@ KINDS = (
         status_validation="control.api.validation.statuses:validate_stateful_set_status",
         warnings="control.api.warnings:stateful_set_warnings",
         columns="NAME|READY|AGE|+CONTAINERS|+IMAGES",
-        cells="control.api.printers.apps:stateful_set_cells",
+        cells="control.api.printers.apps:ready_cells",
         description="control.api.describers.workload:describe_stateful_set",
     ),
     GROUP.kind(
@@ -79,8 +81,7 @@ KINDS = (
         namespaced=True,
         validation="control.api.validation.workloads:validate_controller_revision",
         update_validation="control.api.validation.workloads:validate_controller_revision_update",
-        columns="NAME|CONTROLLER|REVISION|AGE",
+        columns="NAME|CONTROLLER|REVISION=revision|AGE",
         cells="control.api.printers.apps:revision_cells",
-        description="control.api.describers.generic:describe_object",
     ),
 )

@@ -15,7 +15,7 @@ KINDS = (
         defaults="control.api.defaults:default_autoscaler",
         validation="control.api.validation.autoscaling:validate_autoscaler",
         status_validation="control.api.validation.statuses:validate_autoscaler_status",
-        columns="NAME|REFERENCE|TARGETS|MINPODS|MAXPODS|REPLICAS|AGE",
+        columns="NAME|REFERENCE|TARGETS|MINPODS|MAXPODS=spec.maxReplicas|REPLICAS=status.currentReplicas|AGE",
         cells="control.api.printers.policy:autoscaler_cells",
         description="control.api.describers.autoscaler:describe_autoscaler",
     ),
@@ -29,6 +29,5 @@ KINDS = (
         stored_as="autoscaling/v2",
         to_stored="control.api.versions.autoscaling:to_stored",
         from_stored="control.api.versions.autoscaling:from_stored",
-        description="control.api.describers.generic:describe_object",
     ),
 )

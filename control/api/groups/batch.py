@@ -33,7 +33,9 @@ KINDS = (
         validation="control.api.validation.jobs:validate_cron_job",
         create_validation="control.api.validation.jobs:validate_new_cron_job",
         warnings="control.api.warnings:cron_job_warnings",
-        columns="NAME|SCHEDULE|TIMEZONE|SUSPEND|ACTIVE|LAST SCHEDULE|AGE|+CONTAINERS|+IMAGES|+SELECTOR",
+        columns="NAME|SCHEDULE=spec.schedule|TIMEZONE=spec.timeZone or <none>|SUSPEND|ACTIVE=len(status.active)"
+        "|LAST SCHEDULE|AGE|+CONTAINERS=spec.jobTemplate.spec.template.spec.containers[].name"
+        "|+IMAGES=spec.jobTemplate.spec.template.spec.containers[].image|+SELECTOR=spec.jobTemplate.spec.selector",
         cells="control.api.printers.batch:cron_job_cells",
         description="control.api.describers.job:describe_cron_job",
     ),

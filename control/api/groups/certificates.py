@@ -17,8 +17,7 @@ KINDS = (
         status_is_checked=True,
         on_update="control.apiserver.strategy:update_certificate_request",
         fields="control.api.selectable:CERTIFICATE_REQUEST",
-        columns="NAME|AGE|SIGNERNAME|REQUESTOR|REQUESTEDDURATION|CONDITION",
+        columns="NAME|AGE|SIGNERNAME=spec.signerName or <none>|REQUESTOR=spec.username|REQUESTEDDURATION|CONDITION",
         cells="control.api.printers.certificates:request_cells",
-        description="control.api.describers.generic:describe_object",
     ),
 )

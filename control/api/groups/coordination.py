@@ -10,8 +10,6 @@ KINDS = (
         "leases",
         namespaced=True,
         validation="control.api.validation.cluster:validate_lease",
-        columns="NAME|HOLDER|AGE",
-        cells="control.api.printers.policy:lease_cells",
-        description="control.api.describers.generic:describe_object",
+        columns="NAME|HOLDER=spec.holderIdentity|AGE",
     ),
 )

@@ -24,7 +24,8 @@ KINDS = (
         completion="control.apiserver.settlement:complete_pod",
         warnings="control.api.warnings:pod_warnings",
         fields="control.api.selectable:POD",
-        columns="NAME|READY|STATUS|RESTARTS|AGE|+IP|+NODE|+NOMINATED NODE|+READINESS GATES",
+        columns="NAME|READY|STATUS|RESTARTS|AGE|+IP=status.podIP or <none>|+NODE=spec.nodeName or <none>"
+        "|+NOMINATED NODE=status.nominatedNodeName or <none>|+READINESS GATES",
         cells="control.api.printers.pods:cells",
         description="control.api.describers.pod:describe_pod",
     ),
@@ -42,8 +43,8 @@ KINDS = (
         status_validation="control.api.validation.statuses:validate_replicas_status",
         warnings="control.api.warnings:named_template_warnings",
         fields="control.api.selectable:REPLICATION_CONTROLLER",
-        columns="NAME|DESIRED|CURRENT|READY|AGE|+CONTAINERS|+IMAGES|+SELECTOR",
-        cells="control.api.printers.core:replication_controller_cells",
+        columns="NAME|DESIRED=spec.replicas|CURRENT=status.replicas|READY=status.readyReplicas|AGE|+CONTAINERS|+IMAGES"
+        "|+SELECTOR",
         description="control.api.describers.workload:describe_replicas",
     ),
     GROUP.kind(
@@ -65,7 +66,7 @@ KINDS = (
         contested="control.apiserver.settlement:contested_by_service",
         warnings="control.api.warnings:service_warnings",
         fields="control.api.selectable:SERVICE",
-        columns="NAME|TYPE|CLUSTER-IP|EXTERNAL-IP|PORT(S)|AGE|+SELECTOR",
+        columns="NAME|TYPE=spec.type|CLUSTER-IP=spec.clusterIP or <none>|EXTERNAL-IP|PORT(S)|AGE|+SELECTOR",
         cells="control.api.printers.core:service_cells",
         description="control.api.describers.service:describe_service",
     ),
@@ -106,7 +107,9 @@ KINDS = (
         settlement="control.apiserver.settlement:settle_node",
         contested="control.apiserver.settlement:contested_by_node",
         fields="control.api.selectable:NODE",
-        columns="NAME|STATUS|ROLES|AGE|VERSION|+INTERNAL-IP|+EXTERNAL-IP|+OS-IMAGE|+KERNEL-VERSION|+CONTAINER-RUNTIME",
+        columns="NAME|STATUS|ROLES|AGE|VERSION=status.nodeInfo.kubeletVersion|+INTERNAL-IP|+EXTERNAL-IP"
+        "|+OS-IMAGE=status.nodeInfo.osImage or <unknown>|+KERNEL-VERSION"
+        "|+CONTAINER-RUNTIME=status.nodeInfo.containerRuntimeVersion or <unknown>",
         cells="control.api.printers.core:node_cells",
         description="control.api.describers.node:describe_node",
     ),
@@ -123,8 +126,7 @@ KINDS = (
         on_create="control.apiserver.strategy:create_namespace",
         on_update="control.apiserver.strategy:update_namespace",
         fields="control.api.selectable:NAMESPACE",
-        columns="NAME|STATUS|AGE",
-        cells="control.api.printers.core:namespace_cells",
+        columns="NAME|STATUS=status.phase|AGE",
         description="control.api.describers.namespace:describe_namespace",
     ),
     GROUP.kind(
@@ -146,8 +148,7 @@ KINDS = (
         validation="control.api.validation.configuration:validate_secret",
         update_validation="control.api.validation.configuration:validate_secret_update",
         fields="control.api.selectable:SECRET",
-        columns="NAME|TYPE|DATA|AGE",
-        cells="control.api.printers.core:secret_cells",
+        columns="NAME|TYPE=type|DATA=len(data)|AGE",
         description="control.api.describers.config:describe_secret",
     ),
     GROUP.kind(
@@ -157,7 +158,6 @@ KINDS = (
         namespaced=True,
         subresources="token",
         validation="control.api.validation.configuration:validate_service_account",
-        columns="NAME|AGE",
         description="control.api.describers.access:describe_service_account",
     ),
     GROUP.kind(
@@ -168,9 +168,9 @@ KINDS = (
         namespaced=True,
         validation="control.api.validation.cluster:validate_event",
         fields="control.api.selectable:EVENT",
-        columns="LAST SEEN|TYPE|REASON|OBJECT|+SUBOBJECT|+SOURCE|MESSAGE|+FIRST SEEN|+COUNT|+NAME",
+        columns="LAST SEEN|TYPE=type|REASON=reason|OBJECT|+SUBOBJECT=involvedObject.fieldPath|+SOURCE|MESSAGE"
+        "|+FIRST SEEN|+COUNT|+NAME",
         cells="control.api.printers.core:event_cells",
-        description="control.api.describers.generic:describe_object",
     ),
     GROUP.kind(
         "ResourceQuota",
@@ -209,8 +209,9 @@ KINDS = (
         on_create="control.apiserver.strategy:create_volume",
         on_status="control.apiserver.strategy:update_volume_status",
         warnings="control.api.warnings:volume_warnings",
-        columns="NAME|CAPACITY|ACCESS MODES|RECLAIM POLICY|STATUS|CLAIM|STORAGECLASS|VOLUMEATTRIBUTESCLASS|REASON|AGE"
-        "|+VOLUMEMODE",
+        columns="NAME|CAPACITY|ACCESS MODES|RECLAIM POLICY=spec.persistentVolumeReclaimPolicy|STATUS|CLAIM"
+        "|STORAGECLASS=spec.storageClassName|VOLUMEATTRIBUTESCLASS=spec.volumeAttributesClassName or <unset>"
+        "|REASON=status.reason|AGE|+VOLUMEMODE=spec.volumeMode or <unset>",
         cells="control.api.printers.core:volume_cells",
         description="control.api.describers.storage:describe_volume",
     ),
@@ -228,7 +229,8 @@ KINDS = (
         on_create="control.apiserver.strategy:create_claim",
         on_update="control.apiserver.strategy:update_claim",
         warnings="control.api.warnings:claim_warnings",
-        columns="NAME|STATUS|VOLUME|CAPACITY|ACCESS MODES|STORAGECLASS|VOLUMEATTRIBUTESCLASS|AGE|+VOLUMEMODE",
+        columns="NAME|STATUS|VOLUME=spec.volumeName|CAPACITY|ACCESS MODES|STORAGECLASS=spec.storageClassName"
+        "|VOLUMEATTRIBUTESCLASS=spec.volumeAttributesClassName or <unset>|AGE|+VOLUMEMODE=spec.volumeMode or <unset>",
         cells="control.api.printers.core:claim_cells",
         description="control.api.describers.storage:describe_claim",
     ),
@@ -238,8 +240,7 @@ KINDS = (
         namespaced=True,
         defaults="control.api.defaults:default_pod_template",
         validation="control.api.validation.workloads:validate_pod_template_object",
-        columns="NAME|CONTAINERS|IMAGES|POD LABELS",
-        cells="control.api.printers.core:pod_template_cells",
-        description="control.api.describers.generic:describe_object",
+        columns="NAME|CONTAINERS=template.spec.containers[].name|IMAGES=template.spec.containers[].image"
+        "|POD LABELS=template.metadata.labels",
     ),
 )

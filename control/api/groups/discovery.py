@@ -12,7 +12,7 @@ KINDS = (
         defaults="control.api.defaults:default_endpoint_slice",
         validation="control.api.validation.endpoints:validate_endpoint_slice",
         update_validation="control.api.validation.endpoints:validate_endpoint_slice_update",
-        columns="NAME|ADDRESSTYPE|PORTS|ENDPOINTS|AGE",
+        columns="NAME|ADDRESSTYPE=addressType|PORTS|ENDPOINTS|AGE",
         cells="control.api.printers.network:endpoint_slice_cells",
         description="control.api.describers.addresses:describe_slice",
     ),

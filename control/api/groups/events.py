@@ -16,6 +16,5 @@ KINDS = (
         validation="control.api.versions.events:validate",
         update_validation="control.api.versions.events:validate_update",
         fields="control.api.selectable:EVENT",
-        description="control.api.describers.generic:describe_object",
     ),
 )

@@ -3,7 +3,6 @@
 from control.api.groups.group import Group
 
 GROUP = Group("flowcontrol.apiserver.k8s.io", "v1")
-DESCRIPTION = "control.api.describers.generic:describe_object"
 
 KINDS = (
     GROUP.kind(
@@ -15,9 +14,10 @@ KINDS = (
         validation="control.api.validation.flowcontrol:validate_flow_schema",
         status_validation="control.api.validation.conditions:validate_named_conditions",
         completion="control.apiserver.flowstatus:complete_schema",
-        columns="NAME|PRIORITYLEVEL|MATCHINGPRECEDENCE|DISTINGUISHERMETHOD|AGE|MISSINGPL",
+        columns="NAME|PRIORITYLEVEL=spec.priorityLevelConfiguration.name or <none>"
+        "|MATCHINGPRECEDENCE=spec.matchingPrecedence|DISTINGUISHERMETHOD=spec.distinguisherMethod.type or <none>|AGE"
+        "|MISSINGPL",
         cells="control.api.printers.flowcontrol:flow_schema_cells",
-        description=DESCRIPTION,
     ),
     GROUP.kind(
         "PriorityLevelConfiguration",
@@ -27,8 +27,7 @@ KINDS = (
         defaults="control.api.defaults:default_priority_level",
         validation="control.api.validation.flowcontrol:validate_priority_level",
         status_validation="control.api.validation.conditions:validate_named_conditions",
-        columns="NAME|TYPE|NOMINALCONCURRENCYSHARES|QUEUES|HANDSIZE|QUEUELENGTHLIMIT|AGE",
+        columns="NAME|TYPE=spec.type|NOMINALCONCURRENCYSHARES|QUEUES|HANDSIZE|QUEUELENGTHLIMIT|AGE",
         cells="control.api.printers.flowcontrol:priority_level_cells",
-        description=DESCRIPTION,
     ),
 )

@@ -12,8 +12,7 @@ KINDS = (
         namespaced=True,
         defaults="control.api.defaults:default_network_policy",
         validation="control.api.validation.network:validate_network_policy",
-        columns="NAME|POD-SELECTOR|AGE",
-        cells="control.api.printers.network:network_policy_cells",
+        columns="NAME|POD-SELECTOR=spec.podSelector|AGE",
         description="control.api.describers.network:describe_network_policy",
     ),
     GROUP.kind(
@@ -38,7 +37,7 @@ KINDS = (
         defaults="control.api.defaults:default_ingress_class",
         validation="control.api.validation.network:validate_ingress_class",
         update_validation="control.api.validation.network:validate_ingress_class_update",
-        columns="NAME|CONTROLLER|PARAMETERS|AGE",
+        columns="NAME|CONTROLLER=spec.controller|PARAMETERS|AGE",
         cells="control.api.printers.network:ingress_class_cells",
         description="control.api.describers.addresses:describe_ingress_class",
     ),
@@ -50,8 +49,7 @@ KINDS = (
         validation="control.api.validation.addresses:validate_range",
         on_create="control.apiserver.strategy:create_range",
         update_validation="control.api.validation.addresses:validate_range_update",
-        columns="NAME|CIDRS|AGE",
-        cells="control.api.printers.network:service_range_cells",
+        columns="NAME|CIDRS=spec.cidrs|AGE",
         description="control.api.describers.addresses:describe_service_cidr",
     ),
     GROUP.kind(

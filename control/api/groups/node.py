@@ -11,8 +11,6 @@ KINDS = (
         namespaced=False,
         validation="control.api.validation.node:validate_runtime_class",
         update_validation="control.api.validation.node:validate_runtime_class_update",
-        columns="NAME|HANDLER|AGE",
-        cells="control.api.printers.node:runtime_class_cells",
-        description="control.api.describers.generic:describe_object",
+        columns="NAME|HANDLER=handler|AGE",
     ),
 )

@@ -13,7 +13,7 @@ KINDS = (
         subresources="status",
         validation="control.api.validation.workloads:validate_budget",
         status_validation="control.api.validation.statuses:validate_budget_status",
-        columns="NAME|MIN AVAILABLE|MAX UNAVAILABLE|ALLOWED DISRUPTIONS|AGE",
+        columns="NAME|MIN AVAILABLE|MAX UNAVAILABLE|ALLOWED DISRUPTIONS=status.disruptionsAllowed|AGE",
         cells="control.api.printers.policy:budget_cells",
         description="control.api.describers.limits:describe_budget",
     ),

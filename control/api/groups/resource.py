@@ -3,7 +3,6 @@
 from control.api.groups.group import Group
 
 GROUP = Group("resource.k8s.io", "v1")
-DESCRIPTION = "control.api.describers.generic:describe_object"
 
 KINDS = (
     GROUP.kind(
@@ -11,7 +10,6 @@ KINDS = (
         "deviceclasses",
         namespaced=False,
         validation="control.api.validation.devices:validate_class",
-        description=DESCRIPTION,
     ),
     GROUP.kind(
         "ResourceClaim",
@@ -24,7 +22,6 @@ KINDS = (
         status_is_checked=True,
         columns="NAME|STATE|AGE",
         cells="control.api.printers.resource:claim_cells",
-        description=DESCRIPTION,
     ),
     GROUP.kind(
         "ResourceClaimTemplate",
@@ -33,7 +30,6 @@ KINDS = (
         defaults="control.api.defaults:default_resource_claim_template",
         validation="control.api.validation.devices:validate_template",
         update_validation="control.api.validation.devices:validate_spec_update",
-        description=DESCRIPTION,
     ),
     GROUP.kind(
         "ResourceSlice",
@@ -42,8 +38,7 @@ KINDS = (
         validation="control.api.validation.devices:validate_slice",
         update_validation="control.api.validation.devices:validate_slice_update",
         fields="control.api.selectable:RESOURCE_SLICE",
-        columns="NAME|NODE|DRIVER|POOL|AGE",
+        columns="NAME|NODE|DRIVER=spec.driver|POOL=spec.pool.name|AGE",
         cells="control.api.printers.resource:slice_cells",
-        description=DESCRIPTION,
     ),
 )

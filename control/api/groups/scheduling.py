@@ -13,8 +13,7 @@ KINDS = (
         defaults="control.api.defaults:default_priority_class",
         validation="control.api.validation.scheduling:validate_priority_class",
         update_validation="control.api.validation.scheduling:validate_priority_class_update",
-        columns="NAME|VALUE|GLOBAL-DEFAULT|AGE|PREEMPTIONPOLICY",
-        cells="control.api.printers.scheduling:priority_class_cells",
+        columns="NAME|VALUE=value|GLOBAL-DEFAULT=globalDefault|AGE|PREEMPTIONPOLICY=preemptionPolicy",
         description="control.api.describers.limits:describe_priority_class",
     ),
 )

@@ -3,7 +3,6 @@
 from control.api.groups.group import Group
 
 GROUP = Group("storage.k8s.io", "v1")
-DESCRIPTION = "control.api.describers.generic:describe_object"
 
 KINDS = (
     GROUP.kind(
@@ -14,7 +13,8 @@ KINDS = (
         defaults="control.api.defaults:default_storage_class",
         validation="control.api.validation.storage:validate_storage_class",
         update_validation="control.api.validation.storage:validate_storage_class_update",
-        columns="NAME|PROVISIONER|RECLAIMPOLICY|VOLUMEBINDINGMODE|ALLOWVOLUMEEXPANSION|AGE",
+        columns="NAME|PROVISIONER=provisioner|RECLAIMPOLICY=reclaimPolicy or Delete"
+        "|VOLUMEBINDINGMODE=volumeBindingMode or Immediate|ALLOWVOLUMEEXPANSION=allowVolumeExpansion|AGE",
         cells="control.api.printers.storage:storage_class_cells",
         description="control.api.describers.storage:describe_storage_class",
     ),
@@ -25,9 +25,10 @@ KINDS = (
         defaults="control.api.defaults:default_storage_driver",
         validation="control.api.validation.csi:validate_driver",
         update_validation="control.api.validation.csi:validate_driver_update",
-        columns="NAME|ATTACHREQUIRED|PODINFOONMOUNT|STORAGECAPACITY|TOKENREQUESTS|REQUIRESREPUBLISH|MODES|AGE",
+        columns="NAME|ATTACHREQUIRED=spec.attachRequired|PODINFOONMOUNT=spec.podInfoOnMount"
+        "|STORAGECAPACITY=spec.storageCapacity|TOKENREQUESTS|REQUIRESREPUBLISH=spec.requiresRepublish"
+        "|MODES=spec.volumeLifecycleModes or <none>|AGE",
         cells="control.api.printers.storage:driver_cells",
-        description=DESCRIPTION,
     ),
     GROUP.kind(
         "CSINode",
@@ -35,9 +36,7 @@ KINDS = (
         namespaced=False,
         validation="control.api.validation.csi:validate_node",
         update_validation="control.api.validation.csi:validate_node_update",
-        columns="NAME|DRIVERS|AGE",
-        cells="control.api.printers.storage:node_cells",
-        description=DESCRIPTION,
+        columns="NAME|DRIVERS=len(spec.drivers)|AGE",
     ),
     GROUP.kind(
         "CSIStorageCapacity",
@@ -45,9 +44,7 @@ KINDS = (
         namespaced=True,
         validation="control.api.validation.csi:validate_capacity",
         update_validation="control.api.validation.csi:validate_capacity_update",
-        columns="NAME|STORAGECLASSNAME|CAPACITY",
-        cells="control.api.printers.storage:capacity_cells",
-        description=DESCRIPTION,
+        columns="NAME|STORAGECLASSNAME=storageClassName|CAPACITY=capacity.string or <unset>",
     ),
     GROUP.kind(
         "VolumeAttachment",
@@ -58,9 +55,8 @@ KINDS = (
         update_validation="control.api.validation.csi:validate_attachment_update",
         status_is_checked=True,
         fields="control.api.selectable:ATTACHMENT",
-        columns="NAME|ATTACHER|PV|NODE|ATTACHED|AGE",
-        cells="control.api.printers.storage:attachment_cells",
-        description=DESCRIPTION,
+        columns="NAME|ATTACHER=spec.attacher|PV=spec.source.persistentVolumeName|NODE=spec.nodeName"
+        "|ATTACHED=status.attached|AGE",
     ),
     GROUP.kind(
         "VolumeAttributesClass",
@@ -69,8 +65,6 @@ KINDS = (
         namespaced=False,
         validation="control.api.validation.csi:validate_attributes_class",
         update_validation="control.api.validation.csi:validate_attributes_class_update",
-        columns="NAME|DRIVERNAME|AGE",
-        cells="control.api.printers.storage:attributes_class_cells",
-        description=DESCRIPTION,
+        columns="NAME|DRIVERNAME=driverName|AGE",
     ),
 )

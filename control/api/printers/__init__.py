@@ -1,6 +1,7 @@
-"""Objects as table rows, for ``ctl get`` and REST. Each kind names its columns and a function for the cells. Pure.
+"""Objects as table rows, for ``ctl get`` and REST. Each kind declares its columns. Pure.
 
-``model`` has the table of a kind, ``parts`` the cells that kinds share; then one file per API group.
+``model`` reads the cells that show a field, and ``parts`` has the formats that kinds share. The files of the API groups
+compute the other cells.
 """
 
 from functools import cache
@@ -22,7 +23,6 @@ def printer_of(kind: Kind) -> Printer:
 @cache
 def _built_in(kind: Kind) -> Printer:
     if kind.stored_as:
-        stored, convert = stored_kind(kind), load(kind.to_stored)
-        cells = load(stored.cells)
-        return Printer(stored.columns, lambda obj, now_s: cells(convert(obj), now_s))
+        stored = stored_kind(kind)
+        return Printer(stored.columns, load(stored.cells), load(kind.to_stored))
     return Printer(kind.columns, load(kind.cells))

@@ -2,10 +2,9 @@
 
 from typing import Any
 
-from control.api.printers.parts import NONE, age, containers, images, selector
+from control.api.printers.parts import NONE, age
 from control.api.times import human_duration
 
-WORKLOAD = "+CONTAINERS|+IMAGES|+SELECTOR"
 STATES = (
     ("Complete", "Complete"),
     ("Failed", "Failed"),
@@ -16,19 +15,9 @@ STATES = (
 """Conditions that decide a job's status, strongest first, and the word for each."""
 
 
-def job_cells(job: Any, now_s: float) -> list[str]:
+def job_cells(job: Any, now_s: float) -> dict[str, str]:
     """The cells of a job."""
-    spec = job.spec.template.spec
-    return [
-        job.metadata.name,
-        _job_status(job),
-        completions(job),
-        _duration(job, now_s),
-        age(job.metadata.creationTimestamp, now_s),
-        containers(spec),
-        images(spec),
-        selector(job.spec.selector),
-    ]
+    return {"STATUS": _job_status(job), "COMPLETIONS": completions(job), "DURATION": _duration(job, now_s)}
 
 
 def _job_status(job: Any) -> str:
@@ -56,18 +45,7 @@ def _duration(job: Any, now_s: float) -> str:
     return human_duration(end - job.status.startTime.seconds)
 
 
-def cron_job_cells(cron: Any, now_s: float) -> list[str]:
+def cron_job_cells(cron: Any, now_s: float) -> dict[str, str]:
     """The cells of a cron job."""
-    spec = cron.spec.jobTemplate.spec.template.spec
-    return [
-        cron.metadata.name,
-        cron.spec.schedule,
-        cron.spec.timeZone or NONE,
-        "True" if cron.spec.suspend else "False",
-        str(len(cron.status.active)),
-        age(cron.status.lastScheduleTime, now_s) if cron.status.HasField("lastScheduleTime") else NONE,
-        age(cron.metadata.creationTimestamp, now_s),
-        containers(spec),
-        images(spec),
-        selector(cron.spec.jobTemplate.spec.selector),
-    ]
+    last = age(cron.status.lastScheduleTime, now_s) if cron.status.HasField("lastScheduleTime") else NONE
+    return {"SUSPEND": str(cron.spec.suspend), "LAST SCHEDULE": last}

@@ -2,21 +2,14 @@
 
 from typing import Any
 
-from control.api.printers.parts import NONE, age, or_none
+from control.api.printers.parts import NONE
 from control.api.times import human_duration
 
 
-def request_cells(request: Any, now_s: float) -> list[str]:
+def request_cells(request: Any, now_s: float) -> dict[str, str]:
     """The cells of a request for a certificate."""
-    spec = request.spec
-    return [
-        request.metadata.name,
-        age(request.metadata.creationTimestamp, now_s),
-        or_none(spec.signerName),
-        spec.username,
-        human_duration(spec.expirationSeconds) if spec.HasField("expirationSeconds") else NONE,
-        _state(request),
-    ]
+    duration = human_duration(request.spec.expirationSeconds) if request.spec.HasField("expirationSeconds") else NONE
+    return {"REQUESTEDDURATION": duration, "CONDITION": _state(request)}
 
 
 def _state(request: Any) -> str:

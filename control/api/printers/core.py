@@ -4,50 +4,15 @@ from collections.abc import Iterator
 from typing import Any
 
 from control.api import quantity
-from control.api.printers.parts import (
-    NONE,
-    UNKNOWN,
-    UNSET,
-    access_modes,
-    address,
-    age,
-    containers,
-    first_of,
-    images,
-    joined,
-    labels,
-    or_none,
-)
+from control.api.printers.parts import NONE, UNKNOWN, access_modes, address, age, first_of, joined
 from control.api.times import format_seconds
 
 ROLE_LABEL = "node-role.kubernetes.io/"
 
 
-def replication_controller_cells(rc: Any, now_s: float) -> list[str]:
-    """The cells of a replication controller."""
-    return [
-        rc.metadata.name,
-        str(rc.spec.replicas),
-        str(rc.status.replicas),
-        str(rc.status.readyReplicas),
-        age(rc.metadata.creationTimestamp, now_s),
-        containers(rc.spec.template.spec),
-        images(rc.spec.template.spec),
-        labels(rc.spec.selector),
-    ]
-
-
-def service_cells(service: Any, now_s: float) -> list[str]:
+def service_cells(service: Any, now_s: float) -> dict[str, str]:
     """The cells of a service."""
-    return [
-        service.metadata.name,
-        service.spec.type,
-        or_none(service.spec.clusterIP),
-        external_ip(service),
-        joined(_service_port(port) for port in service.spec.ports),
-        age(service.metadata.creationTimestamp, now_s),
-        labels(service.spec.selector),
-    ]
+    return {"EXTERNAL-IP": external_ip(service), "PORT(S)": joined(map(_service_port, service.spec.ports))}
 
 
 def external_ip(service: Any) -> str:
@@ -66,13 +31,9 @@ def _service_port(port: Any) -> str:
     return f"{port.port}{node}/{port.protocol or 'TCP'}"
 
 
-def endpoints_cells(endpoints: Any, now_s: float) -> list[str]:
+def endpoints_cells(endpoints: Any, now_s: float) -> dict[str, str]:
     """The cells of an endpoints."""
-    return [
-        endpoints.metadata.name,
-        endpoint_addresses(endpoints),
-        age(endpoints.metadata.creationTimestamp, now_s),
-    ]
+    return {"ENDPOINTS": endpoint_addresses(endpoints)}
 
 
 def endpoint_addresses(endpoints: Any, port_name: str | None = None) -> str:
@@ -90,22 +51,17 @@ def _each_address(endpoints: Any, port_name: str | None) -> Iterator[str]:
                 yield from (address(each.ip, port.port) for each in subset.addresses)
 
 
-def node_cells(node: Any, now_s: float) -> list[str]:
+def node_cells(node: Any, now_s: float) -> dict[str, str]:
     """The cells of a node."""
     info = node.status.nodeInfo
     addresses = {each.type: each.address for each in reversed(node.status.addresses)}
-    return [
-        node.metadata.name,
-        node_status(node),
-        node_roles(node),
-        age(node.metadata.creationTimestamp, now_s),
-        info.kubeletVersion,
-        addresses.get("InternalIP", NONE),
-        addresses.get("ExternalIP", NONE),
-        info.osImage or UNKNOWN,
-        " ".join([info.kernelVersion or UNKNOWN, *([f"({info.architecture})"] if info.architecture else [])]),
-        info.containerRuntimeVersion or UNKNOWN,
-    ]
+    return {
+        "STATUS": node_status(node),
+        "ROLES": node_roles(node),
+        "INTERNAL-IP": addresses.get("InternalIP", NONE),
+        "EXTERNAL-IP": addresses.get("ExternalIP", NONE),
+        "KERNEL-VERSION": (info.kernelVersion or UNKNOWN) + (f" ({info.architecture})" if info.architecture else ""),
+    }
 
 
 def node_status(node: Any) -> str:
@@ -125,36 +81,21 @@ def node_roles(node: Any) -> str:
     return joined(sorted(roles - {""}))
 
 
-def namespace_cells(namespace: Any, now_s: float) -> list[str]:
-    """The cells of a namespace."""
-    return [namespace.metadata.name, namespace.status.phase, age(namespace.metadata.creationTimestamp, now_s)]
-
-
-def config_map_cells(config: Any, now_s: float) -> list[str]:
+def config_map_cells(config: Any, now_s: float) -> dict[str, str]:
     """The cells of a config map."""
-    count = len(config.data) + len(config.binaryData)
-    return [config.metadata.name, str(count), age(config.metadata.creationTimestamp, now_s)]
+    return {"DATA": str(len(config.data) + len(config.binaryData))}
 
 
-def secret_cells(secret: Any, now_s: float) -> list[str]:
-    """The cells of a secret."""
-    return [secret.metadata.name, secret.type, str(len(secret.data)), age(secret.metadata.creationTimestamp, now_s)]
-
-
-def event_cells(event: Any, now_s: float) -> list[str]:
+def event_cells(event: Any, now_s: float) -> dict[str, str]:
     """The cells of an event."""
-    return [
-        last_seen(event, now_s),
-        event.type,
-        event.reason,
-        involved_object(event),
-        event.involvedObject.fieldPath,
-        _source(event),
-        event.message.strip(),
-        _first_seen(event, now_s),
-        str(_event_count(event)),
-        event.metadata.name,
-    ]
+    return {
+        "LAST SEEN": last_seen(event, now_s),
+        "OBJECT": involved_object(event),
+        "SOURCE": _source(event),
+        "MESSAGE": event.message.strip(),
+        "FIRST SEEN": _first_seen(event, now_s),
+        "COUNT": str(_event_count(event)),
+    }
 
 
 def involved_object(event: Any) -> str:
@@ -192,7 +133,7 @@ def _source(event: Any) -> str:
     return ", ".join(part for part in (component, host) if part)
 
 
-def quota_cells(quota: Any, now_s: float) -> list[str]:
+def quota_cells(quota: Any, now_s: float) -> dict[str, str]:
     """The cells of a quota."""
     requests: list[str] = []
     limits: list[str] = []
@@ -200,67 +141,40 @@ def quota_cells(quota: Any, now_s: float) -> list[str]:
         used = quota.status.used[name].string if name in quota.status.used else "0"
         entry = f"{name}: {used}/{quota.status.hard[name].string}"
         (limits if name.startswith("limits.") else requests).append(entry)
-    return [
-        quota.metadata.name,
-        ", ".join(requests),
-        ", ".join(limits),
-        age(quota.metadata.creationTimestamp, now_s),
-    ]
+    return {"REQUEST": ", ".join(requests), "LIMIT": ", ".join(limits)}
 
 
-def created_at(obj: Any, now_s: float) -> list[str]:
-    """NAME and CREATED AT, for kinds that show the instant instead of the age."""
-    return [obj.metadata.name, format_seconds(obj.metadata.creationTimestamp.seconds)]
+def created_at(obj: Any, now_s: float) -> dict[str, str]:
+    """The cell of a kind that shows the instant of its creation instead of its age."""
+    return {"CREATED AT": format_seconds(obj.metadata.creationTimestamp.seconds)}
 
 
-def volume_cells(volume: Any, now_s: float) -> list[str]:
+def volume_cells(volume: Any, now_s: float) -> dict[str, str]:
     """The cells of a volume."""
     spec, claim = volume.spec, volume.spec.claimRef
-    return [
-        volume.metadata.name,
-        quantity.canonical(spec.capacity["storage"].string) if "storage" in spec.capacity else "",
-        access_modes(spec.accessModes),
-        spec.persistentVolumeReclaimPolicy,
-        "Terminating" if volume.metadata.HasField("deletionTimestamp") else volume.status.phase,
-        f"{claim.namespace}/{claim.name}" if spec.HasField("claimRef") else "",
-        spec.storageClassName,
-        spec.volumeAttributesClassName or UNSET,
-        volume.status.reason,
-        age(volume.metadata.creationTimestamp, now_s),
-        spec.volumeMode or UNSET,
-    ]
+    return {
+        "CAPACITY": quantity.canonical(spec.capacity["storage"].string) if "storage" in spec.capacity else "",
+        "ACCESS MODES": access_modes(spec.accessModes),
+        "STATUS": "Terminating" if volume.metadata.HasField("deletionTimestamp") else volume.status.phase,
+        "CLAIM": f"{claim.namespace}/{claim.name}" if spec.HasField("claimRef") else "",
+    }
 
 
-def claim_cells(claim: Any, now_s: float) -> list[str]:
+def claim_cells(claim: Any, now_s: float) -> dict[str, str]:
     """The cells of a claim."""
     bound = bool(claim.spec.volumeName)
     capacity = claim.status.capacity
-    return [
-        claim.metadata.name,
-        "Terminating" if claim.metadata.HasField("deletionTimestamp") else claim.status.phase,
-        claim.spec.volumeName,
-        quantity.canonical(capacity["storage"].string) if bound and "storage" in capacity else "",
-        access_modes(claim.status.accessModes) if bound else "",
-        claim.spec.storageClassName,
-        claim.spec.volumeAttributesClassName or UNSET,
-        age(claim.metadata.creationTimestamp, now_s),
-        claim.spec.volumeMode or UNSET,
-    ]
+    return {
+        "STATUS": "Terminating" if claim.metadata.HasField("deletionTimestamp") else claim.status.phase,
+        "CAPACITY": quantity.canonical(capacity["storage"].string) if bound and "storage" in capacity else "",
+        "ACCESS MODES": access_modes(claim.status.accessModes) if bound else "",
+    }
 
 
-def pod_template_cells(template: Any, now_s: float) -> list[str]:
-    """The cells of a pod template."""
-    spec = template.template.spec
-    return [template.metadata.name, containers(spec), images(spec), labels(template.template.metadata.labels)]
-
-
-WORKLOAD = "+CONTAINERS|+IMAGES|+SELECTOR"
-
-
-def component_cells(component: Any, now_s: float) -> list[str]:
-    """Name, whether it is healthy, and why."""
+def component_cells(component: Any, now_s: float) -> dict[str, str]:
+    """Whether a component is healthy, and why."""
     healthy = next((each for each in component.conditions if each.type == "Healthy"), None)
     if healthy is None:
-        return [component.metadata.name, "Unknown", "", ""]
+        return {"STATUS": "Unknown", "MESSAGE": "", "ERROR": ""}
     status = "Healthy" if healthy.status == "True" else "Unhealthy"
-    return [component.metadata.name, status, healthy.message, healthy.error]
+    return {"STATUS": status, "MESSAGE": healthy.message, "ERROR": healthy.error}

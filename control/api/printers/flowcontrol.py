@@ -2,32 +2,20 @@
 
 from typing import Any
 
-from control.api.printers.parts import NONE, age, or_none
+from control.api.printers.parts import NONE
 
 
-def flow_schema_cells(schema: Any, now_s: float) -> list[str]:
+def flow_schema_cells(schema: Any, now_s: float) -> dict[str, str]:
     """The cells of a flow schema."""
-    spec = schema.spec
-    dangling = (condition.status for condition in schema.status.conditions if condition.type == "Dangling")
-    return [
-        schema.metadata.name,
-        or_none(spec.priorityLevelConfiguration.name),
-        str(spec.matchingPrecedence),
-        or_none(spec.distinguisherMethod.type),
-        age(schema.metadata.creationTimestamp, now_s),
-        next(dangling, "?"),
-    ]
+    return {"MISSINGPL": next((each.status for each in schema.status.conditions if each.type == "Dangling"), "?")}
 
 
-def priority_level_cells(level: Any, now_s: float) -> list[str]:
+def priority_level_cells(level: Any, now_s: float) -> dict[str, str]:
     """The cells of a priority level."""
-    spec = level.spec
+    spec, response = level.spec, level.spec.limited.limitResponse
     share = spec.limited if spec.HasField("limited") else spec.exempt
-    queuing = spec.limited.limitResponse.queuing if spec.limited.limitResponse.HasField("queuing") else None
-    return [
-        level.metadata.name,
-        spec.type,
-        str(share.nominalConcurrencyShares) if share.HasField("nominalConcurrencyShares") else NONE,
-        *(str(getattr(queuing, name)) if queuing else NONE for name in ("queues", "handSize", "queueLengthLimit")),
-        age(level.metadata.creationTimestamp, now_s),
-    ]
+    shares = str(share.nominalConcurrencyShares) if share.HasField("nominalConcurrencyShares") else NONE
+    return {"NOMINALCONCURRENCYSHARES": shares} | {
+        name.upper(): str(getattr(response.queuing, name)) if response.HasField("queuing") else NONE
+        for name in ("queues", "handSize", "queueLengthLimit")
+    }

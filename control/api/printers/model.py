@@ -1,20 +1,40 @@
-"""The definition of a printer: column names, and a function from an object to its cells."""
+"""Turns the columns that a kind declares into the cells of its objects.
 
-from collections.abc import Callable, Sequence
+Columns are declared as ``NAME|READY|TYPE=spec.type|+IP=status.podIP or <none>``. A plus marks those of ``-o wide``
+only. ``=`` gives the path of the field that a column shows, and ``or`` the text that replaces an empty one. ``a[].b``
+shows ``b`` of each item of the list ``a``, and ``len(a)`` counts the items. The kind's function ``cells`` computes the
+columns that have no path.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from operator import attrgetter
 from typing import Any
 
-Cells = Callable[[Any, float], Sequence[str]]
-"""(object, now in seconds since 1970) to one cell per column, the wide ones included."""
+from control.api.printers.parts import age, labels, selector
+
+Computed = Callable[[Any, float], Mapping[str, str]]
+"""Takes an object and the time, and returns cells by the names of their columns."""
+
+PATHS = {
+    "NAME": "metadata.name",
+    "AGE": "metadata.creationTimestamp",
+    "CONTAINERS": "spec.template.spec.containers[].name",
+    "IMAGES": "spec.template.spec.containers[].image",
+    "SELECTOR": "spec.selector",
+}
+"""The paths of columns that many kinds have."""
 
 
 class Printer:
-    """The columns of one kind. ``columns`` is ``"NAME|READY|+IP"``: a plus marks those of ``-o wide`` only."""
+    """The columns of one kind. ``convert`` returns an object in the version for which they are declared."""
 
-    def __init__(self, columns: str, cells: Cells) -> None:
-        names = columns.split("|")
-        self.names = [name.removeprefix("+") for name in names]
-        self.narrow = [index for index, name in enumerate(names) if not name.startswith("+")]
-        self.cells = cells
+    def __init__(self, columns: str, computed: Computed, convert: Callable[[Any], Any] = lambda obj: obj) -> None:
+        declared = [column.partition("=") for column in columns.split("|")]
+        self.names = [name.removeprefix("+") for name, _, _ in declared]
+        self.narrow = [index for index, (name, _, _) in enumerate(declared) if not name.startswith("+")]
+        paths = PATHS | {name.removeprefix("+"): path for name, _, path in declared if path}
+        self._readers = {name: _reader(path) for name, path in paths.items()}
+        self._computed, self._convert = computed, convert
 
     def header(self, wide: bool) -> list[str]:
         """The column names that are shown."""
@@ -24,5 +44,33 @@ class Printer:
         """The cells that are shown."""
         return self._shown(self.cells(obj, now_s), wide)
 
+    def cells(self, obj: Any, now_s: float) -> list[str]:
+        """One cell per column, the wide ones included. ``now_s`` is in seconds since 1970."""
+        obj = self._convert(obj)
+        computed = self._computed(obj, now_s)
+        return [computed[name] if name in computed else self._readers[name](obj, now_s) for name in self.names]
+
     def _shown(self, cells: Sequence[str], wide: bool) -> list[str]:
         return list(cells) if wide else [cells[index] for index in self.narrow]
+
+
+def _reader(declared: str) -> Callable[[Any, float], str]:
+    """The function that reads a column's cell from an object."""
+    path, _, if_empty = declared.partition(" or ")
+    outer, _, of_items = path.removeprefix("len(").removesuffix(")").partition("[].")
+    get = attrgetter(outer)
+    if path.startswith("len("):
+        return lambda obj, now_s: str(len(get(obj)))
+    if of_items:
+        return lambda obj, now_s: ",".join(getattr(item, of_items) for item in get(obj)) or if_empty
+    return lambda obj, now_s: _text(get(obj), now_s) or if_empty
+
+
+def _text(value: Any, now_s: float) -> str:
+    if isinstance(value, str):
+        return value
+    if isinstance(value, int):
+        return str(value).lower()  # a bool is true or false
+    if hasattr(value, "DESCRIPTOR"):
+        return age(value, now_s) if value.DESCRIPTOR.name == "Time" else selector(value)
+    return labels(value) if isinstance(value, Mapping) else ",".join(value)

@@ -17,19 +17,9 @@ def age(instant: Any, now_s: float) -> str:
     return human_duration(now_s - instant.seconds)
 
 
-def name_and_age(obj: Any, now_s: float) -> list[str]:
-    """The cells of a kind without columns of its own."""
-    return [obj.metadata.name, age(obj.metadata.creationTimestamp, now_s)]
-
-
-def or_none(text: str) -> str:
-    """The text, or ``<none>`` if it is empty."""
-    return text or NONE
-
-
-def flag(value: bool) -> str:
-    """``true`` or ``false``."""
-    return "true" if value else "false"
+def no_cells(obj: Any, now_s: float) -> dict[str, str]:
+    """The computed cells of a kind whose columns all have paths."""
+    return {}
 
 
 def joined(items: Iterable[str]) -> str:
@@ -53,16 +43,6 @@ def _requirement(each: Any) -> str:
     values = ",".join(sorted(each.values))
     forms = {"In": f"{each.key} in ({values})", "NotIn": f"{each.key} notin ({values})"}
     return forms.get(each.operator) or (each.key if each.operator == "Exists" else f"!{each.key}")
-
-
-def containers(template_spec: Any) -> str:
-    """Names of the containers."""
-    return ",".join(container.name for container in template_spec.containers)
-
-
-def images(template_spec: Any) -> str:
-    """Images of the containers."""
-    return ",".join(container.image for container in template_spec.containers)
 
 
 def first_of(items: Sequence[str], most: int = LIST_MAX) -> str:

@@ -3,28 +3,22 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.api.printers.parts import NONE, age, or_none
+from control.api.printers.parts import NONE, age
 
 NODE_UNREACHABLE = "NodeLost"
 
 
-def cells(pod: Any, now_s: float) -> list[str]:
-    """NAME, READY, STATUS, RESTARTS, AGE, then IP, NODE, NOMINATED NODE, READINESS GATES."""
+def cells(pod: Any, now_s: float) -> dict[str, str]:
+    """The cells of a pod."""
     sidecars = sidecar_names(pod)
     statuses = [*pod.status.containerStatuses, *(s for s in pod.status.initContainerStatuses if s.name in sidecars)]
     ready = sum(status.ready and status.state.HasField("running") for status in statuses)
-    total = len(pod.spec.containers) + len(sidecars)
-    return [
-        pod.metadata.name,
-        f"{ready}/{total}",
-        status_of(pod),
-        restarts(pod, now_s),
-        age(pod.metadata.creationTimestamp, now_s),
-        or_none(pod.status.podIP),
-        or_none(pod.spec.nodeName),
-        or_none(pod.status.nominatedNodeName),
-        readiness_gates(pod),
-    ]
+    return {
+        "READY": f"{ready}/{len(pod.spec.containers) + len(sidecars)}",
+        "STATUS": status_of(pod),
+        "RESTARTS": restarts(pod, now_s),
+        "READINESS GATES": readiness_gates(pod),
+    }
 
 
 def sidecar_names(pod: Any) -> set[str]:

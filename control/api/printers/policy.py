@@ -1,53 +1,41 @@
-"""Table cells of RBAC, disruption budgets, autoscalers and leases."""
+"""Table cells of RBAC, disruption budgets and autoscalers."""
 
 from typing import Any
 
-from control.api.printers.parts import NONE, UNKNOWN, UNSET, age, int_or_string
+from control.api.printers.parts import NONE, UNKNOWN, UNSET, int_or_string
 
 TARGETS_MAX = 2
 
 
-def budget_cells(budget: Any, now_s: float) -> list[str]:
+def budget_cells(budget: Any, now_s: float) -> dict[str, str]:
     """The cells of a budget."""
     spec = budget.spec
-    return [
-        budget.metadata.name,
-        int_or_string(spec.minAvailable) if spec.HasField("minAvailable") else "N/A",
-        int_or_string(spec.maxUnavailable) if spec.HasField("maxUnavailable") else "N/A",
-        str(budget.status.disruptionsAllowed),
-        age(budget.metadata.creationTimestamp, now_s),
-    ]
+    return {
+        "MIN AVAILABLE": int_or_string(spec.minAvailable) if spec.HasField("minAvailable") else "N/A",
+        "MAX UNAVAILABLE": int_or_string(spec.maxUnavailable) if spec.HasField("maxUnavailable") else "N/A",
+    }
 
 
-def binding_cells(binding: Any, now_s: float) -> list[str]:
+def binding_cells(binding: Any, now_s: float) -> dict[str, str]:
     """The cells of a binding."""
 
     def subjects(kind: str) -> str:
-        found = (each for each in binding.subjects if each.kind == kind)
-        return ", ".join(f"{each.namespace}/{each.name}" if kind == "ServiceAccount" else each.name for each in found)
+        chosen = (each for each in binding.subjects if each.kind == kind)
+        return ", ".join(f"{each.namespace}/{each.name}" if kind == "ServiceAccount" else each.name for each in chosen)
 
-    return [
-        binding.metadata.name,
-        f"{binding.roleRef.kind}/{binding.roleRef.name}",
-        age(binding.metadata.creationTimestamp, now_s),
-        subjects("User"),
-        subjects("Group"),
-        subjects("ServiceAccount"),
-    ]
+    return {
+        "ROLE": f"{binding.roleRef.kind}/{binding.roleRef.name}",
+        "USERS": subjects("User"),
+        "GROUPS": subjects("Group"),
+        "SERVICEACCOUNTS": subjects("ServiceAccount"),
+    }
 
 
-def autoscaler_cells(scaler: Any, now_s: float) -> list[str]:
+def autoscaler_cells(scaler: Any, now_s: float) -> dict[str, str]:
     """The cells of an autoscaler."""
     target = scaler.spec.scaleTargetRef
-    return [
-        scaler.metadata.name,
-        f"{target.kind}/{target.name}",
-        _targets(scaler),
-        str(scaler.spec.minReplicas) if scaler.spec.HasField("minReplicas") else UNSET,
-        str(scaler.spec.maxReplicas),
-        str(scaler.status.currentReplicas),
-        age(scaler.metadata.creationTimestamp, now_s),
-    ]
+    least = str(scaler.spec.minReplicas) if scaler.spec.HasField("minReplicas") else UNSET
+    return {"REFERENCE": f"{target.kind}/{target.name}", "TARGETS": _targets(scaler), "MINPODS": least}
 
 
 def _targets(scaler: Any) -> str:
@@ -77,8 +65,3 @@ def measurement(spec: Any, current: Any) -> tuple[Any, Any]:
     name = spec.type[:1].lower() + spec.type[1:]
     has = current is not None and current.HasField(name)
     return getattr(spec, name), getattr(current, name).current if has else None
-
-
-def lease_cells(lease: Any, now_s: float) -> list[str]:
-    """The cells of a lease."""
-    return [lease.metadata.name, lease.spec.holderIdentity, age(lease.metadata.creationTimestamp, now_s)]
