@@ -17,7 +17,7 @@ _caller: ContextVar[User | None] = ContextVar("caller", default=None)
 
 def admitted(user: User, feed: Feed) -> User:
     """Return the authenticated user of the current request. Raises Unauthorized if the certificate is revoked."""
-    _caller.set(user)
+    _caller.set(user.asker or user)  # a session of the page may be that of an impersonated user
     check_caller(feed)
     return user
 
