@@ -133,6 +133,7 @@ class NodeService(node_pb2_grpc.NodeServicer):
             return node_pb2.SocketsResponse(sockets=await asyncio.to_thread(traffic.sockets, pid))
         except OSError as err:  # the runtime gives no pid, or one of another namespace
             await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"the container's process is not visible: {err}")
+            raise
         except CAUGHT as err:
             await _abort(context, err)
             raise
@@ -148,6 +149,7 @@ class NodeService(node_pb2_grpc.NodeServicer):
             return node_pb2.CallersResponse(callers=await asyncio.to_thread(traffic.callers, request))
         except OSError as err:
             await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"the kernel does not list its connections: {err}")
+            raise
 
     async def Image(
         self, request: node_pb2.ImageRequest, context: grpc.aio.ServicerContext

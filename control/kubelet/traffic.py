@@ -30,7 +30,7 @@ async def process_of(runtime: Runtime, container_id: str) -> int:
 
 def sockets(pid: int) -> list[pb.Socket]:
     """The sockets that listen in the network of a process. Raises OSError if the process is gone."""
-    tables, listening = Path(f"/proc/{pid}/net"), []
+    tables, listening = Path(f"/proc/{pid}/net"), list[pb.Socket]()
     for protocol in WAITING:
         with (tables / protocol.lower()).open() as lines:
             listening += parse_sockets(protocol, lines)

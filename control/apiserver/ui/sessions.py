@@ -12,7 +12,7 @@ import json
 import secrets
 import time
 from collections.abc import Callable
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 from control.apiserver.identity import User
@@ -92,7 +92,8 @@ class Sessions:
 
 
 def _user(fields: dict[str, Any]) -> User:
-    return User(**fields | {"groups": tuple(fields["groups"]), "asker": fields["asker"] and _user(fields["asker"])})
+    asker = _user(fields["asker"]) if fields["asker"] else None
+    return replace(User(**fields), groups=tuple(fields["groups"]), asker=asker)
 
 
 def _add(table: dict[str, Any], value: Any) -> str:

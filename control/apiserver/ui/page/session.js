@@ -94,7 +94,9 @@ function end(why) {
 async function reach(path, options) {
   let answer;
   try {
-    answer = await fetch(path, { cache: "no-store", ...options });
+    const send = () => fetch(path, { cache: "no-store", ...options });
+    // Chromium aborts its requests when a network interface appears, as one does for each pod.
+    answer = await send().catch((err) => (options.method ? Promise.reject(err) : send()));
   } catch (err) {
     if (err.name === "AbortError") throw err;
     throw new Lost("The cluster does not answer.");

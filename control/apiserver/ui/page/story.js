@@ -160,12 +160,19 @@ export class Story {
     try {
       const answer = await ask(former || `${path}/${encodeURIComponent(name)}`, { headers: { Accept: "application/yaml" } });
       const whole = await answer.text();
-      const yaml = former ? /^items:\n((?:[- ].*\n|\n)*)/m.exec(whole)[1].replace(/^[- ] /gm, "") : whole; // only lists have a past
+      const yaml = former ? onlyItem(whole) : whole; // only lists have a past
       say(text, yaml.replace(/^ {2}managedFields:\n(?: {2}[- ].*\n)*/m, ""));
     } catch (err) {
       say(text, err.message);
     }
   }
+}
+
+/** The YAML of the only item of a list. */
+function onlyItem(list) {
+  const type = list.match(/^(apiVersion|kind): .*\n/gm).join("").replace(/List$/m, "");
+  const item = /^items:\n((?:[- ].*\n|\n)*)/m.exec(list)[1].replace(/^[- ] /gm, "");
+  return /^kind: /m.test(item) ? item : type + item;
 }
 
 /** Events of a machine carry its name in place of its uid. */

@@ -38,7 +38,7 @@ export class Reasons {
     const pause = this.#version ? PAUSE_MS : 0; // an object that starts changes several times a second
     [this.#version, this.#askedAt] = [version, Date.now()];
     clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => this.#ask(isNew ? this.names : ["why"]), pause);
+    this.#timer = setTimeout(() => this.#ask(this.names.filter((name) => isNew || name === "why" || name === "tree")), pause);
   }
 
   async #ask(names) {
