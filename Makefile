@@ -161,7 +161,7 @@ clean:
 	rm -f protos/*.tsv
 	find . -name __pycache__ -prune -exec rm -rf {} +
 
-# Who judges us in the tests.
+# The reference programs that the tests compare with.
 judges: | $(BIN)/pip
 	@tests/judges.sh
 

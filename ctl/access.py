@@ -70,7 +70,7 @@ def _entry(config: Any, section: str, member: str, name: str) -> Any:
 
 
 class _Plain:
-    """What Python's JSON scanner asks for: no conversions."""
+    """The settings for Python's JSON scanner: no conversions."""
 
     strict, object_hook, object_pairs_hook = True, None, None
     parse_float, parse_int, parse_constant = float, int, float

@@ -1,4 +1,4 @@
-"""What every command that talks to the apiserver has in common: a client, an event loop, shared flags."""
+"""The parts that all commands for the apiserver share: a client, an event loop, shared flags."""
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from typing import Any

@@ -1,4 +1,4 @@
-"""What to use instead of docker's commands and flags that ctl has elsewhere or not at all. Pure.
+"""The replacements for docker's commands and flags that ctl has elsewhere or not at all. Pure.
 
 Only the error message for an unknown command or option needs it, so nothing else imports it.
 """
@@ -109,7 +109,7 @@ IMPORT: dict[str, str] = dict.fromkeys(("--message", "-m"), "use --change 'LABEL
 
 
 def advice(path: Sequence[str], name: str) -> str:
-    """What to use instead of the command or option ``name`` of the command that ``path`` leads to; empty if docker has
+    """The replacement for the command or option ``name`` of the command that ``path`` leads to; empty if docker has
     none of this name there."""
     place = " ".join(path)
     if not name.startswith("-"):

@@ -70,7 +70,7 @@ async def why(client: Client, wanted: pb.ObjectRef) -> pb.WhyResponse:
 
 
 async def tree(client: Client, wanted: pb.ObjectRef) -> pb.TreeResponse:
-    """What an object owns or leads to. ``client`` blocks. Raises ApiError."""
+    """The objects that an object owns or leads to. ``client`` blocks. Raises ApiError."""
     obj = await client.get(by_kind(wanted.api_version, wanted.kind).message, wanted.name, wanted.namespace)
     kinds = [kind for kind in KNOWN.stored() if wanted.kind not in LEADING and _may_be_owned(kind, wanted.namespace)]
     with ThreadPoolExecutor(AT_ONCE) as pool:

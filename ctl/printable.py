@@ -5,7 +5,7 @@ module escapes them, in kubectl's form if it has one: ``^[`` for the escape char
 """
 
 BREAKS = ("\n", "\r", "\f")
-"""What ends a line."""
+"""The characters that end a line."""
 
 _SHOWN = {
     **{code: f"^{chr(code + 64)}" for code in range(32) if chr(code) not in "\t\n"},

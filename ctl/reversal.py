@@ -22,7 +22,7 @@ class ChangedSince(Exception):
 
 
 def body(data: Mapping[str, Any]) -> dict[str, Any]:
-    """What people write of an object: neither its status nor what the server sets."""
+    """The part of an object that people write: neither its status nor what the server sets."""
     metadata = {key: value for key, value in data.get("metadata", {}).items() if key in KEPT}
     return {**{key: value for key, value in data.items() if key != "status"}, "metadata": metadata}
 

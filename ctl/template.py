@@ -110,7 +110,8 @@ def _control(word: str, condition: str, parts: Iterator[tuple[bool, str]], scope
 
 
 def _pairs(value: Any, source: str) -> list[tuple[Any, Any]]:
-    """What ``{{range}}`` goes through: (key or index, element) each. A number stands for those from 0 to it."""
+    """The items that ``{{range}}`` goes through: (key or index, element) each. A number stands for those from 0 to
+    it."""
     if isinstance(value, Mapping):
         return sorted(value.items())
     if isinstance(value, int) and not isinstance(value, bool):

@@ -115,7 +115,7 @@ def _with_hint(err: UsageError, command: Any, path: Sequence[str]) -> UsageError
 
 
 def _instead(path: Sequence[str], name: str) -> str:
-    """What to use instead of a command or option that docker has, or of a kind or file in the place of a command."""
+    """The replacement for a command or option that docker has, or of a kind or file in the place of a command."""
     from ctl.dockers import advice
 
     found = f"name files with -f, as -f {name}" if name.endswith(FILES) else advice(path, name)

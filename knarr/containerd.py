@@ -1,4 +1,4 @@
-"""What containerd says of itself, beyond CRI, and its program ``ctr``, which brings images in.
+"""containerd's information about itself, beyond CRI, and its program ``ctr``, which brings images in.
 
 Source: containerd's documentation of its CRI plugin; the answers of Debian's containerd 1.6.
 """

@@ -45,7 +45,7 @@ class _Interrupted(BaseException):
 
 
 class _Share:
-    """What the functions of one event loop share: its current iteration, and the threads."""
+    """The state that the functions of one event loop share: its current iteration, and the threads."""
 
     def __init__(self) -> None:
         self.spent_s = 0.0

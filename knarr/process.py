@@ -1,4 +1,4 @@
-"""What every knarr process needs, whatever it serves: flags, logging, signals and exit codes.
+"""The basics of every knarr process, whatever it serves: flags, logging, signals and exit codes.
 
 This module does not import gRPC, so that processes without it need not load it.
 """

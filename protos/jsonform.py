@@ -20,7 +20,8 @@ MESSAGE_NUMBER, FIELD_NUMBER, NESTED_NUMBER = 4, 2, 3
 
 ENCODINGS = ("duration", "fieldsv1", "intorstring", "microtime", "quantity", "rawextension", "time", "unknown", "verbs")
 SPECIALS = ("either", *ENCODINGS)
-"""What may follow ``json:`` at a message that is one JSON value: its encoding, or ``either``: a field is the value."""
+"""The words that may follow ``json:`` at a message that is one JSON value: its encoding, or ``either``: a field is the
+value."""
 
 
 @dataclass(frozen=True)
@@ -35,7 +36,8 @@ class Form:
 
 
 Words = dict[str, dict[str, str]]
-"""What may follow ``json:`` at a field, and the columns that it sets. Words in capitals stand for an argument ``{}``.
+"""The words that may follow ``json:`` at a field, and the columns that it sets. Words in capitals stand for an argument
+``{}``.
 
 Where two words set ``list_type``, the lower one in the table decides. No other column may be set twice.
 """

@@ -1,4 +1,4 @@
-"""What committed log entries ask of a member: they change its data and membership, and answer their proposers."""
+"""The effects of committed log entries on a member: they change its data and membership, and answer their proposers."""
 
 import logging
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""What the other members ask of this one and report to it, and who they are."""
+"""The requests and reports of the other members to this one, and their identities."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence

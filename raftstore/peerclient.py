@@ -35,7 +35,7 @@ R = TypeVar("R")
 
 @dataclass(frozen=True)
 class Report:
-    """What one member says of itself, at ``url``; that is empty if it did not answer."""
+    """The status of one member, at ``url``; that is empty if it did not answer."""
 
     member: etcd.Member
     url: str = ""

@@ -90,7 +90,7 @@ class Traffic:
 
 @dataclass(frozen=True)
 class Surroundings:
-    """What links need from their member."""
+    """The functions that links need from their member."""
 
     config: Config
     identity: pb.Identity

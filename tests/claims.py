@@ -1,4 +1,4 @@
-"""What a test takes of this machine for itself: ports and pods' networks that nobody else gets meanwhile.
+"""The resources that a test takes of this machine for itself: ports and pods' networks that nobody else gets meanwhile.
 
 The kernel keeps the claims, so they hold between the workers of one run and between runs, and end with the process.
 """

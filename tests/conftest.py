@@ -1,4 +1,4 @@
-"""What holds for all tests, however they are started."""
+"""The setup for all tests, however they are started."""
 
 import signal
 import sys

@@ -1,4 +1,4 @@
-"""What a test does in a forked child, since it would change the process of all others."""
+"""Runs a part of a test in a forked child, since it would change the process of all others."""
 
 import gc
 import os

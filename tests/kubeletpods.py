@@ -1,4 +1,4 @@
-"""What tests of the kubelet ask about pods."""
+"""The questions that tests of the kubelet ask about pods."""
 
 import asyncio
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""What a node runtime may have although it has no pods."""
+"""The things that a node runtime may have although it has no pods."""
 
 import contextlib
 from pathlib import Path

@@ -44,7 +44,7 @@ class Machine:
         return self._here.start(*command)
 
     def ctl(self, *words: str) -> str:
-        """What a ``ctl`` command prints. It must succeed."""
+        """The output of a ``ctl`` command. It must succeed."""
         return self.run("ctl", *words).stdout
 
     def refused(self, *words: str) -> str:

@@ -1,4 +1,4 @@
-"""What answers in the proxy's tests in the place of pods: handlers for ``asyncio.start_server``."""
+"""The stand-ins for pods in the proxy's tests: handlers for ``asyncio.start_server``."""
 
 import asyncio
 from collections.abc import Awaitable, Callable

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 MODULES = ("ctl.main", "control.client", "grpc.aio", "knarr.rpc.serving", "raftstore.server.serve", "pytest")
-"""What the server imports before it forks."""
+"""The modules that the server imports before it forks."""
 
 _context = multiprocessing.get_context("forkserver")
 _context.set_forkserver_preload(list(MODULES))
@@ -113,7 +113,7 @@ def run(
 
 
 def _run(args: Sequence[str], streams: Sequence[_Descriptor], cwd: Path, env: Mapping[str, str]) -> None:
-    """What the new process does."""
+    """The main function of the new process."""
     for number, stream in enumerate(streams):
         os.dup2(stream.number, number)
     os.closerange(3, os.sysconf("SC_OPEN_MAX"))  # those of the server, which what it starts would inherit

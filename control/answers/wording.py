@@ -15,7 +15,7 @@ def named(kind: Kind, name: str) -> str:
 
 
 def deleted(kind: Kind, name: str, is_forced: bool, name_only: bool, note: str = "") -> str:
-    """What a command says of an object that it has deleted."""
+    """The line that a command prints for an object that it has deleted."""
     if name_only:
         return named(kind, name)
     return f'{label_of(kind)} "{name}" {"force deleted" if is_forced else "deleted"}{note}'

@@ -15,7 +15,7 @@ from control.api.encode import to_json
 from control.api.scalars import JSON, describe
 
 _BETWEEN = re.compile(r"(?:\s+|---(?=\s|$))*")
-"""What may stand between JSON documents."""
+"""The separators that may stand between JSON documents."""
 
 
 def yaml_documents(text: str, duplicates: list[str] | None = None) -> list[JSON]:

@@ -150,7 +150,8 @@ class Kind:
 
 @cache
 def load(reference: str) -> Any:
-    """What a kind names as ``module:name``. For "" it is a function that does nothing and returns ()."""
+    """Import the object that a kind names as ``module:name``. For "" it is a function that does nothing and returns
+    ()."""
     return resolve_name(reference) if reference else _nothing
 
 

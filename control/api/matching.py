@@ -13,7 +13,7 @@ EXEMPT = "admissionregistration.k8s.io"
 
 @dataclass(frozen=True)
 class Resource:
-    """What a request is about. ``subresource`` may be empty."""
+    """The resource that a request is about. ``subresource`` may be empty."""
 
     group: str
     version: str

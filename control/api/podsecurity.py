@@ -75,7 +75,7 @@ def validate_labels(new: Mapping[str, str], old: Mapping[str, str], faults: Faul
 
 
 def violations(spec: core.PodSpec, standard: Standard, annotations: Mapping[str, str]) -> list[str]:
-    """What a pod does that a standard forbids, in Kubernetes' words."""
+    """The settings of a pod that a standard forbids, in Kubernetes' words."""
     if standard.level == "privileged":
         return []
     checks = [*BASELINE, *(RESTRICTED if standard.level == "restricted" else ())]

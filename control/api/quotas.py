@@ -34,13 +34,13 @@ Usage = Iterable[tuple[tuple[Scopes, str], int]]
 
 
 def usage_of(obj: Any) -> Usage:
-    """What an object of a MEASURED kind uses of any quota."""
+    """The amounts that an object of a MEASURED kind uses of any quota."""
     scopes = _scopes(obj)
     return [((scopes, name), value) for name, value in _taken(obj, KNOWN)]
 
 
 def usage_by_count(kind: Kind, count: int) -> Usage:
-    """What objects of any other kind use."""
+    """The quota usage of objects of any other kind."""
     return [((("", frozenset()), name), count) for name in _counts(kind)]
 
 

@@ -54,7 +54,7 @@ def pod_limits(pod: core.Pod) -> Amounts:
 
 
 def container_total(pod: core.Pod, part: Callable[[core.ResourceRequirements], Mapping[str, Quantity]]) -> Amounts:
-    """What all containers need together of their requests or limits, which ``part`` returns."""
+    """The total of all containers' requests or limits, which ``part`` returns."""
     total: Amounts = {}
     for spec in pod.spec.containers:
         _add(total, amounts(part(spec.resources)))

@@ -98,7 +98,7 @@ def parse_for(kind: Kind, text: str) -> FieldSelector:
 
 
 def _unknown(kind: Kind, name: str) -> str:
-    """What Kubernetes says, which differs for kinds with fields of their own."""
+    """Kubernetes' message for an unknown field. It differs for kinds with fields of their own."""
     if kind.native == "Job":
         return f'field label "{name}" not supported for Job'
     plain = ("ReplicaSet", "VolumeAttachment", "PersistentVolume", "PersistentVolumeClaim")

@@ -10,7 +10,7 @@ TOKEN = re.compile(rf"(==|!=|[{SYMBOLS}]|[^{SYMBOLS}\s]+)")
 OPERATORS = {"in": "In", "notin": "NotIn", "=": "In", "==": "In", "!=": "NotIn", ">": "Gt", "<": "Lt"}
 BINARY = "in, notin, =, ==, !=, gt, lt"
 FIELD_PART = re.compile(r"(?:[^\\,]|\\.|\\$)+", re.DOTALL)
-"""What is between two commas; a backslash before a comma makes it a part of the value."""
+"""The text between two commas; a backslash before a comma makes it a part of the value."""
 FIELD_TERM = re.compile(r"(.*?)(!=|==|=)(.*)", re.DOTALL)
 FIELDS_LENGTH_MAX = 8192
 

@@ -43,7 +43,8 @@ def claims_of(service: Service | None) -> set[Claim]:
 
 
 class _Taken:
-    """What a service cannot get: ``others`` has it, or the service has got it a moment ago. ``own`` it had before."""
+    """The values that a service cannot get: those of ``others``, and those it got a moment ago. It had ``own``
+    before."""
 
     def __init__(self, others: Container[Claim], own: set[Claim]) -> None:
         self._others, self.own, self.given = others, own, set[Claim]()

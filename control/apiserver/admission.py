@@ -163,7 +163,7 @@ def check_quotas(kind: Kind, obj: Any, old: Any | None, feed: Feed) -> None:
 
 
 def counted(quota: ResourceQuota, feed: Feed) -> quotas.Usage:
-    """What the objects use that may count against ``quota``."""
+    """The usage of the objects that may count against ``quota``."""
     for kind in feed.kinds.stored():
         if kind.namespaced and quotas.concerns(quota, kind):
             cache, prefix = feed.cache(kind), prefix_of(kind, quota.metadata.namespace)

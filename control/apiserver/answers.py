@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from control.client import Client
 
 MOST = 200
-"""Of how many objects this process makes texts, since other requests wait meanwhile."""
+"""This process formats at most so many objects, since other requests wait meanwhile."""
 
 Found = list[tuple[Kind, Any]]
 
@@ -126,7 +126,7 @@ class _Own:
 
 
 class _Warnings:
-    """What the calls for a command have warned of, each sentence once."""
+    """The warnings of a command's calls, each sentence once."""
 
     def __init__(self) -> None:
         self.all: list[str] = []

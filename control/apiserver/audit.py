@@ -148,7 +148,7 @@ def asked(user: "User", about: "Attributes") -> None:
 
 
 async def patient(handle: Callable[[], Awaitable[T]]) -> T:
-    """What ``handle`` returns for the current request, if necessary after it has waited for its turn."""
+    """The result of ``handle`` for the current request, if necessary after it has waited for its turn."""
     try:
         return await handle()
     except Busy as busy:

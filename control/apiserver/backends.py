@@ -22,7 +22,7 @@ class Elsewhere(Protocol):
         """Delete what a namespace contains there, and yield what is left of each resource."""
 
     async def read(self, path: str, user: User) -> bytes:
-        """What they answer to a user who reads a path of the HTTP API. Raises ApiErrors, also theirs."""
+        """Their answer to a user who reads a path of the HTTP API. Raises ApiErrors, also theirs."""
 
     async def measured(self, kind: Kind) -> list[Any] | None:
         """All objects of a measured kind, if one of them serves it now."""

@@ -1,4 +1,4 @@
-"""What a write was decided on, for the transaction that stores it.
+"""The conditions that a write depends on, for the transaction that stores it.
 
 Several apiservers share one store, and each decides from its own caches: which address is free, whether a quota has
 room. So the transaction of the write repeats in the store what the decision relied on. If another server came first,
@@ -36,7 +36,7 @@ class Companion:
 
 @dataclass(frozen=True)
 class Basis:
-    """What the transaction of a write requires and does beside writing the object.
+    """The conditions of a write's transaction, and its operations beside writing the object.
 
     Attributes:
         tables: names and revisions. A table stands for what its writers share, such as the node ports of all services.

@@ -1,4 +1,4 @@
-"""What the server itself sets in custom objects on create and update; ``strategy.py`` has the built-in kinds. Pure.
+"""The fields that the server sets in custom objects on create and update; ``strategy.py`` has the built-in kinds. Pure.
 
 Source: apiextensions-apiserver, registry/customresource.
 """

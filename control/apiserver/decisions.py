@@ -36,13 +36,13 @@ class Decisions:
         self._quotas = asyncio.Lock()
 
     def admitted(self, kind: Kind, subresource: str = "") -> Basis:
-        """What authorization and admission rely on: the rules, which a write of ``kind`` may change."""
+        """The basis of authorization and admission: the rules, which a write of ``kind`` may change."""
         if kind not in RULES or subresource == "status":
             return Basis({RULES_TABLE: self._feed.revision})
         return Basis(written=(RULES_TABLE,))
 
     def placed(self, kind: Kind, namespace: str) -> Basis:
-        """What a new object relies on besides: its namespace, which must not have ended."""
+        """The further basis of a new object: its namespace, which must not have ended."""
         key = admission.NAMESPACES.registry_prefix + namespace
         known = self._feed.cache(admission.NAMESPACES).get(key) if kind.namespaced else None
         return NOTHING if known is None else Basis(unchanged={key: int(known.metadata.resourceVersion)})
@@ -78,7 +78,7 @@ class Decisions:
             yield Basis({table: seen}, (table,))
 
     async def leaving(self, kind: Kind, old: Stored) -> Basis:
-        """What goes together with a deleted object."""
+        """The operations that accompany the deletion of an object."""
         if kind is admission.NAMESPACES:
             return Basis(ended=(f"{admission.QUOTAS.plural}/{old.obj.metadata.name}",))
         if not kind.settlement:

@@ -265,7 +265,7 @@ def _is_same(one: Kind, other: Kind) -> bool:
 
 
 def _schema(kind: Kind) -> object:
-    """What the form of a custom kind's cached objects depends on."""
+    """The schema that the form of a custom kind's cached objects depends on."""
     return kind.custom and (kind.custom.version.schema, kind.custom.conversion)
 
 

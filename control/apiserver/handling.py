@@ -1,4 +1,4 @@
-"""What all handlers of the gRPC service have in common: the audit log, a second try, and errors as gRPC has them."""
+"""The steps that all handlers of the gRPC service share: the audit log, a second try, and errors as gRPC has them."""
 
 import functools
 from collections.abc import AsyncGenerator, Awaitable, Callable

@@ -29,7 +29,7 @@ class User:
     uid: str = field(default="", compare=False)
     extra: Mapping[str, Sequence[str]] = field(default_factory=dict, compare=False)
     asker: "User | None" = field(default=None, compare=False)
-    """Who impersonates this user."""
+    """The user who impersonates this user."""
     valid_from_s: float | None = field(default=None, compare=False)
     """When the user's certificate became valid, in seconds since 1970; None without a certificate."""
 
@@ -44,7 +44,7 @@ class User:
         return replace(self, program=program)
 
     def info(self) -> UserInfo:
-        """What clients and webhooks are told of the user."""
+        """The user as clients and webhooks see it."""
         extra = {name: ExtraValue(items=values) for name, values in self.extra.items()}
         return UserInfo(username=self.name, uid=self.uid, groups=self.groups, extra=extra)
 

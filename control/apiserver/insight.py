@@ -107,7 +107,7 @@ def _access(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyRes
 
 
 async def tree(registry: Registry, user: User, request: pb.TreeRequest) -> pb.TreeResponse:
-    """What an object owns or leads to."""
+    """The objects that an object owns or leads to."""
     from control.apiserver import view
     from control.insight.tree import tree as grow
 
@@ -119,7 +119,7 @@ async def tree(registry: Registry, user: User, request: pb.TreeRequest) -> pb.Tr
 
 
 async def trace(registry: Registry, user: User, request: pb.TraceRequest) -> pb.TraceResponse:
-    """What all services did for a pod, or for the newest pod of a workload."""
+    """The spans of all services for a pod, or for the newest pod of a workload."""
     from control.apiserver.trace import pod_of, trace_pod
 
     kind, wanted = _readable(registry, user, request.object), request.object

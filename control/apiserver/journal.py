@@ -77,7 +77,7 @@ class Entry(NamedTuple):
 
 @dataclass(frozen=True)
 class Author:
-    """Who makes the current request."""
+    """The author of the current request."""
 
     user: User = LOCAL
     part: str = ""

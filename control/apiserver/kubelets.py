@@ -33,7 +33,8 @@ EXEC_NAMES = {"stdin": "input", "stdout": "output", "stderr": "error", "tty": "t
 
 
 class Kubelet(Protocol):
-    """What a kubelet does for clients of the apiserver. ``first`` is the message with the start of a stream.
+    """The calls that a kubelet serves for clients of the apiserver. ``first`` is the message with the start of a
+    stream.
 
     Raises ApiError.
     """

@@ -1,4 +1,4 @@
-"""What the apiserver measures, under the names of Kubernetes' apiserver."""
+"""The apiserver's metrics, under the names of Kubernetes' apiserver."""
 
 from collections import Counter, defaultdict
 from typing import TYPE_CHECKING

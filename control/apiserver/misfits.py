@@ -1,4 +1,4 @@
-"""What Kubernetes says of JSON that does not fit the types of an object. Clients show the text, and some match on it.
+"""Kubernetes' messages for JSON that does not fit the types of an object. Clients show the text, and some match on it.
 
 Kubernetes tells the first misfit only, by the names of its Go types, which are those of the protobuf messages.
 """
@@ -25,7 +25,7 @@ SYNTAX = {
     "Expecting ',' delimiter": "after object key:value pair",
     "Extra data": "after top-level value",
 }
-"""What Python says of text that is not JSON, and what Go says."""
+"""Python's messages for text that is not JSON, and Go's counterparts."""
 UNFINISHED = "unexpected end of JSON input"
 QUANTITY = "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'"
 

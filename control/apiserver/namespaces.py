@@ -34,7 +34,7 @@ FINALIZERS, FINISHED = "Some content in the namespace has finalizers", "All cont
 
 @dataclass
 class Left:
-    """What a round has left in a namespace: objects by resource and by finalizer, and errors of deletions."""
+    """The remains of a round in a namespace: objects by resource and by finalizer, and errors of deletions."""
 
     objects: Counter[str] = field(default_factory=Counter)
     finalizers: Counter[str] = field(default_factory=Counter)

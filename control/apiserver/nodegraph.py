@@ -21,7 +21,8 @@ class NodeGraph:
         """For each node, the keys of its pods and what they name: None until somebody asks."""
 
     def references(self, node: str) -> dict[str, set[Reference]]:
-        """What the pods of a node name, by namespace. Mirror pods give no rights, because the node writes them."""
+        """The objects that the pods of a node name, by namespace. Mirror pods give no rights, because the node writes
+        them."""
         self._follow()
         pods, named = self._nodes.get(node, {}), defaultdict[str, set[Reference]](set)
         for key, known in pods.items():

@@ -34,7 +34,7 @@ EVERY_NODE = (
     rule("create", "resource.k8s.io", "resourceslices"),
     rule("create", "storage.k8s.io", "csinodes"),
 )
-"""What does not depend on the node. Nodes read nodes and services by the role ``knarr:proxy``."""
+"""The rights that do not depend on the node. Nodes read nodes and services by the role ``knarr:proxy``."""
 
 LISTS = ("list", "watch")
 CHANGES = ("get", "update", "patch", "delete")

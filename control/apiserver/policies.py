@@ -50,7 +50,7 @@ class Bound:
 
 @dataclass
 class Verdict:
-    """What a validating policy says. A failure is the index of a validation, its message and its reason."""
+    """The result of a validating policy. A failure is the index of a validation, its message and its reason."""
 
     failures: list[tuple[int, str, str]] = field(default_factory=list)
     annotations: dict[str, str] = field(default_factory=dict)

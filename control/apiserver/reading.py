@@ -192,7 +192,7 @@ class Reader:
 
     @property
     def journal(self) -> Journal:
-        """Who wrote what, and when."""
+        """The journal has the author and the time of each write."""
         return self._storage.journal
 
     async def oldest_revision(self) -> int:
@@ -210,7 +210,7 @@ class Reader:
         return await self._storage.status()
 
     async def disk_trouble(self) -> str:
-        """What that member says while it waits for space; else empty."""
+        """That member's message while it waits for space; else empty."""
         return await self._storage.disk_trouble()
 
     async def has_caught_up(self, seen: int) -> bool:

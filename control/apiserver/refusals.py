@@ -29,7 +29,7 @@ FROM_CACHES = (errors.Unauthorized, errors.Forbidden, errors.NotFound, errors.Ba
 async def considered(
     registry: Registry, handle: Callable[[], Awaitable[T]], has_begun: Callable[[], bool] = lambda: False
 ) -> T:
-    """What ``handle`` returns. Raises what it raises, if necessary at the second time.
+    """The result of ``handle``. Raises what it raises, if necessary at the second time.
 
     ``has_begun``: whether the client has a part of the answer already.
     """

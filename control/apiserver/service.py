@@ -295,12 +295,12 @@ class Cluster(Answers):
 
     @answering
     async def Tree(self, request: told.TreeRequest, context: grpc.aio.ServicerContext) -> told.TreeResponse:
-        """What an object owns or leads to."""
+        """The objects that an object owns or leads to."""
         return await insight.tree(self._registry, self._caller(context), request)
 
     @answering
     async def Trace(self, request: told.TraceRequest, context: grpc.aio.ServicerContext) -> told.TraceResponse:
-        """What all services did for a pod, in time."""
+        """The spans of all services for a pod, in time."""
         return await insight.trace(self._registry, self._caller(context), request)
 
     @answering

@@ -1,4 +1,4 @@
-"""What an object takes from others while it is stored: an address, names, a service account.
+"""The values that an object takes from others while it is stored: an address, names, a service account.
 
 Kinds name these functions as their ``completion`` and ``settlement``; the registry calls them.
 """
@@ -28,7 +28,7 @@ IP_ADDRESSES = by_name("ipaddresses")
 
 
 class Server(Protocol):
-    """What these functions need of the registry."""
+    """The part of the registry that these functions use."""
 
     feed: Feed
     allocator: Allocator

@@ -176,7 +176,7 @@ class Storage:
             raise translate(err) from err
 
     async def disk_trouble(self) -> str:
-        """What the store says while it waits for space; else empty."""
+        """The store's message while it waits for space; else empty."""
         return await self._etcd.disk_trouble(STATUS_S)
 
     async def create(self, kind: Kind, key: str, obj: Message, lease: int = 0, basis: Basis = NOTHING) -> int:

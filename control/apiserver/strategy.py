@@ -1,4 +1,5 @@
-"""What the server itself sets in an object before it is stored. Pure: objects change in place, the time is passed in.
+"""The fields that the server sets in an object before it is stored. Pure: objects change in place, the time is passed
+in.
 
 Clients own spec and metadata, except what identifies the object; ``status`` belongs to the status subresource. Source:
 apiserver, registry/rest/{create,update}.go and each kind's strategy.

@@ -43,7 +43,7 @@ def present(registry: Registry, user: User | None) -> World:
 
 
 async def past(registry: Registry, user: User, revision: int, then: float) -> World | None:
-    """What decided where pods run, at a revision; None if the store no longer has it."""
+    """The objects that decided where pods run, at a revision; None if the store no longer has it."""
     known: dict[Kind, Sequence[Any] | None] = {}
     try:
         for plural in PLACING:

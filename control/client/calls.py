@@ -9,7 +9,7 @@ from control.client.wire import ApiErrors
 
 
 class Calls:
-    """What all methods of a client have in common. ``client.py`` says what the settings mean."""
+    """The code that all methods of a client share. ``client.py`` says what the settings mean."""
 
     server: str
     _stub: Any

@@ -153,7 +153,8 @@ class Client(Objects, Subresources, Insight):
         return bool(answer.definitions)
 
     async def read_elsewhere(self, path: str) -> Any:
-        """What a server behind an API service has at a path of Kubernetes' HTTP API, such as custom metrics.
+        """The document that a server behind an API service has at a path of Kubernetes' HTTP API, such as custom
+        metrics.
 
         Returns the decoded JSON. Raises NotFound if there is no such server, and what it answers itself.
         """

@@ -41,7 +41,7 @@ class ActAs(NamedTuple):
 
 @dataclass(frozen=True)
 class Target:
-    """What a context selects: address, credentials (None: plaintext) and namespace."""
+    """The target of a context: address, credentials (None: plaintext) and namespace."""
 
     server: str
     tls: TLS | None

@@ -109,7 +109,7 @@ class Attempt:
 
     @property
     def left_s(self) -> float | None:
-        """What is left of the call's time."""
+        """The time that the call has left."""
         if self._timeout_s is None:
             return None
         return max(self._timeout_s - (time.monotonic() - self._began), 0.001)
@@ -221,7 +221,7 @@ class Duplex:
             self._call.cancel()
 
     def __getattr__(self, name: str) -> Any:
-        """What else a call of grpc has, once it has begun."""
+        """The other attributes of grpc's call, once it has begun."""
         if name.startswith("_") or self._call is None:
             raise AttributeError(name)
         return getattr(self._call, name)

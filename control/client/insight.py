@@ -39,9 +39,9 @@ class Insight(Calls):
         return await self._ask("Why", request)
 
     async def tree(self, request: "pb.TreeRequest") -> "pb.TreeResponse":
-        """What an object owns or leads to."""
+        """The objects that an object owns or leads to."""
         return await self._ask("Tree", request)
 
     async def trace(self, request: "pb.TraceRequest") -> "pb.TraceResponse":
-        """What all services did for a pod, or for the newest pod of a workload."""
+        """The spans of all services for a pod, or for the newest pod of a workload."""
         return await self._ask("Trace", request)

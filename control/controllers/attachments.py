@@ -32,7 +32,7 @@ PATIENCE_S = 360.0
 
 @dataclass(frozen=True)
 class Plan:
-    """What to do for one node. Volumes are named by their PersistentVolume, attachments by themselves."""
+    """The actions for one node. Volumes are named by their PersistentVolume, attachments by themselves."""
 
     attach: tuple[VolumeAttachment, ...] = ()
     detach: tuple[str, ...] = ()

@@ -60,7 +60,7 @@ class Verdict(NamedTuple):
 
 @dataclass(frozen=True)
 class Actions:
-    """What to do for one Job: remove the finalizer from ``free``, create and delete pods, write ``status``."""
+    """The actions for one Job: remove the finalizer from ``free``, create and delete pods, write ``status``."""
 
     claim: Claim
     free: Sequence[core.Pod] = ()

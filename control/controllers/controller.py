@@ -37,7 +37,7 @@ RETRIES_BEFORE_WARNING = 5
 
 
 class Environment:
-    """What all controllers of a process share: client, informers (one per kind), event recorder, clock."""
+    """The things that all controllers of a process share: client, informers (one per kind), event recorder, clock."""
 
     def __init__(self, client: Client, component: str = "controllers", now: Callable[[], float] = time.time) -> None:
         self.client = client

@@ -36,7 +36,7 @@ BACKOFF_S, BACKOFF_MAX_S = 1.0, 900.0
 
 @dataclass(frozen=True)
 class Actions:
-    """What to do for one DaemonSet. ``failed``: the pods in ``delete`` whose containers have ended."""
+    """The actions for one DaemonSet. ``failed``: the pods in ``delete`` whose containers have ended."""
 
     claim: Claim
     create: tuple[core.Pod, ...] = ()

@@ -17,7 +17,7 @@ IGNORED_FAILURES = "batch.kubernetes.io/job-index-ignored-failure-count"
 
 
 class Judgement(NamedTuple):
-    """What the job's failure policy says about a pod: Count, Ignore, FailIndex or FailJob; ``message`` says why."""
+    """The verdict of the job's failure policy on a pod: Count, Ignore, FailIndex or FailJob; ``message`` says why."""
 
     action: str
     message: str = ""

@@ -27,7 +27,7 @@ NOT_COLLECTED = ("Event", "Lease")
 
 @dataclass(frozen=True)
 class Verdict:
-    """What to do with one dependent: delete it, drop the references to the uids in ``drop``, or nothing."""
+    """The verdict on one dependent: delete it, drop the references to the uids in ``drop``, or nothing."""
 
     delete: bool = False
     propagation: str = "Background"

@@ -1,4 +1,5 @@
-"""What stays when a StatefulSet's pod is replaced: its name, its DNS name, and its volume claims. Pure."""
+"""The identity that a StatefulSet's pod keeps when it is replaced: its name, its DNS name, and its volume claims.
+Pure."""
 
 from collections.abc import Iterable
 

@@ -71,7 +71,7 @@ def _slice(endpoints: core.Endpoints, family: str, ports: Iterable[core.Endpoint
 
 
 def _group(item: discovery.EndpointSlice) -> tuple[str, bytes]:
-    """What the endpoints of a slice have in common."""
+    """The address type and ports that the endpoints of a slice have in common."""
     return item.addressType, b"".join(sorted(port.SerializeToString(deterministic=True) for port in item.ports))
 
 

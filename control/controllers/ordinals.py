@@ -21,7 +21,7 @@ from protos.k8s.meta_v1_pb2 import OwnerReference
 
 @dataclass(frozen=True)
 class Actions:
-    """What to do for one StatefulSet: create claims (``store``), change their owners (``entrust``), then the pods."""
+    """The actions for one StatefulSet: create claims (``store``), change their owners (``entrust``), then the pods."""
 
     claim: Claim
     store: tuple[core.PersistentVolumeClaim, ...] = ()

@@ -1,4 +1,5 @@
-"""What all owners of pods share: which pods belong to an owner, which of them count, how to make new ones. Pure."""
+"""The rules that all owners of pods share: which pods belong to an owner, which of them count, how to make new ones.
+Pure."""
 
 import math
 from collections.abc import Callable, Iterable

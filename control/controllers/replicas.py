@@ -24,7 +24,7 @@ DELETION_COST = "controller.kubernetes.io/pod-deletion-cost"
 
 @dataclass(frozen=True)
 class Actions:
-    """What to do for one owner. ``counts`` are for its status; ``look_again_s`` is when a pod becomes available."""
+    """The actions for one owner. ``counts`` are for its status; ``look_again_s`` is when a pod becomes available."""
 
     claim: Claim
     create: int = 0

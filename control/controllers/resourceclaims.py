@@ -11,7 +11,7 @@ from protos.k8s.resource_v1_pb2 import ResourceClaim, ResourceClaimConsumerRefer
 log = logging.getLogger(__name__)
 
 POD, CLAIM = "pod ", "claim "
-"""What a key of the queue is about."""
+"""The prefixes that tell the two kinds of keys in the queue apart."""
 
 
 def claim_for(pod: core.Pod, name: str, template: ResourceClaimTemplate) -> ResourceClaim:

@@ -32,7 +32,7 @@ QUARTER = IntOrString(type=1, strVal="25%")
 
 @dataclass(frozen=True)
 class Actions:
-    """What to do for one Deployment now.
+    """The next actions for one Deployment.
 
     ``scale`` holds (ReplicaSet, wanted replicas); ``revise`` is the newest ReplicaSet with the changes to write.
     """

@@ -34,7 +34,8 @@ TARGETS = {
 """The targets that a metric of each type can have."""
 
 Values = Mapping[str, Fraction]
-"""What another program measured for one metric, by the name of the object; an external metric has no object."""
+"""The values that another program measured for one metric, by the name of the object; an external metric has no
+object."""
 
 
 class Unmeasured(Exception):
@@ -55,7 +56,7 @@ class Proposal:
 
 
 class Load(NamedTuple):
-    """What one pod uses, should use, and has requested (0 when the target is an amount)."""
+    """One pod's usage, target and request (0 when the target is an amount)."""
 
     used: Fraction
     wanted: Fraction
@@ -128,13 +129,13 @@ def _amount(target: autoscaling.MetricTarget) -> Load:
 
 
 def _used(measured: PodMetrics, name: str, only: str) -> Fraction:
-    """What a pod uses of a resource, or ``only`` one container of it."""
+    """A pod's usage of a resource, or that of ``only`` one container."""
     counted = (each for each in measured.containers if only in ("", each.name))
     return sum((resource_value(each.usage, name) for each in counted), Fraction(0))
 
 
 def _load(pod: core.Pod, name: str, target: autoscaling.MetricTarget, only: str) -> Load:
-    """What a pod, or ``only`` one container of it, should use and has requested. Raises Unmeasured."""
+    """The target and the request of a pod, or of ``only`` one container. Raises Unmeasured."""
     if not target.HasField("averageUtilization"):
         return _amount(target)
     sidecars = (spec for spec in pod.spec.initContainers if spec.restartPolicy == "Always")
@@ -211,13 +212,13 @@ def _tolerance(behavior: autoscaling.HorizontalPodAutoscalerBehavior, up: bool) 
 
 
 def _ratio(loads: Iterable[Load]) -> Fraction:
-    """What the pods use, as a share of what they should use."""
+    """The pods' usage as a share of their target."""
     loads = list(loads)
     return sum((load.used for load in loads), Fraction(0)) / sum((load.wanted for load in loads), Fraction(0))
 
 
 def _status(metric: autoscaling.MetricSpec, known: Sequence[Load]) -> autoscaling.MetricStatus:
-    """What the pods use on average."""
+    """The pods' average usage."""
     used, status = sum((load.used for load in known), Fraction(0)), autoscaling.MetricStatus(type=metric.type)
     source, told = _part(metric, metric), _part(metric, status)
     told.current.averageValue.string = _thousandths(used / len(known))

@@ -44,7 +44,7 @@ TOO_MANY_MISSED = News(
 
 @dataclass(frozen=True)
 class Actions:
-    """What to do for one CronJob, in this order."""
+    """The actions for one CronJob, in this order."""
 
     delete: Sequence[batch.Job]
     create: batch.Job | None

@@ -141,7 +141,7 @@ def _one(request: x509.CertificateSigningRequest, oid: x509.ObjectIdentifier) ->
 
 @dataclass(frozen=True)
 class Decision:
-    """What to do with a request: add the condition ``type``, or, if that is empty, write ``certificate``."""
+    """The decision on a request: add the condition ``type``, or, if that is empty, write ``certificate``."""
 
     type: str = ""
     reason: str = ""

@@ -22,7 +22,7 @@ RANGE, SHARE = 0xC6120000, 128
 NODES_MAX = (1 << 17) // SHARE
 WRITERS = 8
 CPUS, MEMORY_BYTES, STORAGE_BYTES = 32, 128 << 30, 1 << 40
-"""What each node offers."""
+"""The capacity of each node."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -94,7 +94,7 @@ def _machine(name: str) -> Machine:
 
 
 def _services(client: Client, runtime: HollowRuntime, recorder: EventRecorder, name: str) -> Services:
-    """What the workers of a node share. They need no images, volumes and HTTP client."""
+    """The services that the workers of a node share. They need no images, volumes and HTTP client."""
     nothing = cast(Any, None)
     shared = {"images": nothing, "volumes": nothing, "http": nothing, "service_list": nothing}
     return Services(client, cast(Any, runtime), node=Node(name), recorder=recorder, runtime_name="hollow", **shared)

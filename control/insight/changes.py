@@ -1,4 +1,4 @@
-"""What differs between two versions of an object, in few words: ``spec.replicas: 1 → 3``. Pure."""
+"""The differences between two versions of an object, in few words: ``spec.replicas: 1 → 3``. Pure."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any

@@ -1,4 +1,4 @@
-"""What happened to an object that is gone, from its history and its events. Pure."""
+"""The fate of an object that is gone, from its history and its events. Pure."""
 
 from collections.abc import Sequence
 from typing import Any

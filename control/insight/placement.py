@@ -156,7 +156,8 @@ class Placement:
         return f"has not enough {name}: the pod asks for {wanted}, and {free} of {amount(name, has)} is free."
 
     def obstacle(self) -> tuple[str, list[Step], Any | None]:
-        """What keeps the pod from the node that fits best: a sentence, the steps, and the object that is the cause."""
+        """The obstacle that keeps the pod from the node that fits best: a sentence, the steps, and the object that is
+        the cause."""
         order = [each.__name__ for each in FILTERS]
 
         def nearness(verdict: Any) -> tuple[bool, int]:

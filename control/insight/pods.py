@@ -161,7 +161,7 @@ def _running(pod: core.Pod, world: World, placement: Placement | None) -> pb.Why
 
 
 def _trouble(pod: core.Pod, world: World) -> tuple[str, list[Step], str]:
-    """What is wrong with a pod that runs, as the end of a sentence; the steps; the container that it is about."""
+    """The fault of a pod that runs, as the end of a sentence; the steps; the container that it is about."""
     for status in pod.status.containerStatuses:
         name, spec = status.name, remedies.container_named(pod, status.name)
         if not status.state.HasField("running"):

@@ -26,7 +26,7 @@ CODES = {
     126: "the file is there, but cannot be executed",
     127: "the command was not found in the image",
 }
-"""What exit codes mean by convention. 128 and more is a signal."""
+"""The conventional meanings of exit codes. 128 and more is a signal."""
 
 RECENT_S = 60
 """For how long a failed probe counts, seconds."""
@@ -52,7 +52,7 @@ def last_end(status: core.ContainerStatus) -> core.ContainerStateTerminated:
 
 
 def how_it_ended(last: Any) -> str:
-    """What an exit code means."""
+    """The meaning of an exit code."""
     when = f"The container ended with exit code {last.exitCode}"
     if last.reason == "OOMKilled":
         return f"{when}: the kernel killed it, because it used more memory than its limit."

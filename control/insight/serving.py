@@ -21,7 +21,7 @@ from protos.k8s.networking_v1_pb2 import Ingress
 from protos.knarr import insight_pb2 as pb
 
 EXAMINED_MAX = 3
-"""Of how many pods of a service the sockets and policies are examined."""
+"""The sockets and policies of at most so many pods of a service are examined."""
 BUILT_IN = {
     "default/kubernetes": "the API server",
     **dict.fromkeys(("kube-system/kube-dns", "kube-system/ingress"), "the proxy of each node"),
@@ -77,7 +77,7 @@ def _matching(service: core.Service, pods: Iterable[core.Pod]) -> list[core.Pod]
 
 
 def _near(service: core.Service, pod: core.Pod) -> str:
-    """What a service that selects some labels of the pod wants besides."""
+    """The labels that the pod lacks, for a service that selects some of its labels."""
     wanted, labels = service.spec.selector, pod.metadata.labels
     differing = [key for key in wanted if labels.get(key) != wanted[key]]
     if not wanted or (len(differing) == len(wanted) and not any(key in labels for key in wanted)):
@@ -122,7 +122,7 @@ def why_service(service: core.Service, world: World) -> pb.WhyResponse:
 
 
 def calls(service: core.Service, world: World) -> Iterator[pb.Reason]:
-    """Who has connected to a service lately, and whom the proxies have refused."""
+    """The clients that have connected to a service lately, and those that the proxies have refused."""
     callers, events = world.callers(service), world.events(service)
     refusals = [e for e in events if e.reason == REFUSED and world.now - e.lastTimestamp.seconds < REFUSALS_S]
     if not callers and not refusals:

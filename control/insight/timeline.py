@@ -64,7 +64,7 @@ def _written(version: pb.Version) -> Iterator[pb.Span]:
 
 
 def _between(versions: Sequence[pb.Version], calls: Sequence[pb.Span]) -> Iterator[pb.Span]:
-    """What components did between the writes of the pod."""
+    """The components' spans between the writes of the pod."""
     created = next((v for v in versions if v.verb == "create"), None)
     bound = next((v for v in versions if any(text.startswith("spec.nodeName: ") for text in v.changes)), None)
     ready = next((v for v in versions if STARTED in v.changes), None)

@@ -92,7 +92,7 @@ class World:
         return self._sockets(pod) is ABSENT
 
     def callers(self, service: Any) -> Sequence[Any] | None:
-        """Who has connected to a service lately (``Caller`` of node.proto); None if that is not known."""
+        """The clients that have connected to a service lately (``Caller`` of node.proto); None if that is not known."""
         callers: Sequence[Any] | None = self._ask("callers", service, "")
         return callers
 

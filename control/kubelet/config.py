@@ -67,7 +67,7 @@ class Node:
     """True if the node has only cgroup v2."""
     cgroup_root: str = "/"
     owner: str = ""
-    """What marks this kubelet's pods on a runtime that others use, too."""
+    """This value marks this kubelet's pods on a runtime that others use, too."""
     hugepages: tuple[str, ...] = ()
     """The sizes of huge pages that the node has, if cgroups can limit them."""
     dns: DNS = field(default_factory=DNS)
@@ -75,7 +75,7 @@ class Node:
 
 @dataclass(frozen=True)
 class Inputs:
-    """What was prepared for one container before it is created.
+    """The inputs that were prepared for one container before it is created.
 
     ``volumes`` maps volume names to host paths. ``subpaths`` maps the index of each volumeMount with a sub-path to the
     host path where the sub-path is bind-mounted. ``mounts`` are further mounts (hosts file, termination log).
@@ -95,7 +95,7 @@ class Inputs:
     devices: Sequence[str] = ()
     """The devices of the container's claims, by the names that the runtime knows (CDI)."""
     plugged: cri.ContainerConfig = field(default_factory=cri.ContainerConfig)
-    """What device plugins add to the container."""
+    """The settings that device plugins add to the container."""
     userns: cri.UserNamespace | None = None
     """The pod's user namespace."""
 

@@ -39,8 +39,8 @@ class Devices:
         self._client, self._plugins, self._pods = client, plugins, pods
         self._busy = asyncio.Lock()  # pods may share claims
         self._ready: dict[str, Mapping[str, Any]] = {}
-        """What drivers gave for the claims of pods, by the pods' uids. A restarted kubelet asks them again: the machine
-        may have restarted, too."""
+        """The drivers' answers for the claims of pods, by the pods' uids. A restarted kubelet asks them again: the
+        machine may have restarted, too."""
 
     async def of(self, pod: core.Pod, spec: core.Container) -> list[str]:
         """The ids (CDI) of the devices that a container gets. Raises ConfigError."""
@@ -51,7 +51,7 @@ class Devices:
         return cdi_ids(spec, known)
 
     async def _prepared(self, pod: core.Pod) -> Mapping[str, Any]:
-        """What the pod's claims have got. Their drivers are called if they have not prepared them yet."""
+        """The prepared devices of the pod's claims. Their drivers are called if they have not prepared them yet."""
         if (known := self._ready.get(pod.metadata.uid)) is not None:
             return known
         record = self._pods / pod.metadata.uid / RECORD
@@ -83,7 +83,7 @@ class Devices:
         return claim
 
     async def _prepare(self, driver: str, claims: Mapping[str, Mapping[str, str]]) -> dict[str, list[dict[str, Any]]]:
-        """What a driver gives for each claim. Raises DriverFailed."""
+        """A driver's answer for each claim. Raises DriverFailed."""
         from protos.dra import dra_pb2 as dra
         from protos.dra.dra_pb2_grpc import DRAPluginStub
 

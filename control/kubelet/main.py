@@ -104,7 +104,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _tunnel(args: argparse.Namespace) -> str:
-    """What other machines need to encrypt traffic to this one, as ``KEY:PORT``. Raises OSError, ValueError."""
+    """The key and port that other machines need to encrypt traffic to this one, as ``KEY:PORT``. Raises OSError,
+    ValueError."""
     if args.wireguard_key is None:
         return ""
     from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
@@ -196,7 +197,7 @@ def prepare(root: Path) -> None:
 async def services(
     args: argparse.Namespace, settings: Settings = DEFAULTS
 ) -> AsyncIterator[tuple[Services, Informer[core.Service]]]:
-    """What all pods' workers share, open for the length of the block. Waits until the runtime answers."""
+    """The services that all pods' workers share, open for the length of the block. Waits until the runtime answers."""
     root: Path = args.root_dir.absolute()
     prepare(root)
     cgroup_root = args.cgroup_root or own_cgroup(root)

@@ -68,7 +68,7 @@ def static_pod(text: str, path: str, node: str) -> core.Pod:
 
 
 def _references(pod: core.Pod) -> Iterator[str]:
-    """What the pod would need the API for. A static pod must start without it."""
+    """The pod's references to objects of the API. A static pod must start without it."""
     maps, secrets = wanted_objects(pod)
     secrets |= {reference.name for reference in pod.spec.imagePullSecrets}
     names = {"configmap": maps, "secret": secrets, "persistentvolumeclaim": set(claims.used_by(pod))}

@@ -194,7 +194,7 @@ class Eviction:
 
 @dataclass(frozen=True)
 class View:
-    """What the kubelet knows about a pod in addition to the runtime's state.
+    """The kubelet's facts about a pod in addition to the runtime's state.
 
     ``probes`` are by container id, ``failures`` by container name ("" is the sandbox). ``discard``: disk space is
     scarce, so remove the logs and files of a finished pod. ``kept``: how many ended instances of a container are kept

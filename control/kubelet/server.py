@@ -141,7 +141,7 @@ class NodeService(node_pb2_grpc.NodeServicer):
     async def Callers(
         self, request: node_pb2.CallersRequest, context: grpc.aio.ServicerContext
     ) -> node_pb2.CallersResponse:
-        """Who has connected to some addresses lately."""
+        """The clients that have connected to some addresses lately."""
         from control.kubelet import traffic
 
         await self._authorise(context)

@@ -23,7 +23,7 @@ from protos.k8s import core_v1_pb2 as core
 
 @dataclass
 class Services:
-    """What all pods of a node share."""
+    """The services that all pods of a node share."""
 
     client: Client
     runtime: Runtime
@@ -51,7 +51,7 @@ class Services:
 
 
 class Subject:
-    """What is known about one pod: ``pod`` from the API (None if it has no such pod), ``runtime`` as last observed."""
+    """The facts about one pod: ``pod`` from the API (None if it has no such pod), ``runtime`` as last observed."""
 
     def __init__(self, services: Services, uid: str) -> None:
         self.services, self.uid = services, uid

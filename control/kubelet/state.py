@@ -23,7 +23,7 @@ GRACE = "io.kubernetes.pod.terminationGracePeriod"
 BACKOFF = "knarr.dev/restart-backoff-seconds"
 LIMITS = "knarr.dev/limits"
 OWNER = "knarr.dev/kubelet"
-"""Whose a pod is, by the kubelet's cgroup root, on a runtime that has pods of others, too."""
+"""This key names a pod's kubelet, by the kubelet's cgroup root, on a runtime that has pods of others, too."""
 
 NS = 1_000_000_000
 

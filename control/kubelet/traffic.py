@@ -1,4 +1,4 @@
-"""What the kernel knows about the traffic of pods: the sockets that listen, and who has called a service.
+"""The kernel's facts about the traffic of pods: the sockets that listen, and who has called a service.
 
 Both are read only when somebody asks ``ctl why``.
 """

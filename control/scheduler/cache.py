@@ -91,7 +91,8 @@ class NodeInfo:
     groups: dict[str, int] = field(default_factory=dict)
     repelling: set[str] = field(default_factory=set)
     refusals: dict[Hashable, Any] = field(default_factory=dict)
-    """What the filters that look at the node itself said of pods of some shapes. Known until the node changes."""
+    """The verdicts of the filters that look at the node itself, by the shape of the pod. Known until the node
+    changes."""
     is_avoided: bool = False
     """Whether it has a taint PreferNoSchedule."""
     _shares: dict[tuple[int, int], tuple[float, float]] = field(default_factory=dict)
@@ -177,7 +178,7 @@ class Cache:
         self.repelling: set[str] = set()
         """The pods on all nodes that keep others away."""
         self._nodes: list[NodeInfo] | None = None
-        """What ``nodes`` returns, until a node comes or goes."""
+        """The cached result of ``nodes``, until a node comes or goes."""
 
     def nodes(self) -> list[NodeInfo]:
         """The nodes that exist, in the order in which they were added. Names that only pods mention are left out."""

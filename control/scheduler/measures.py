@@ -1,4 +1,4 @@
-"""What the scheduler measures, under the names of Kubernetes' scheduler."""
+"""The scheduler's metrics, under the names of Kubernetes' scheduler."""
 
 from collections import Counter
 

@@ -13,7 +13,7 @@ from protos.k8s.storage_v1_pb2 import CSIDriver, CSIStorageCapacity, StorageClas
 
 @dataclass(frozen=True, slots=True)
 class Provisioning:
-    """What a claim that has no volume yet asks of its node."""
+    """The requirements for the node of a claim that has no volume yet."""
 
     existing: tuple[core.PersistentVolume, ...] = ()
     """Volumes that fit the claim. One that the node reaches is taken before a new one is made."""
@@ -42,7 +42,7 @@ def provisioning_of(
     driver: CSIDriver | None,
     capacities: Callable[[], Iterable[CSIStorageCapacity]],
 ) -> Provisioning | None:
-    """What a claim of a class with a provisioner asks of its node; None if any node will do.
+    """The requirements for the node of a claim whose class has a provisioner; None if any node will do.
 
     ``driver`` is the provisioner's, if it is a storage driver.
     """

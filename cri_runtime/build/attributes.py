@@ -64,7 +64,7 @@ class Part(Enum):
 
 
 class Existing(Enum):
-    """What happens to a directory that exists already."""
+    """The treatment of a directory that exists already."""
 
     STAYS = "it stays unchanged"
     TAKES_MODE = "it gets the source's mode, and keeps owner and time"

@@ -1,4 +1,4 @@
-"""What can go wrong in a build. An error has the line of the Dockerfile that caused it, if there is one.
+"""The errors of a build. An error has the line of the Dockerfile that caused it, if there is one.
 
 ::
 

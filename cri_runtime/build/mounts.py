@@ -59,7 +59,7 @@ class RunMount:
 
 @dataclass(frozen=True)
 class Bound:
-    """What the runner mounts for one :class:`RunMount`."""
+    """The source that the runner mounts for one :class:`RunMount`."""
 
     target: str
     """Absolute."""

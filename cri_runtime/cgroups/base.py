@@ -12,7 +12,7 @@ class CgroupError(OSError):
 
 @dataclass(frozen=True)
 class Usage:
-    """What a cgroup has used. Times in nanoseconds, sizes in bytes; None: unknown on this host."""
+    """The resource usage of a cgroup. Times in nanoseconds, sizes in bytes; None: unknown on this host."""
 
     cpu_ns: int = 0
     memory_bytes: int = 0
@@ -86,10 +86,10 @@ class Cgroups(Protocol):
         """Remove it, with empty cgroups below it. False while it has processes; True when it is absent."""
 
     def usage(self, path: str) -> Usage | None:
-        """What it used; None when it is gone."""
+        """The cgroup's usage; None when it is gone."""
 
     def counters(self, path: str) -> "dict[str, int]":
-        """What metrics need beyond :meth:`usage`, by name; those unknown on this host are absent.
+        """The counters that metrics need beyond :meth:`usage`, by name; those unknown on this host are absent.
 
         ``cpu_user_ns cpu_system_ns periods throttled_periods throttled_ns cache_bytes mapped_bytes kernel_bytes
         memory_max_bytes memory_failures oom_kills threads threads_max``

@@ -41,7 +41,7 @@ class ArtifactRow:
 
 @dataclass(frozen=True)
 class NameRow:
-    """What a full reference means: the image, and the index or manifest that has this name in the registry."""
+    """The target of a full reference: the image, and the index or manifest that has this name in the registry."""
 
     image_id: Digest
     """For an artifact: the digest of its manifest."""

@@ -1,4 +1,4 @@
-"""What can go wrong with images. No gRPC here; ``service/images.py`` maps the tree to status codes.
+"""The errors of images. No gRPC here; ``service/images.py`` maps the tree to status codes.
 
 ::
 

@@ -217,7 +217,7 @@ class ImageConfig:
     healthcheck: Mapping[str, Any] | None = field(default=None, hash=False)
     on_build: tuple[str, ...] = ()
     diff_ids: tuple[Digest, ...] = ()
-    """Of the layers, lowest first."""
+    """The digests of the uncompressed layers, lowest first."""
     history: tuple[HistoryEntry, ...] = ()
     extra: Mapping[str, Any] = field(default_factory=dict, hash=False)
 

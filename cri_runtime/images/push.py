@@ -113,7 +113,8 @@ class Pusher:
             await self._manifest(remote, top, reference.tag or top.digest, reference)
 
     def _content(self, source: str, manifest: Descriptor) -> Content:
-        """What to send: the name's target, perhaps an index, if the store has all of it; else the image alone."""
+        """The content to send: the name's target, perhaps an index, if the store has all of it; else the image
+        alone."""
         try:
             top = self._store.target(normalize(source))
         except InvalidReference:  # an id

@@ -43,7 +43,7 @@ class Upper:
         self._lowers = lowers
         self._implied_ns = implied_ns
         self.inexact, self.owner = _given(self.tree.fd)
-        """What new files get by default: which bits of their mode must be set explicitly, and their owner. Not setting
+        """The defaults of new files: which bits of their mode must be set explicitly, and their owner. Not setting
         the others saves a quarter of the processor time of a layer with many small files."""
         self.times = DirectoryTimes(target.parent)
         self._open.callback(self.times.close)

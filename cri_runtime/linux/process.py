@@ -1,4 +1,5 @@
-"""What a process sets for itself, or asks about itself: prctl(2), capabilities, limits, signals and descriptors."""
+"""The attributes that a process sets for itself, or asks about itself: prctl(2), capabilities, limits, signals and
+descriptors."""
 
 import ctypes
 import errno

@@ -37,7 +37,7 @@ PLUGIN_TIMEOUT_S = 60.0
 
 @dataclass
 class Record:
-    """What DEL and CHECK need to know of an ADD: written before it, completed after it."""
+    """The record of an ADD that DEL and CHECK need: written before it, completed after it."""
 
     sandbox_id: str
     netns: str

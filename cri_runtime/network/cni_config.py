@@ -59,7 +59,8 @@ def load_config(path: Path) -> NetworkConfig:
 def request_of(
     config: NetworkConfig, plugin: Mapping[str, Any], runtime: Mapping[str, Any], previous: Mapping[str, Any] | None
 ) -> dict[str, Any]:
-    """What one plugin reads from its stdin (section 3, "Deriving execution configuration from plugin configuration").
+    """The configuration that one plugin reads from its stdin (section 3, "Deriving execution configuration from plugin
+    configuration").
 
     ``runtime`` has a value per capability; a plugin gets those that it declares.
     """

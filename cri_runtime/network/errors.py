@@ -1,4 +1,4 @@
-"""What can go wrong when a pod is given a network.
+"""The errors of setting up a pod's network.
 
 NetworkError
 ├── AddressesExhausted   every address of the pod CIDR is taken

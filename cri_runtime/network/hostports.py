@@ -48,7 +48,7 @@ class HostPort:
 
     @property
     def target(self) -> bytes:
-        """What the key maps to."""
+        """The value that the key maps to."""
         return nft.ipv4(self.pod_ip) + nft.port(self.container_port)
 
     def __str__(self) -> str:

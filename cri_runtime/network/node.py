@@ -1,4 +1,5 @@
-"""What a pod network reads and changes on the node itself: packet forwarding, and whether its table is there."""
+"""The settings that a pod network reads and changes on the node itself: packet forwarding, and whether its table is
+there."""
 
 import errno
 import fcntl

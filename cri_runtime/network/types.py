@@ -41,7 +41,7 @@ class PodIdentity:
 
 @dataclass(frozen=True)
 class Attachment:
-    """What a pod got: its addresses (the first is the pod's IP), and its device's name and MAC."""
+    """A pod's attachment: its addresses (the first is the pod's IP), and its device's name and MAC."""
 
     ips: list[str]
     interface: str

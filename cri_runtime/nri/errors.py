@@ -1,4 +1,4 @@
-"""What can go wrong with a plugin. The package ``pod`` sees only ``pod.errors.PluginRefused``."""
+"""The errors of a plugin. The package ``pod`` sees only ``pod.errors.PluginRefused``."""
 
 
 class CallFailed(Exception):

@@ -47,7 +47,7 @@ profile {DEFAULT} flags=(attach_disconnected,mediate_deleted) {{
   deny /proc/sys/kernel/sh[^m]** w,
   deny /proc/{{sysrq-trigger,mem,kmem,kcore}} rwklx,
 
-  # Of /sys only cgroups, where they can be written at all.
+  # Below /sys only cgroups stay writable, where they can be written at all.
   deny /sys/* wklx,
   deny /sys/[^f]*/** wklx,
   deny /sys/f[^s]*/** wklx,

@@ -13,21 +13,22 @@ from cri_runtime.shim.reaper import MACHINES
 from protos.cri import runtime_pb2 as cri
 
 NETWORK = "dev.knarr/network"
-"""Of a pod sandbox: ``none`` for a network with only loopback, or the id of another sandbox, whose network, host name
+"""Sandbox annotation: ``none`` for a network with only loopback, or the id of another sandbox, whose network, host name
 and hosts file it shares."""
 ULIMITS = "dev.knarr/ulimits"
-"""Of a container: resource limits, ``nofile=1024:2048,core=0:0``; -1 is no limit."""
+"""Container annotation: resource limits, ``nofile=1024:2048,core=0:0``; -1 is no limit."""
 INIT = "dev.knarr/init"
-"""Of a container: ``true`` adds an init as process 1, which forwards signals, reaps, and exits as the program does."""
+"""Container annotation: ``true`` adds an init as process 1, which forwards signals, reaps, and exits as the program
+does."""
 LOG_LIMITS = "dev.knarr/log-limits"
-"""Of a container: ``BYTES:FILES``, the size at which its log is rotated and the number of files that are kept."""
+"""Container annotation: ``BYTES:FILES``, the size at which its log is rotated and the number of files that are kept."""
 LATE = "dev.knarr/late"
-"""Of a container: ``true`` if its writable layer or its mounts may still change before its start. The runtime then
-creates the root file system only at the start."""
+"""Container annotation: ``true`` if its writable layer or its mounts may still change before its start. The runtime
+then creates the root file system only at the start."""
 
 CONTAINER = "dev.knarr/container-spec"
-"""Of a pod sandbox: what the user of ``ctl container`` asked for. The user may start the container again and then
-expects its files, so a teardown only stops such a pod, while it removes others."""
+"""Sandbox annotation: the settings that the user of ``ctl container`` asked for. The user may start the container again
+and then expects its files, so a teardown only stops such a pod, while it removes others."""
 
 AFTERCARE = "knarr-aftercare"
 """Metadata of RunPodSandbox: the program to call when a container of the pod has ended, as a JSON list of arguments for

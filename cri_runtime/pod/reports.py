@@ -1,4 +1,4 @@
-"""What a pod's supervisor reports of its containers, at once or as the last report that it left on disk."""
+"""The reports of a pod's supervisor on its containers, at once or as the last report that it left on disk."""
 
 import time
 from typing import Any

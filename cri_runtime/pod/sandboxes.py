@@ -360,7 +360,7 @@ def _shim_pod(record: SandboxRecord, state: Path, joined_netns: str) -> dict[str
 
 
 def _settled(record: SandboxRecord, hostname: str) -> dict[str, Any]:
-    """What the supervisor must know about the pod besides its namespaces."""
+    """The supervisor's settings for the pod besides its namespaces."""
     own_name = "" if record.host_network else hostname
     return {"id": record.id, "hostname": own_name, "sysctls": dict(record.message.linux.sysctls)}
 

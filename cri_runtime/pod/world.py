@@ -30,7 +30,7 @@ REMOVALS_MAX = 64
 
 
 class ImageLike(Protocol):
-    """What a container needs to know about its image."""
+    """The part of an image that a container needs."""
 
     @property
     def id(self) -> str:

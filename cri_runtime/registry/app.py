@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 PUSHES = ("everybody", "root", "nobody")
-"""Who may push and delete: all who may pull; of those only root of this machine, over IPv4; or nobody."""
+"""The clients that may push and delete: all who may pull; of those only root of this machine, over IPv4; or nobody."""
 
 _CHUNK_BYTES = 1 << 20
 _PAGE_MAX = 1000

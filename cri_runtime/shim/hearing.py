@@ -1,4 +1,4 @@
-"""What a process reports before its program runs, on the socket that it has as descriptor 3 until then."""
+"""The report of a process before its program runs, on the socket that it has as descriptor 3 until then."""
 
 import socket
 from collections.abc import Callable

@@ -7,7 +7,7 @@ versions wrote no NotRequired fields, and JSON turns tuples into lists.
 from typing import Literal, NotRequired, TypedDict
 
 PidMode = Literal["container", "pod", "host", "target"]
-"""Whose processes a container sees: its own, all of the pod's, the node's, those of another container."""
+"""The processes that a container sees: its own, all of the pod's, the node's, those of another container."""
 Propagation = Literal["private", "slave", "shared"]
 Device = tuple[str, str, int, int, int, int, int]
 """(path below /dev, "b" or "c", major, minor, mode, uid, gid)."""

@@ -141,7 +141,7 @@ def _capacity(fd: int) -> int:
 
 
 def _write(fd: int, data: bytes) -> "bytes | None":
-    """What could not be written yet; None when the reader is gone."""
+    """The bytes that could not be written yet; None when the reader is gone."""
     try:
         return data[os.write(fd, data) :]
     except BlockingIOError:

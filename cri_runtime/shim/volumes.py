@@ -1,5 +1,5 @@
-"""What a container gets from elsewhere: volumes, files, images, its terminal. The supervisor opens their sources, and
-the first process adds them to the root that it has made (``rootfs.py``).
+"""The mounts that a container gets from elsewhere: volumes, files, images, its terminal. The supervisor opens their
+sources, and the first process adds them to the root that it has made (``rootfs.py``).
 
 Sources on the host are opened (open_tree) in the host's mount namespace, so that they keep their propagation. Targets
 are resolved beneath the new root by descriptor, so that no link in an image can lead outside.

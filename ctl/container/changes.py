@@ -94,7 +94,7 @@ def _is_opaque(path: str) -> bool:
 
 
 def _hidden_by(upper: Path, lowers: Sequence[Path], path: str) -> Iterator[tuple[str, str]]:
-    """What an opaque directory hides: each entry counts as deleted, unless it exists again."""
+    """The entries that an opaque directory hides: each entry counts as deleted, unless it exists again."""
     names: set[str] = set()
     for layer in lowers:
         place = layer / path.lstrip("/")

@@ -1,4 +1,4 @@
-"""What a container is: its settings and its attempts to run, of which the newest is its current state. Pure."""
+"""The model of a container: its settings and its attempts to run, of which the newest is its current state. Pure."""
 
 from dataclasses import dataclass, field
 from typing import Any

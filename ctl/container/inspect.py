@@ -46,7 +46,7 @@ async def inspect(node: Node, names: tuple[str, ...], form: str, sizes: bool) ->
 
 
 async def document(node: Node, container: Container, sizes: bool = False) -> dict[str, Any]:
-    """What docker says about a container."""
+    """Docker's inspect document for a container."""
     from protos.cri import runtime_pb2 as pb
 
     spec = container.spec

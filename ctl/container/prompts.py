@@ -1,4 +1,5 @@
-"""What the commands that remove many objects share: filters, the question whether to continue, and the summary."""
+"""The steps that the commands that remove many objects share: filters, the question whether to continue, and the
+summary."""
 
 from collections.abc import Collection
 

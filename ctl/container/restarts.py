@@ -16,7 +16,7 @@ NEVER = 1 << 62
 
 @dataclass(frozen=True)
 class Marks:
-    """What restarts depend on, and the runtime does not know."""
+    """The facts that restarts depend on and that the runtime does not know."""
 
     stopped_at: int = 0
     """When its user stopped it, in nanoseconds; 0 once the user has started it again."""

@@ -165,7 +165,8 @@ def decode(text: str) -> Spec:
 
 
 def command_line(spec: Spec, image: dict[str, Any]) -> list[str]:
-    """What runs: ``--entrypoint`` also drops the image's CMD. ``image``: the OCI image's ``config``."""
+    """The container's command line: ``--entrypoint`` also drops the image's CMD. ``image``: the OCI image's
+    ``config``."""
     if spec.entrypoint is not None:
         return [*spec.entrypoint, *spec.command]
     return [*(image.get("Entrypoint") or []), *(spec.command or image.get("Cmd") or [])]

@@ -80,7 +80,7 @@ def run(stage: Stage) -> None:
 
 
 def _answer(pod: dict[str, Any]) -> str | None:
-    """What a pod answers; None if its program does not listen yet. Its container runs before."""
+    """A pod's response; None if its program does not listen yet. Its container runs before."""
     try:
         return hit(pod["status"]["podIP"], PORT)
     except ConnectionRefusedError:

@@ -223,7 +223,7 @@ async def _push(images: "ImagesStub", tag: str, quiet: bool) -> None:
 
 
 async def _metadata(images: "ImagesStub", image_id: str, tags: tuple[str, ...]) -> str:
-    """What buildx writes into its metadata file, without the provenance."""
+    """The content of buildx's metadata file, without the provenance."""
     import json
     from hashlib import sha256
 

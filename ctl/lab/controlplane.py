@@ -1,4 +1,4 @@
-"""What ``ctl join``, ``ctl leave`` and ``ctl delete node`` do for a machine that is a control plane."""
+"""The steps of ``ctl join``, ``ctl leave`` and ``ctl delete node`` for a machine that is a control plane."""
 
 import asyncio
 from base64 import b64decode
@@ -109,13 +109,13 @@ def withdraw(layout: Layout, settings: Settings) -> None:
 
 
 def advice(layout: Layout, settings: Settings) -> str:
-    """What the cluster survives now. Raises LabError."""
+    """Say which failures the cluster survives now. Raises LabError."""
     count = len([member for member in members.known(layout, settings) if not member.isLearner])
     return survival_on_etcd(count) if settings.store else survival(count)
 
 
 def survival_on_etcd(count: int) -> str:
-    """What a cluster with ``count`` control planes and a store elsewhere survives. Pure."""
+    """Say which failures a cluster with ``count`` control planes and a store elsewhere survives. Pure."""
     if count == 1:
         return "there is 1 control plane, so let another one join"
     lost = "any one" if count == 2 else "all but one"
@@ -123,7 +123,7 @@ def survival_on_etcd(count: int) -> str:
 
 
 def survival(count: int) -> str:
-    """What a cluster with ``count`` control planes survives. Pure."""
+    """Say which failures a cluster with ``count`` control planes survives. Pure."""
     if count == 1:
         return "there is 1 control plane, so let two others join"
     if count == 2:

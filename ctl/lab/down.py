@@ -80,7 +80,8 @@ def _check_purge(layout: Layout) -> None:
 
 
 def _containers_and_volumes(layout: Layout) -> str:
-    """What the user loses with the state directory besides the cluster: containers and volumes of ``ctl container``."""
+    """The data that the user loses with the state directory besides the cluster: containers and volumes of ``ctl
+    container``."""
     found = []
     for folder, kind in ((layout.containers, "container"), (layout.volumes, "volume")):
         count = len(list(folder.iterdir())) if folder.is_dir() else 0
@@ -89,7 +90,7 @@ def _containers_and_volumes(layout: Layout) -> str:
 
 
 def _objects_in_etcd(layout: Layout) -> str:
-    """What to tell of objects that are in an etcd cluster of the user's, which no command of ours removes."""
+    """The note about objects that are in an etcd cluster of the user's, which no command of ours removes."""
     if not layout.settings.exists() or not (settings := read_settings(layout)).store:
         return ""
     from ctl.lab.etcd.mark import removal

@@ -81,7 +81,7 @@ class ComponentFailed(LabError):
 
 
 class Leftovers(LabError):
-    """What is still there after ``ctl down``."""
+    """The things that are still there after ``ctl down``."""
 
     def __init__(self, things: Sequence[str]) -> None:
         super().__init__("these are left behind:" + "".join(f"\n  {thing}" for thing in things))

@@ -57,7 +57,7 @@ async def is_healthy(component: Component, layout: Layout, timeout_s: float = AN
 
 
 async def disk_trouble(store: Component, layout: Layout) -> str:
-    """What this machine's store says while it waits for space; else empty."""
+    """The message of this machine's store while it waits for space; else empty."""
     from raftstore.client import Client
 
     async with Client([f"https://{store.address}"], store_tls(layout)) as client:

@@ -1,4 +1,4 @@
-"""What other machines need to know to join the cluster, as objects that they may read. Pure.
+"""The facts that other machines need to join the cluster, as objects that they may read. Pure.
 
 Source: kubeadm's reference, "Implementation details": the objects of token-based discovery and of TLS bootstrap.
 """
@@ -51,7 +51,7 @@ def read_shared(data: dict[str, str]) -> Shared:
 
 
 def shared(settings: Settings, api: str) -> Shared:
-    """What other machines need to know of this one's settings. ``api``: the API servers, comma-separated."""
+    """The settings of this machine that others need. ``api``: the API servers, comma-separated."""
     return Shared(settings.network, api, settings.lan, settings.wireguard, settings.kernel_path)
 
 

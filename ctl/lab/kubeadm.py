@@ -1,4 +1,4 @@
-"""What a cluster that kubeadm has set up tells the machines that join it. ``read`` is pure.
+"""The settings that a kubeadm cluster publishes for the machines that join it. ``read`` is pure.
 
 Source: kubeadm's reference, "Implementation details": the ConfigMaps ``kubeadm-config`` and ``kubelet-config``. A
 cluster with the addon kube-proxy also has one of this name.
@@ -29,7 +29,7 @@ READ = (
     *("nodes", "pods", "namespaces", "services", "endpoints", "endpointslices.discovery.k8s.io"),
     *(f"{each}.networking.k8s.io" for each in ("networkpolicies", "ingresses", "ingressclasses")),
 )
-"""What knarr's proxy reads. Kubernetes lets nodes read only some of it."""
+"""The resources that knarr's proxy reads. Kubernetes lets nodes read only some of them."""
 GRANT = (
     f"kubectl create clusterrole knarr-proxy --verb=get,list,watch --resource={','.join(READ)}",
     "kubectl create clusterrolebinding knarr-proxy --clusterrole=knarr-proxy --group=system:nodes",
@@ -50,7 +50,7 @@ class Told:
 
 
 def ask(door: Door) -> Told:
-    """What the cluster tells the holder of a token. Raises LabError."""
+    """Fetch the settings that the cluster shows to the holder of a token. Raises LabError."""
     found: dict[str, Mapping[str, str]] = {}
     for name in (CLUSTER, KUBELET, PROXY):
         try:
@@ -141,7 +141,7 @@ def _self_signed(settings: Settings, key: "ec.EllipticCurvePrivateKey", approves
 
 
 def advice(told: Told) -> Iterator[str]:
-    """What the administrator of the cluster may have to do next."""
+    """The steps that the administrator of the cluster may have to do next."""
     if told.approves:
         yield (
             "the kubelet waits for its certificate: 'kubectl get csr' on the control plane shows the request, and "

@@ -26,11 +26,11 @@ class Member:
     applied_index: int
     is_learner: bool = False
     errors: Sequence[str] = ()
-    """What its status lists as wrong."""
+    """The errors in its status."""
 
     @property
     def disk_trouble(self) -> str:
-        """What it says while it waits for space; else empty."""
+        """Its message while it waits for space; else empty."""
         return next((each for each in self.errors if each.startswith(DISK_FULL)), "")
 
     @property
@@ -127,7 +127,7 @@ def _reason(each: Machine) -> str:
 
 
 def advice(everyone: Sequence[Machine]) -> Iterator[str]:
-    """What is wrong with the cluster, and what to do, a sentence each."""
+    """The faults of the cluster and their remedies, a sentence each."""
     planes = [each for each in everyone if each.is_control_plane]
     is_apart = any(each.member and each.member.is_apart for each in planes)
     yield from (_about_etcd if is_apart else _about_members)(planes)

@@ -1,4 +1,5 @@
-"""What a new control plane needs besides a token: the cluster's private keys and the store's members, encrypted. Pure.
+"""The parcel that a new control plane needs besides a token: the cluster's private keys and the store's members,
+encrypted. Pure.
 
 They wait in a Secret until a machine joins. Only the printed command has the key, so the store's data alone is not
 enough to read them. Source: kubeadm's reference, ``--upload-certs`` and ``--certificate-key``.

@@ -88,7 +88,7 @@ def _replace(layout: Layout, settings: Settings, running: Sequence[Component], o
 
 
 def _way_back(settings: Settings, everyone: Sequence[Machine]) -> str:
-    """What to do when the new version does not come up."""
+    """The advice for when the new version does not come up."""
     was = next((release_of(each.node) for each in everyone if each.name == settings.node_name and each.node), "")
     return (
         f"The other components run. When the cause is gone, 'ctl upgrade' goes on; to go back, install knarr "
@@ -97,7 +97,7 @@ def _way_back(settings: Settings, everyone: Sequence[Machine]) -> str:
 
 
 def what_is_left(settings: Settings, everyone: Sequence[Machine]) -> list[str]:
-    """What to do next, if other machines have an older version: the control planes first."""
+    """The next steps, if other machines have an older version: the control planes first."""
     here = {node.name for node in nodes(settings)}  # 'ctl up --nodes' makes several of one machine
     left = [
         each

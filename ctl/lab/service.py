@@ -1,4 +1,5 @@
-"""What systemd (see ``ctl.lab.boot``) and the supervisor run: ``python -m ctl.lab.service start|stop|follow DIR``.
+"""The program that systemd (see ``ctl.lab.boot``) and the supervisor run: ``python -m ctl.lab.service start|stop|follow
+DIR``.
 
 systemd passes the pid of the unit's main process, the supervisor, in MAINPID.
 """

@@ -59,8 +59,9 @@ class Settings:
     """The former addresses of this machine, comma-separated, until all other machines know the new one."""
     rest_step: int = 0
     api_step: int = 0
-    """What is added to the ports of the HTTP API and of the gRPC API, if a cluster whose offset differs by 1,000 has
-    the usual one. The store's peer port moves with the gRPC API's: other machines compute one from the other."""
+    """The number that is added to the ports of the HTTP API and of the gRPC API, if a cluster whose offset differs by
+    1,000 has the usual one. The store's peer port moves with the gRPC API's: other machines compute one from the
+    other."""
     rest: bool = False
     """Whether the apiserver also serves Kubernetes' HTTP API, for kubectl."""
     rest_postponed: bool = False
@@ -114,7 +115,7 @@ class Settings:
     """The client URLs of the etcd cluster that has the objects; empty if the control planes have a store of their
     own."""
     store_prefix: str = ""
-    """What is before all keys there."""
+    """The prefix of all keys there."""
 
     runtime: str = ""
     """The CRI socket of a runtime that runs already, as a URL; empty for a runtime of our own."""

@@ -40,7 +40,7 @@ MODULES = {
     "cri_runtime.registry": ("cri_runtime.registry.serve",),
     "proxy": ("proxy.serve",),
 }
-"""What each component imports, by a word of its command line."""
+"""The module that each component imports, by a word of its command line."""
 COMMON_MODULES = ("uvloop", "knarr.rpc.http2", "grpc_health.v1.health")
 RETRY_S = 0.002
 """Pause between attempts to connect to a starting supervisor, which needs some 30 ms."""

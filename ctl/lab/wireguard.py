@@ -1,4 +1,4 @@
-"""What ``ctl up --encrypt`` needs on this machine: WireGuard in the kernel, and a key."""
+"""The prerequisites of ``ctl up --encrypt`` on this machine: WireGuard in the kernel, and a key."""
 
 import os
 from base64 import b64encode

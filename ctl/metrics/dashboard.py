@@ -7,7 +7,7 @@ WIDTH, HEIGHT, COLUMNS = 8, 7, 3
 
 
 def quantile(metric: str, by: str = "") -> str:
-    """What 99 % of the durations in a histogram do not exceed."""
+    """The query for the value that 99 % of the durations in a histogram do not exceed."""
     return f"histogram_quantile(0.99, sum by (le{', ' * bool(by)}{by}) (rate({metric}_bucket[$__rate_interval])))"
 
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 TIMEOUT_S = 30.0
 """The default of ``--request-timeout``."""
 DETAILS = "grpc-status-details-bin"
-"""What all errors of a server have, other than those of a connection."""
+"""The trailer that all errors of a server have, other than those of a connection."""
 
 
 class Server:

@@ -77,7 +77,7 @@ class Supervisor:
         """Whether a child process rotates logs now."""
         self.probe_at = time.monotonic() + PROBE_INTERVAL_S
         self.news: list[str] = []
-        """What the cluster has yet to be told."""
+        """The events that are not yet reported to the cluster."""
         self.news_env: Mapping[str, str] = {}
         self.news_at = NEVER
         self.news_argv: list[str] = []

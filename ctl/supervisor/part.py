@@ -1,4 +1,5 @@
-"""What ``ctl up`` tells the supervisor of a component, and how the supervisor describes a component's end. Pure."""
+"""The description of a component that ``ctl up`` gives the supervisor, and how the supervisor describes a component's
+end. Pure."""
 
 from __future__ import annotations
 

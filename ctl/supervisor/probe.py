@@ -89,7 +89,7 @@ def _connect(address: str) -> _socket.socket:
 
 
 def _words(part: Part) -> bytes:
-    """What to send to a component."""
+    """The bytes to send to a component."""
     if part.probe == "http":
         return f"GET /v2/ HTTP/1.1\r\nHost: {part.address}\r\nConnection: close\r\n\r\n".encode()
     return TLS_CLOSE if part.tls else HTTP2

@@ -1,4 +1,4 @@
-"""What the supervisor knows of each component, and of each connection from ``ctl``."""
+"""The supervisor's state of each component, and of each connection from ``ctl``."""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ BAR = 12
 
 @dataclass
 class Objects:
-    """What the picture is made of."""
+    """The objects in the picture."""
 
     nodes: Sequence[core.Node] = ()
     pods: Sequence[core.Pod] = ()

@@ -90,7 +90,7 @@ async def _difference(client: Client, obj: Any, applied: Callable[[Any], Awaitab
 
 
 async def _past(context: Context, client: Client, words: Sequence[str], start: str, end: str) -> Iterator[str]:
-    """What has changed in an object between two moments."""
+    """The changes of an object between two moments."""
     from datetime import datetime
 
     from ctl.moments import local, parse_moment

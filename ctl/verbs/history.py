@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from protos.k8s import core_v1_pb2 as core
 
 LAB = "lab"
-"""Who cuts, kills and pauses machines (``ctl.lab.machines.news``)."""
+"""The author that cuts, kills and pauses machines (``ctl.lab.machines.news``)."""
 COMPONENTS = "system:"
 BOOKKEEPING = ("status", "metadata.annotations.deployment.kubernetes.io/", "and ")
 """The beginnings of changes that nobody has decided. The last is that of "and 3 more"."""
@@ -98,7 +98,7 @@ async def _add_changes(client: Client, versions: Sequence[pb.Version]) -> None:
 async def _of_machines(
     context: Context, client: Client, words: Sequence[str], all_namespaces: bool
 ) -> "Sequence[core.Event]":
-    """What 'ctl lab' did to the machines: to the one that is named, or to all."""
+    """The actions of 'ctl lab' on the machines: to the one that is named, or to all."""
     from control.client import errors
     from protos.k8s import core_v1_pb2 as core
 

@@ -16,7 +16,7 @@ from protos.k8s import core_v1_pb2 as core
 from protos.knarr import stream_pb2 as stream
 
 Findings = AsyncIterator[tuple[bool, str]]
-"""What a task asks for, in order, and whether each holds."""
+"""The requirements of a task, in order, and whether each holds."""
 
 
 async def _rights(client: Client, namespace: str) -> Findings:

@@ -37,7 +37,7 @@ TRIES = 5
 
 @dataclass(frozen=True)
 class Undoing:
-    """What to write: ``wanted`` in place of ``now``, one of which may be None."""
+    """The write that undoes a change: ``wanted`` in place of ``now``, one of which may be None."""
 
     title: str
     now: Any | None

@@ -15,7 +15,7 @@ from protos.k8s.batch_v1_pb2 import CronJob
 
 
 def cron_job(tab: Any) -> dict[str, Any]:
-    """What a CronTab asks for. It owns the job, which therefore goes with it."""
+    """The CronJob that a CronTab asks for. The CronTab owns the job, which therefore goes with it."""
     spec, owner = to_json(tab)["spec"], to_json(meta.owner_reference(tab))
     container = {"name": "task", "image": spec["image"], "command": spec["command"]}
     pod = {"spec": {"containers": [container], "restartPolicy": "Never"}}

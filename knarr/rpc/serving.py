@@ -1,4 +1,4 @@
-"""What every gRPC service needs: flags, logging, signals, TLS, and a server with health and reflection.
+"""The basics of every gRPC service: flags, logging, signals, TLS, and a server with health and reflection.
 
 A service is a coroutine ``serve(...)`` that runs until it is cancelled, so that several can share one process::
 

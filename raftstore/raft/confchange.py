@@ -20,7 +20,7 @@ _STEP = Struct("<BQ")
 
 
 class ChangeType(IntEnum):
-    """What happens to one member. The numbers are on disk."""
+    """The change of one member. The numbers are on disk."""
 
     ADD_VOTER = 1
     """Also promotes a learner."""

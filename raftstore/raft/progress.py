@@ -1,4 +1,4 @@
-"""What a leader knows about one follower, and the flow control of entries sent to it.
+"""A leader's view of one follower, and the flow control of entries sent to it.
 
 ::
 

@@ -34,7 +34,8 @@ class Entry:
 
 
 class HardState(NamedTuple):
-    """What must be durable before any message or answer that relies on it (Raft Figure 2, persistent state)."""
+    """The state that must be durable before any message or answer that relies on it (Raft Figure 2, persistent
+    state)."""
 
     term: Term = 0
     vote: MemberId = 0

@@ -30,7 +30,7 @@ class CallFailed(Exception):
 
 @dataclass
 class Result:
-    """What one load gave: calls that were answered, over how many seconds, and each one's latency in seconds."""
+    """The result of one load: calls that were answered, over how many seconds, and each one's latency in seconds."""
 
     calls: int = 0
     seconds: float = 0.0

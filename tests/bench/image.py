@@ -13,7 +13,7 @@ REFERENCE = "localhost/bench:1"
 PROGRAMS = ("sleep", "true")
 DIRECTORIES = ("dev", "etc", "proc", "sys", "tmp")
 EMPTY = ("etc/hostname", "etc/hosts", "etc/resolv.conf")
-"""What is mounted over, which images in use have, so that no runtime has to make it."""
+"""The mount points that images in use have, so that no runtime has to make it."""
 
 
 def write_image(path: Path) -> None:

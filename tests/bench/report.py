@@ -1,4 +1,4 @@
-"""What a benchmark says: one row per measure, ours beside the peer's, and the machine it was measured on."""
+"""The report of a benchmark: one row per measure, ours beside the peer's, and the machine it was measured on."""
 
 import os
 import platform

@@ -1,4 +1,4 @@
-"""What a pod costs the control plane: created, scheduled and started on hollow nodes, in clusters of two sizes."""
+"""The cost of a pod for the control plane: created, scheduled and started on hollow nodes, in clusters of two sizes."""
 
 import json
 import time

@@ -351,7 +351,7 @@ def _parallel(samples: Samples, runtime: Runtime) -> bool:
 
 
 def _to_its_end(steps: Generator[None, None, T]) -> T:
-    """What ``steps`` returns; what it waits for blocks."""
+    """The result of ``steps``; its waits block."""
     while True:
         try:
             next(steps)

@@ -175,7 +175,7 @@ def _range(number: int) -> bytes:
 
 
 def _memory_rows() -> list[Row]:
-    """What a fresh member takes after each of MEMORY_KEYS keys was written once."""
+    """The memory of a fresh member after each of MEMORY_KEYS keys was written once."""
     taken = {}
     for who in PROGRAMS:
         with folder() as path, ExitStack() as stack:

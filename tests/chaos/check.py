@@ -30,7 +30,7 @@ def violations(history: History) -> list[str]:
 
 
 class Timeline:
-    """What each key was at each revision."""
+    """The value of each key at each revision."""
 
     def __init__(self, events: list[Event]) -> None:
         self.by_revision: dict[int, list[Event]] = defaultdict(list)
@@ -116,7 +116,8 @@ def answers(ops: list[Op], timeline: Timeline) -> list[str]:
 
 
 def real_time(ops: list[Op]) -> list[str]:
-    """What began after something had returned is not earlier; a write is later than all that had returned."""
+    """An operation that began after another had returned is not earlier; a write is later than all that had
+    returned."""
     found = []
     known = [op for op in ops if op.returned != UNKNOWN and op.kind != "local"]
     returns = sorted(known, key=lambda op: op.returned)

@@ -25,7 +25,7 @@ READY_S = 60.0
 
 @dataclass(frozen=True)
 class Kind:
-    """What to run as a member."""
+    """The program to run as a member."""
 
     name: str
     program: tuple[str, ...]
@@ -191,7 +191,7 @@ class Cluster:
         return self._stubs[number]
 
     async def status(self, number: int) -> pb.StatusResponse | None:
-        """What a member says of itself, if it answers soon."""
+        """A member's status, if it answers soon."""
         with contextlib.suppress(grpc.aio.AioRpcError):
             return await self.stubs(number).maintenance.Status(pb.StatusRequest(), timeout=1)
         return None

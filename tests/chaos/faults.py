@@ -1,4 +1,4 @@
-"""What goes wrong, when, and for how long: a schedule made from a seed alone, and how each line of it is done."""
+"""The faults, their times and their lengths: a schedule made from a seed alone, and how each line of it is done."""
 
 import asyncio
 import random
@@ -36,9 +36,9 @@ class Storm:
 
 
 STATES = ["kill", "restart", "stop", "partition", "one-way", "loss", "slow link", "slow disk", "full disk", "clock"]
-"""What is so for a time, then over. A member that was ended by ``kill`` or ``restart`` comes back to all the others."""
+"""The faults that last for a time. A member that was ended by ``kill`` or ``restart`` comes back to all the others."""
 CHANGES = ["replace", "learner", "move leader"]
-"""Of the membership: done once, in whatever state the rest is."""
+"""The changes of the membership: done once, in whatever state the rest is."""
 STORM_FAULTS_MAX = 4
 
 

@@ -1,4 +1,4 @@
-"""What clients did and saw, with the times of one clock (``time.monotonic`` of the test's process)."""
+"""The clients' operations and results, with the times of one clock (``time.monotonic`` of the test's process)."""
 
 from dataclasses import dataclass, field
 from typing import Any
@@ -23,7 +23,7 @@ class Op:
     revision: int = 0
     """The header's: at which the call took effect."""
     result: str | None = None
-    """What ``get`` and ``local`` read, what ``cas`` found."""
+    """The value that ``get`` and ``local`` read, or that ``cas`` found."""
     effective: bool = True
     """Whether a write made a revision: a delete of a missing key and a lost ``cas`` make none."""
 

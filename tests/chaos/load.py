@@ -46,7 +46,7 @@ class Load:
         """Read locally and record it as linearizable: what the checks must find."""
         self._compacts = compacts
         self.kept_house: Counter[str] = Counter()
-        """What the operator got done."""
+        """The counts of the operator's completed tasks."""
         self._seen: list[tuple[float, int]] = []
         """Revisions and when they were seen."""
         self._began = time.monotonic()

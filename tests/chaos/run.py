@@ -23,7 +23,7 @@ SETTLE_S = 60.0
 
 @dataclass
 class Report:
-    """What happened and what is wrong."""
+    """The events and the violations of a run."""
 
     title: str
     directory: Path

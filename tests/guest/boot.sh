@@ -23,7 +23,7 @@ if [ "$(busybox cat /run/guest/init)" = systemd ]; then
     busybox mkdir -p $units/multi-user.target.wants
     busybox cp /run/guest/*.service $units
     for unit in agent world; do busybox ln -s ../$unit.service $units/multi-user.target.wants; done
-    # What costs minutes in an emulation and changes nothing for us: devices that are there, terminals, logins.
+    # These units cost minutes in an emulation and change nothing for us: devices that are there, terminals, logins.
     for unit in systemd-udev-trigger systemd-logind systemd-user-sessions console-getty systemd-update-utmp \
         systemd-update-utmp-runlevel systemd-journal-flush systemd-pstore modprobe@configfs modprobe@dm_mod modprobe@drm \
         modprobe@efi_pstore modprobe@fuse modprobe@loop systemd-modules-load systemd-timesyncd; do

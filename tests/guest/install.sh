@@ -32,7 +32,7 @@ mount -t proc proc "$root/proc"
 mount -t sysfs -o ro sysfs "$root/sys"
 printf '#!/bin/sh\nexit 101\n' >"$root/usr/sbin/policy-rc.d"
 chmod +x "$root/usr/sbin/policy-rc.d"
-# What this machine starts at boot does not start there: only what the packages enable.
+# The services that this machine starts at boot do not start there: only what the packages enable.
 rm -f "$root"/etc/systemd/system/*.wants/* "$root"/etc/rc?.d/[SK]*
 inside apt-get install -y -qq --no-install-recommends -o Dpkg::Options::=--force-confold -o Dpkg::Options::=--force-unsafe-io "$@" >&2
 rm "$root/usr/sbin/policy-rc.d"

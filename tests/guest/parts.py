@@ -1,4 +1,4 @@
-"""What a guest is made of that this machine may not have: a kernel and a few programs, from Debian's packages.
+"""The parts of a guest that this machine may not have: a kernel and a few programs, from Debian's packages.
 
 Nothing is installed: the packages are fetched with apt and unpacked below ``.cache/guest``, once.
 """
@@ -22,7 +22,7 @@ AT_BOOT = ("virtio_pci", "virtio_blk", "virtio_console", "virtiofs", "overlay")
 
 
 LAYOUT = 3
-"""Of the cache; another number makes it again."""
+"""The version of the cache; another number makes it again."""
 
 
 class NoGuest(Exception):
@@ -31,12 +31,13 @@ class NoGuest(Exception):
 
 @dataclass(frozen=True)
 class Parts:
-    """What a guest is made of."""
+    """The parts of a guest."""
 
     kernel: Path
     """A bzImage."""
     tree: Path
-    """What is laid over this machine's root: ``usr/bin/busybox``, ``usr/sbin/apparmor_parser``, the modules."""
+    """The files that are laid over this machine's root: ``usr/bin/busybox``, ``usr/sbin/apparmor_parser``, the
+    modules."""
     boots_systemd: bool = False
     """Whether the guest's process 1 is systemd; else it is a shell that runs our commands."""
 
@@ -143,7 +144,7 @@ def _arrange(unpacked: Path, tree: Path, version: str) -> None:
         target = tree / "usr" / program
         target.parent.mkdir(parents=True, exist_ok=True)
         next(unpacked.glob(f"**/{program}")).rename(target)
-    # What profiles include, the parser's settings, and a file that those name.
+    # The files that profiles include, the parser's settings, and a file that those name.
     for folder in ("etc/apparmor.d", "etc/apparmor", "usr/share/apparmor-features"):
         (tree / folder).parent.mkdir(parents=True, exist_ok=True)
         (unpacked / folder).rename(tree / folder)

@@ -69,4 +69,4 @@ class Session:
             return b""
 
     _early = b""
-    """What came after the last mark."""
+    """The bytes that came after the last mark."""

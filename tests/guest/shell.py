@@ -16,7 +16,7 @@ def fetch(address: str) -> str:
 
 
 class Shell:
-    """What a user can do there: type commands."""
+    """A shell in the guest, in which a user types commands."""
 
     def __init__(self, guest: Guest) -> None:
         self.guest = guest
@@ -31,7 +31,7 @@ class Shell:
         return status, text
 
     def types(self, script: str) -> str:
-        """What a script printed that works."""
+        """The output of a script that must succeed."""
         status, text = self.tries(script)
         if status:
             self.tries(STATE)
@@ -39,7 +39,7 @@ class Shell:
         return text
 
     def waits_for(self, script: str, seconds: int = 600) -> str:
-        """What a script prints once it works; it is tried again until then, and what failed attempts say is dropped.
+        """The output of a script once it works; it is tried again until then, and what failed attempts say is dropped.
 
         The pauses are twice as long as the attempts: the machine is slow, and does something else than attempts, too.
         """

@@ -68,7 +68,7 @@ def machines() -> Iterator[tuple[Machine, Shell]]:
 
 
 def left_behind(guest: Shell) -> str:
-    """What a cluster could leave on a machine."""
+    """The traces that a cluster could leave on a machine."""
     network = "ip -o link | cut -d: -f2; ip route; ip rule; nft list tables; ls /run/netns"
     files = "cut -d' ' -f2 /proc/mounts; find /sys/fs/cgroup -type d; ls /var/lib /run"
     return guest.types(f"{network}; {files}; pgrep -fl [k]narr; true")

@@ -14,7 +14,7 @@ SELECTED = (
     "tests/contract/cri/test_apparmor.py::test_a_profile_of_the_node_is_enforced[knarr-user]",
 )
 PROGRAMS = "sh sleep cat touch"
-"""What containers run there: the guest packs them into an image, and is slow."""
+"""The programs that containers run there: the guest packs them into an image, and is slow."""
 
 
 @pytest.mark.root

@@ -24,7 +24,7 @@ Batch = tuple[HardState | None, Sequence[Entry], Index | None]
 
 
 class Disk:
-    """What survives a crash."""
+    """The data that survives a crash."""
 
     def __init__(self) -> None:
         self.checkpoint: Any = None

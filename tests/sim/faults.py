@@ -1,4 +1,4 @@
-"""What goes wrong, how often, and how badly: all of it drawn from the run's one source of chance."""
+"""The faults, their frequency and their severity: all of it drawn from the run's one source of chance."""
 
 import random
 from dataclasses import dataclass, replace
@@ -16,7 +16,7 @@ class Plan:
     members: int
     clients: int
     settings: dict[str, Any]
-    """Of the core's configuration."""
+    """The settings for the core's configuration."""
     weather: Weather
     crash: float
     down_ticks: float

@@ -1,4 +1,4 @@
-"""What must hold after every step: Raft Figure 3, and one vote per term.
+"""The invariants that must hold after every step: Raft Figure 3, and one vote per term.
 
 Each property is checked against what was ever seen of it anywhere, so that a step costs only what it changed.
 """

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class Clock:
-    """What a member does about leases. Ids are the TTLs too: ``lease_<number>_<ttl>``."""
+    """A member's handling of leases. Ids are the TTLs too: ``lease_<number>_<ttl>``."""
 
     def __init__(self, member: "Member") -> None:
         self._member = member

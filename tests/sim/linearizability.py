@@ -20,7 +20,7 @@ class Operation:
     """``put``, ``cas`` or ``get``."""
     written: Any = None
     expected: Any = None
-    """What ``cas`` compares with."""
+    """The value that ``cas`` compares with."""
     invoked: float = 0
     returned: float = NEVER
     result: Any = None

@@ -29,7 +29,7 @@ class Machine:
     values: dict[str, str] = field(default_factory=dict)
     leases: set[str] = field(default_factory=set)
     digest: int = 0
-    """Of all that was ever applied."""
+    """The digest of all that was ever applied."""
 
     def copy(self) -> "Machine":
         return replace(self, values=dict(self.values), leases=set(self.leases))

@@ -1,4 +1,4 @@
-"""What happened, readable, and cheap as long as nobody reads it."""
+"""The trace of a run, readable, and cheap as long as nobody reads it."""
 
 from collections import deque
 from typing import Any

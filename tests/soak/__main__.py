@@ -60,7 +60,7 @@ def _print(happened: list[faults.Fault], told: Promises, samples: growth.Samples
 
 
 async def check(cluster: Cluster, told: Promises) -> list[str]:
-    """What was promised and is not so, or is there twice."""
+    """The promises that are broken, and the objects that exist twice."""
     wrong = []
     for machine in "abc":
         stored = cluster.ctl("get", "configmaps", "-l", "soak", "-o", "name", machine=machine).split()

@@ -1,4 +1,4 @@
-"""What happens to the machines, and what the clients notice of it."""
+"""The faults of the machines, and their effects on the clients."""
 
 import asyncio
 import itertools

@@ -47,7 +47,7 @@ def new_samples() -> Samples:
 
 
 def rows(samples: Samples) -> list[tuple[str, int, int, int, int]]:
-    """Of each component that lived all the time: memory (KiB) and descriptors after a third of it, and at the end."""
+    """For each component that lived all the time: memory (KiB) and descriptors after a third of it, and at the end."""
     longest = max(map(len, samples.values()), default=0)
     found = []
     for (name, _), taken in samples.items():

@@ -31,7 +31,7 @@ Times = deque[tuple[float, bool]]
 
 @dataclass
 class Promises:
-    """What the API server has acknowledged, and how each call went."""
+    """The writes that the API server has acknowledged, and how each call went."""
 
     there: dict[str, None] = field(default_factory=dict)
     gone: set[str] = field(default_factory=set)

@@ -102,7 +102,7 @@ def _try(place: Path, python: Interpreter, constraints: Sequence[str], quick: bo
 
 
 def _run(command: Sequence[str], cwd: Path) -> str:
-    """What ``command`` prints. Raises Failed."""
+    """The output of ``command``. Raises Failed."""
     environment = {name: value for name, value in os.environ.items() if name not in ("PYTHONPATH", "VIRTUAL_ENV")}
     done = subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True, check=False)
     if done.returncode:

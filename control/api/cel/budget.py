@@ -31,7 +31,7 @@ class TooCostly(Failed):
 
 
 class Budget:
-    """What the expressions of one schema or policy have spent on a request."""
+    """The cost that the expressions of one schema or policy have spent on a request."""
 
     def __init__(self) -> None:
         self.cost, self.seconds = 0, 0.0

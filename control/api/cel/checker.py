@@ -97,7 +97,7 @@ class _Checker:
         return self._error(node, f"undeclared reference to '{node.value}' (in container '')")
 
     def _expect(self, node: Node, wanted: Type, given: Type) -> dict[str, Type]:
-        """What ``A`` and ``B`` of ``wanted`` stand for."""
+        """The types that ``A`` and ``B`` of ``wanted`` stand for."""
         bound: dict[str, Type] = {}
         if not binds(wanted, given, bound):
             self._error(node, f"expected type '{wanted}' but found '{given}'")

@@ -85,7 +85,7 @@ DEVICE = object_of(
 
 
 def policy_scope(spec: Any, object_: Type = DYN, params: Type = DYN) -> dict[str, Type]:
-    """What the expressions of a policy can use, except its ``variables``."""
+    """The variables that the expressions of a policy can use, except its ``variables``."""
     return ADMISSION | {"object": object_, "oldObject": object_} | ({"params": params} if spec.paramKind.kind else {})
 
 

@@ -18,7 +18,7 @@ from control.api.validation.custom import INT_OR_STRING, LIST_KEYS, LIST_TYPE
 Schema = Mapping[str, Any]
 
 REQUEST_BYTES_MAX = 3 * 1024 * 1024
-"""What limits the length of a string, list or map whose schema does not."""
+"""This size limits the length of a string, list or map whose schema does not."""
 SCALARS = {"boolean": BOOL, "integer": INT, "number": DOUBLE}
 FORMATS: dict[str, tuple[Type, Callable[[str], Any]]] = {
     "byte": (BYTES, base64.b64decode),

@@ -80,7 +80,7 @@ NONE = Optional(None)
 @value_class("type")
 @dataclass(frozen=True)
 class TypeValue:
-    """What ``type(x)`` returns."""
+    """The value that ``type(x)`` returns."""
 
     name: str
 

@@ -1,4 +1,4 @@
-"""What a conversion webhook is asked, and what its answer must be like. Pure.
+"""The requests to a conversion webhook, and the checks of its answers. Pure.
 
 Source: Kubernetes' page "Versions in CustomResourceDefinitions".
 """

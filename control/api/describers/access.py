@@ -10,7 +10,7 @@ COLUMNS = ("Resources", "Non-Resource URLs", "Resource Names", "Verbs")
 
 
 def describe_role(role: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
-    """What a role allows."""
+    """Describe a role and its rules."""
     return [*_head(role), "PolicyRule:", *table([COLUMNS, *rows(role.rules)])]
 
 

@@ -44,7 +44,7 @@ def _metric(metric: Any, current: Any) -> str:
 
 
 def _title(metric: Any, source: Any) -> str:
-    """What is measured, and on what."""
+    """The title of a metric: its name and the object that it measures."""
     if metric.type in ("Resource", "ContainerResource"):
         container = f' of container "{source.container}"' if metric.type == "ContainerResource" else ""
         return f"resource {source.name}{container} on pods"

@@ -16,7 +16,7 @@ def describe_namespace(
 
 
 def _conditions(conditions: Sequence[Any]) -> Lines:
-    """What keeps a namespace from being deleted."""
+    """The conditions that keep a namespace from being deleted."""
     rows = [("Type", "Status", "LastTransitionTime", "Reason", "Message")]
     rows += [(c.type, c.status, timestamp(c.lastTransitionTime), c.reason, c.message) for c in conditions]
     return ["Conditions:", *table(rows)] if conditions else []

@@ -21,7 +21,7 @@ def validate_address(address: IPAddress, faults: Faults) -> None:
 
 
 def validate_address_update(new: IPAddress, old: IPAddress, faults: Faults) -> None:
-    """Who has an address cannot change."""
+    """``spec.parentRef`` is immutable."""
     faults.immutable("spec.parentRef", new.spec.parentRef, old.spec.parentRef)
 
 

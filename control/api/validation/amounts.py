@@ -24,7 +24,8 @@ COUNTS = SERVICES | {
 """Entries of a quota that count objects or ports, so their amounts are whole numbers."""
 DISK = frozenset({"limits.ephemeral-storage", "requests.ephemeral-storage", "requests.storage"})
 QUOTA_RESOURCES = COUNTS | CONTAINER_RESOURCES | POD_RESOURCES | DISK
-"""What a quota can limit. It can also limit huge pages, and every name with a domain or ``count/`` before it."""
+"""The resources that a quota can limit. It can also limit huge pages, and every name with a domain or ``count/`` before
+it."""
 
 
 def validate_resource(name: str, path: str, purpose: str, faults: Faults) -> None:

@@ -67,7 +67,7 @@ def validate_request_update(new: CertificateSigningRequest, old: CertificateSign
 
 
 def _problem_of(pem: bytes) -> str:
-    """What is wrong with a PKCS #10 request in PEM; "" if it is valid."""
+    """The fault of a PKCS #10 request in PEM; "" if it is valid."""
     if not pem.lstrip().startswith(b"-----BEGIN CERTIFICATE REQUEST-----"):
         return "PEM block type must be CERTIFICATE REQUEST"
     try:

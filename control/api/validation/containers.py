@@ -38,13 +38,14 @@ EPHEMERAL = [
     "stdinOnce",
     "tty",
 ]
-"""What an ephemeral container can have."""
+"""The fields that an ephemeral container can have."""
 NOT_EPHEMERAL = "cannot be set for an Ephemeral Container"
 
 
 @dataclass(frozen=True)
 class Pod:
-    """What the rules for a container depend on: the pod's volumes by name, the names of its claims, its spec."""
+    """The facts that the rules for a container depend on: the pod's volumes by name, the names of its claims, its
+    spec."""
 
     volumes: Mapping[str, core.VolumeSource]
     claims: frozenset[str]

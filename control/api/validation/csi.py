@@ -78,7 +78,7 @@ def validate_capacity(capacity: storage.CSIStorageCapacity, faults: Faults) -> N
 
 
 def validate_capacity_update(new: storage.CSIStorageCapacity, old: storage.CSIStorageCapacity, faults: Faults) -> None:
-    """What a capacity is about cannot change."""
+    """``nodeTopology`` and ``storageClassName`` are immutable."""
     for name in ("nodeTopology", "storageClassName"):
         faults.immutable(name, getattr(new, name), getattr(old, name))
 

@@ -167,7 +167,8 @@ PARTS: dict[str, tuple[str, Callable[[Any, str, Faults], None]]] = {
     "additionalPrinterColumns": ("additionalPrinterColumns", _validate_columns),
     "selectableFields": ("selectableFields", _validate_selectable),
 }
-"""What each version can have of its own: the field in the spec where Kubernetes keeps it if all are alike."""
+"""The settings that each version can have of its own, each with the field in the spec where Kubernetes keeps it if all
+are alike."""
 
 
 def _validate_path(value: str, path: str, faults: Faults) -> bool:

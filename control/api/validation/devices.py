@@ -48,7 +48,7 @@ def validate_template(template: resource.ResourceClaimTemplate, faults: Faults) 
 
 
 def validate_spec_update(new: Any, old: Any, faults: Faults) -> None:
-    """What is claimed cannot change."""
+    """``spec`` is immutable."""
     faults.immutable("spec", new.spec, old.spec)
 
 
@@ -172,7 +172,7 @@ def _validate_device(device: resource.Device, path: str, faults: Faults) -> None
 
 
 def validate_slice_update(new: resource.ResourceSlice, old: resource.ResourceSlice, faults: Faults) -> None:
-    """Whose devices a slice has cannot change."""
+    """``spec.driver``, ``spec.nodeName`` and ``spec.pool.name`` are immutable."""
     faults.immutable("spec.driver", new.spec.driver, old.spec.driver)
     faults.immutable("spec.pool.name", new.spec.pool.name, old.spec.pool.name)
     faults.immutable("spec.nodeName", new.spec.nodeName, old.spec.nodeName)

@@ -142,7 +142,7 @@ def _validate_success(job: batch.Job, faults: Faults) -> None:
 
 
 def _validate_progress(new: batch.Job, old: batch.Job, faults: Faults) -> None:
-    """What has ended does not begin again, and counts do not decrease."""
+    """A job that has ended does not begin again, and counts do not decrease."""
     spec, status, before = new.spec, new.status, old.status
     for type_ in TERMINAL:
         if _is(old, type_) and not _is(new, type_):

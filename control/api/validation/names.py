@@ -26,7 +26,7 @@ PROTOCOLS = ("TCP", "UDP", "SCTP")
 
 
 def sentence(told: str, pattern: str, *examples: str) -> str:
-    """What text must look like, with examples and the regular expression."""
+    """The message for text that does not match a pattern, with examples and the regular expression."""
     shown = " or ".join(f"'{example}', " for example in examples)
     return f"{told} ({f'e.g. {shown}' if shown else ''}regex used for validation is '{pattern}')"
 

@@ -23,9 +23,9 @@ UNSET = {
     **dict.fromkeys(("additionalProperties", "default", LIST_TYPE, MAP_TYPE), "undefined"),
     **dict.fromkeys(("nullable", PRESERVE, EMBEDDED, INT_OR_STRING), "false"),
 }
-"""What such a keyword must be, if not empty."""
+"""The type that such a keyword must be, if not empty."""
 REASONS = ("FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired")
-"""What a rule in CEL can call an object that breaks it."""
+"""The reasons that a CEL rule can give for an object that breaks it."""
 INT_OR_STRING_TYPES = [{"type": "integer"}, {"type": "string"}]
 IN_ROOT = "must not specify anything other than name and generateName, but metadata is implicitly specified"
 

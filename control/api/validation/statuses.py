@@ -21,7 +21,7 @@ EXPANSIONS = (
     "NodeResizeInfeasible",
     "NodeResizePending",
 )
-"""What the expansion of a volume can wait for."""
+"""The steps that the expansion of a volume can wait for."""
 
 # -- workloads ---------------------------------------------------------------------------------------------------
 

@@ -55,7 +55,7 @@ class Aggregator:
         self._registry, self._tls = registry, tls
         self._session: aiohttp.ClientSession | None = None
         self._resources: dict[str, list[dict[str, Any]]] = {}
-        """What each available API service serves, from its APIResourceList."""
+        """The resources that each available API service serves, from its APIResourceList."""
         self._documents: dict[str, dict[str, Any]] = {}
         """Where each describes that in OpenAPI v3: its entry in the list of documents."""
         self._checked: dict[str, tuple[tuple[str, ...], float]] = {}
@@ -231,7 +231,7 @@ class Aggregator:
         return why
 
     async def _read(self, service: APIService, path: str, method: str = "GET") -> dict[str, Any]:
-        """What the other server answers to us. Raises what ``_call`` does, and ValueError without success."""
+        """The other server's answer to our own request. Raises what ``_call`` does, and ValueError without success."""
         headers = [("Accept", "application/json"), *identity(AGGREGATOR)]
         async with asyncio.timeout(ANSWER_S), self._call(service, method, path, headers) as answer:
             if answer.status != 200:
@@ -302,7 +302,7 @@ def identity(user: User) -> list[tuple[str, str]]:
 
 
 def attributes(method: str, url: URL) -> Attributes | None:
-    """What a request for another server's objects needs permission for; None for discovery."""
+    """The attributes that a request for another server's objects needs permission for; None for discovery."""
     parts = url.path.strip("/").split("/")
     group, rest = parts[1], parts[3:]
     if parts[0] != "apis" or not rest:

@@ -141,7 +141,7 @@ def _row(kind: Kind, obj: Any, now_s: float, include: str, texts: Texts) -> byte
 
 
 async def _stepwise(objects: Sequence[Any], make: Callable[[Any], T]) -> list[T]:
-    """What ``make`` returns for each object, with turns for other requests."""
+    """The result of ``make`` for each object, with turns for other requests."""
 
     def step(at: int) -> list[T]:
         return [make(obj) for obj in objects[at : at + STEP]]

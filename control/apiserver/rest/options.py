@@ -53,7 +53,7 @@ def _refuse(options: str, faults: Faults) -> None:
 
 @dataclass(frozen=True)
 class ListOptions:
-    """What a list or watch asks for besides selectors. ``limit`` 0 is none."""
+    """The options of a list or watch besides selectors. ``limit`` 0 is none."""
 
     limit: int
     token: str

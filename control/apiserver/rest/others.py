@@ -1,4 +1,4 @@
-"""What other API servers serve, as the discovery documents have it. Pure.
+"""The resources that other API servers serve, as the discovery documents have it. Pure.
 
 An API service is called ``VERSION.GROUP``, and its resources are those of an APIResourceList.
 """

@@ -24,7 +24,7 @@ class Target:
 
 
 def parse(kinds: Kinds, path: str) -> Target | None:
-    """What a path names, or None when it names nothing that is served."""
+    """The target that a path names, or None when it names nothing that is served."""
     parts = [part for part in path.split("/") if part]
     if parts[:1] == ["api"] and len(parts) > 2:
         return _below(kinds, "", parts[1], parts[2:])

@@ -42,7 +42,7 @@ class Document(NamedTuple):
 
 
 class Part(NamedTuple):
-    """What a document says about some of the kinds."""
+    """The part of a document that describes some of the kinds."""
 
     paths: dict[str, Any]
     definitions: dict[str, Any]

@@ -1,4 +1,4 @@
-"""Who is signed in to the page.
+"""The sessions of the users who are signed in to the page.
 
 ``ctl ui`` gets a *secret* for one sign-in. The browser exchanges it for a *ticket*, which stands for the session, and
 the ticket for the *tokens* that its requests carry. The server knows all three only by their hashes.

@@ -59,7 +59,7 @@ class Login:
 
 
 def login_of(path: Path, cluster: Mapping[str, Any], user: Mapping[str, Any]) -> Login:
-    """What the entries of a cluster and a user in the kubeconfig ``path`` describe. Raises ValueError."""
+    """The login that the entries of a cluster and a user in the kubeconfig ``path`` describe. Raises ValueError."""
     named, provided = user.get("tokenFile"), (user.get("auth-provider") or {}).get("config") or {}
     return Login(
         server=str(cluster["server"]).rstrip("/"),

@@ -1,4 +1,4 @@
-"""Who may call the kubelet's HTTP API: asks the apiserver about tokens and rights, as Kubernetes' kubelet does.
+"""Access control of the kubelet's HTTP API: asks the apiserver about tokens and rights, as Kubernetes' kubelet does.
 
 A client has a certificate of the cluster's CA, or a bearer token (TokenReview). It needs a right on a subresource of
 this node (SubjectAccessReview). Source: Kubernetes' reference "Kubelet authentication/authorization".

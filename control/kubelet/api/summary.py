@@ -208,7 +208,7 @@ def _sum(containers: list[Fields], part: str) -> Fields:
 
 
 def _sandbox(stats: cri.PodSandboxStats) -> Fields:
-    """What the runtime tells of a pod as a whole."""
+    """The runtime's statistics of a pod as a whole."""
     built: Fields = {"process_stats": {"process_count": stats.linux.process.process_count.value}}
     network = stats.linux.network
     if network.HasField("default_interface"):

@@ -1,4 +1,4 @@
-"""What a storage driver is told in confidence: secrets, and tokens of the pod's service account."""
+"""The confidential inputs of a storage driver: secrets, and tokens of the pod's service account."""
 
 from control.client import Client, errors
 from control.kubelet.csi.requests import token_text

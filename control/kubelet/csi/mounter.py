@@ -220,7 +220,7 @@ class Mounter:
         return self._stages / driver / hashlib.sha256(handle.encode()).hexdigest() / "globalmount"
 
     async def _about(self, driver: str) -> CSIDriver:
-        """What the cluster knows of a driver."""
+        """The cluster's CSIDriver object of a driver."""
         try:
             return await self._client.get(CSIDriver, driver)
         except errors.NotFound:

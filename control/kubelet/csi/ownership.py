@@ -12,7 +12,7 @@ from protos.k8s import core_v1_pb2 as core
 from protos.k8s.storage_v1_pb2 import CSIDriver
 
 FILE, FOLDER = 0o660, stat.S_ISGID | 0o770
-"""What the group may do at least. New files in a folder belong to the group, too."""
+"""The group's minimum permissions. New files in a folder belong to the group, too."""
 
 
 def group_of(pod: core.Pod) -> int | None:

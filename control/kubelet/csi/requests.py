@@ -1,4 +1,4 @@
-"""What a storage driver is told about a volume. Pure.
+"""The requests to a storage driver for a volume. Pure.
 
 Source: the Container Storage Interface v1, node service; Kubernetes' documentation for developers of CSI drivers.
 """

@@ -86,7 +86,8 @@ def taken_by(allocations: Iterable[resource.AllocationResult]) -> frozenset[Key]
 def allocation_of(
     claim: resource.ResourceClaim, choices: Sequence[Choice], node: str, classes: ClassOf
 ) -> resource.AllocationResult:
-    """What the status of a claim says of its devices: which they are, their settings, and the nodes that reach them."""
+    """The allocation in a claim's status. It describes the devices: which they are, their settings, and the nodes that
+    reach them."""
     made = resource.AllocationResult()
     for choice in choices:
         driver, pool, device = choice.offered.key

@@ -35,7 +35,7 @@ class Offered:
         return self.selector is None or selectors.node_selector_matches(self.selector, labels, {"metadata.name": node})
 
     def uses(self) -> Iterator[tuple[tuple[str, str, str, str], float]]:
-        """What the device takes of the counters that it shares with others."""
+        """The amounts that the device takes of the counters that it shares with others."""
         for each in self.device.consumesCounters:
             for name, counter in each.counters.items():
                 yield (*self.key[:2], each.counterSet, name), float(quantity.parse(counter.value.string))

@@ -32,7 +32,7 @@ def number(path: str) -> int:
 
 
 class Kernel(Program):
-    """What the kernel can do."""
+    """The features of the kernel."""
 
     @cached_property
     def release(self) -> str:

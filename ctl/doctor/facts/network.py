@@ -21,7 +21,7 @@ CNI = Path("/etc/cni/net.d")
 
 
 class Network(Program):
-    """What pods and services need of the machine's network."""
+    """The features of the machine's network that pods and services need."""
 
     @cached_property
     def ports_taken(self) -> list[AddressTaken]:

@@ -33,7 +33,7 @@ def mount_of(path: str, mounts: Iterable[Mount]) -> Mount:
     above = [each for each in mounts if each.target == "/" or f"{path}/".startswith(f"{each.target}/")]
     if not above:
         raise Unseen(f"{path} is on no mount that can be seen")
-    # Of mounts with the same target, max takes the first. The caller has sorted them.
+    # Among mounts with the same target, max takes the first. The caller has sorted them.
     return max(above, key=lambda mount: len(mount.target.rstrip("/")))
 
 

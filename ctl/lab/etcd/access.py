@@ -30,7 +30,7 @@ def client(layout: Layout, settings: Settings, timeout_s: float = ANSWER_S) -> C
 
 
 async def answers(layout: Layout, settings: Settings) -> dict[str, pb.StatusResponse | LabError]:
-    """What each member of etcd says, or why it does not. Raises LabError if none can be used, or one never will."""
+    """The status of each member of etcd, or its error. Raises LabError if none can be used, or one never will."""
     urls, tls = store_of(layout, settings)
     told = dict(zip(urls, await asyncio.gather(*(_status(url, tls) for url in urls)), strict=True))
     failed = [each for each in told.values() if isinstance(each, LabError)]
@@ -93,7 +93,7 @@ async def _status(url: str, tls: TLS | None) -> pb.StatusResponse | LabError:
 
 
 def unusable(settings: Settings, err: errors.EtcdError) -> LabError:
-    """What to tell if etcd answers, but does not do what it is asked."""
+    """The error for an etcd that answers, but does not do what it is asked."""
     if isinstance(err, errors.Unavailable):
         return NoAnswer(
             f"the etcd cluster at {settings.store} has no leader: more than half of its members must run and reach "

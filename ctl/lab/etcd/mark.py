@@ -1,4 +1,5 @@
-"""Whose objects are in an etcd cluster: a mark beside them has the hash of the CA of the cluster that they belong to.
+"""The owner of the objects in an etcd cluster: a mark beside them has the hash of the CA of the cluster that they
+belong to.
 
 So no cluster takes, or overwrites, the objects of another.
 """
@@ -22,7 +23,7 @@ from raftstore.client import Client, op_put, op_range, prefix_end
 ROOT = b"/registry/"
 """Our objects are below it, as those of Kubernetes, after the prefix that the user chose."""
 HIDDEN = ROOT + b"."
-"""What API servers note for themselves begins so: it is of no use in another store."""
+"""The prefix of the API servers' own keys. Their content it is of no use in another store."""
 MARK = HIDDEN + b"cluster"
 """The key with the hash of the CA, and the name of the first node."""
 WAIT_S, RETRY_S = 300.0, 1.0

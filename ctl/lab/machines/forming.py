@@ -48,7 +48,7 @@ def start(machine: Machine) -> str:
 
 
 def run(machine: Machine, *words: str) -> str:
-    """What a ``ctl`` command prints on a machine. Raises LabError if it fails."""
+    """The output of a ``ctl`` command on a machine. Raises LabError if it fails."""
     done = machine.run("ctl", *words)
     if done.returncode:
         raise LabError(f"machine {machine.name}: {done.stderr.strip().removeprefix('error: ')}")

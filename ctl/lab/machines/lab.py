@@ -42,7 +42,7 @@ SWITCH_HOST, COMPUTER_HOST, FIRST_HOST = 1, 2, 10
 
 @dataclass
 class State:
-    """What a lab consists of."""
+    """The stored description of a lab."""
 
     network: str
     device: str = ""

@@ -1,4 +1,4 @@
-"""What was done to the machines, and when: a file with a line for each entry."""
+"""The timeline of the actions on the machines: a file with a line for each entry."""
 
 import json
 from dataclasses import asdict, dataclass

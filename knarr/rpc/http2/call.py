@@ -189,7 +189,7 @@ class Call(Stream, ABC):
         return self.head.metadata
 
     def auth_context(self) -> dict[str, list[bytes]]:
-        """What TLS knows about the client: its certificate's common name."""
+        """The client's TLS identity: its certificate's common name."""
         return self.connection.auth_context
 
     def peer(self) -> str:

@@ -56,7 +56,7 @@ class Stream:
 
 
 class Events:
-    """What happens on a connection. The methods for frames may raise StreamFault and ConnectionFault."""
+    """The events of a connection. The methods for frames may raise StreamFault and ConnectionFault."""
 
     def on_open(self, id: int, block: bytes, ends: bool) -> None:
         """The client has opened a stream with a header block."""

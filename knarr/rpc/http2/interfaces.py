@@ -1,4 +1,4 @@
-"""What the parts of a connection use of each other, and of the server."""
+"""The interfaces that the parts of a connection use of each other, and of the server."""
 
 import asyncio
 from collections.abc import Coroutine, Mapping

@@ -1,4 +1,4 @@
-"""What a client's frames do: they start, feed and end calls.
+"""The effects of a client's frames: they start, feed and end calls.
 
 What a client can make us keep in memory is bounded: streams, headers, and bytes of unfinished messages.
 """

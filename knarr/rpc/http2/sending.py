@@ -1,4 +1,4 @@
-"""What calls send to the client: responses, statuses and refusals."""
+"""The frames that calls send to the client: responses, statuses and refusals."""
 
 import asyncio
 from collections.abc import Callable

@@ -61,7 +61,7 @@ def planes(tmp_path: Path) -> Iterator[Planes]:
 
 
 async def until(check: Callable[[], Awaitable[Any]], timeout_s: float = 60) -> Any:
-    """What ``check`` returns once it is true."""
+    """The result of ``check`` once it is true."""
     async with asyncio.timeout(timeout_s):
         while True:
             try:

@@ -78,7 +78,7 @@ def cgroup2() -> Path:
 
 
 def wait_for(condition: Callable[[], Any], what: str, seconds: float = 60) -> Any:
-    """What ``condition`` returns once it is true."""
+    """The result of ``condition`` once it is true."""
     deadline = time.monotonic() + seconds * PATIENCE
     while not (value := condition()):
         if time.monotonic() > deadline:
@@ -271,7 +271,8 @@ class Runtime:
     # --- leaks
 
     def traces(self) -> dict[str, list[str]]:
-        """What pods leave in the kernel and on disk while they live. Sandboxes that wait for a pod are none."""
+        """The traces that pods leave in the kernel and on disk while they live. Sandboxes that wait for a pod are
+        none."""
         wait_for(lambda: not self._has_unnamed(), "a pod's process 1 of its own name")
         ahead = sandboxes_ahead(self.base / "state")
         mounts = Path("/proc/self/mounts").read_text().splitlines()
@@ -325,7 +326,7 @@ class Runtime:
 
     @staticmethod
     def name_and_parent(pid: int) -> tuple[str, int]:
-        """What ps shows; ``("", 0)`` when it has ended."""
+        """A process's name and parent, as in ps; ``("", 0)`` when it has ended."""
         try:
             name, _, rest = Path(f"/proc/{pid}/stat").read_text().partition("(")[2].rpartition(")")
         except OSError:
@@ -371,7 +372,7 @@ def _describe(pid: int) -> str:
 
 
 def _remove_cgroups(top: Path) -> None:
-    """What a daemon that could not clean up left."""
+    """Remove the cgroups that a daemon that could not clean up left."""
     for directory in (*top.glob("*/"), top):
         if (directory / "cgroup.kill").exists():
             (directory / "cgroup.kill").write_text("1")
@@ -381,7 +382,7 @@ def _remove_cgroups(top: Path) -> None:
 
 
 def _names(directory: Path) -> list[str]:
-    """What is in a directory; of the records, which lie a level deeper, what is in there."""
+    """The names in a directory; for the records, the names a level deeper."""
     kinds = [directory / kind for kind in ("sandboxes", "containers") if (directory / kind).exists()]
     return sorted(path.name for place in kinds or [directory] if place.exists() for path in place.iterdir())
 

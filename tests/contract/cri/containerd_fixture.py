@@ -50,7 +50,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
 
 
 def missing() -> str:
-    """What containerd needs and this machine lacks; empty when nothing."""
+    """The prerequisites that containerd needs and this machine lacks; empty when nothing."""
     absent = [name for name in ("containerd", "ctr", "runc") if shutil.which(name) is None]
     if os.geteuid() != 0:
         absent.append("root")

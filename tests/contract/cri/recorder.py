@@ -19,7 +19,7 @@ SKIPPED = {"images", "upper", "work", "shm"}
 
 
 def photograph(tops: list[str]) -> Image:
-    """What is there now. Sockets and what vanishes meanwhile are left out."""
+    """The files as they are now. Sockets and what vanishes meanwhile are left out."""
     found: Image = {}
     pending = list(tops)
     while pending:

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.root
 
 
 def state_of(pid: int) -> tuple[list[str], ...]:
-    """What a process holds open and where it is: root, directory, namespaces, umask."""
+    """A process's open files and its place: root, directory, namespaces, umask."""
     process = Path(f"/proc/{pid}")
     places = [process / "root", process / "cwd", *sorted((process / "ns").iterdir())]
     umask = [line for line in (process / "status").read_text().splitlines() if line.startswith("Umask")]

@@ -45,7 +45,7 @@ NUMBERS = {
 
 
 def attack(runtime: Any, container: str, script: str) -> Any:
-    """What the script, run in the container, assigns to ``found``."""
+    """The value that the script, run in the container, assigns to ``found``."""
     text = f"{PRELUDE}\nN = {NUMBERS!r}\n{script}\nimport json; print(json.dumps(found))"
     result = runtime.exec(container, "python3", "-c", text)
     assert result.exit_code == 0, result.stderr.decode()
@@ -94,7 +94,7 @@ def test_a_first_process_that_executes_itself_gets_nowhere(runtime: Any, sandbox
 
 
 def test_an_exec_that_executes_itself_gets_nowhere(runtime: Any, sandbox: Any) -> None:
-    """What a later process gets hold of that way is the same sealed copy."""
+    """The file that a later process gets hold of that way is the same sealed copy."""
     container = start(runtime, sandbox)
     attack(runtime, container, "found = write('/trap', '#!/proc/self/exe\\n'); os.chmod('/trap', 0o755)")
     result = runtime.exec(container, "/trap")
@@ -111,7 +111,8 @@ def test_the_first_process_and_later_ones_have_three_descriptors(runtime: Any, s
 
 
 def test_no_working_directory_is_made_among_the_nodes_files(runtime: Any, tmp_path: Path) -> None:
-    """Who sees the node's processes has links to its root, which open for whoever still has all capabilities."""
+    """A container that sees the node's processes has links to its root, which open for whoever still has all
+    capabilities."""
     tmp_path.chmod(0o755)
     config = runtime.sandbox_config()
     config.linux.security_context.namespace_options.pid = cri.NODE
@@ -376,7 +377,7 @@ while True:
 
 @pytest.mark.parametrize("way", ["exec", "pod", "target"])
 def test_who_may_trace_others_never_meets_one_who_may_more(runtime: Any, way: str) -> None:
-    """What a process of the runtime could do on its way into the container, who has CAP_SYS_PTRACE there could."""
+    """A container with CAP_SYS_PTRACE could use all rights of a runtime's process that enters it."""
     config = runtime.sandbox_config()
     config.linux.security_context.namespace_options.pid = cri.POD if way == "pod" else cri.CONTAINER
     sandbox, security = runtime.run_sandbox(config), {"capabilities": {"add_capabilities": ["SYS_PTRACE"]}}

@@ -167,7 +167,7 @@ def ghosts(runtime: Any) -> list[str]:
 
 
 def residue(runtime: Any) -> dict[str, object]:
-    """What of the runtime is on disk and in the packet filter, logs and images apart: addresses too."""
+    """The runtime's traces on disk and in the packet filter, logs and images apart: addresses too."""
     ahead = sandboxes_ahead(runtime.base / "state")
     places = [path for top in ("root", "state") for path in (runtime.base / top).rglob("*")]
     files = {

@@ -255,7 +255,7 @@ def streams(talk: Talk, container: str, files: Path) -> None:
 
 
 def _first_event(talk: Talk, files: Path) -> str:
-    """What events says of a pod's start; pods are made until the stream is open, as there is no replay."""
+    """The output of events for a pod's start; pods are made until the stream is open, as there is no replay."""
     process = talk.start("events")
     assert process.stdout is not None
     os.set_blocking(process.stdout.fileno(), False)

@@ -151,7 +151,7 @@ class Side:
         return plain(renamed(MessageToDict(response, preserving_proto_field_name=True), names)) or "done"
 
     def said(self) -> dict[str, list[str]]:
-        """What containers have said, by the names of their logs; without times, and without order among streams."""
+        """The containers' output, by the names of their logs; without times, and without order among streams."""
         files = self.logs.rglob("*.log")
         return {path.name: sorted(line.split(" ", 1)[1] for line in path.read_text().splitlines()) for path in files}
 

@@ -20,7 +20,8 @@ pytestmark = pytest.mark.root
 
 MIB = 1 << 20
 GROWTH_MAX = 24 * MIB
-"""What the daemon may keep after a flood; an ExecSync's answer alone is up to 16 MiB, and allocators keep some."""
+"""The memory that the daemon may keep after a flood; an ExecSync's answer alone is up to 16 MiB, and allocators keep
+some."""
 FILES = ("/etc/hosts", "/etc/hostname", "/etc/resolv.conf")
 LOG_LINE = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{9}Z std(out|err) [FP] x*")
 

@@ -1,4 +1,4 @@
-"""What goes wrong with one pod, or with one call, is nobody else's trouble."""
+"""A failure of one pod, or of one call, affects no other."""
 
 import functools
 import json

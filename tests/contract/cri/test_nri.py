@@ -71,7 +71,7 @@ class Plugin:
         self.socket.close()
 
     def methods(self, **wanted: str) -> list[str]:
-        """What it heard about a pod or container."""
+        """The calls that it heard about a pod or container."""
         kind, name = next(iter(wanted.items()))
         return [method for method, request in self.heard if getattr(request, kind).id == name]
 

@@ -125,7 +125,7 @@ def develop(image: Image, base: Path, place: Path) -> None:
 
 
 async def recovered(place: Path, network: BridgeNetwork) -> tuple[World, Sandboxes]:
-    """What a daemon that starts there knows when it begins to serve."""
+    """The state of a daemon that starts there, when it begins to serve."""
     await network.setup()
     world = World(place / "root", place / "state", Records(place / "root"), detect(), NoImages(), network, Zygote())
     containers = Containers(world)
@@ -148,7 +148,7 @@ def check_truth(world: World, place: Path) -> None:
 
 
 def check_told(recording: Recording, world: World, at: int, variant: str) -> None:
-    """What was told before the power went is still so."""
+    """Every answer given before the power loss still holds."""
     if recording.between(at, "sandbox told", "removals asked"):
         assert recording.sandbox in world.sandboxes
     if recording.between(at, "exit told", "removals asked"):

@@ -135,7 +135,7 @@ def test_users_may_open_low_ports_and_ping(runtime: Any, sandbox: Any) -> None:
     ("name", "value"), [("net.ipv4.ip_local_port_range", "nonsense"), ("net.core.no_such_thing", "1")]
 )
 def test_a_sysctl_that_the_kernel_refuses_is_named(runtime: Any, name: str, value: str) -> None:
-    """Of a sandbox that was made ahead as well."""
+    """This holds for a sandbox that was made ahead, too."""
     config = runtime.sandbox_config()
     config.linux.sysctls[name] = value
     for _ in range(2):
@@ -186,7 +186,7 @@ def test_pid_namespaces(runtime: Any, mode: int, first: str | None) -> None:
     expected = ("sleep 1001",) if mode == cri.CONTAINER else ("sleep 1001", "sleep 1002")
 
     def look() -> str:
-        """What runs, once it does: containerd answers a moment before."""
+        """The process that runs, once it does: containerd answers a moment before."""
         text: str = runtime.sh(container, "cat /proc/1/cmdline; ps ax -o args")
         return text if all(command in text for command in expected) else ""
 
@@ -296,7 +296,7 @@ def test_a_call_that_is_cancelled_at_any_time_leaves_nothing(runtime: Any) -> No
     runtime.run_sandbox()  # after which the others have at least begun
 
     def is_clean() -> bool:
-        """What had nearly succeeded may have gone on; its pod is there to be removed then."""
+        """A call that had nearly succeeded may have gone on; its pod is there to be removed then."""
         runtime.remove_all()
         return not any(runtime.traces().values())
 

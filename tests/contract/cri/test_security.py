@@ -1,4 +1,4 @@
-"""What a container may do, and what it may not."""
+"""The permissions of a container, and their limits."""
 
 import contextlib
 import json
@@ -256,7 +256,7 @@ RIGHTS = ("Uid", "Gid", "Groups", "CapInh", "CapPrm", "CapEff", "CapBnd", "CapAm
 
 
 def rights_of(container: str) -> set[str]:
-    """Of each process in the container's cgroup, as the node sees them."""
+    """The rights of each process in the container's cgroup, as the node sees them."""
     found = set()
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):

@@ -24,13 +24,13 @@ SECONDS_PER_CYCLE, SECONDS_PER_EXEC = 1.0, 0.2
 
 
 def anonymous_kib(pid: int) -> int:
-    """What a process holds beside its files, KiB. Not its PSS: that grows when others who share its libraries end."""
+    """A process's anonymous memory, KiB. Not its PSS: that grows when others who share its libraries end."""
     rollup = Path(f"/proc/{pid}/smaps_rollup").read_text()
     return next(int(line.split()[1]) for line in rollup.splitlines() if line.startswith("Anonymous:"))
 
 
 def kept(runtime: Any) -> dict[str, int]:
-    """What must be as many before and after: descriptors and threads of the daemon and of its zygote."""
+    """The counts that must be equal before and after: descriptors and threads of the daemon and of its zygote."""
     found = {}
     for name, pid in (("daemon", runtime.process.pid), ("zygote", zygote_of(runtime))):
         found[f"{name} descriptors"] = len(list(Path(f"/proc/{pid}/fd").iterdir()))

@@ -83,7 +83,7 @@ def test_every_metric_has_the_labels_of_its_descriptor(runtime: Any, sandbox: An
 
 
 def _pressure(described: Any) -> set[str]:
-    """What a kernel without pressure stall information does not say."""
+    """The fields that a kernel without pressure stall information omits."""
     return set() if Path("/proc/pressure").exists() else {name for name in described if "pressure" in name}
 
 

@@ -98,7 +98,7 @@ async def compaction(client: Any) -> None:
 
 
 async def permissions(client: Any) -> None:
-    """What the user may whose role has the keys ``mine/``."""
+    """Check the permissions of a user whose role has the keys ``mine/``."""
     await client.put(b"mine/a", b"1")
     assert (await client.get(b"mine/a")).value == b"1"
     for attempt in (client.put(b"other", b"1"), client.get(b"other")):

@@ -101,7 +101,7 @@ def compaction(client: Any) -> None:
 
 
 def permissions(client: Any) -> None:
-    """What the user may whose role has the keys ``mine/``."""
+    """Check the permissions of a user whose role has the keys ``mine/``."""
     client.put("mine/a", "1")
     assert client.get("mine/a")[0] == b"1"
     for attempt in (lambda: client.put("other", "1"), lambda: client.get("other")):

@@ -18,7 +18,7 @@ PATIENT = ("--command-timeout", "20s", "--dial-timeout", "10s")
 
 
 def program(bug: str = "") -> list[str]:
-    """What ``Program`` starts as our store, with a planted bug perhaps."""
+    """The command that ``Program`` starts as our store, with a planted bug perhaps."""
     return ["etcd_planted", bug] if bug else ["raftstore"]
 
 
@@ -71,7 +71,7 @@ class Process:
         return self.process.wait(DEADLINE_S)
 
     def status(self) -> pb.StatusResponse | None:
-        """What the member says of itself, None if it does not answer."""
+        """The member's status, None if it does not answer."""
         try:
             with grpc.insecure_channel(self.address) as channel:
                 return rpc.MaintenanceStub(channel).Status(pb.StatusRequest(), timeout=5)

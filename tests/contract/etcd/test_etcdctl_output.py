@@ -199,7 +199,7 @@ def test_of_watches(pair: tuple[Etcdctl, Etcdctl]) -> None:
 
 
 def heard(etcdctl: Etcdctl, *words: str) -> bytes:
-    """What a watch prints, up to the last value."""
+    """The output of a watch, up to the last value."""
     text = b""
     with subprocess.Popen([*etcdctl.command, *words], env=etcdctl.environment, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None

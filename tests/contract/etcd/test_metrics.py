@@ -1,4 +1,5 @@
-"""What etcd's Grafana dashboard and alerts ask for is in /metrics, as a real etcd has it after the same calls."""
+"""The metrics that etcd's Grafana dashboard and alerts use are in /metrics, as a real etcd has it after the same
+calls."""
 
 import os
 import re
@@ -36,7 +37,7 @@ ASKED_FOR = {
 """By contrib/mixin of etcd's repository, of a lone member."""
 
 PREFIX_BYTES = 5
-"""Of every gRPC message, which etcd leaves out."""
+"""The prefix of every gRPC message, which etcd leaves out."""
 
 WATCH = 'grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"}'
 

@@ -1,4 +1,4 @@
-"""What etcd got wrong once, on real processes: watches across restarts, compactions and restores, progress ahead of
+"""Former bugs of etcd, on real processes: watches across restarts, compactions and restores, progress ahead of
 events, leases lost or ended early, crashes while the store applies and defragments.
 
 Each promise is a function that a sound store passes. The second test plants a bug and sees the same function fail, so

@@ -1,4 +1,4 @@
-"""What a Watch stream answers beside events: the same of our store and of etcd."""
+"""A Watch stream's responses other than events are the same from our store and from etcd."""
 
 import queue
 from collections.abc import Iterator

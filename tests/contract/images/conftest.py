@@ -30,7 +30,7 @@ class Done:
     out: str
     err: str
     raw: bytes = b""
-    """What ``out`` is the text of."""
+    """The bytes of ``out``."""
 
 
 async def run(*command: str | Path) -> Done:

@@ -99,7 +99,7 @@ def described(root: Path) -> dict[str, tuple[Any, ...]]:
 
 
 def settings(config: dict[str, Any]) -> dict[str, Any]:
-    """What matters of a config, empty or absent alike; the tools' own labels and default PATH aside."""
+    """The relevant fields of a config, empty or absent alike; the tools' own labels and default PATH aside."""
     kept = ("Env", "Cmd", "Entrypoint", "User", "WorkingDir", "ExposedPorts", "Volumes", "Labels", "StopSignal")
     kept = (*kept, "Healthcheck", "OnBuild")
     found = {key: config.get(key) or None for key in kept}

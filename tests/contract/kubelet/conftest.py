@@ -307,7 +307,7 @@ class Plane:
             raise AssertionError(f"never came true; last: {last}; pods: {await self.describe()}") from None
 
     async def describe(self) -> str:
-        """What the pods and events say, for a failing test."""
+        """The state of the pods and events, for a failing test."""
         pods = await self.client.list(core.Pod)
         events = await self.client.list(core.Event)
         lines = [f"{e.involvedObject.name} {e.reason} {e.message}" for e in events.items]

@@ -1,4 +1,4 @@
-"""Who survives whom: containers, pods, the kubelet and the runtime."""
+"""The effects of restarts on each other: containers, pods, the kubelet and the runtime."""
 
 from typing import Any
 

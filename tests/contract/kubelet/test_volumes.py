@@ -1,4 +1,4 @@
-"""What pods on a real runtime get besides their image: volumes, devices and huge pages."""
+"""The resources that pods on a real runtime get besides their image: volumes, devices and huge pages."""
 
 import asyncio
 import re

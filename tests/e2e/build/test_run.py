@@ -21,7 +21,7 @@ Build = Callable[..., Awaitable[Image]]
 
 
 async def names_in(store: Any, image: Image) -> list[list[str]]:
-    """What each layer above the base has, lowest first."""
+    """The names in each layer above the base, lowest first."""
     layers = []
     for layer in image.layers[1:]:
         with store.blobs.open(layer.descriptor.digest) as blob, tarfile.open(fileobj=blob) as tar:

@@ -47,7 +47,7 @@ class Cluster(lab.Cluster):
         return preloaded.run(["ctl", *words], stdin, environment_for(self.state_dir), timeout=timeout_s)
 
     def pid(self, component: str) -> int:
-        """Who runs as ``component``."""
+        """The process that runs as ``component``."""
         return int(json.loads(self.layout.pid_file(component).read_text())["pid"])
 
     def kill(self, *components: str) -> None:

@@ -74,7 +74,7 @@ def machines() -> Iterator[list[Machine]]:
 
 
 def asks(machine: Machine, pod: str, page: str) -> str:
-    """What a pod gets from a service; empty if it is not let through."""
+    """The response that a pod gets from a service; empty if it is not let through."""
     fetch = ("busybox", "timeout", str(5 * PATIENCE), "busybox", "wget", "-qO-", f"http://{page}/")
     return machine.run("ctl", "exec", pod, "--", *fetch, check=False).stdout.strip()
 

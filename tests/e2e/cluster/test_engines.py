@@ -201,7 +201,7 @@ def grown(etcd: Etcd, containerd: Containerd) -> Iterator[OnEngines]:
 
 
 def refused(cluster: Cluster, *words: str, state_dir: Path | None = None) -> str:
-    """What ``ctl`` says when it refuses."""
+    """The message of ``ctl`` when it refuses."""
     chosen = [f"--state-dir={state_dir}"] if state_dir else []
     done = cluster.run(*chosen, *words)
     assert done.returncode == 1, done.stdout
@@ -209,7 +209,7 @@ def refused(cluster: Cluster, *words: str, state_dir: Path | None = None) -> str
 
 
 def visited(url: str) -> bytes | None:
-    """What a server answers; None if none does yet."""
+    """A server's response; None if none answers yet."""
     try:
         with urllib.request.urlopen(url, timeout=30) as answer:
             return bytes(answer.read())

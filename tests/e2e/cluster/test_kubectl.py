@@ -302,7 +302,7 @@ def is_same_but_later(one: str, other: str, seconds: float) -> bool:
 
 
 def in_seconds(age: str) -> int:
-    """Of an age such as 2m10s."""
+    """The seconds of an age such as 2m10s."""
     return sum(
         int(number) * {"s": 1, "m": 60, "h": 3600, "d": 86400}[unit] for number, unit in re.findall(r"(\d+)(\w)", age)
     )

@@ -1,4 +1,4 @@
-"""Whom the sockets of a cluster refuse, and how certificates end."""
+"""The clients that the sockets of a cluster refuse, and how certificates end."""
 
 import asyncio
 import http.client

@@ -20,7 +20,7 @@ if not OLD:
 
 
 def old(machine: Machine, *words: str) -> str:
-    """What ``ctl`` of the older version prints."""
+    """The output of the older version's ``ctl``."""
     return machine.run("env", f"PYTHONPATH={OLD}", "ctl", *words).stdout
 
 

@@ -84,7 +84,7 @@ class Node:
 
     @property
     def flags(self) -> list[str]:
-        """What every command starts with."""
+        """The flags that every command starts with."""
         return ["--runtime-endpoint", self.endpoint, "--state-dir", str(self.base / "x")]
 
     def run(self, *words: str, input: str | None = None) -> Done:
@@ -115,7 +115,7 @@ class Node:
             self.container("rm", "-f", "-v", *names)
 
     def traces(self) -> list[str]:
-        """What containers leave while they are there. Sandboxes that wait for a pod are none."""
+        """The traces that containers leave while they are there. Sandboxes that wait for a pod are none."""
         ahead = sandboxes_ahead(self.base / "run")
         mounts = [line for line in Path("/proc/self/mounts").read_text().splitlines() if str(self.base) in line]
         folders = ("root/containers", "run/pods", "x/containers")
@@ -218,7 +218,7 @@ def _connects(port: int) -> bool:
 
 
 def eventually(condition: Callable[[], Any], seconds: float = 60) -> Any:
-    """What ``condition`` returns once it is true."""
+    """The result of ``condition`` once it is true."""
     deadline = time.monotonic() + seconds
     while not (value := condition()):
         assert time.monotonic() < deadline, "it did not happen"

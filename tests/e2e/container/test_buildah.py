@@ -1,4 +1,4 @@
-"""What RUN leaves, by us and by buildah: every file's kind, mode, owner, time and content, and the image's config.
+"""The results of RUN, by us and by buildah: every file's kind, mode, owner, time and content, and the image's config.
 
 ``tests/contract/images/test_buildah.py`` has the other instructions. Times are set by the commands themselves.
 """

@@ -1,4 +1,4 @@
-"""What others are told: events of containers, and all tags of a repository."""
+"""The information for other programs: events of containers, and all tags of a repository."""
 
 import json
 import subprocess

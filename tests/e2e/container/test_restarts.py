@@ -1,4 +1,4 @@
-"""What has ended comes back, though nobody types anything."""
+"""Containers that have ended restart without a command."""
 
 import json
 import signal

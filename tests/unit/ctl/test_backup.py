@@ -1,4 +1,4 @@
-"""What ``ctl backup restore`` takes, and what it says of other files."""
+"""The files that ``ctl backup restore`` takes, and its errors for others."""
 
 import io
 import json

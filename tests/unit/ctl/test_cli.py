@@ -26,7 +26,7 @@ from protos.knarr.cluster_pb2 import VersionResponse
 
 
 class Outcome(NamedTuple):
-    """What a user sees."""
+    """The outcome of a command, as a user sees it."""
 
     code: int
     stdout: str

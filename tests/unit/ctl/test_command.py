@@ -1,4 +1,4 @@
-"""What commands over several objects have in common."""
+"""The behaviour that commands over several objects have in common."""
 
 from collections.abc import Callable
 from typing import Any

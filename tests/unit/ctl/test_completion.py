@@ -1,4 +1,4 @@
-"""What TAB offers, and that real shells take it so."""
+"""The completions that TAB offers, also in real shells."""
 
 import json
 import os

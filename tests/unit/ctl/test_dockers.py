@@ -1,4 +1,4 @@
-"""Who types a command or flag of docker that ctl lacks is told what to use instead."""
+"""ctl names the replacement for each command or flag of docker that it lacks."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""What a cluster says of the packet filters of others, and what it takes away after a killed proxy."""
+"""A cluster's warnings about the packet filters of others, and its clean-up after a killed proxy."""
 
 import ctypes
 import json

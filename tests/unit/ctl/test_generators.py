@@ -1,4 +1,4 @@
-"""What ``run``, ``expose`` and ``autoscale`` make."""
+"""The objects that ``run``, ``expose`` and ``autoscale`` make."""
 
 import pytest
 

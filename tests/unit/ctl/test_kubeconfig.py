@@ -67,7 +67,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def tell(state: Path, **wishes: Any) -> str:
-    """What ``ctl up`` says at its end."""
+    """The closing message of ``ctl up``."""
     settings = Settings("node", "127.0.0.1", rest=wishes.pop("rest", True))
     return "\n".join(kubectl.tell(Layout(state), settings, wishes.get("kubeconfig"), wishes.get("keep_context")))
 

@@ -1,4 +1,4 @@
-"""What ``apply``, ``edit`` and ``label`` send."""
+"""The patches that ``apply``, ``edit`` and ``label`` send."""
 
 import tempfile
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""What a user may write for kinds and names."""
+"""The spellings that a user may write for kinds and names."""
 
 import pytest
 

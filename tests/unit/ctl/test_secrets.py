@@ -1,4 +1,4 @@
-"""What commands and errors show of secrets: that they are there, not what they are."""
+"""Commands and errors show that secrets exist, never their values."""
 
 import base64
 from pathlib import Path

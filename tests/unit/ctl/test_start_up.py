@@ -18,7 +18,7 @@ NOBODY = ("--server", "127.0.0.1:1", "--runtime-endpoint", "unix:///no/such.sock
 
 
 def modules_of(*words: str) -> set[str]:
-    """What is imported once the command has found that nobody answers."""
+    """The modules that are imported once the command has found that nobody answers."""
     done = subprocess.run(
         [sys.executable, "-c", RUN, *NOBODY, *words], capture_output=True, text=True, timeout=60, check=True
     )

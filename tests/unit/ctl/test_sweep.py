@@ -1,4 +1,4 @@
-"""What a killed proxy leaves is taken away, and only that."""
+"""The sweep removes the leftovers of a killed proxy, and only those."""
 
 import os
 import subprocess

@@ -1,4 +1,4 @@
-"""What the documents name exists: files, functions, links, commands and their flags."""
+"""Everything that the documents name exists: files, functions, links, commands and their flags."""
 
 import re
 import subprocess

@@ -42,7 +42,7 @@ class Images(images_pb2_grpc.ImagesServicer):
             await context.abort(grpc.StatusCode.UNAVAILABLE, "gone")
 
     async def Load(self, requests: AsyncIterator[pb.Chunk], context: Any) -> pb.LoadResponse:
-        """What arrived; a refusal at once when that begins with "no"."""
+        """Answer with the data that arrived; a refusal at once when that begins with "no"."""
         digest = hashlib.sha256()
         async for chunk in requests:
             digest.update(chunk.data)

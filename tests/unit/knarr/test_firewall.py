@@ -1,4 +1,4 @@
-"""What others' rules do to our packets, and which rules of ours that takes."""
+"""The effect of others' rules on our packets, and the rules that we need because of them."""
 
 from pathlib import Path
 from typing import Any

@@ -38,7 +38,7 @@ def _values(field: FieldDescriptor) -> st.SearchStrategy[Any]:
 
 
 def _one_of_each(values: dict[str, Any]) -> dict[str, Any]:
-    """Of a oneof only one field can be there."""
+    """Only one field of a oneof can be set."""
     return {name: value for name, value in values.items() if name != "context" or "start" not in values}
 
 

@@ -1,4 +1,4 @@
-"""What no log, event or error may show, and what must stay readable."""
+"""Redaction hides secrets in logs, events and errors, and keeps the rest readable."""
 
 import json
 import logging

@@ -1,4 +1,4 @@
-"""Whom pods ask for names, by what the node's own files say."""
+"""The name servers of pods, derived from the node's own files."""
 
 from pathlib import Path
 

@@ -25,7 +25,7 @@ FIELD = descriptor_pb2.FieldDescriptorProto
 
 @dataclass
 class Facts:
-    """What a table, or a descriptor set, says: each owner's members by name."""
+    """The facts of a table or a descriptor set: each owner's members by name."""
 
     fields: dict[str, dict[str, tuple]] = field(default_factory=dict)
     enums: dict[str, dict[str, int]] = field(default_factory=dict)

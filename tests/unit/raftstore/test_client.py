@@ -1,4 +1,4 @@
-"""What the client makes of failures; with servers it is tried in tests/contract/etcd."""
+"""The client's handling of failures; with servers it is tried in tests/contract/etcd."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Who a member is, when its directory does not tell."""
+"""The identity of a member when its directory does not tell."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -17,7 +17,7 @@ from raftstore.joining import find_origin
 from raftstore.wal.wal import Identity
 
 URL = "http://127.0.0.1:1"
-"""Of the member that joins."""
+"""The URL of the member that joins."""
 
 
 class Other(rpc.RaftServicer):

@@ -222,7 +222,8 @@ async def test_leases_live_on_when_their_leader_is_elected_anew(lessor: Lessor) 
 
 
 async def test_a_renewal_counts_for_a_new_leader_too(tmp_path: Path) -> None:
-    """Who was told the full TTL would otherwise lose the lease at the end that an older checkpoint remembers."""
+    """A client that was promised the full TTL would otherwise lose the lease at the end that an older checkpoint
+    remembers."""
     async with open_member(Config(tmp_path)) as member:
         await member.ready()
         await member.propose(Kind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=1, TTL=1000))

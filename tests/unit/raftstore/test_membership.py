@@ -1,4 +1,4 @@
-"""Who is in the cluster: etcd's ids, and what survives a checkpoint."""
+"""The membership of the cluster: etcd's ids, and what survives a checkpoint."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -21,7 +21,7 @@ def backend(tmp_path: Path) -> Iterator[Backend]:
 
 
 def test_ids_are_those_that_etcd_computes() -> None:
-    """What etcd 3.4 and 3.5 print for a lone member with the defaults of their flags."""
+    """These are the ids that etcd 3.4 and 3.5 print for a lone member with the defaults of their flags."""
     assert f"{member_id(['http://localhost:2380'], 'etcd-cluster'):x}" == "8e9e05c52164694d"
     assert f"{cluster_id([0x8E9E05C52164694D]):x}" == "cdf818194e3a8c32"
 

@@ -1,4 +1,4 @@
-"""What is refused before it costs a log entry."""
+"""The requests that are refused before they cost a log entry."""
 
 from collections.abc import Sequence
 
@@ -45,7 +45,7 @@ def test_transactions(ops: list[pb.RequestOp], refusal: type[Exception] | None) 
 
 
 def plain_claims(ops: Sequence[pb.RequestOp]) -> tuple[list[bytes], list[pb.DeleteRangeRequest]]:
-    """What a branch puts and deletes, each put compared with all that is claimed before it. Raises DuplicateKey."""
+    """The puts and deletions of a branch, each put compared with all that is claimed before it. Raises DuplicateKey."""
     puts: list[bytes] = []
     deletes = [op.request_delete_range for op in ops if op.HasField("request_delete_range")]
 

@@ -100,7 +100,7 @@ def test_power_loss_keeps_all_confirmed_batches_and_no_part_of_another(seed: int
 
 
 def draw_batch(dice: random.Random, term: int, before: Recovered) -> tuple[HardState, list[Entry], Any]:
-    """What a leader of ``term`` may have a follower write."""
+    """A batch that a leader of ``term`` may have a follower write."""
     committed = before.hard_state.commit
     last = before.entries[-1].index if before.entries else committed
     log_start = committed + dice.randint(1, 9) if dice.random() < 0.1 else None

@@ -1,5 +1,5 @@
-// What changes the cluster: restart, scale, delete and undo. Each is a command to copy, and has a button only while the
-// user allows changes. The last change can be taken back.
+// The actions that change the cluster: restart, scale, delete and undo. Each is a command to copy, and has a button
+// only while the user allows changes. The last change can be taken back.
 
 import { byId, el } from "./dom.js";
 import { pathOf, singularOf } from "./kinds.js";

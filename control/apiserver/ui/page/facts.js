@@ -1,4 +1,4 @@
-// What a story tells: the state in words, what happened, what is used, and the facts.
+// The content of a story: the state in words, what happened, what is used, and the facts.
 
 import { actions } from "./actions.js";
 import { chart } from "./charts.js";

@@ -1,4 +1,4 @@
-// What the picture shows, computed from the cluster's objects. Pure.
+// The model of the picture, computed from the cluster's objects. Pure.
 
 import { number, reserved } from "./quantities.js";
 import { MOODS, is, stateOf } from "./words.js";

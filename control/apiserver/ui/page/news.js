@@ -1,4 +1,4 @@
-// What has changed since the page was opened, in words: pods that come, change and go, and warnings about other objects.
+// The changes since the page was opened, in words: pods that come, change and go, and warnings about other objects.
 
 import { arrange, byId, el } from "./dom.js";
 import { linkTo } from "./picture.js";

@@ -1,4 +1,4 @@
-// Who is signed in, and all requests to the cluster.
+// The signed-in user, and all requests to the cluster.
 //
 // The address that `ctl ui` opens ends in "#SECRET". The secret becomes a ticket and a token here, once. Both stay in the
 // tabs of this page: they are in no cookie, so no other page can make this browser use them. The token ends when the API

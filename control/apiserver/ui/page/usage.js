@@ -1,4 +1,5 @@
-// What machines and pods use, asked of the cluster's metrics API from time to time, with the last minutes for charts.
+// The resource usage of machines and pods, asked of the cluster's metrics API from time to time, with the last minutes
+// for charts.
 
 import { number } from "./quantities.js";
 import { read } from "./session.js";

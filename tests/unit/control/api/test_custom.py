@@ -1,4 +1,4 @@
-"""What definitions of custom kinds make of names, versions and objects: facts of Kubernetes' own rules."""
+"""The rules of custom kinds' definitions for names, versions and objects: facts of Kubernetes' own rules."""
 
 import copy
 from typing import Any

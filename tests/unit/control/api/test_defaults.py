@@ -1,4 +1,4 @@
-"""What is filled in, where no validation would notice."""
+"""The defaults, where no validation would notice."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What a pod requests, and its limits."""
+"""A pod's requests and limits."""
 
 from control.api.codec import from_json
 from control.api.resources import pod_limits, pod_requests

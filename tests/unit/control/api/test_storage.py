@@ -1,4 +1,4 @@
-"""What is refused of volumes, claims, classes and disruption budgets, by field."""
+"""The validation of volumes, claims, classes and disruption budgets, by field."""
 
 from typing import Any
 

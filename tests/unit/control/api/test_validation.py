@@ -1,4 +1,4 @@
-"""What is refused, and how it is told: one row per rule."""
+"""The validation and its messages: one row per rule."""
 
 import copy
 from typing import Any

@@ -1,4 +1,4 @@
-"""What is valid and hardly meant so. The sentences are API: tools look for them."""
+"""The warnings for valid but unlikely settings. The sentences are API: tools look for them."""
 
 from typing import Any
 

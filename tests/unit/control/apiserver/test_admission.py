@@ -1,4 +1,4 @@
-"""What a pod gets from, or is refused by, the other objects of its cluster and namespace."""
+"""The admission of a pod, which depends on the other objects of its cluster and namespace."""
 
 import asyncio
 import re

@@ -128,7 +128,7 @@ def pod(name: str, **labels: str) -> core.Pod:
 
 
 async def run(state: Path, lines: list[str], *more: str) -> list[tuple[str, str, int, bool]]:
-    """What a process prints for each line, with ages left out; the exit code; whether it has loaded protobuf."""
+    """A process's output for each line, with ages left out; the exit code; whether it has loaded protobuf."""
     words = json.dumps([[*more, *line.split()] for line in lines])
     environment = {name: value for name, value in os.environ.items() if name != "KUBECONFIG"}
     environment["TZ"] = "Asia/Kolkata"  # the server has another

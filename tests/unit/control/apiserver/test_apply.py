@@ -204,7 +204,7 @@ async def test_who_may_only_patch_makes_nothing_new(client: Client, apply: Appli
 
 
 async def test_a_scale_is_no_way_to_the_rest(apply: Applier) -> None:
-    """Who may scale a workload may not thereby change its containers."""
+    """A user who may scale a workload may not thereby change its containers."""
     await apply(deployment())
     with pytest.raises(errors.BadRequest, match="invalid object type: apps/v1, Kind=Deployment"):
         await apply(deployment(containers=[{"name": "c", "image": "evil"}]), subresource="scale", force=True)

@@ -1,4 +1,4 @@
-"""What one apiserver has answered holds for the next request to another, although its caches learn of it later."""
+"""One apiserver's answer holds for the next request to another, although its caches learn of it later."""
 
 import asyncio
 import contextlib

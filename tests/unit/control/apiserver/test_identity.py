@@ -1,4 +1,4 @@
-"""Who calls and what they may do, over real mutual TLS."""
+"""Authentication and authorization, over real mutual TLS."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""What a role's rule allows, and what may be given on."""
+"""The requests that a role's rule allows, and the rights that may be given on."""
 
 from typing import Any
 
@@ -10,7 +10,7 @@ from protos.k8s.rbac_v1_pb2 import ClusterRole, PolicyRule
 
 
 def rule(verbs: str, groups: str = "core", resources: str = "", names: str = "", urls: str = "") -> PolicyRule:
-    """Of words; ``core`` is the group without a name."""
+    """A rule from words; ``core`` is the group without a name."""
     return PolicyRule(
         verbs=verbs.split(),
         apiGroups=[group.replace("core", "") for group in groups.split()] if resources else [],

@@ -1,4 +1,4 @@
-"""What an update leaves of an object, before it is judged."""
+"""The fields that an update leaves of an object, before it is judged."""
 
 from typing import Any
 

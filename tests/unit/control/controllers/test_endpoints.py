@@ -1,4 +1,4 @@
-"""Who serves a service: Endpoints and EndpointSlices."""
+"""The backends of a service: Endpoints and EndpointSlices."""
 
 from typing import Any
 
@@ -127,7 +127,7 @@ def test_endpoints_tell_for_whom_they_are(service: Any, pod: Any) -> None:
 
 
 def _apply(plan: Any, slices: list[discovery.EndpointSlice]) -> list[discovery.EndpointSlice]:
-    """What the apiserver would hold after the plan."""
+    """The slices that the apiserver would hold after the plan."""
     held = {item.metadata.name: item for item in slices}
     for item in plan.delete:
         del held[item.metadata.name]

@@ -146,7 +146,7 @@ def test_foreground_and_blocking() -> None:
         ({"a": ["a"]}, {"a"}),
         ({"a": ["b"], "b": ["a"]}, {"a", "b"}),
         ({"a": ["b"], "b": ["c"], "c": ["a"]}, {"a", "b", "c"}),
-        # Who waits for a circle goes after it.
+        # An owner that waits for a circle goes after it.
         ({"top": ["a"], "a": ["b"], "b": ["a"]}, {"a", "b"}),
         # A circle goes after those of its dependents that can go by themselves: a pod, an owner of none.
         ({"a": ["b"], "b": ["a", "pod"]}, set()),

@@ -1,4 +1,4 @@
-"""What all loops have in common, and those of nodes and the scheduler, on a real apiserver and etcd."""
+"""The behaviour that all loops have in common, and those of nodes and the scheduler, on a real apiserver and etcd."""
 
 import asyncio
 import contextlib

@@ -73,7 +73,7 @@ class World:
         self.log.append(f"+{pod.metadata.name}")
 
     def follow(self, broken: str = "") -> None:
-        """What was deleted is gone, the claims of vanished owners with it; what starts is ready."""
+        """Remove the deleted pods and the claims of vanished owners; make the starting pods ready."""
         self.pods = {name: pod for name, pod in self.pods.items() if not meta.is_deleting(pod)}
         uids = {"u", *(pod.metadata.uid for pod in self.pods.values())}
         for name, claim in list(self.claims.items()):

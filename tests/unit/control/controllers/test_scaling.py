@@ -44,7 +44,7 @@ def web(pod: Make, now: float) -> Make:
 
 
 def using(now: float, **used: str) -> dict[str, PodMetrics]:
-    """What each pod uses, of cpu and of memory alike."""
+    """Each pod's usage, of cpu and of memory alike."""
     found = {}
     for name, text in used.items():
         found[name] = metrics = PodMetrics()

@@ -198,7 +198,7 @@ def workload(make: Any, kind: str, **spec: Any) -> Any:
 
 
 async def play_kubelet(client: Client) -> dict[str, str]:
-    """What leaves is gone, what is there runs. Returns the images by pod."""
+    """Remove the terminating pods and run the others. Returns the images by pod."""
     found = (await client.list(core.Pod, "default")).items
     for number, pod in enumerate(found):
         with contextlib.suppress(errors.NotFound):

@@ -1,4 +1,4 @@
-"""What belongs together: ownership, and the way of a request."""
+"""The relations of objects: ownership, and the way of a request."""
 
 from collections.abc import Callable
 

@@ -69,7 +69,7 @@ def container() -> Callable[..., Container]:
 
 @pytest.fixture
 def state() -> Callable[..., PodRuntime]:
-    """What the runtime has: sandboxes and containers in any order."""
+    """The runtime's state: sandboxes and containers in any order."""
 
     def make(*things: Sandbox | Container) -> PodRuntime:
         sandboxes = [thing for thing in things if isinstance(thing, Sandbox)]

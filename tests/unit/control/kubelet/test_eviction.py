@@ -1,4 +1,4 @@
-"""What an evicted pod goes through, step by step: plan and status."""
+"""The eviction of a pod, step by step: plan and status."""
 
 from collections.abc import Callable
 from typing import Any

@@ -1,4 +1,4 @@
-"""What the kubelet tells of pulls, as events."""
+"""The kubelet's events about pulls."""
 
 from typing import Any, cast
 

@@ -1,4 +1,4 @@
-"""What a kubelet begins with."""
+"""The start of a kubelet."""
 
 import argparse
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What the kubelet does for, and leaves alone in, a runtime that was there before."""
+"""The kubelet's setup of, and its respect for, a runtime that was there before."""
 
 import json
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What a pod's status says, against the Kubernetes API's words."""
+"""A pod's status, against the Kubernetes API's words."""
 
 from typing import Any
 

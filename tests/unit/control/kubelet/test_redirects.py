@@ -1,4 +1,4 @@
-"""What an HTTP probe makes of redirects: followed on the same host, else a warning."""
+"""An HTTP probe's handling of redirects: followed on the same host, else a warning."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,4 +1,4 @@
-"""What a pod's worker leaves behind."""
+"""The clean-up by a pod's worker."""
 
 from collections.abc import Callable
 from pathlib import Path

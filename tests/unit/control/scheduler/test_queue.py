@@ -1,4 +1,4 @@
-"""Who is next, and who rests until when."""
+"""The order of the scheduler's queue, and its backoff."""
 
 from control.scheduler.queue import RETRY_AFTER_S, Queue
 

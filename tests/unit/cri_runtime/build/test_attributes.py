@@ -1,4 +1,4 @@
-"""Whose everything is that a build brings, with which mode and time: every cell of the table, in real builds."""
+"""The owner, mode and time of every file that a build brings: every cell of the table, in real builds."""
 
 import io
 import tarfile

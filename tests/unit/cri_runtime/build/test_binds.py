@@ -1,4 +1,4 @@
-"""What RUN mounts, on the real kernel."""
+"""The mounts of RUN, on the real kernel."""
 
 import os
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What official images and popular projects write in their Dockerfiles, and what that means."""
+"""The constructs in the Dockerfiles of official images and popular projects, and their meaning."""
 
 from typing import Any
 

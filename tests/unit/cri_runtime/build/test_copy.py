@@ -1,4 +1,4 @@
-"""What COPY goes through: in order, as often as asked, and never all of it at once."""
+"""The files that COPY goes through: in order, as often as asked, and never all of it at once."""
 
 import os
 import tracemalloc

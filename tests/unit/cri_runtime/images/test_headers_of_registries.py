@@ -1,4 +1,4 @@
-"""What registries say in their headers and error bodies, and where the environment's proxies are not asked."""
+"""The registries' headers and error bodies, and where the environment's proxies are not asked."""
 
 import json
 from datetime import UTC, datetime

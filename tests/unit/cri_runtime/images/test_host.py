@@ -19,7 +19,7 @@ MODULES = "import asyncio, ctypes, http.server, json, sqlite3, ssl, socket, sys,
 
 
 def ldd(program: str) -> set[str]:
-    """What ldd says, links resolved."""
+    """The libraries that ldd lists, links resolved."""
     output = subprocess.run(["ldd", program], capture_output=True, text=True, check=True).stdout
     words = [word for line in output.splitlines() for word in line.split() if word.startswith("/")]
     return {os.path.realpath(word) for word in words}

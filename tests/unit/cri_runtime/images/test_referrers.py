@@ -75,7 +75,7 @@ async def other(lab: Any, tmp_path: Path) -> AsyncIterator[tuple[ImageStore, Pul
 
 
 def digests(descriptors: list[Descriptor]) -> set[Digest]:
-    """Of these."""
+    """The digests of the descriptors."""
     return {descriptor.digest for descriptor in descriptors}
 
 

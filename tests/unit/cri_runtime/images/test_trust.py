@@ -50,7 +50,7 @@ def serving(certificate: Path, asks_clients: bool = False) -> ssl.SSLContext:
 
 
 def registries(tmp_path: Path, text: str) -> Registries:
-    """Of a file, without the machine's own directories."""
+    """The registries of a file, without the machine's own directories."""
     (tmp_path / "registries.toml").write_text(text)
     return Registries(load_registries(tmp_path / "registries.toml").tables, (tmp_path / "certs.d",))
 

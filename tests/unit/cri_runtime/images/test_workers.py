@@ -22,7 +22,7 @@ pytestmark = pytest.mark.root
 
 Make = Callable[..., Any]
 LARGE = os.urandom(300_000)
-"""What does not compress: its layer is worth a process."""
+"""Random bytes do not compress: its layer is worth a process."""
 
 
 def snapshot_paths(store: ImageStore, layers: list[bytes]) -> list[Path]:

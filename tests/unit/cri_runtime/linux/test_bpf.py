@@ -16,7 +16,7 @@ MACHINES = ("x86_64", "aarch64")
 
 
 def run(program: bytes, number: int, args: tuple[int, ...] = (), arch: int = bpf.AUDIT_ARCH["x86_64"]) -> int:
-    """What the kernel would answer. Source: seccomp(2) and bpf's classic instruction set."""
+    """The verdict that the kernel would give. Source: seccomp(2) and bpf's classic instruction set."""
     padded = [*args, *(0,) * (6 - len(args))]
     data = struct.pack("<iIQ6Q", number, arch, 0, *padded)
     code = list(struct.iter_unpack("<HBBI", program))

@@ -58,7 +58,7 @@ class Place:
             return True
 
     def silent(self, patience_s: float = 3.5) -> list[str]:
-        """What does not answer, of all that people expect to."""
+        """The paths that should answer and do not."""
         found = {
             "pod to pod": self.answers(self.one, "10.250.1.3", patience_s=patience_s),
             "pod to world": self.answers(self.one, WORLD, patience_s=patience_s),

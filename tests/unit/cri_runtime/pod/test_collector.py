@@ -1,4 +1,4 @@
-"""What an ExecSync keeps of a command's output."""
+"""The part that an ExecSync keeps of a command's output."""
 
 import os
 

@@ -1,4 +1,4 @@
-"""What the runtime announces when it hears of a container's start and end."""
+"""The runtime's events when it hears of a container's start and end."""
 
 from types import SimpleNamespace
 from typing import Any

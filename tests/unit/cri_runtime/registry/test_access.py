@@ -1,4 +1,4 @@
-"""Who may use the registry, and over what."""
+"""Access to the registry: its users and its transports."""
 
 import asyncio
 import http.client

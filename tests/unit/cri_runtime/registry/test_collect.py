@@ -24,7 +24,7 @@ class Served:
 
     @property
     def blobs(self) -> set[Digest]:
-        """What lies in the store."""
+        """The blobs in the store."""
         return {Digest(f"sha256:{path.name}") for path in (self.root / "blobs/sha256").iterdir()}
 
 

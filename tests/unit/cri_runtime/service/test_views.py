@@ -1,4 +1,4 @@
-"""What clients of CRI are told of a container."""
+"""A container as clients of CRI see it."""
 
 import pytest
 

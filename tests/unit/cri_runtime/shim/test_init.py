@@ -1,4 +1,4 @@
-"""What a process gives up before the container's program runs, and what is said when that cannot run."""
+"""The rights that a process drops before the container's program runs, and the error if that cannot run."""
 
 import errno
 import json

@@ -13,7 +13,7 @@ STAMP = b"2026-01-02T03:04:05.000000006Z"
 
 
 def read_back(log: bytes) -> bytes:
-    """What a reader makes of a log: P entries go on, F entries end a line."""
+    """The output that a reader reassembles from a log: P entries go on, F entries end a line."""
     text = b""
     for line in log.split(b"\n")[:-1]:
         stamp, stream, tag, content = line.split(b" ", 3)

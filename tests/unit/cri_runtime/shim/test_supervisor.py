@@ -78,7 +78,7 @@ def test_an_exec_that_is_killed_before_it_says_who_it_is_has_ended(said: bytes) 
     "said", [messages.BORN * 2, messages.HEADER.pack(5) + b'"seq"', messages.HEADER.pack(1 << 17) + b"[" * (1 << 17)]
 )
 def test_who_says_something_else_on_the_socket_of_an_exec_is_heard_no_longer(said: bytes) -> None:
-    """Who may trace others can get hold of it."""
+    """A process that may trace others can get hold of it."""
     told: list[dict] = []
     ours, theirs = status_socket()
     running = Exec(Loop(), {"exec": "x", "seq": 1}, (FIRST, ours), lambda message, *_: told.append(message), ())

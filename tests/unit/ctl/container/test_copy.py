@@ -12,7 +12,7 @@ from ctl.container.errors import DaemonError
 
 
 def archive(*entries: tuple[str, bytes, str]) -> io.BytesIO:
-    """Of names, types and targets of links; each file holds its name."""
+    """An archive of names, types and targets of links; each file holds its name."""
     made = io.BytesIO()
     with tarfile.open(fileobj=made, mode="w") as tar:
         for name, kind, target in entries:

@@ -73,7 +73,7 @@ def test_these_are_the_commands_of_the_client_that_is_installed() -> None:
 
 
 def commands_of(*words: str) -> set[str]:
-    """What docker's own help lists."""
+    """The commands that docker's own help lists."""
     text = subprocess.run(["docker", *words, "--help"], capture_output=True, text=True, check=True).stdout
     sections = re.findall(r"Commands:\n((?:  .*\n)+)", text)
     return {line.split()[0].rstrip("*") for section in sections for line in section.splitlines()}

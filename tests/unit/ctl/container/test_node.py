@@ -1,4 +1,4 @@
-"""What happens to containers and their volumes when something goes wrong. The runtime is a small imitation."""
+"""The fate of containers and their volumes when something goes wrong. The runtime is a small imitation."""
 
 import fcntl
 import itertools

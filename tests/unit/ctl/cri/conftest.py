@@ -93,7 +93,7 @@ def load_images(directory: Path, address: str, containerd_module: Any) -> None:
 
 @pytest.fixture(scope="session")
 def argv(endpoint: str) -> list[str]:
-    """What every command starts with."""
+    """The arguments that every command starts with."""
     return [sys.executable, "-m", "ctl", "--runtime-endpoint", endpoint, "cri"]
 
 

@@ -53,7 +53,7 @@ stop --all -a --timeout -t
 update --cpu-period --cpu-quota --cpu-share --cpuset-cpus --cpuset-mems --memory --oom-score-adj
 update-runtime-config --pod-cidr -p
 """
-"""Of crictl 1.36; left out: Windows' flags."""
+"""The flags of crictl 1.36; left out: Windows' flags."""
 
 
 @pytest.mark.parametrize("line", CRICTL_FLAGS.strip().splitlines())

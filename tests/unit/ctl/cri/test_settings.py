@@ -25,7 +25,7 @@ def run(*words: str) -> None:
 
 
 def effective(context: Context, *words: str) -> Settings:
-    """What a command would get."""
+    """The settings that a command would get."""
     state = [] if context.state_dir is None else ["--state-dir", str(context.state_dir)]
     return settings_of(read_words(ROOT, [*state, "cri", *words, "version"], Context)[1])
 

@@ -26,7 +26,7 @@ ENDED = Progress(id="3/3", status="ended", text="1.5")
 
 
 def screen(text: str) -> list[str]:
-    """What a terminal shows of ``text``, which moves up, clears below, and writes lines."""
+    """The lines that a terminal shows of ``text``, which moves up, clears below, and writes lines."""
     rows, at = [""], 0
     for part in re.split(r"(\x1b\[\d*[AJ]|\r|\n)", text):
         if part.endswith("A"):

@@ -1,4 +1,4 @@
-"""What a kustomization makes is what kubectl makes of the same files."""
+"""A kustomization builds the same objects as kubectl does from the same files."""
 
 import re
 import subprocess

@@ -1,4 +1,4 @@
-"""What ``ctl status`` says of a component that ended."""
+"""The output of ``ctl status`` for a component that ended."""
 
 import pytest
 

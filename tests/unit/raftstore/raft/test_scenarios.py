@@ -64,7 +64,7 @@ def run(text: str) -> str:
 
 
 class Saved:
-    """What one member's disk holds."""
+    """The content of one member's disk."""
 
     def __init__(self, state: HardState, entries: list[Entry], applied: tuple[int, int] = (0, 0)) -> None:
         self.state = state

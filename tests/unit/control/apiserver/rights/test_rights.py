@@ -1,4 +1,4 @@
-"""Who may do what: tables of requests get their codes from knarr, and from kube-apiserver if it is on PATH."""
+"""Authorization: tables of requests get their codes from knarr, and from kube-apiserver if it is on PATH."""
 
 import asyncio
 import base64

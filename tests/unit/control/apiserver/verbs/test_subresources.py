@@ -24,7 +24,7 @@ async def test_spec_and_status_are_written_apart_and_generation_counts_the_spec(
 
 
 async def test_a_subresource_that_is_no_part_of_an_object_changes_none(client: Client) -> None:
-    """Who may use it may not thereby change the object."""
+    """A user who may use it may not thereby change the object."""
     await client.create(pod())
     for name in ("log", "exec"):
         with pytest.raises(

@@ -1,4 +1,4 @@
-"""What happens to pods and images that change while the kubelet relieves a shortage."""
+"""The handling of pods and images that change while the kubelet relieves a shortage."""
 
 from collections.abc import Callable
 from types import SimpleNamespace

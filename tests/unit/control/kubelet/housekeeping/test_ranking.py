@@ -1,4 +1,4 @@
-"""Who is evicted first, and Kubernetes' own words for it."""
+"""The order of eviction, and Kubernetes' own words for it."""
 
 from typing import Any
 
