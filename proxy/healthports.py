@@ -42,12 +42,6 @@ class HealthPorts:
         elif number:
             self._ports[number] = Port(service, pods, asyncio.create_task(self._serve(service, number)))
 
-    def close(self) -> None:
-        """Close all ports."""
-        for port in self._ports.values():
-            port.serving.cancel()
-        self._ports.clear()
-
     async def _serve(self, service: str, number: int) -> None:
         async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             try:

@@ -1,11 +1,12 @@
-"""Which services the kernel balances for the pods of this machine, and what its table contains for that. Pure.
+"""The nftables table with which the kernel executes listeners. Pure.
 
 The kernel translates the destination of these connections: they do not pass the proxy, and the called pod sees the
-address of the calling one. The proxy listens on the same addresses and takes what the kernel leaves to it. In nft's own
-language::
+client's address. The clients are the pods of this machine, and those from outside for ``externalTrafficPolicy: Local``.
+The proxy listens on the same addresses and takes what the kernel leaves to it. In nft's own language::
 
     table inet knarr_pods_10_96_0_0 {
         map services { type ipv4_addr . inet_proto . inet_service : verdict }    # to the chain of a listener
+        map outside, nodeports                                                   # the same for clients from outside
         map backends0 { type mark . mark : ipv4_addr . inet_service }            # turn . chain's number
         set selves   { type mark . mark . ipv4_addr }                            # the same with the client, if it is it
         set refused  { type ipv4_addr . inet_service; timeout 5s }               # a client whose pod did not answer
@@ -13,10 +14,15 @@ language::
 
         chain prerouting  { type nat hook prerouting priority dstnat - 5
                             meta nfproto != ipv4 accept
-                            ip saddr != @clients accept                          # not a pod of this machine
+                            ip saddr != @clients jump from_outside               # not a pod of this machine
                             ip saddr . th sport @refused accept                  # the proxy tries the other pods
                             ip daddr . meta l4proto . th dport vmap @services }
         chain service7    { numgen inc mod 2 . 7 . ip saddr != @selves  dnat to the same in @backends7 }
+        chain from_outside { ip daddr . meta l4proto . th dport vmap @outside
+                            fib daddr type local meta l4proto . th dport vmap @nodeports
+                            accept }
+        chain service8    { ip saddr SOURCE_RANGE  dnat to numgen inc mod 2 . 8 in @backends8
+                            drop }                                               # no pod here, or another source
         chain forward     { type filter hook forward priority filter - 5
                             ct state invalid ip daddr @clients  drop
                             ct status dying tcp flags rst LISTENER @listeners  update @refused  tcp ackseq set 0
@@ -27,7 +33,8 @@ language::
                             ct state new tcp flags syn ct status dnat LISTENER @listeners
                             update @refused  log group N  drop }
         chain postrouting { type nat hook postrouting priority srcnat - 5
-                            ct status dnat LISTENER @listeners  jump served }
+                            ct status dnat LISTENER @listeners  jump served
+                            ip saddr @clients ip daddr != @near masquerade }     # only for pods of another runtime
         chain served      { update @counts { LISTENER . POD counter }
                             snat to ip saddr }                                   # pods see each other's own addresses
     }
@@ -37,7 +44,7 @@ that do not answer are for the same clients only, since those of other machines 
 
 **A pod that refuses** costs nobody a connection. The chain ``forward`` spoils the refusal: its acknowledgement does not
 fit, so Linux ignores it and at once (from 5.7 on) repeats its first packet. That one goes to the proxy, which tries the
-other pods.
+other pods. kube-proxy passes the refusal on; docs/packets.md has the measurement that compares the two.
 
 **A pod that does not answer** is passed over, too. A client repeats its first packet after a second. The proxy reads it
 in the log and deletes the connection from the kernel's memory, so that the next repetition comes to the proxy. The same
@@ -54,12 +61,13 @@ import zlib
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Network
+from typing import Any
 
 from knarr.linux import nft
 from knarr.linux.netlink import Request
 from proxy.balancer import Backend, Policy
+from proxy.lan import machine_for
 from proxy.policy import ranges
-from proxy.policy.ranges import Ranges
 from proxy.policy.ruleset import ACCEPT, ADDRESS, ANY, DROP, NODEPORT, PROTOCOLS
 from proxy.services import Listener
 
@@ -77,53 +85,31 @@ BACKENDS = tuple(f"backends{number}" for number in range(16))
 """For each rule that uses a map, the kernel looks at all of its elements. So 5,000 services would take it 6 s with one
 map, and take 1 s with these."""
 
-NAMES = CLIENTS, SERVICES, LISTENERS, SELVES, REFUSED, COUNTS, FRESH, *_ = (
-    "clients", "services", "listeners", "selves", "refused", "counts", "fresh", *BACKENDS,
+NAMES = CLIENTS, NEAR, SERVICES, OUTSIDE, NODEPORTS, LISTENERS, SELVES, REFUSED, COUNTS, FRESH, *_ = (
+    "clients", "near", "services", "outside", "nodeports", "listeners", "selves", "refused", "counts",
+    "fresh", *BACKENDS,
 )  # fmt: skip
 NUMBERS = {name: at for at, name in enumerate(NAMES, 1)}
+SLOTS = 256
+"""Clients with session affinity are spread over so many numbers. When a pod goes, only its numbers move."""
+
+MULTICAST = "224.0.0.0/4"
 DYNAMIC_MAX = 65_536
 TARGET = (nft.TYPE_IPV4, nft.TYPE_PORT)
 LISTENER = ADDRESS + NODEPORT
+DESTINATION = (nft.load_ipv4("destination", nft.R0), nft.load_protocol(nft.R1), nft.load_port(nft.R2))
 
 Counts = dict[tuple[int, int, int], dict[tuple[int, int], tuple[int, int]]]
 """By protocol, address and port of a listener, and by address and port of a backend: its connections, and how many of
 them are open. All are numbers."""
 
 
-def is_for_kernel(listener: Listener, pods: Ranges) -> bool:
-    """Whether the kernel can balance the connections to this listener as the proxy does. ``pods``: the ranges of all
-    pods of the cluster.
-
-    It cannot count open connections, remember clients, or choose among the pods that are open to a client or meant for
-    its node. Backends other than pods may need another source address, or a firewall that lets the client in.
-    """
-    backends = listener.backends
-    return (
-        bool(backends)
-        and ":" not in listener.address
-        and listener.address != ANY
-        and listener.protocol in ("TCP", "UDP")
-        and listener.policy is not Policy.LEAST_CONNECTIONS
-        and not listener.affinity_s
-        and not listener.sources
-        and not listener.differs
-        and len({backend.closed_to for backend in backends}) == 1
-        and all(ranges.contains(pods, ranges.number(backend.address)) for backend in backends)
-    )
-
-
 @dataclass(frozen=True)
 class Part:
-    """What the table has for one listener: a chain with the number ``number``, and the elements that belong to it."""
+    """One listener in the table: a chain with the number ``number``, and its elements in sets and maps."""
 
     listener: Listener
     number: int
-
-    @property
-    def key(self) -> bytes:
-        """Address, protocol and port."""
-        asked = nft.protocol(PROTOCOLS[self.listener.protocol]) + nft.port(self.listener.port)
-        return nft.ipv4(self.listener.address) + asked
 
     @property
     def asked(self) -> tuple[int, int, int]:
@@ -147,60 +133,75 @@ class Part:
         return BACKENDS[self.number % len(BACKENDS)]
 
     @property
-    def rule(self) -> list[bytes]:
-        """Choose a backend, and lead the connection there unless it is the client itself."""
-        return [
-            nft.choose(len(self.listener.backends), nft.R2, self.listener.policy is Policy.RANDOM),
-            nft.load(struct.pack("=I", self.number), nft.R3),
-            nft.load_ipv4("source", nft.R4),
-            _is_in(SELVES, nft.R2, is_in=False),
-            nft.lookup(self.map, NUMBERS[self.map], nft.R2, nft.R4),
-            nft.dnat(nft.R4, nft.R5),
-        ]
+    def entry(self) -> tuple[str, bytes]:
+        """The verdict map that leads to its chain, and its key there."""
+        each = self.listener
+        port = nft.protocol(PROTOCOLS[each.protocol]) + nft.port(each.port)
+        if each.address == ANY:
+            return NODEPORTS, port
+        return OUTSIDE if each.from_outside else SERVICES, nft.ipv4(each.address) + port
 
-    @property
-    def backends(self) -> dict[bytes, bytes]:
-        """Its part of the map."""
-        return {turn: nft.ipv4(backend.address) + nft.port(backend.port) for turn, backend in self._turns()}
+    def rules(self) -> Iterator[list[bytes]]:
+        """Choose a backend, and lead the connection there. A pod that gets itself goes on to the proxy."""
+        each = self.listener
+        if each.affinity_s:
+            turn = [nft.load_ipv4("source", nft.R2), nft.hash_of(nft.R2, 4, SLOTS, nft.R2)]
+        else:
+            turn = [nft.choose(len(each.backends), nft.R2, each.policy is Policy.RANDOM)]
+        turn.append(nft.load(struct.pack("=I", self.number), nft.R3))
+        translate = [nft.lookup(self.map, NUMBERS[self.map], nft.R2, nft.R4), nft.dnat(nft.R4, nft.R5)]
+        if not each.from_outside:
+            yield [*turn, nft.load_ipv4("source", nft.R4), _is_in(SELVES, nft.R2, is_in=False), *translate]
+            return
+        allowed = [_match_network("source", cidr) for cidr in each.sources if ":" not in cidr] if each.sources else [[]]
+        yield from ([*source, *turn, *translate] for source in allowed if each.backends)
+        yield [DROP]
 
-    @property
-    def selves(self) -> dict[bytes, bytes]:
-        """Its part of the set of this name."""
-        return {turn + nft.ipv4(backend.address): b"" for turn, backend in self._turns()}
+    def elements(self) -> Iterator[tuple[str, bytes, bytes]]:
+        """Yield the name of a set or map, a key and its value, for each of its elements."""
+        is_for_pods = not self.listener.from_outside
+        if is_for_pods:
+            yield LISTENERS, self.entry[1], b""
+        for at, backend in enumerate(self._turns()):
+            turn, address = struct.pack("=II", at, self.number), nft.ipv4(backend.address)
+            yield self.map, turn, address + nft.port(backend.port)
+            if is_for_pods:
+                yield SELVES, turn + address, b""
 
-    def _turns(self) -> Iterator[tuple[bytes, Backend]]:
-        """The backends by their turns. Another number begins with another one: many machines have such a table."""
+    def _turns(self) -> Sequence[Backend]:
+        """The backend for each turn. Another number begins with another one: many machines have such a table."""
         backends = self.listener.backends
-        first = self.number % len(backends)
-        for turn, backend in enumerate([*backends[first:], *backends[:first]]):
-            yield struct.pack("=II", turn, self.number), backend
+        if self.listener.affinity_s and backends:
+            by_name = {f"{each.address}:{each.port}": each for each in backends}
+            return [by_name[machine_for(str(slot), by_name)] for slot in range(SLOTS)]
+        first = self.number % (len(backends) or 1)
+        return [*backends[first:], *backends[:first]]
 
 
 def add(table: str, parts: Sequence[Part], fresh: Iterable[str]) -> Iterator[Request]:
     """Create these parts. ``fresh``: the addresses of backends that are new."""
-    for name in BACKENDS:
-        yield from nft.add_values(table, name, _united(part.backends for part in parts if part.map == name))
-    yield from nft.add_values(table, SELVES, _united(part.selves for part in parts))
-    yield from nft.add_values(table, LISTENERS, {part.key: b"" for part in parts})
+    for name, elements in _by_set(each for part in parts for each in part.elements()):
+        yield from nft.add_values(table, name, elements)
     yield from nft.add_values(table, FRESH, {nft.ipv4(each): b"" for each in fresh}, is_new=False)
     for part in parts:
         yield nft.add_chain(table, part.chain)
-        yield nft.add_rule(table, part.chain, *part.rule)
-    yield from nft.add_verdicts(table, SERVICES, {part.key: part.chain for part in parts})
+        yield from (nft.add_rule(table, part.chain, *rule) for rule in part.rules())
+    for name, chains in _by_set((*part.entry, part.chain) for part in parts):
+        yield from nft.add_verdicts(table, name, chains)
 
 
 def remove(table: str, parts: Sequence[Part]) -> Iterator[Request]:
     """Remove these parts."""
-    for name in (SERVICES, LISTENERS):
-        yield from nft.delete_values(table, name, [part.key for part in parts])
+    for name, keys in _by_set(each for part in parts for each in ((*part.entry, b""), *part.elements())):
+        yield from nft.delete_values(table, name, keys)
     yield from (nft.delete_chain(table, part.chain) for part in parts)
-    for name in BACKENDS:
-        yield from nft.delete_values(table, name, _united(part.backends for part in parts if part.map == name))
-    yield from nft.delete_values(table, SELVES, _united(part.selves for part in parts))
 
 
-def _united(each: Iterable[dict[bytes, bytes]]) -> dict[bytes, bytes]:
-    return {key: value for entries in each for key, value in entries.items()}
+def _by_set(elements: Iterable[tuple[str, bytes, Any]]) -> Iterable[tuple[str, dict[bytes, Any]]]:
+    sets: dict[str, dict[bytes, Any]] = {}
+    for name, key, value in elements:
+        sets.setdefault(name, {})[key] = value
+    return sets.items()
 
 
 def counted(key: bytes) -> tuple[tuple[int, int, int], tuple[int, int]]:
@@ -215,31 +216,49 @@ def log_group(table: str) -> int:
     return zlib.crc32(table.encode()) & 0xFFFF
 
 
-def create(table: str, clients: Sequence[str], sees_bridges: bool) -> list[Request]:
-    """Create the table, or replace it, without listeners. ``clients``: the ranges of this machine's pods.
+def create(
+    table: str, clients: Sequence[str], near: Sequence[str], serves_pods: bool, sees_bridges: bool
+) -> Iterator[Request]:
+    """Create the table, without listeners. ``clients``: the ranges of this machine's pods.
 
-    Without ``sees_bridges`` the answer of a pod to another one on its bridge would not pass the kernel's translation.
-    Such pods see the machine's address.
+    If there are ranges in ``near``, the pods keep their addresses only towards these, and get the machine's otherwise.
+    Our own runtime does that itself. Without ``sees_bridges`` the answer of a pod to another one on its bridge would
+    not pass the kernel's translation. Such pods see the machine's address.
     """
+    first, source = nft.R0, nft.load_ipv4("source", nft.R0)
+    yield nft.add_table(table)
+    yield from _sets(table, clients, near)
+    yield nft.add_chain(table, "from_outside")
+    node_port = [*nft.match_local_destination(), nft.load_protocol(first), nft.load_port(nft.R1)]
+    for rule in ([*DESTINATION, _jump_by(OUTSIDE)], [*node_port, _jump_by(NODEPORTS)], [ACCEPT]):
+        yield nft.add_rule(table, "from_outside", *rule)
+    yield from _base_chain(
+        table,
+        "prerouting",
+        ("nat", nft.PRE_ROUTING, DSTNAT),
+        [*nft.match_ipv4(equal=False), ACCEPT],
+        [source, _is_in(CLIENTS, first, is_in=False), nft.verdict(nft.JUMP, "from_outside")],
+        [source, nft.load_source_port(nft.R1), _is_in(REFUSED, first), ACCEPT],
+        [*DESTINATION, _jump_by(SERVICES)],
+    )
+    yield from _base_chain(table, "postrouting", ("nat", nft.POST_ROUTING, SRCNAT))
+    if serves_pods:
+        yield from _chains_for_pods(table, clients, sees_bridges)
+    if near:
+        is_far = [nft.load_ipv4("destination", first), _is_in(NEAR, first, is_in=False)]
+        leaves = [*nft.match_ipv4(), source, _is_in(CLIENTS, first), *is_far]
+        yield nft.add_rule(table, "postrouting", *leaves, nft.masquerade())
+
+
+def _chains_for_pods(table: str, clients: Sequence[str], sees_bridges: bool) -> list[Request]:
+    """Count the connections of pods, and pass over backends that fail."""
     first, log = nft.R0, nft.log_packet(log_group(table))
     is_ours = [*nft.load_asked(first), _is_in(LISTENERS, first)]
     to_client = [nft.load_ipv4("destination", first), _is_in(CLIENTS, first)]
     from_client = [nft.load_ipv4("source", first), _is_in(CLIENTS, first), nft.load_source_port(nft.R1)]
     refused = nft.remember(REFUSED, NUMBERS[REFUSED], first, REFUSED_S)
-    destination = [nft.load_ipv4("destination", first), nft.load_protocol(nft.R1), nft.load_port(nft.R2)]
     invalid = [*nft.match_invalid(), *nft.match_ipv4()]
     return [
-        *(nft.add_table(table), nft.delete_table(table), nft.add_table(table)),
-        *_sets(table, ranges.union(each for cidr in clients for each in ranges.network(cidr))),
-        *_base_chain(
-            table,
-            "prerouting",
-            ("nat", nft.PRE_ROUTING, DSTNAT),
-            [*nft.match_ipv4(equal=False), ACCEPT],
-            [nft.load_ipv4("source", first), _is_in(CLIENTS, first, is_in=False), ACCEPT],
-            [nft.load_ipv4("source", first), nft.load_source_port(nft.R1), _is_in(REFUSED, first), ACCEPT],
-            [*destination, nft.lookup_chain(SERVICES, NUMBERS[SERVICES], first)],
-        ),
         *_base_chain(
             table,
             "forward",
@@ -256,7 +275,7 @@ def create(table: str, clients: Sequence[str], sees_bridges: bool) -> list[Reque
             table,
             "repeated",
             ("filter", nft.PRE_ROUTING, DSTNAT - BEFORE_OTHERS),
-            [*invalid, *from_client, *destination, _is_in(LISTENERS, first), DROP],
+            [*invalid, *from_client, *DESTINATION, _is_in(LISTENERS, first), DROP],
             [
                 *(*nft.match_new(), *nft.match_flags(nft.TCP_SYN | nft.TCP_ACK, nft.TCP_SYN), *nft.match_dnatted()),
                 *(*is_ours, *from_client, refused, log, DROP),
@@ -264,20 +283,17 @@ def create(table: str, clients: Sequence[str], sees_bridges: bool) -> list[Reque
         ),
         nft.add_chain(table, "served"),
         *(nft.add_rule(table, "served", *rule) for rule in _served(clients, sees_bridges)),
-        *_base_chain(
-            table,
-            "postrouting",
-            ("nat", nft.POST_ROUTING, SRCNAT),
-            [*nft.match_dnatted(), *is_ours, nft.verdict(nft.JUMP, "served")],
-        ),
+        nft.add_rule(table, "postrouting", *nft.match_dnatted(), *is_ours, nft.verdict(nft.JUMP, "served")),
     ]
 
 
-def _sets(table: str, clients: Ranges) -> Iterator[Request]:
+def _sets(table: str, clients: Sequence[str], near: Sequence[str]) -> Iterator[Request]:
     pair = (nft.TYPE_MARK, nft.TYPE_MARK)
-    yield nft.add_address_set(table, CLIENTS, NUMBERS[CLIENTS])
-    yield from nft.add_ranges(table, CLIENTS, clients)
-    yield nft.add_verdict_map(table, SERVICES, NUMBERS[SERVICES], LISTENER)
+    for name, cidrs in ((CLIENTS, clients), (NEAR, (*near, MULTICAST))):
+        yield nft.add_address_set(table, name, NUMBERS[name])
+        yield from nft.add_ranges(table, name, ranges.union(each for cidr in cidrs for each in ranges.network(cidr)))
+    for name, key in ((SERVICES, LISTENER), (OUTSIDE, LISTENER), (NODEPORTS, NODEPORT)):
+        yield nft.add_verdict_map(table, name, NUMBERS[name], key)
     yield nft.add_set(table, LISTENERS, NUMBERS[LISTENERS], LISTENER)
     yield from (nft.add_map(table, name, NUMBERS[name], pair, TARGET) for name in BACKENDS)
     yield nft.add_set(table, SELVES, NUMBERS[SELVES], (*pair, nft.TYPE_IPV4))
@@ -291,10 +307,8 @@ def _served(clients: Iterable[str], sees_bridges: bool) -> Iterator[list[bytes]]
     pod = [nft.load_ipv4("destination", nft.R3), nft.load_port(nft.R4)]
     counted = nft.remember(COUNTS, NUMBERS[COUNTS], nft.R0, COUNTED_S, is_counted=True)
     yield [*nft.load_asked(nft.R0), *pod, counted]
-    for network in () if sees_bridges else map(IPv4Network, clients):
-        address, mask = network.network_address.packed, network.netmask.packed
-        both = (nft.match_network(end, address, mask) for end in ("source", "destination"))
-        yield [*(step for match in both for step in match), nft.masquerade()]
+    for cidr in () if sees_bridges else clients:
+        yield [*_match_network("source", cidr), *_match_network("destination", cidr), nft.masquerade()]
     yield nft.keep_source()
 
 
@@ -302,6 +316,15 @@ def _base_chain(table: str, name: str, where: tuple[str, int, int], *rules: list
     kind, hook, priority = where
     yield nft.add_base_chain(table, name, kind, hook, priority - BEFORE_OTHERS)
     yield from (nft.add_rule(table, name, *rule) for rule in rules)
+
+
+def _match_network(end: str, cidr: str) -> list[bytes]:
+    network = IPv4Network(cidr, strict=False)
+    return nft.match_network(end, network.network_address.packed, network.netmask.packed)
+
+
+def _jump_by(name: str) -> bytes:
+    return nft.lookup_chain(name, NUMBERS[name], nft.R0)
 
 
 def _is_in(name: str, register: int, is_in: bool = True) -> bytes:

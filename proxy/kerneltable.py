@@ -1,4 +1,4 @@
-"""Keep the kernel's table for connections of this machine's pods to services (``kernelpath.py``) up to date.
+"""The kernel as an executor of listeners: keeps the table of ``kernelpath.py`` up to date.
 
 Level-triggered: ``replace`` sets the listeners of a service, and ``keep`` writes what has changed since, in one
 transaction. A listener that the kernel has no entry for is served by the proxy alone, so that every error here costs
@@ -11,7 +11,6 @@ import logging
 import random
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from ipaddress import IPv4Address
 from pathlib import Path
 
@@ -20,9 +19,7 @@ from knarr.linux.conntrack import End
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
 from knarr.linux.packetlog import PacketLog
 from proxy.kernelnews import First, Silence, read
-from proxy.kernelpath import COUNTS, FRESH, Counts, Part, add, counted, create, is_for_kernel, log_group, remove
-from proxy.policy import ranges
-from proxy.policy.ranges import Ranges
+from proxy.kernelpath import COUNTS, FRESH, Counts, Part, add, counted, create, log_group, remove
 from proxy.services import Listener
 
 log = logging.getLogger(__name__)
@@ -33,102 +30,85 @@ SEARCHES_MAX = 4
 BRIDGED = Path("/proc/sys/net/bridge/bridge-nf-call-iptables")
 """Whether packets between the ports of a bridge pass the packet filter, and so between two pods of one node."""
 
+FORWARDING = Path("/proc/sys/net/ipv4/ip_forward")
+
 
 class KernelTable:
-    """The table of one cluster. It outlives a killed proxy, whose successor replaces it. Without ``is_on`` there is no
-    table, and the proxy serves all connections."""
+    """The table of one cluster. It exists while it has work, and outlives a killed proxy, whose successor replaces it.
 
-    def __init__(self, name: str, is_on: bool) -> None:
-        self.name = name
-        self._is_on = is_on
-        self._clients: tuple[str, ...] = ()
-        self._pods: Ranges = ()
+    Without ``serves_pods`` it is for clients from outside only. ``near``: see ``kernelpath.create``.
+    """
+
+    def __init__(self, name: str, serves_pods: bool, near: Sequence[str] = ()) -> None:
+        self.name, self.serves_pods, self._near = name, serves_pods, near
+        self.clients: tuple[str, ...] = ()
         self._sees_bridges = False
         self._socket: Netlink | None = None
         self._numbers = itertools.count(random.randrange(1 << 16))
-        self._owners: dict[tuple[str, str, int], str] = {}
         self._wanted: dict[str, list[Part]] = {}
         self._written: dict[str, list[Part]] | None = None  # None: unknown, so write everything
         self._changed: set[str] = set()
 
-    def place(self, clients: Iterable[str], others: Iterable[str]) -> bool:
-        """Set the ranges of this machine's pods, and of the others. Return whether to call ``replace`` for all
-        services."""
-        before = self._clients, self._pods
-        self._clients = tuple(sorted(each for each in clients if ":" not in each))
-        self._pods = ranges.union(each for cidr in (*self._clients, *others) for each in ranges.network(cidr))
-        if self._clients != before[0]:
+    def place(self, clients: Iterable[str]) -> None:
+        """Set the ranges of this machine's pods."""
+        before, self.clients = self.clients, tuple(sorted(each for each in clients if ":" not in each))
+        if self.clients != before:
             self._written = None
-        return (self._clients, self._pods) != before
 
-    def replace(self, service: str, listeners: Sequence[Listener]) -> list[Listener]:
-        """Set the listeners of a service. Return them, marked if the kernel serves them."""
-        before = {part.listener: part for part in self._wanted.get(service, ())}
-        for part in before.values():
-            del self._owners[part.listener.endpoint]
-        marked, parts = [], []
-        for each in listeners:
-            if self._serves(each):
-                self._owners[each.endpoint] = service
-                each = replace(each, by_kernel=True)
-                parts.append(before.get(each) or Part(each, next(self._numbers)))
-            marked.append(each)
-        if parts:
+    def replace(self, service: str, listeners: Iterable[Listener]) -> None:
+        """Set the listeners of the service ``namespace/name``. No other service may have their addresses here."""
+        before = {part.listener: part for part in self._wanted.pop(service, ())}
+        if parts := [before.get(each) or Part(each, next(self._numbers)) for each in listeners]:
             self._wanted[service] = parts
-        else:
-            self._wanted.pop(service, None)
         self._changed.add(service)
-        return marked
 
-    def _serves(self, listener: Listener) -> bool:
-        is_possible = bool(self._clients) and self._is_on and listener.endpoint not in self._owners
-        return is_possible and is_for_kernel(listener, self._pods)
-
-    def keep(self) -> bool:
-        """Update the kernel's table. If the kernel refuses, log it, remove the table for good, and return False: call
-        ``replace`` for all services."""
+    def keep(self) -> None:
+        """Update the kernel's table. Raises NetlinkError if the kernel refuses; the table is gone then."""
         sees_bridges = bridge_filtering() == "1"
         if sees_bridges != self._sees_bridges:
             self._sees_bridges, self._written = sees_bridges, None
         try:
-            if self._written is None:
-                self._write_all()
-            else:
-                self._write_changes(self._written)
-        except NetlinkError as err:
-            cause = f"cannot {err.filename}: {err.strerror}"
-            log.warning("the kernel cannot balance services: the proxy serves all connections", extra={"cause": cause})
+            self._write()
+        except NetlinkError:
             self._remove()  # it may lead to pods that are gone
-            self._is_on = False
-            return False
-        return True
+            raise
+
+    def keep_forwarding(self) -> None:
+        """Turn ``net.ipv4.ip_forward`` on for the pods of another runtime. Our own runtime does that itself."""
+        with suppress(OSError):
+            if self._near and FORWARDING.read_text().strip() == "0":
+                FORWARDING.write_text("1")
 
     @property
     def is_stale(self) -> bool:
-        """Whether somebody has changed the sysctl that the table depends on: call :meth:`keep`."""
-        return (bridge_filtering() == "1") != self._sees_bridges
+        """Whether the last write failed, or somebody changed the sysctl that the table depends on."""
+        return self._written is None or (bridge_filtering() == "1") != self._sees_bridges
 
-    def renew(self) -> None:
-        """Write the table again, after somebody flushed it."""
-        if self._written:
+    @property
+    def _is_needed(self) -> bool:
+        return bool(self._wanted or (self._near and self.clients))
+
+    def forget(self) -> bool:
+        """Record that the table is missing. Return whether :meth:`keep` has to write it again."""
+        if is_lost := self._written is not None and self._is_needed:
             self._written = None
-            self.keep()
+        return is_lost
 
     def counts(self) -> Counts:
         """Return how many connections each backend of a listener has got, and how many are open now. Blocks."""
-        found: Counts = {}
+        counts: Counts = {}
         if not self._written:
-            return found
+            return counts
         with suppress(NetlinkError), Netlink(NETLINK_NETFILTER) as kernel:
             for key, total in nft.counted(kernel.request(nft.dump_elements(self.name, COUNTS))):
                 listener, backend = counted(key)
-                found.setdefault(listener, {})[backend] = (total, 0)
-            for each in conntrack.connections(kernel) if found else ():
+                counts.setdefault(listener, {})[backend] = (total, 0)
+            for each in conntrack.connections(kernel) if counts else ():
                 listener, backend = (each.protocol, each.asked, each.asked_port), (each.server, each.port)
-                if each.is_open and backend in (backends := found.get(listener, {})):
+                if each.is_open and backend in (backends := counts.get(listener, {})):
                     total, is_open = backends[backend]
                     backends[backend] = total, is_open + 1
-        return found
+        return counts
 
     async def listen(self, on_first: Callable[[str], None], on_silent: Callable[[End, End], None]) -> None:
         """React to what the kernel logs, if there is a table, until cancelled.
@@ -136,7 +116,7 @@ class KernelTable:
         ``on_first`` is called with the address of a backend that has got its first TCP connection, and ``on_silent``
         with a listener and its backend that does not answer.
         """
-        if not self._is_on:
+        if not self.serves_pods:
             return
         try:
             log_ = PacketLog(log_group(self.name))
@@ -165,82 +145,91 @@ class KernelTable:
                 on_first(str(news.pod))
                 self._send(nft.delete_values(self.name, FRESH, [news.pod.packed]))
             elif news is not None:
-                said = (news.protocol, news.client, news.server, news.is_translated)
-                if found := conntrack.forget_unanswered(self._kernel(), *said):
-                    on_silent((IPv4Address(found.asked), found.asked_port), (IPv4Address(found.server), found.port))
+                ends = (news.protocol, news.client, news.server, news.is_translated)
+                if lost := conntrack.forget_unanswered(self._kernel(), *ends):
+                    on_silent((IPv4Address(lost.asked), lost.asked_port), (IPv4Address(lost.server), lost.port))
 
     def close(self) -> None:
-        """Remove the table. Open connections continue."""
-        self._remove()
+        """Stop serving pods; their open connections continue. The rules for clients from outside and for ``near`` need
+        no proxy, so they stay while it restarts. ``ctl down`` removes them."""
+        self.serves_pods, self._written = False, None
+        for service, parts in [*self._wanted.items()]:
+            self.replace(service, [part.listener for part in parts if part.listener.from_outside])
+        with suppress(NetlinkError):
+            self.keep()
         if self._socket is not None:
             self._socket.close()
             self._socket = None
 
-    def _write_all(self) -> None:
-        """Write the whole table; if there is nothing to serve, remove that of a predecessor."""
-        if not self._wanted:
-            self._remove()
-        else:
-            parts = [part for parts in self._wanted.values() for part in parts]
-            self._send([*create(self.name, self._clients, self._sees_bridges), *self._add([], parts)])
-            self._end_stale_flows(parts)
-        self._written = dict(self._wanted)
-        self._changed.clear()
-
-    def _write_changes(self, written: dict[str, list[Part]]) -> None:
-        if not written and self._wanted:
-            return self._write_all()
-        old = {part for service in self._changed for part in written.get(service, ())}
-        new = {part for service in self._changed for part in self._wanted.get(service, ())}
-        if old != new:
+    def _write(self) -> None:
+        written = self._written
+        changed = self._changed if written is not None else self._wanted.keys()
+        old = {part for service in changed for part in (written or {}).get(service, ())}
+        new = {part for service in changed for part in self._wanted.get(service, ())}
+        if not self._is_needed:
+            if written != {}:
+                self._remove()
+        elif written is None or (new and not written):
+            table = create(self.name, self.clients, self._near, self.serves_pods, self._sees_bridges)
+            self._send([*self._removal(), *table, *self._add((), new)])
+            self._end_stale_flows()
+        elif old != new:
             self._send([*remove(self.name, [*(old - new)]), *self._add(old, new - old)])
-        for service in self._changed:
+        self._written = written or {}
+        for service in changed:
             if service in self._wanted:
-                written[service] = self._wanted[service]
+                self._written[service] = self._wanted[service]
             else:
-                written.pop(service, None)
+                self._written.pop(service, None)
         self._changed.clear()
-        self._end_flows(old - new, new)
-        return None
+        self._end_flows(old, new)
 
-    def _add(self, old: Iterable[Part], new: Iterable[Part]) -> list[Request]:
+    def _add(self, old: Iterable[Part], new: set[Part]) -> Iterable[Request]:
         known = {backend.address for part in old for backend in part.listener.backends}
         fresh = {backend.address for part in new for backend in part.listener.backends} - known
-        return [*add(self.name, [*new], fresh)]
+        return add(self.name, [*new], fresh)
 
-    def _end_flows(self, old: Iterable[Part], new: Iterable[Part]) -> None:
+    def _end_flows(self, old: set[Part], new: set[Part]) -> None:
         """Forget what leads to backends that are gone: UDP flows, and TCP connections that were not answered yet. Their
         clients repeat the packet, and get another backend."""
-        left = {(part.listener.endpoint, backend.address) for part in new for backend in part.listener.backends}
+        for _, _, port in _udp_ports_for_outside(old) ^ _udp_ports_for_outside(new):  # from or to the proxy
+            conntrack.forget_port(self._kernel(), port)
+        left = {(part.entry, backend.address) for part in new for backend in part.listener.backends}
         gone = {
             (part.listener.protocol, backend.address)
-            for part in old
+            for part in old - new
             for backend in part.listener.backends
-            if (part.listener.endpoint, backend.address) not in left
+            if (part.entry, backend.address) not in left
         }
         if len(gone) > SEARCHES_MAX:
-            return self._end_stale_flows([part for parts in self._wanted.values() for part in parts])
+            return self._end_stale_flows()
         for protocol, address in gone:
             conntrack.forget_pod(self._kernel(), IPv4Address(address), protocol)
         return None
 
-    def _end_stale_flows(self, parts: Iterable[Part]) -> None:
+    def _end_stale_flows(self) -> None:
         """Do the same when it is not known where the kernel led clients before: a predecessor was killed."""
-        wanted = {part.asked: part.targets for part in parts}
-        stale = (
-            each
-            for each in conntrack.connections(self._kernel())
-            if (targets := wanted.get((each.protocol, each.asked, each.asked_port)))
-            and (each.protocol == conntrack.UDP or not each.is_open)
-            and each.server != each.asked
-            and (each.server, each.port) not in targets
-        )
-        conntrack.forget(self._kernel(), stale)
+        wanted: dict[tuple[int, int, int], set[tuple[int, int]]] = {}
+        for part in itertools.chain(*self._wanted.values()):
+            wanted.setdefault(part.asked, set()).update(part.targets)
+
+        def is_stale(each: conntrack.Connection) -> bool:
+            at_node_port = wanted.get((each.protocol, 0, each.asked_port))
+            targets = wanted.get((each.protocol, each.asked, each.asked_port), at_node_port)
+            is_movable = each.server != each.asked and (each.protocol == conntrack.UDP or not each.is_open)
+            return targets is not None and is_movable and (each.server, each.port) not in targets
+
+        conntrack.forget(self._kernel(), filter(is_stale, conntrack.connections(self._kernel())))
 
     def _remove(self) -> None:
         self._written = None
         with suppress(NetlinkError):
-            self._send([nft.add_table(self.name), nft.delete_table(self.name)])
+            self._send(self._removal())
+
+    def _removal(self) -> list[Request]:
+        """Delete the table if it exists, and the one that a killed older proxy had for clients from outside."""
+        names = (self.name, self.name.replace("_pods_", "_outside_"))
+        return [request for name in names for request in (nft.add_table(name), nft.delete_table(name))]
 
     def _send(self, requests: list[Request]) -> None:
         self._kernel().request(*nft.transaction(requests))
@@ -250,6 +239,10 @@ class KernelTable:
         if self._socket is None:
             self._socket = Netlink(NETLINK_NETFILTER)
         return self._socket
+
+
+def _udp_ports_for_outside(parts: Iterable[Part]) -> set[tuple[int, int, int]]:
+    return {part.asked for part in parts if part.listener.from_outside and part.listener.protocol == "UDP"}
 
 
 def bridge_filtering() -> str:

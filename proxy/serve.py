@@ -19,11 +19,11 @@ from proxy.dataplane import DataPlane
 from proxy.dns.server import Resolver
 from proxy.dns.server import serve as serve_dns
 from proxy.dns.upstream import Upstream
+from proxy.executors import Executors
 from proxy.filters import ServiceFilter, table_of
 from proxy.kerneltable import KernelTable
 from proxy.lan import LanAddresses
 from proxy.machines import MachineRoutes, is_local
-from proxy.outside import Outside
 from proxy.policy.enforcer import Enforcer
 from proxy.routes import AnyIPRoutes
 from proxy.routes import follow as follow_routes
@@ -94,12 +94,13 @@ async def serve(
     except (ValueError, OSError) as err:
         raise SystemExit(f"error: --kubeconfig: {err}") from err
     first = manifests.read_listeners(services, node) if services is not None else {}
-    kernel = KernelTable(table_of(networks, "pods"), kernel_path)
+    kernel = KernelTable(table_of(networks, "pods"), kernel_path, near)
     with AnyIPRoutes(networks) as routes, ServiceFilter(networks) as opened:
-        opened.others[kernel.name] = kernel.renew
         addresses = LanAddresses(lan, routes, is_local, ",".join(networks))
         async with dataplane.running(drain_s, addresses.cover) as plane:
             plane.kernel_counts = kernel.counts
+            executors = Executors(plane, kernel)
+            opened.others[kernel.name] = executors.renew
             window = measured_server(partial(describe, plane))
             proxy_pb2_grpc.add_ProxyServicer_to_server(Proxy(plane), window)
             async with running_server(window, [listen], services=[SERVICE]) as health:
@@ -107,12 +108,12 @@ async def serve(
                     await health.set(name, health_pb2.HealthCheckResponse.NOT_SERVING)
                 ready = asyncio.Event()
                 if services is not None:
-                    kernel.place(pods, ())
-                    source = _follow_file(services, node, plane, kernel, first, ready)
+                    executors.place(pods, ())
+                    source = _follow_file(services, node, executors, first, ready)
                 else:
                     client = chosen or Client(server, tls=tls, more_servers=more_servers)
                     source = _follow_apiserver(
-                        client, node, plane, ready, dns, networks, opened, addresses, key, kernel, near, host_ports
+                        client, node, plane, ready, dns, networks, opened, addresses, key, executors, host_ports
                     )
                 try:
                     async with asyncio.TaskGroup() as tasks:
@@ -140,13 +141,11 @@ async def _follow_apiserver(
     opened: ServiceFilter,
     addresses: LanAddresses,
     key: Key | None,
-    kernel: KernelTable,
-    near: Sequence[str],
+    executors: Executors,
     host_ports: bool,
 ) -> None:
     async with client, asyncio.TaskGroup() as tasks:
         enforcer = Enforcer(client, networks)
-        outside = Outside(table_of(networks, "outside"), addresses, node, near)
         names = dns or ClusterDNS("")
         watch = ServiceWatch(
             client,
@@ -154,14 +153,13 @@ async def _follow_apiserver(
             enforcer,
             node,
             names.address,
-            outside=outside,
-            kernel=kernel,
+            executors=executors,
+            addresses=addresses,
             zone=names.zone,
             host_ports=host_ports,
         )
         addresses.on_silent = watch.avoid
         opened.others[enforcer.table] = watch.renew_policies
-        opened.others[outside.table] = watch.renew_outside
         tasks.create_task(watch.run(ready), name="watch")
         machines = MachineRoutes(client, ",".join(networks), addresses, watch.place, key, node)
         tasks.create_task(follow_routes(machines.renew, watch.renew_addresses), name="routes and addresses")
@@ -179,18 +177,14 @@ async def _answer(addresses: LanAddresses, ready: asyncio.Event) -> None:
     await addresses.run()
 
 
-async def _follow_file(
-    path: Path, node: str, plane: DataPlane, kernel: KernelTable, first: Plans, ready: asyncio.Event
-) -> None:
-    listeners = first
+async def _follow_file(path: Path, node: str, executors: Executors, first: Plans, ready: asyncio.Event) -> None:
+    listeners, known = first, set[str]()
     async with manifests.changes(path) as changed:
         while True:
-            for key in plane.services() - listeners.keys():
-                plane.replace(key, kernel.replace(key, []))
-            for key, wanted in listeners.items():
-                plane.replace(key, kernel.replace(key, wanted))
-            if not kernel.keep():
-                continue
+            for key in (*(known - listeners.keys()), *listeners):
+                executors.replace(key, listeners.get(key, []))
+            known = set(listeners)
+            executors.keep()
             ready.set()
             await changed.wait()
             changed.clear()

@@ -5,7 +5,7 @@ KEP-2086 for the traffic policies), one function each. Every node's proxy does t
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from ipaddress import ip_address, ip_network
 from typing import Any
@@ -59,7 +59,10 @@ NOWHERE = Place()
 
 @dataclass(frozen=True, slots=True)
 class Listener:
-    """An address to listen on, and its backends. Without backends the address must refuse connections."""
+    """An address to listen on, and its backends. Without backends the address must refuse connections.
+
+    The listeners of a service are its *plan*. ``executors.py`` lists the fields that the kernel supports.
+    """
 
     namespace: str
     service: str
@@ -73,7 +76,8 @@ class Listener:
     affinity_s: int = 0
     sources: tuple[str, ...] = ()  # CIDRs of the clients that may connect; empty: all
     differs: bool = False  # the nodes of this machine have different backends (sites.py)
-    by_kernel: bool = False  # the kernel leads the pods of this machine to the backends (kernelpath.py)
+    from_outside: bool = False  # for clients on no machine of the cluster, whose addresses must reach the pods
+    by_kernel: bool = False  # the kernel executes it; only executors.py sets this
 
     @property
     def endpoint(self) -> tuple[str, str, int]:
@@ -120,7 +124,8 @@ def plan_outside(
     The backends are those on ``nodes``, the nodes of this machine."""
     if service.spec.externalTrafficPolicy != "Local":
         return []
-    return [each for each in _plan(service, slices, endpoints, lambda role: nodes) if each.role != "ClusterIP"]
+    listeners = _plan(service, slices, endpoints, lambda role: nodes)
+    return [replace(each, from_outside=True) for each in listeners if each.role != "ClusterIP"]
 
 
 def _plan(

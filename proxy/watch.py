@@ -1,4 +1,4 @@
-"""Keep the data plane in step with the apiserver: informers report changes, ``DataPlane.replace`` applies them.
+"""Keep the executors in step with the apiserver: informers report changes, ``Executors.replace`` applies them.
 
 Level-triggered: an event only marks a service, whose listeners are then planned again. While the apiserver is not
 available, the last known state stays in force. The informers reconnect by themselves and report only what differs.
@@ -21,14 +21,26 @@ from proxy import routes
 from proxy.dataplane import DataPlane
 from proxy.dns.records import addresses_of_name
 from proxy.dns.turn import Turn
+from proxy.executors import Executors
 from proxy.firsts import FirstConnections
+from proxy.healthports import HealthPorts
 from proxy.ingress.plan import SERVICE as GATEWAY
 from proxy.ingress.plan import is_gateway
 from proxy.ingress.watch import IngressWatch
-from proxy.kerneltable import KernelTable, bridge_filtering
-from proxy.outside import Outside
+from proxy.kerneltable import bridge_filtering
+from proxy.lan import LanAddresses
 from proxy.policy.enforcer import Enforcer
-from proxy.services import Listener, addresses_of, backends_of, is_for_others, service_of, without_silent
+from proxy.services import (
+    Listener,
+    addresses_of,
+    backends_of,
+    count_ready,
+    is_for_others,
+    plan_listeners,
+    plan_outside,
+    service_of,
+    without_silent,
+)
 from proxy.sites import Site, plan_here
 
 log = logging.getLogger(__name__)
@@ -44,9 +56,8 @@ class ServiceWatch:
     """Keeps a data plane in step with the apiserver, and looks up services for the DNS (``dns.records.Directory``).
 
     ``dns``: the address of the cluster DNS if this node serves it. Once its service has a selector and ready pods, they
-    answer instead. ``outside`` leads clients from outside to the services that ask for their addresses. ``kernel``
-    balances the connections of this machine's pods. ``zone``: the domain of the cluster's names. With ``host_ports``,
-    ingresses also answer at the machine's own addresses.
+    answer instead. ``addresses``: those of services on the machines' own network. ``zone``: the domain of the cluster's
+    names. With ``host_ports``, ingresses also answer at the machine's own addresses.
     """
 
     def __init__(
@@ -57,8 +68,8 @@ class ServiceWatch:
         node: str,
         dns: str = "",
         *,
-        outside: Outside,
-        kernel: KernelTable,
+        executors: Executors,
+        addresses: LanAddresses,
         zone: str = "cluster.local",
         host_ports: bool = False,
     ) -> None:
@@ -67,8 +78,9 @@ class ServiceWatch:
         self.host_addresses: list[str] = []
         self._plane = plane
         self._enforcer = enforcer
-        self._outside = outside
-        self._kernel = kernel
+        self._executors = executors
+        self._addresses = addresses
+        self._health_ports = HealthPorts()
         self._sites = [Site(node)]
         self._placed = asyncio.Event()
         self._node = node
@@ -114,9 +126,8 @@ class ServiceWatch:
                 if self._enforcer.refresh():
                     self._plan_all()
                 await self._step()
-                if not self._kernel.keep():
-                    self._plan_all()
-                is_done = self._enforcer.enforce() & self._outside.keep()
+                self._executors.keep()
+                is_done = self._enforcer.enforce()
                 self._ingresses.wake()
                 ready.set()
                 with suppress(TimeoutError):
@@ -131,9 +142,9 @@ class ServiceWatch:
         """Set the nodes of this machine, and the ranges of other machines' pods. Nothing is served before that is
         known."""
         before, self._sites = self._sites, sorted(sites, key=lambda site: site.node) or [Site(self._node)]
-        pods = [site.pods for site in sites if site.pods]
-        is_moved = self._outside.place([site.node for site in sites], pods) | self._kernel.place(pods, others)
-        if is_moved or self._sites != before:
+        self._executors.place([site.pods for site in sites if site.pods], others)
+        self._wake.set()
+        if self._sites != before:
             self._plan_all()
         self._placed.set()
 
@@ -146,10 +157,10 @@ class ServiceWatch:
         """Restore or follow the kernel's settings when somebody changes them, as ``sysctl --system`` does."""
         while True:
             await asyncio.sleep(routes.LOOK_S)
-            self._outside.keep_forwarding()
+            self._executors.kernel.keep_forwarding()
             if bridge_filtering() == "0":
                 self.renew_policies()
-            if self._kernel.is_stale:
+            if self._executors.kernel.is_stale:
                 self._wake.set()
 
     def renew_addresses(self) -> None:
@@ -161,11 +172,6 @@ class ServiceWatch:
     def _plan_all(self) -> None:
         self._dirty.update(meta.key(service) for service in self._services.list())
         self._wake.set()
-
-    def renew_outside(self) -> None:
-        """Write the table for clients from outside again, after somebody flushed it."""
-        if self._outside.forget():
-            self._wake.set()
 
     def renew_policies(self) -> None:
         """Write the table of network policies again, after somebody flushed it."""
@@ -194,10 +200,29 @@ class ServiceWatch:
                 listeners = plan_here(service, slices, endpoints, self._sites)
             if self.silent:
                 listeners = [replace(each, backends=without_silent(each.backends, self.silent)) for each in listeners]
-            self._outside.replace(key, service, slices, endpoints)
-            self._plane.replace(key, self._kernel.replace(key, self._enforcer.close(key, listeners)))
+            outside = self._plan_outside(key, service, slices, endpoints)
+            self._executors.replace(key, [*self._enforcer.close(key, listeners), *outside])
             if count % TURN == 0:
                 await asyncio.sleep(0)
+
+    def _plan_outside(
+        self, key: str, service: Service | None, slices: Sequence[EndpointSlice], endpoints: Endpoints | None
+    ) -> list[Listener]:
+        """Return the listeners for ``externalTrafficPolicy: Local``, and draw clients to the machines that have pods:
+        load balancers by ``healthCheckNodePort``, clients on the machines' own network by ARP."""
+        service = service or Service()
+        nodes = {self._node, *(site.node for site in self._sites)}
+        listeners, port = plan_outside(service, slices, endpoints, nodes), service.spec.healthCheckNodePort
+        self._health_ports.replace(key, port, count_ready(service, slices, endpoints, nodes) if port else 0)
+        holders: dict[str, set[str]] = {}
+        silent = self._addresses.silent
+        for each in plan_listeners(service, slices, endpoints) if listeners or silent else ():
+            homes = {backend.node for backend in each.backends}
+            is_out_of_reach = bool(homes) and homes <= silent  # we would answer in vain, and another machine may serve
+            if each.role != "ClusterIP" and (listeners or is_out_of_reach):
+                holders.setdefault(each.address, set()).update(homes)
+        self._addresses.confine(key, holders)
+        return listeners
 
     # -- the directory -------------------------------------------------------------------------------------------
 

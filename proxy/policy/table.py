@@ -1,7 +1,6 @@
 """Builds an nftables table: creates sets, maps and chains in the order that nftables requires."""
 
-import struct
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Hashable, Iterable
 
 from knarr.linux import nft
 from knarr.linux.netlink import Request
@@ -51,21 +50,10 @@ class Table:
             self._requests += [nft.add_chain(self._name, name), *made]
         return self._chains[kind, content]
 
-    def choice(self, load: bytes, values: Sequence[bytes], data: tuple[int, ...]) -> list[bytes]:
-        """Store the value whose number ``load`` has put into R0, at R0 and the registers after it."""
-        number = len(self._numbers) + 1
-        name = f"choice{number}"
-        self._requests.append(nft.add_map(self._name, name, self._number(name), (nft.TYPE_INTEGER,), data))
-        entries = {struct.pack("=I", at): value for at, value in enumerate(values)}
-        self._requests.append(nft.add_elements(self._name, name, entries, f"fill nftables map {name}"))
-        return [load, nft.lookup(name, number, nft.R0, nft.R0)]
-
-    def base_chain(
-        self, name: str, hook: int, rules: Iterable[Rule], kind: str = "filter", priority: int = PRIORITY_FILTER
-    ) -> None:
-        """Create a chain that every packet at ``hook`` enters, or, of the kind ``nat``, the first of a connection."""
+    def base_chain(self, name: str, hook: int, rules: Iterable[Rule]) -> None:
+        """Create a chain that every packet at ``hook`` enters."""
         made = [nft.add_rule(self._name, name, *rule) for rule in rules]
-        self._requests += [nft.add_base_chain(self._name, name, kind, hook, priority), *made]
+        self._requests += [nft.add_base_chain(self._name, name, "filter", hook, PRIORITY_FILTER), *made]
 
     def _number(self, name: str) -> int:
         return self._numbers.setdefault(name, len(self._numbers) + 1)

@@ -1,4 +1,4 @@
-"""What the kernel balances for the pods of a machine, and that its table follows every change."""
+"""The kernel's table follows every change of the listeners."""
 
 import ctypes
 import os
@@ -12,37 +12,15 @@ import pytest
 
 from knarr.linux import nft
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
-from proxy.balancer import Backend, Policy
+from proxy.balancer import Backend
+from proxy.dataplane import DataPlane
+from proxy.executors import Executors
 from proxy.kernelnews import First, Silence, read
-from proxy.kernelpath import BACKENDS, LISTENERS, SELVES, is_for_kernel
+from proxy.kernelpath import BACKENDS, LISTENERS, OUTSIDE, SELVES
 from proxy.kerneltable import KernelTable
-from proxy.policy import ranges
 from proxy.services import Listener
 
-PODS = ranges.network("10.244.0.0/16")
 WEB = Listener("a", "web", "", "TCP", "10.96.0.10", 80, "ClusterIP", (Backend("10.244.0.2", 8080),))
-CLOSED = Backend("10.244.0.3", 8080, closed_to=ranges.network("10.244.1.0/24"))
-
-
-@pytest.mark.parametrize(
-    ("changes", "expected"),
-    [
-        ({}, True),
-        ({"protocol": "UDP", "policy": Policy.RANDOM, "role": "LoadBalancer"}, True),
-        ({"backends": (CLOSED,)}, True),  # the packet filter knows both pods
-        ({"backends": (*WEB.backends, CLOSED)}, False),  # but cannot choose the one that is open
-        ({"backends": ()}, False),
-        ({"backends": (*WEB.backends, Backend("192.0.2.1", 6443))}, False),  # no pod
-        ({"policy": Policy.LEAST_CONNECTIONS}, False),
-        ({"affinity_s": 60}, False),
-        ({"sources": ("192.0.2.0/24",)}, False),
-        ({"protocol": "SCTP"}, False),
-        ({"address": "0.0.0.0", "role": "NodePort"}, False),
-        ({"address": "fd00::1", "backends": (Backend("fd00::2", 8080),)}, False),
-    ],
-)
-def test_the_kernel_balances_what_it_can(changes: dict[str, object], expected: bool) -> None:
-    assert is_for_kernel(replace(WEB, **changes), PODS) == expected  # type: ignore[arg-type]
 
 
 def header(protocol: int, source: str, size: int) -> bytes:
@@ -87,41 +65,47 @@ def sizes(table: str) -> list[int]:
         def size(name: str) -> int:
             return len(list(nft.counted(kernel.request(nft.dump_elements(table, name)))))
 
-        return [size(LISTENERS), sum(map(size, BACKENDS)), size(SELVES)]
+        return [size(LISTENERS), size(OUTSIDE), sum(map(size, BACKENDS)), size(SELVES)]
 
 
 @pytest.mark.root
 def test_the_table_follows_every_change(machine: None) -> None:
     rng, table = random.Random(7), KernelTable("knarr_pods_test", True)
-    assert table.place(["10.244.0.0/24"], ["10.244.1.0/24"])
+    table.place(["10.244.0.0/24"])
     wanted: dict[str, list[Listener]] = {}
     for step in range(60):
         for _ in range(rng.randrange(4)):
             name = f"a/s{rng.randrange(8)}"
             pods = tuple(Backend(f"10.244.{n % 2}.{n}", 8080) for n in rng.sample(range(2, 9), rng.randrange(5)))
             ports = rng.sample((80, 81, 443), rng.randrange(4))
-            wanted[name] = [replace(WEB, address=f"10.96.0.{name[3:]}", port=port, backends=pods) for port in ports]
-            marked = table.replace(name, wanted[name])
-            assert [each.by_kernel for each in marked] == [bool(pods)] * len(ports)
+            listeners = [replace(WEB, address=f"10.96.0.{name[3:]}", port=port, backends=pods) for port in ports]
+            outside = [replace(each, from_outside=True) for each in listeners if rng.randrange(2)]
+            wanted[name] = [*(listeners if pods else ()), *outside]
+            table.replace(name, wanted[name])
         if step == 30:  # somebody flushes the table
             with Netlink(NETLINK_NETFILTER) as kernel:
                 kernel.request(*nft.transaction([nft.delete_table(table.name)]))
-            table.renew()
-        assert table.keep()
-        served = [each for listeners in wanted.values() for each in listeners if each.backends]
-        backends = sum(len(each.backends) for each in served)
+            assert table.forget()
+        table.keep()
+        served = [each for listeners in wanted.values() for each in listeners]
+        inside = [each for each in served if not each.from_outside]
+        backends, selves = (sum(len(each.backends) for each in some) for some in (served, inside))
         if served:
-            assert sizes(table.name) == [len(served), backends, backends]
+            assert sizes(table.name) == [len(inside), len(served) - len(inside), backends, selves]
     table.close()
+    assert sizes(table.name) == [0, len(served) - len(inside), backends - selves, 0], "clients from outside go on"
 
 
 @pytest.mark.root
-def test_two_services_with_one_address_leave_it_to_the_first(machine: None) -> None:
-    table = KernelTable("knarr_pods_test", True)
-    table.place(["10.244.0.0/24"], [])
-    assert [table.replace(name, [WEB])[0].by_kernel for name in ("a/web", "b/web", "a/web")] == [True, False, True]
-    assert table.keep()
-    table.replace("a/web", [])
-    assert table.replace("b/web", [WEB])[0].by_kernel and table.keep()
-    assert sizes(table.name) == [1, 1, 1]
-    table.close()
+def test_pods_are_served_by_the_proxy_alone_once_the_kernel_has_refused(
+    machine: None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(nft, "log_packet", lambda _: nft.xt_match("missing", 0, b""))  # as without the module nft_log
+    plane = DataPlane(lambda _address, _is_wanted: None)
+    executors = Executors(plane, KernelTable("knarr_pods_test", True))
+    executors.place(["10.244.0.0/24"], [])
+    executors.replace("a/web", [WEB, replace(WEB, from_outside=True)])
+    executors.keep()
+    assert sizes("knarr_pods_test") == [0, 1, 1, 0]
+    assert not executors.kernel.is_stale
+    executors.kernel.close()

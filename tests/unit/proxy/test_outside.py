@@ -1,4 +1,4 @@
-"""externalTrafficPolicy Local: a client's address reaches the pod; machines without one are told apart."""
+"""externalTrafficPolicy Local: a client's address reaches the pod; load balancers learn which machines have pods."""
 
 import json
 import os
@@ -13,12 +13,8 @@ from google.protobuf import text_format
 from protos.k8s.core_v1_pb2 import Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from proxy.healthports import response
-from proxy.lan import LanAddresses
-from proxy.outside import Outside
-from proxy.outsidetable import OutsideTable, replace_table
-from proxy.services import plan_listeners, plan_outside
+from proxy.services import count_ready, plan_listeners, plan_outside
 
-PODS = "10.244.0.0/24"
 WEB = """
 metadata { namespace: "default" name: "web" }
 spec { type: "LoadBalancer" clusterIP: "10.96.0.9" externalTrafficPolicy: "Local" ports { port: 80 nodePort: 30080 } }
@@ -33,18 +29,19 @@ endpoints { addresses: "10.244.1.2" nodeName: "b" }
 KEEP = """
 import json, sys
 from proxy.balancer import Backend
-from proxy.outsidetable import OutsideTable
+from proxy.kerneltable import KernelTable
 from proxy.services import Listener
-table = OutsideTable("knarr_outside_test")
+table = KernelTable("knarr_pods_test", False, sys.argv[2:])
 table.place(["10.244.0.0/24"])
 wanted = json.loads(sys.argv[1])
 listeners = []
 for at, (pods, sources, affinity) in enumerate(wanted):
     backends = tuple(Backend(pod, 8080) for pod in pods)
     listeners += [Listener("default", "web", "", protocol, "0.0.0.0", 30080 + at, "NodePort", backends,
-                           sources=tuple(sources), affinity_s=affinity) for protocol in ("TCP", "UDP")]
+                           sources=tuple(sources), affinity_s=affinity, from_outside=True)
+                  for protocol in ("TCP", "UDP")]
 table.replace("default/web", listeners)
-sys.exit(not table.keep())
+table.keep()
 """
 SERVE = """
 import select, socket, sys
@@ -164,6 +161,7 @@ def test_the_kernel_leads_clients_from_outside_to_pods_with_their_own_address(ho
         ([], [], 0),
         (both, ["192.0.2.0/24"], 0),
     ]
+    machine.run("nft", "add table inet knarr_outside_test")  # as a killed proxy of an older version leaves it
     machine.run(sys.executable, "-c", KEEP, json.dumps(wanted))
     assert "numgen inc mod 2" in machine.run("nft", "list", "ruleset")
     seen = [f"{pod} 192.0.2.7" for pod in both]
@@ -182,27 +180,21 @@ def test_the_kernel_leads_clients_from_outside_to_pods_with_their_own_address(ho
     assert "knarr" not in machine.run("nft", "list", "ruleset")
 
 
-def test_pods_of_another_runtime_go_beyond_the_cluster_with_the_address_of_the_machine() -> None:
-    """Within it, others see their own. The kernel is asked in tests/e2e/cluster/test_engines.py."""
-    table = OutsideTable("knarr_outside_test", ["10.244.0.0/16"])
-    assert not table.place([]) and not OutsideTable("knarr_outside_test").forget()
-    assert table.forget()
-    plain = replace_table("t", ["10.244.255.0/24"], [])
-    masqueraded = replace_table("t", ["10.244.255.0/24"], [], ["10.244.0.0/16"])
-    assert b"masq" in b"".join(each.body for each in masqueraded)
-    assert b"masq" not in b"".join(each.body for each in plain)
+@pytest.mark.skipif(os.geteuid() != 0, reason="makes network namespaces: run it as root")
+def test_pods_of_another_runtime_leave_the_cluster_with_the_address_of_the_machine(
+    hosts: tuple[Host, Host, Host],
+) -> None:
+    server, machine, pods = hosts
+    with running(*server.enter(sys.executable, "-c", SERVE, "192.0.2.7")):
+        for near, seen in (("10.244.0.0/16", "192.0.2.1"), ("192.0.2.0/24", "10.244.0.2")):
+            machine.run(sys.executable, "-c", KEEP, "[]", near)
+            assert pods.ask("192.0.2.7", 8080) == [f"192.0.2.7 {seen}"]
 
 
-def test_load_balancers_count_ready_pods_only(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_load_balancers_count_ready_pods_only() -> None:
     """Though pods that terminate still serve while there is no other."""
-    told: list[int] = []
-    monkeypatch.setattr("proxy.outside.HealthPorts.replace", lambda _self, _key, _port, pods: told.append(pods))
-    web = text_format.Parse(WEB, Service())
-    web.spec.healthCheckNodePort = 32000
-    pods = text_format.Parse(SLICE, EndpointSlice())
-    outside = Outside("knarr_outside_test", LanAddresses("", None, lambda _: True), "a")  # type: ignore[arg-type]
-    outside.replace("default/web", web, [pods], None)
+    web, pods = text_format.Parse(WEB, Service()), text_format.Parse(SLICE, EndpointSlice())
+    assert count_ready(web, [pods], None, {"a"}) == 2
     for endpoint in pods.endpoints:
         endpoint.conditions.ready, endpoint.conditions.serving, endpoint.conditions.terminating = False, True, True
-    outside.replace("default/web", web, [pods], None)
-    assert told == [2, 0]
+    assert count_ready(web, [pods], None, {"a"}) == 0

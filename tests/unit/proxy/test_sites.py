@@ -8,7 +8,7 @@ from google.protobuf import text_format
 from protos.k8s.core_v1_pb2 import Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from proxy.balancer import Balancer
-from proxy.kernelpath import is_for_kernel
+from proxy.executors import kernel_can
 from proxy.policy import ranges
 from proxy.services import Listener
 from proxy.sites import Site, plan_here
@@ -62,7 +62,7 @@ def test_pods_of_each_node_get_their_own_backends(
     everywhere = {endpoint.nodeName for endpoint in endpoints[0].endpoints}
     assert reached(listener, "10.96.0.1") == everywhere  # the machine itself is on all of its nodes
     is_same = len({*expected}) == 1
-    assert is_for_kernel(listener, ranges.network("10.244.0.0/16")) == is_same  # it cannot tell the clients' nodes
+    assert kernel_can(listener, ranges.network("10.244.0.0/16")) == is_same  # it cannot tell the clients' nodes
 
 
 def test_a_thousand_nodes_without_pods_cost_two_plans(monkeypatch: pytest.MonkeyPatch) -> None:

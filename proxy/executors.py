@@ -1,0 +1,131 @@
+"""Give each listener of a plan to its executors: the userspace proxy, and the kernel if it can do the same.
+
+The proxy (``dataplane.py``) listens on every service address and applies every rule of ``balancer.py``. The kernel
+(``kerneltable.py``) takes connections before they reach the proxy, but only for listeners that pass the lists below.
+A field or a policy that the lists do not name keeps the listener in the proxy, so a new rule is never skipped.
+"""
+
+import logging
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import fields, replace
+from typing import Any, Protocol
+
+from knarr.linux.netlink import NetlinkError
+from proxy.balancer import Backend, Policy
+from proxy.kerneltable import KernelTable
+from proxy.policy import ranges
+from proxy.policy.ranges import Ranges
+from proxy.services import ANY_IPV4, Listener
+
+log = logging.getLogger(__name__)
+
+Abilities = Mapping[str, Callable[[Any], bool]]
+"""The fields of a listener that the kernel supports, each with a test of the value. Others must have their default."""
+
+
+def _any_value(_value: object) -> bool:
+    return True
+
+
+KERNEL_CAN_FOR_PODS: Abilities = {
+    **dict.fromkeys(("namespace", "service", "port_name", "port", "role"), _any_value),
+    "protocol": lambda protocol: protocol in ("TCP", "UDP"),
+    "address": lambda address: ":" not in address and address != ANY_IPV4,
+    "policy": lambda policy: policy in (Policy.ROUND_ROBIN, Policy.RANDOM),
+    # The packet filter enforces network policies, but it cannot choose the backend that is open to a client.
+    "backends": lambda backends: len({each.closed_to for each in backends}) == 1,
+}
+KERNEL_CAN_FOR_OUTSIDE: Abilities = {
+    **KERNEL_CAN_FOR_PODS,
+    **dict.fromkeys(("from_outside", "backends", "affinity_s", "sources"), _any_value),
+    "address": lambda address: ":" not in address,
+    # Only the kernel keeps the client's address. That matters more than least-connections, which becomes round-robin.
+    "policy": lambda policy: policy in (Policy.ROUND_ROBIN, Policy.RANDOM, Policy.LEAST_CONNECTIONS),
+}
+KERNEL_CAN_OF_BACKENDS = frozenset({"address", "port", "pod", "node", "closed_to"})
+
+
+def kernel_can(listener: Listener, pods: Ranges) -> bool:
+    """Whether the kernel can execute this listener. ``pods``: the ranges of all pods of the cluster. Pure."""
+    abilities = KERNEL_CAN_FOR_OUTSIDE if listener.from_outside else KERNEL_CAN_FOR_PODS
+    for field in fields(listener):
+        value = getattr(listener, field.name)
+        if not (abilities[field.name](value) if field.name in abilities else value == field.default):
+            return False
+    return all(
+        # A pod may need another source address, or a hole in a firewall, to reach a backend that is no pod.
+        _is_supported(backend) and (listener.from_outside or ranges.contains(pods, ranges.number(backend.address)))
+        for backend in listener.backends
+    )
+
+
+def _is_supported(backend: Backend) -> bool:
+    defaults = backend._field_defaults
+    return all(getattr(backend, name) == defaults.get(name) for name in {*backend._fields} - KERNEL_CAN_OF_BACKENDS)
+
+
+class Executor(Protocol):
+    """Leads connections to backends."""
+
+    def replace(self, service: str, listeners: Iterable[Listener]) -> None:
+        """Set the listeners of the service ``namespace/name``."""
+
+
+class Executors:
+    """Holds the plan of each service, and divides it between the executors. Call :meth:`keep` after changes."""
+
+    def __init__(self, proxy: Executor, kernel: KernelTable) -> None:
+        self.proxy, self.kernel = proxy, kernel
+        self._pods: Ranges = ()
+        self._plans: dict[str, Sequence[Listener]] = {}
+        self._owners: dict[tuple[bool, tuple[str, str, int]], str] = {}  # the kernel has one entry per address
+
+    def replace(self, service: str, plan: Sequence[Listener]) -> None:
+        """Set the listeners of a service."""
+        for each in self._plans.pop(service, ()):
+            if self._owners.get((each.from_outside, each.endpoint)) == service:
+                del self._owners[each.from_outside, each.endpoint]
+        if plan:
+            self._plans[service] = plan
+        divided = [replace(each, by_kernel=True) if self._gives_to_kernel(service, each) else each for each in plan]
+        self.kernel.replace(service, [each for each in divided if each.by_kernel])
+        self.proxy.replace(service, [each for each in divided if not each.from_outside])
+
+    def _gives_to_kernel(self, service: str, listener: Listener) -> bool:
+        is_allowed = listener.from_outside or (self.kernel.serves_pods and bool(self.kernel.clients))
+        return (
+            is_allowed
+            and kernel_can(listener, self._pods)
+            and self._owners.setdefault((listener.from_outside, listener.endpoint), service) == service
+        )
+
+    def place(self, clients: Sequence[str], others: Iterable[str]) -> None:
+        """Set the ranges of this machine's pods, and of all other pods."""
+        before = self.kernel.clients, self._pods
+        self.kernel.place(clients)
+        self._pods = ranges.union(each for cidr in (*clients, *others) for each in ranges.network(cidr))
+        if (self.kernel.clients, self._pods) != before:
+            self._divide_again()
+
+    def keep(self) -> None:
+        """Write the changes to the kernel. If it refuses, the proxy takes the connections of pods from now on."""
+        try:
+            self.kernel.keep()
+        except NetlinkError as err:
+            facts = {"cause": f"cannot {err.filename}: {err.strerror}"}
+            if self.kernel.serves_pods:
+                log.warning("the kernel cannot balance services: the proxy serves all connections", extra=facts)
+                self.kernel.serves_pods = False
+                self._divide_again()
+                self.keep()
+            else:
+                log.error("pods do not see the addresses of clients from outside", extra=facts)
+
+    def renew(self) -> None:
+        """Write the kernel's table again, after somebody flushed it."""
+        if self.kernel.forget():
+            self.keep()
+
+    def _divide_again(self) -> None:
+        for service, plan in list(self._plans.items()):
+            self.replace(service, plan)
