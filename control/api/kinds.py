@@ -98,9 +98,8 @@ class Kinds:
 
     def define(self, definition: str, kinds: Sequence[Kind]) -> None:
         """Replace the kinds of a CustomResourceDefinition, one per version. Without ``kinds``, remove them."""
-        self._defined.pop(definition, None)
-        if kinds:
-            self._defined[definition] = tuple(kinds)
+        others = {name: each for name, each in self._defined.items() if name != definition}
+        self._defined = (others | {definition: tuple(kinds)}) if kinds else others  # a thread may read the old one
         for kind in kinds:
             _TYPE_NAMES[_full_name(kind)] = kind.api_version, kind.kind
         self._index()
