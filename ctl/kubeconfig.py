@@ -16,6 +16,7 @@ import yaml
 
 from control.client.kubeconfig import SECTIONS, entries, merge
 from ctl.errors import CtlError
+from knarr.files import replacing
 from knarr.text import decode_text
 
 Config = dict[str, Any]
@@ -130,18 +131,13 @@ def put(config: Config, section: str, name: str, said: Config | None) -> None:
 
 def _replace(path: Path, text: str) -> None:
     """Replace the file atomically, so that no program reads half of it."""
-    fresh = path.with_name(f".{path.name}.{os.getpid()}")
-    try:
-        with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb") as file:
-            file.write(text.encode())  # UTF-8, which kubectl expects in every locale
-            with suppress(FileNotFoundError):
-                old = path.stat()
-                if (old.st_uid, old.st_gid) != (os.geteuid(), os.getegid()):
-                    os.fchown(file.fileno(), old.st_uid, old.st_gid)
-                os.fchmod(file.fileno(), old.st_mode & 0o7777)
-        fresh.replace(path)
-    finally:
-        fresh.unlink(missing_ok=True)
+    with replacing(path, 0o600, shared=True) as file:
+        file.write(text.encode())  # UTF-8, which kubectl expects in every locale
+        with suppress(FileNotFoundError):
+            old = path.stat()
+            if (old.st_uid, old.st_gid) != (os.geteuid(), os.getegid()):
+                os.fchown(file.fileno(), old.st_uid, old.st_gid)
+            os.fchmod(file.fileno(), old.st_mode & 0o7777)
 
 
 @contextmanager

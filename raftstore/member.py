@@ -22,6 +22,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from knarr.files import sync_directory
 from knarr.metrics import Histogram
 from protos.etcd import rpc_pb2 as pb
 from protos.knarr import raft_pb2
@@ -48,7 +49,7 @@ from raftstore.raft.types import Entry, MemberId, ReadState, Snapshot
 from raftstore.reads import Reads
 from raftstore.recovery import lock_directory, recover
 from raftstore.ticker import Ticker
-from raftstore.wal.fs import OSFS, sync_directory
+from raftstore.wal.fs import OSFS
 from raftstore.wal.wal import Identity as LogOwner
 from raftstore.wal.wal import Wal
 from raftstore.watch import WatchHub

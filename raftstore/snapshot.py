@@ -17,6 +17,7 @@ from struct import Struct
 
 import lmdb
 
+from knarr.files import sync_directory
 from protos.etcd.kv_pb2 import KeyValue
 from raftstore import command
 from raftstore.auth.tokens import SimpleTokens
@@ -27,7 +28,7 @@ from raftstore.membership import FACT_CONF, stored_conf_state
 from raftstore.mvcc.backend import Backend
 from raftstore.raft.types import EntryKind, HardState, Snapshot
 from raftstore.recovery import lock_directory
-from raftstore.wal.fs import OSFS, sync_directory
+from raftstore.wal.fs import OSFS
 from raftstore.wal.wal import Identity, Wal
 
 BUMP_REVISION = 1_000_000_000

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from control.api.apiservers import KEY, LAN, NAME, NAMESPACE
 from control.client import Client, Informer
+from knarr.files import replace_file
 from protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
@@ -37,7 +38,5 @@ def move(file: Path, before: Collection[str], now: str) -> None:
 
 def _write(file: Path, text: str) -> None:
     if not file.exists() or file.read_text() != text:
-        fresh = file.with_suffix(".new")
-        fresh.write_text(text)
-        fresh.replace(file)
+        replace_file(file, text)
         log.info("a setting of the cluster has changed", extra={"file": file.name, "value": ",".join(text.split())})

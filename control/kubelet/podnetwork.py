@@ -17,6 +17,7 @@ from typing import Any
 
 from control.kubelet.runtime import Runtime, RuntimeFailed
 from knarr import containerd
+from knarr.files import replace_file
 from knarr.linux.firewall.kernel import TUNNEL_BYTES, uplink_mtu
 from protos.cri import runtime_pb2 as cri
 
@@ -64,9 +65,7 @@ class PodNetwork:
         if file.exists() and file.read_text() == wanted:
             return
         directory.mkdir(parents=True, exist_ok=True)
-        fresh = file.with_suffix(".new")
-        fresh.write_text(wanted)
-        fresh.replace(file)
+        replace_file(file, wanted)
         log.info("the runtime gets a network for pods", extra={"file": str(file), "range": pod_cidr})
         try:
             async with asyncio.timeout(LOAD_S):

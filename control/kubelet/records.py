@@ -4,13 +4,13 @@ import json
 from pathlib import Path
 from typing import Any
 
+from knarr.files import replace_file
+
 
 def write_record(record: Path, content: Any) -> None:
     """Replace a record atomically, creating its directory. Raises OSError."""
     record.parent.mkdir(parents=True, exist_ok=True)
-    fresh = record.with_suffix(".new")
-    fresh.write_text(json.dumps(content))
-    fresh.replace(record)
+    replace_file(record, json.dumps(content))
 
 
 def read_record(record: Path) -> Any:

@@ -15,6 +15,7 @@ from cryptography import x509
 
 from control.api import nodecertificates
 from control.client import Client, errors
+from knarr.files import replace_file
 from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 
 log = logging.getLogger(__name__)
@@ -73,8 +74,5 @@ async def renew(client: Client, node: str, own: Own) -> None:
             request = await client.get(CertificateSigningRequest, request.metadata.name)
     # The certificate comes last: whoever sees it changed finds its key.
     for path, content in ((own.key, nodecertificates.to_pem(key)), (own.cert, request.status.certificate)):
-        fresh = path.with_suffix(f"{path.suffix}.new")
-        fresh.touch(mode=0o600)
-        fresh.write_bytes(content)
-        fresh.replace(path)
+        replace_file(path, content, 0o600)
     log.info("renewed a certificate of this node", extra={"file": str(own.cert)})

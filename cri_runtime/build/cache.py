@@ -20,6 +20,7 @@ from cri_runtime.images.digest import Digest
 from cri_runtime.images.errors import ImageError
 from cri_runtime.images.locks import KeyedLocks
 from cri_runtime.images.manifest import Descriptor, dump, parse_descriptor
+from knarr.files import replace_file
 from knarr.linux.trees import disk_usage, remove_tree
 
 
@@ -62,9 +63,7 @@ class BuildCache:
         body: dict[str, Any] = {"created": record.created}
         if record.layer is not None:
             body |= {"layer": record.layer.to_json(), "diff_id": record.diff_id, "chain_id": record.chain_id}
-        scratch = self._root / f".{key}"
-        scratch.write_bytes(dump(body))
-        scratch.replace(self._root / key)
+        replace_file(self._root / key, dump(body), shared=True)
 
     def note(self, place: str, parts: Mapping[str, str]) -> dict[str, str]:
         """Store the inputs of the step at ``place``, and return its inputs in the last build; empty if unknown."""
@@ -74,9 +73,7 @@ class BuildCache:
         except (OSError, ValueError):
             before = {}
         if before != parts:
-            scratch = path.with_name(f".{secrets.token_hex(8)}")
-            scratch.write_bytes(dump(dict(parts)))
-            scratch.replace(path)
+            replace_file(path, dump(dict(parts)), shared=True)
         return before if isinstance(before, dict) else {}
 
     def digests(self) -> Iterator[Digest]:

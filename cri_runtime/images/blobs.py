@@ -20,17 +20,9 @@ from cri_runtime.images import leftovers
 from cri_runtime.images.digest import Digest, Hasher
 from cri_runtime.images.errors import BlobNotFound, ContentMismatch, InvalidManifest
 from cri_runtime.images.manifest import MANIFEST_BYTES_MAX
+from knarr.files import sync_directory
 
 ALGORITHMS = ("sha256", "sha512")
-
-
-def fsync_directory(path: Path) -> None:
-    """Fsync a directory, which makes new and renamed files in it durable."""
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
 
 
 class BlobWriter:
@@ -168,7 +160,7 @@ class BlobStore:
         target = self.path(digest)
         self.fresh.add(digest)
         path.replace(target)
-        fsync_directory(target.parent)
+        sync_directory(target.parent)
 
     def delete(self, digest: Digest) -> int:
         """Remove a blob and return the bytes freed; 0 if it does not exist."""

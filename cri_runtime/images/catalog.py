@@ -5,15 +5,14 @@ one. Blobs and snapshots are on disk before the table refers to them, and are re
 """
 
 import json
-import os
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from cri_runtime.images.blobs import fsync_directory
 from cri_runtime.images.digest import Digest
 from cri_runtime.images.manifest import Descriptor, parse_descriptor
+from knarr.files import replace_file
 
 _VERSION = 1
 
@@ -161,10 +160,4 @@ def save(path: Path, table: Table) -> None:
             for key, row in table.artifacts.items()
         },
     }
-    scratch = path.with_suffix(".new")
-    with scratch.open("w") as file:
-        json.dump(body, file, indent=1, sort_keys=True)
-        file.flush()
-        os.fsync(file.fileno())
-    scratch.replace(path)
-    fsync_directory(path.parent)
+    replace_file(path, json.dumps(body, indent=1, sort_keys=True), durable=True)

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from cri_runtime.network.errors import NetworkError
 from cri_runtime.network.types import Attachment, Network, PodIdentity, PortMapping
+from knarr.files import replace_file
 
 log = logging.getLogger(__name__)
 
@@ -55,9 +56,7 @@ class AssignedNetwork:
                 raise NetworkError(f"the pods of this node have addresses of {current}: {remedy}")
             return
         self._record.parent.mkdir(parents=True, exist_ok=True)
-        fresh = self._record.with_suffix(".new")
-        fresh.write_text(f"{wanted}\n")
-        fresh.replace(self._record)
+        replace_file(self._record, f"{wanted}\n")
         log.info("this node has its range of pod addresses", extra={"cidr": wanted})
         network = self._use(wanted)
         await network.setup()

@@ -27,6 +27,7 @@ from cri_runtime.network.cni_config import (
 from cri_runtime.network.errors import ConfigInvalid, KernelRefused, NetworkError, PluginFailed
 from cri_runtime.network.types import Attachment, PodIdentity, PortMapping
 from knarr import programs
+from knarr.files import DRAFT_SUFFIX, replace_file
 from knarr.stored import from_stored
 
 log = logging.getLogger(__name__)
@@ -48,11 +49,9 @@ class Record:
     path: Path = field(default=Path(), repr=False)
 
     def save(self) -> None:
-        """Write the record to a draft and rename that, so that the record is whole."""
+        """Replace the record atomically."""
         data = {key: value for key, value in asdict(self).items() if key != "path"}
-        draft = self.path.with_suffix(".tmp")
-        draft.write_text(json.dumps(data))
-        draft.rename(self.path)
+        replace_file(self.path, json.dumps(data))
 
     @classmethod
     def load(cls, path: Path) -> "Record":
@@ -81,7 +80,7 @@ class CNINetwork:
     async def setup(self) -> None:
         """Make the directory for the records."""
         self._records.mkdir(parents=True, exist_ok=True)
-        for draft in self._records.glob("*.tmp"):  # a crash between writing and renaming
+        for draft in self._records.glob(f"*{DRAFT_SUFFIX}"):  # a crash between writing and renaming
             draft.unlink()
 
     async def attach(

@@ -15,6 +15,7 @@ from pathlib import Path
 from cri_runtime.network.errors import HostPortTaken, NetworkError
 from cri_runtime.network.ruleset import HOSTPORTS, HOSTPORTS_AT, table_of
 from cri_runtime.network.types import PortMapping
+from knarr.files import DRAFT_SUFFIX, replace_file
 from knarr.linux import nft
 from knarr.linux.conntrack import UDP, forget_pod, forget_port
 from knarr.linux.netlink import Netlink, NetlinkError, Request
@@ -84,7 +85,7 @@ class HostPorts:
     def load(self) -> list[Request]:
         """Read the records and return the requests that put them into empty maps."""
         self._directory.mkdir(parents=True, exist_ok=True)
-        for draft in self._directory.glob("*.tmp"):  # a crash between writing and renaming
+        for draft in self._directory.glob(f"*{DRAFT_SUFFIX}"):  # a crash between writing and renaming
             draft.unlink()
         records = list(self._directory.glob("*.json"))
         self._held = {
@@ -138,10 +139,7 @@ class HostPorts:
                 raise HostPortTaken(f"host port {port} belongs to sandbox {holders[port.map, port.key][:13]}")
 
     def _write(self, owner: str, ports: list[HostPort]) -> None:
-        path = self._directory / f"{owner}.json"
-        draft = path.with_suffix(".tmp")
-        draft.write_text(json.dumps([asdict(port) for port in ports]))
-        draft.rename(path)
+        replace_file(self._directory / f"{owner}.json", json.dumps([asdict(port) for port in ports]))
 
     def _forget(self, owner: str) -> None:
         del self._held[owner]

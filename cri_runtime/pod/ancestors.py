@@ -13,6 +13,7 @@ from pathlib import Path
 
 from cri_runtime.cgroups import Cgroups, Limits
 from cri_runtime.cgroups.base import Join
+from knarr.files import replace_file
 
 _CONTAINER = re.compile(r"[0-9a-f]{64}")
 LINGER_S = 1.0
@@ -79,7 +80,5 @@ class Ancestors:
         return not self._cgroups.children(path) and self._cgroups.remove(path)
 
     def _save(self, ours: set[str]) -> None:
-        temporary = self._path.with_suffix(".new")
-        temporary.write_text(json.dumps(sorted(ours)))
-        temporary.rename(self._path)
+        replace_file(self._path, json.dumps(sorted(ours)))
         self._ours = ours

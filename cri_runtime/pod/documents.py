@@ -3,15 +3,13 @@
 import json
 from pathlib import Path
 
-from cri_runtime.pod import files
 from cri_runtime.shim.spec import Spec
+from knarr.files import replace_file
 
 
 def write_spec(home: Path, document: Spec) -> None:
     """Write the spec atomically. Recovery discards a container without a spec as half-made."""
-    temporary = home / "spec.new"
-    files.write(temporary, json.dumps(document))
-    temporary.rename(home / "spec.json")
+    replace_file(home / "spec.json", json.dumps(document), 0o644)
 
 
 def read_spec(home: Path) -> Spec | None:

@@ -12,10 +12,12 @@ import os
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
 from cri_runtime.pod.files import write_all
+from knarr.files import remove_durably, replace_file, sync_directory
 from knarr.stored import from_stored
 from protos.cri import runtime_pb2 as cri
 
@@ -140,11 +142,12 @@ class Records:
 
     async def save(self, record: Record) -> None:
         """Replace the record, durably. A cancelled save still happens. Raises OSError."""
-        await asyncio.shield(self._run(record, write_durably, self._path(record), encode(record)))
+        write = partial(replace_file, self._path(record), encode(record), 0o600, durable=True)
+        await asyncio.shield(self._run(record, write))
 
     async def delete(self, *records: Record) -> None:
         """Delete the records. Idempotent. Raises OSError."""
-        await asyncio.shield(asyncio.gather(*(self._run(r, _unlink_durably, self._path(r)) for r in records)))
+        await asyncio.shield(asyncio.gather(*(self._run(r, remove_durably, self._path(r)) for r in records)))
 
     def _run(self, record: Record, function: Callable[..., T], *args: Any) -> "asyncio.Future[T]":
         """Run blocking disk work in the record's thread, after earlier work for the same record."""
@@ -186,22 +189,6 @@ def _load(directory: Path, decode: Callable[[bytes], T], unreadable: list[Path])
     return found
 
 
-def write_durably(path: Path, data: bytes) -> None:
-    """Write the file atomically. On return it survives a power failure. Raises OSError."""
-    temporary = path.with_suffix(".new")
-    fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-    try:
-        write_all(fd, data)
-        os.fsync(fd)
-    except OSError:
-        temporary.unlink()
-        raise
-    finally:
-        os.close(fd)
-    temporary.rename(path)
-    sync_directory(path.parent)
-
-
 def _sync(fd: int, directory: Path, also: Sequence[Callable[[], None]]) -> None:
     """Run the functions ``also``, then make the new file durable and close it. Raises OSError."""
     try:
@@ -211,17 +198,3 @@ def _sync(fd: int, directory: Path, also: Sequence[Callable[[], None]]) -> None:
     finally:
         os.close(fd)
     sync_directory(directory)
-
-
-def _unlink_durably(path: Path) -> None:
-    path.unlink(missing_ok=True)
-    sync_directory(path.parent)
-
-
-def sync_directory(path: Path) -> None:
-    """Make renames and unlinks in the directory durable. Raises OSError."""
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)

@@ -17,18 +17,18 @@ blobs without a link, which are removed at start.
 import asyncio
 import os
 import re
-import secrets
 import threading
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 
-from cri_runtime.images.blobs import BlobStore, fsync_directory
+from cri_runtime.images.blobs import BlobStore
 from cri_runtime.images.digest import Digest
 from cri_runtime.images.errors import InvalidDigest
 from cri_runtime.images.locks import KeyedLocks
 from cri_runtime.registry import errors
+from knarr.files import SHARED_DRAFT_PREFIX, replace_file, sync_directory
 
 _COMPONENT = r"[a-z0-9]+(?:(?:\.|_|__|-+)[a-z0-9]+)*"
 _NAME = re.compile(rf"{_COMPONENT}(?:/{_COMPONENT})*\Z")
@@ -248,7 +248,7 @@ def _maybe_digest(text: str) -> Digest | None:
 
 def _names(path: Path) -> list[str]:
     try:
-        return [child.name for child in path.iterdir() if not child.name.startswith(".new-")]
+        return [child.name for child in path.iterdir() if not child.name.startswith(SHARED_DRAFT_PREFIX)]
     except FileNotFoundError:
         return []
 
@@ -263,13 +263,7 @@ def _time(path: Path) -> float:
 def _write(path: Path, data: bytes) -> None:
     """Write a small file atomically and durably."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    scratch = path.with_name(f".new-{secrets.token_hex(8)}")
-    with scratch.open("xb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
-    scratch.replace(path)
-    fsync_directory(path.parent)
+    replace_file(path, data, durable=True, shared=True)
 
 
 def _unlink(path: Path) -> bool:
@@ -277,5 +271,5 @@ def _unlink(path: Path) -> bool:
         path.unlink()
     except FileNotFoundError:
         return False
-    fsync_directory(path.parent)
+    sync_directory(path.parent)
     return True

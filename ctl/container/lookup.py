@@ -13,6 +13,7 @@ from ctl.container import spec as specs
 from ctl.container.containers import Attempt, Container, choose
 from ctl.container.errors import DaemonError
 from ctl.container.spec import ID_LABEL, SPEC_ANNOTATION
+from knarr.files import replace_file
 
 if TYPE_CHECKING:
     from ctl.lab.layout import Layout
@@ -125,7 +126,7 @@ class Lookup:
 
     def rename(self, container: Container, name: str) -> None:
         """Give a container another name, which has to be free."""
-        marks.write(self.folder(container.spec.id), marks.NAME, name)
+        replace_file(self.folder(container.spec.id) / marks.NAME, name)
 
 
 @contextlib.contextmanager

@@ -13,15 +13,9 @@ from typing import Any
 
 from ctl.container.restarts import Marks
 from ctl.container.spec import Spec
+from knarr.files import replace_file
 
 NAME, CHANGES, STOPPED, RESTARTS = "name", "changes", "stopped", "restarts"
-
-
-def write(folder: Path, name: str, text: str) -> None:
-    """Write a mark. Raises OSError."""
-    scratch = folder / f"{name}.new"
-    scratch.write_text(text)
-    scratch.replace(folder / name)
 
 
 def spec_now(folder: Path, spec: Spec) -> Spec:
@@ -38,7 +32,7 @@ def change(folder: Path, changes: dict[str, Any]) -> None:
     """Change fields of the specification permanently."""
     with suppress(FileNotFoundError, ValueError):
         changes = {**json.loads((folder / CHANGES).read_text()), **changes}
-    write(folder, CHANGES, json.dumps(changes))
+    replace_file(folder / CHANGES, json.dumps(changes))
 
 
 def read(folder: Path) -> Marks:
@@ -55,13 +49,13 @@ def stop(folder: Path, at: int = 0) -> None:
     """Record that the user has stopped the container, now or ``at``, so that it is not restarted automatically. If it
     is gone, do nothing."""
     with suppress(FileNotFoundError):
-        write(folder, STOPPED, str(at or time.time_ns()))
+        replace_file(folder / STOPPED, str(at or time.time_ns()))
 
 
 def begin(folder: Path, marks: Marks) -> None:
     """Record that the container is about to be started; ``marks`` tell of the restarts before."""
     if marks.restarts or marks.delay_ms:
-        write(folder, RESTARTS, f"{marks.restarts} {marks.delay_ms}")
+        replace_file(folder / RESTARTS, f"{marks.restarts} {marks.delay_ms}")
     else:
         (folder / RESTARTS).unlink(missing_ok=True)
     (folder / STOPPED).unlink(missing_ok=True)

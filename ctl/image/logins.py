@@ -3,13 +3,13 @@
 import base64
 import json
 import os
-import tempfile
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from ctl.errors import CtlError
 from ctl.image.credentials import HUB_KEY, Login, helper_for, login_files, place_of, read_config, run_helper
+from knarr.files import replacing
 
 
 def keep(place: str, login: Login) -> str:
@@ -67,17 +67,10 @@ def _change(path: str, change: Callable[[dict[str, Any]], object]) -> None:
     try:
         file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         owner = (file if file.exists() else file.parent).stat()
-        descriptor, name = tempfile.mkstemp(dir=file.parent, prefix=f".{file.name}.")  # mode 0600
-        try:
-            with os.fdopen(descriptor, "w") as out:
-                json.dump(config, out, indent="\t", ensure_ascii=False)
-                out.write("\n")
-                out.flush()
-                os.fchown(out.fileno(), owner.st_uid, owner.st_gid)
-                os.fsync(out.fileno())
-            Path(name).replace(file)
-        except BaseException:
-            Path(name).unlink(missing_ok=True)
-            raise
+        with replacing(file, 0o600, shared=True) as out:
+            out.write(json.dumps(config, indent="\t", ensure_ascii=False).encode() + b"\n")
+            out.flush()
+            os.fchown(out.fileno(), owner.st_uid, owner.st_gid)
+            os.fsync(out.fileno())
     except OSError as err:
         raise CtlError(f"cannot keep logins in {path}: {err.strerror or err}") from err

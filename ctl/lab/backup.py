@@ -21,7 +21,6 @@ from typing import Any
 from control.api.times import format_seconds
 from ctl import cli
 from ctl.context import Context
-from ctl.errors import CtlError
 from ctl.lab.errors import LabError, NotRoot, NotWritable
 from ctl.lab.etcd import flags as etcd
 from ctl.lab.layout import Layout
@@ -29,7 +28,7 @@ from ctl.lab.lock import exclusive
 from ctl.lab.parcel import CAS, read_files
 from ctl.lab.pki import ensure_pki, write_private
 from ctl.lab.settings import Settings, check, node_address, own_address, read_settings, write_settings
-from ctl.store.snapshot import save_to
+from ctl.store.snapshot import partial_file, save_to
 
 FORMAT = 1
 BACKUPS_KEPT = 10
@@ -69,22 +68,13 @@ def create(context: Context, file: Path | None) -> None:
 
 def _write(context: Context, settings: Settings, file: Path) -> None:
     layout = context.layout
-    if file.exists() and not file.is_file():  # do not replace /dev/null and the like
-        raise CtlError(f"cannot write {file}: it is no regular file")
-    partial = file.with_name(file.name + ".part")
-    try:
-        with tempfile.TemporaryDirectory(dir=file.absolute().parent) as scratch:
-            snapshot = Path(scratch, STORE)
-            if settings.store:
-                _save_objects(layout, settings, snapshot, Path(scratch))
-            else:
-                asyncio.run(save_to(context, snapshot))
-            _pack(partial, layout, settings, snapshot)
-        partial.rename(file)
-    except OSError as err:
-        raise CtlError(f"cannot write {file}: {err.strerror or err}") from err
-    finally:
-        partial.unlink(missing_ok=True)
+    with partial_file(file) as partial, tempfile.TemporaryDirectory(dir=file.absolute().parent) as scratch:
+        snapshot = Path(scratch, STORE)
+        if settings.store:
+            _save_objects(layout, settings, snapshot, Path(scratch))
+        else:
+            asyncio.run(save_to(context, snapshot))
+        _pack(partial, layout, settings, snapshot)
     cli.echo(f"saved the cluster to {file} ({file.stat().st_size >> 10} KiB), without images and volumes")
 
 

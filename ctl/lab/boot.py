@@ -13,6 +13,7 @@ from pathlib import Path
 
 from ctl.lab.errors import LabError
 from ctl.lab.layout import Layout
+from knarr.files import replace_file
 
 UNITS = Path("/etc/systemd/system")
 RUNNING = Path("/run/systemd/system")
@@ -115,9 +116,7 @@ def install(layout: Layout, supervisor: Sequence[str]) -> None:
     text = unit_text(layout, supervisor, os.environ.get("PYTHONPATH", ""))
     file = UNITS / name
     if not file.exists() or file.read_text() != text:
-        fresh = file.with_name(f".{name}.new")
-        fresh.write_text(text)
-        fresh.replace(file)
+        replace_file(file, text)
         _systemctl("daemon-reload")
     _systemctl("enable", "--quiet", name)
 
@@ -163,10 +162,7 @@ def write_environment(layout: Layout, variables: Mapping[str, str]) -> None:
     """Save the proxy settings for the components at boot. They may contain a password, so only root may read the
     file."""
     kept = {name: value for name, value in variables.items() if name.lower() in KEPT}
-    fresh = layout.environment.with_suffix(".new")
-    fresh.touch(mode=0o600)
-    fresh.write_text(json.dumps(kept, indent=2) + "\n")
-    fresh.replace(layout.environment)
+    replace_file(layout.environment, json.dumps(kept, indent=2) + "\n", 0o600)
 
 
 def read_environment(layout: Layout) -> dict[str, str]:

@@ -7,6 +7,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from knarr.files import replace_file
+
 KEY_BYTES = 32
 
 
@@ -25,11 +27,7 @@ def write_encryption(path: Path, is_on: bool) -> None:
         "kind": "EncryptionConfiguration",
         "resources": [{"resources": ["secrets"], "providers": providers if is_on else providers[::-1]}],
     }
-    fresh = path.with_suffix(".new")
-    fresh.unlink(missing_ok=True)
-    with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "w") as file:
-        json.dump(config, file, indent=2)
-    fresh.replace(path)
+    replace_file(path, json.dumps(config, indent=2), 0o600)
 
 
 def _keys(config: Any) -> list[dict[str, str]]:

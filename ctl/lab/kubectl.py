@@ -26,6 +26,7 @@ from ctl.kubeconfig import Config, change, put
 from ctl.lab.layout import Layout
 from ctl.lab.settings import Settings, read_settings
 from ctl.sudo import caller
+from knarr.files import replace_file
 from knarr.rpc.tls import TLS
 from knarr.stored import from_stored
 
@@ -310,10 +311,7 @@ def _read(layout: Layout) -> Record:
 
 
 def _write(layout: Layout, record: Record) -> None:
-    path = _record(layout)
-    fresh = path.with_suffix(".new")
-    fresh.write_text(json.dumps(asdict(record), indent=2) + "\n")
-    fresh.replace(path)
+    replace_file(_record(layout), json.dumps(asdict(record), indent=2) + "\n")
 
 
 def _record(layout: Layout) -> Path:

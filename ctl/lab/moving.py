@@ -24,6 +24,7 @@ from ctl.lab.layout import Layout
 from ctl.lab.members import IF_MOVED
 from ctl.lab.servers import api_servers, client_of, kubelet_of, other_nodes
 from ctl.lab.settings import Settings, read_settings, settle
+from knarr.files import replace_file
 
 ANSWER_S = 10.0
 """How long a node may take to answer."""
@@ -94,9 +95,7 @@ def add_control_plane(layout: Layout, host: str) -> None:
         raise LabError("--control-plane-ip is for a machine of a knarr cluster with a control plane on another machine")
     known = api_servers(layout, settings)
     servers = dict.fromkeys([*(f"{host}:{server.rpartition(':')[2]}" for server in known), *known])
-    fresh = layout.servers.with_suffix(".added")
-    fresh.write_text("".join(f"{server}\n" for server in servers))
-    fresh.replace(layout.servers)
+    replace_file(layout.servers, "".join(f"{server}\n" for server in servers), shared=True)
 
 
 async def tell_nodes(layout: Layout, settings: Settings) -> list[str]:

@@ -16,6 +16,7 @@ from typing import Protocol
 
 from ctl.lab.components import Component
 from ctl.lab.layout import Layout
+from knarr.files import replace_file
 from knarr.stored import from_stored
 
 TAIL_LINES = 15
@@ -155,10 +156,8 @@ def _write_pid(path: Path, process: Process) -> None:
 
     A user may not write it, and on a full disk nobody can.
     """
-    fresh = path.with_suffix(".new")
     with suppress(OSError):
-        fresh.write_text(json.dumps(asdict(process)) + "\n")
-        fresh.replace(path)
+        replace_file(path, json.dumps(asdict(process)) + "\n")
 
 
 def find(component: Component, layout: Layout) -> Process | None:

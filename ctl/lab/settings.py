@@ -15,6 +15,7 @@ from ctl.lab.errors import LabError
 from ctl.lab.layout import ETCD, STORE_CLIENT, Layout
 from ctl.lab.lock import claim
 from ctl.lab.reservations import is_reserved, offsets
+from knarr.files import replace_file
 
 if TYPE_CHECKING:
     from knarr.rpc.tls import TLS
@@ -263,9 +264,7 @@ def write_settings(layout: Layout, settings: Settings) -> None:
     """
     defaults = {each.name: each.default for each in fields(Settings)}
     kept = {name: value for name, value in asdict(settings).items() if value != defaults[name]}
-    fresh = layout.settings.with_suffix(".new")
-    fresh.write_text(json.dumps(kept, indent=2) + "\n")
-    fresh.replace(layout.settings)
+    replace_file(layout.settings, json.dumps(kept, indent=2) + "\n")
 
 
 def settle(layout: Layout, **asked: Any) -> Settings:

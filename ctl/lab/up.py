@@ -43,6 +43,7 @@ from ctl.lab.room import check_ranges
 from ctl.lab.servers import client_of
 from ctl.lab.settings import Settings, own_address, settle, write_settings
 from ctl.lab.upgrade import outdated, renew
+from knarr.files import replace_file
 from raftstore.errors import EtcdError
 
 SIZE_MIN = 64 << 10
@@ -329,13 +330,10 @@ def write_configs(layout: Layout, settings: Settings) -> None:
 
 def _write_config(layout: Layout, path: Path, server: str, marks: Sequence[Any] = ()) -> None:
     tls = layout.admin_tls()
-    fresh = path.with_suffix(".new")
-    fresh.touch(mode=0o600)
     config = render_config(server, tls.ca, tls.cert, tls.key, marks=marks)
     with suppress(FileNotFoundError, ValueError):  # there is none yet, or it is damaged
         config = merged(config, read_config(path))
-    fresh.write_text(json.dumps(config, indent=2) + "\n")
-    fresh.replace(path)
+    replace_file(path, json.dumps(config, indent=2) + "\n", 0o600)
 
 
 async def _converge(layout: Layout, settings: Settings, say: Say, old: Sequence[Component]) -> None:

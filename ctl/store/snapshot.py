@@ -3,7 +3,8 @@
 import asyncio
 import os
 import tempfile
-from contextlib import aclosing
+from collections.abc import Iterator
+from contextlib import aclosing, contextmanager
 from pathlib import Path
 
 from ctl import cli
@@ -16,17 +17,24 @@ from ctl.table import render
 @cli.argument("file", type=cli.PATH)
 def save(context: Context, file: Path) -> None:
     """Write a snapshot of the running store to FILE."""
+    with partial_file(file) as partial:
+        size = asyncio.run(save_to(context, partial))
+    cli.echo(f"saved {size} bytes to {file}")
+
+
+@contextmanager
+def partial_file(file: Path) -> Iterator[Path]:
+    """A path beside ``file`` that is renamed to it if the block succeeds. Raises CtlError."""
     if file.exists() and not file.is_file():  # do not replace /dev/null and the like
         raise CtlError(f"cannot write {file}: it is no regular file")
     partial = file.with_name(file.name + ".part")
     try:
-        size = asyncio.run(save_to(context, partial))
+        yield partial
         partial.rename(file)
     except OSError as err:
         raise CtlError(f"cannot write {file}: {err.strerror or err}") from err
     finally:
         partial.unlink(missing_ok=True)
-    cli.echo(f"saved {size} bytes to {file}")
 
 
 async def save_to(context: Context, file: Path) -> int:

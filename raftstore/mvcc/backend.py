@@ -18,10 +18,10 @@ from typing import Any
 
 import lmdb
 
+from knarr.files import sync_directory
 from knarr.metrics import Histogram
 from raftstore.errors import DiskFull, InvariantBroken, StorageError, check
 from raftstore.mvcc.revision import Rev, from_key, to_key
-from raftstore.wal.fs import sync_directory
 
 _NO_FACT = b""
 _PIECE_RECORDS = 64

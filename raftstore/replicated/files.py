@@ -15,10 +15,11 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
+from knarr.files import replace_file, sync_directory
 from protos.knarr import raft_pb2 as pb
 from raftstore.errors import StorageError
 from raftstore.raft.types import Entry, HardState, Index
-from raftstore.wal.fs import OSFS, sync_directory
+from raftstore.wal.fs import OSFS
 from raftstore.wal.wal import Identity, Recovered, Wal
 
 
@@ -73,17 +74,12 @@ class Files:
 
     def save(self, checkpoint: Checkpoint) -> None:
         """Replace the checkpoint, durable on return."""
-        path, temporary = self._directory / "checkpoint", self._directory / "checkpoint.tmp"
+        path = self._directory / "checkpoint"
         head = pb.Snapshot(index=checkpoint.index, term=checkpoint.term).SerializeToString()
         try:
-            with temporary.open("wb") as file:
-                file.write(len(head).to_bytes(4, "big") + head + checkpoint.values)
-                file.flush()
-                os.fsync(file.fileno())
-            temporary.rename(path)
-            sync_directory(self._directory)
+            replace_file(path, len(head).to_bytes(4, "big") + head + checkpoint.values, durable=True)
         except OSError as err:
-            raise StorageError(f"cannot write {temporary}: {err.strerror}") from err
+            raise StorageError(f"cannot write {path}: {err.strerror}") from err
         self.checkpoint = checkpoint
 
     def trim(self, index: Index) -> None:

@@ -4,6 +4,8 @@ import os
 from pathlib import Path
 from typing import Protocol
 
+from knarr.files import remove_durably, sync_directory
+
 
 class File(Protocol):
     """An open file. All calls block; all raise OSError."""
@@ -102,14 +104,4 @@ class OSFS:
 
     def remove(self, path: Path) -> None:
         """See FS."""
-        path.unlink(missing_ok=True)
-        sync_directory(path.parent)
-
-
-def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable (fsync). Raises OSError."""
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
+        remove_durably(path)

@@ -30,6 +30,7 @@ from ctl.lab.machines.timeline import Entry
 from ctl.lab.processes import Process
 from ctl.lab.settings import read_settings
 from ctl.trees import remove_tree
+from knarr.files import replace_file
 from knarr.stored import from_stored
 
 MACHINES_MAX = 20
@@ -273,9 +274,7 @@ class Lab:
             try:
                 yield state
             finally:
-                fresh = self._file.with_suffix(".new")
-                fresh.write_text(json.dumps(state.__dict__))
-                fresh.replace(self._file)
+                replace_file(self._file, json.dumps(state.__dict__))
         finally:
             os.close(lock)
 

@@ -1,0 +1,56 @@
+"""Replaces files atomically: a reader, or a restart after a crash, finds the old content or the new."""
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import BinaryIO
+
+DRAFT_SUFFIX, SHARED_DRAFT_PREFIX = ".new", ".new-"
+
+
+@contextmanager
+def replacing(path: Path, mode: int = 0o666, *, durable: bool = False, shared: bool = False) -> Iterator[BinaryIO]:
+    """Open a draft beside ``path``, and rename it to ``path`` if the block succeeds. Raises OSError.
+
+    The umask applies to ``mode``. ``durable``: the new file survives a power failure, which takes two fsyncs.
+    ``shared``: others may write into the directory at the same time, so the draft gets a hidden, random name.
+    """
+    draft = path.with_name(SHARED_DRAFT_PREFIX + os.urandom(8).hex()) if shared else path.with_suffix(DRAFT_SUFFIX)
+    fd = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | (os.O_EXCL if shared else os.O_TRUNC), mode)
+    try:
+        with os.fdopen(fd, "wb") as file:
+            yield file
+            if durable:
+                file.flush()
+                os.fsync(fd)
+        draft.replace(path)
+    except BaseException:
+        with suppress(OSError):
+            draft.unlink()
+        raise
+    if durable:
+        sync_directory(path.parent)
+
+
+def replace_file(
+    path: Path, content: str | bytes, mode: int = 0o666, *, durable: bool = False, shared: bool = False
+) -> None:
+    """Replace ``path`` by ``content``; text becomes UTF-8. See ``replacing``. Raises OSError."""
+    with replacing(path, mode, durable=durable, shared=shared) as file:
+        file.write(content.encode() if isinstance(content, str) else content)
+
+
+def remove_durably(path: Path) -> None:
+    """Remove a file, if it exists, so that it stays removed after a power failure. Raises OSError."""
+    path.unlink(missing_ok=True)
+    sync_directory(path.parent)
+
+
+def sync_directory(path: Path) -> None:
+    """Make new, renamed and removed names in a directory durable. Raises OSError."""
+    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(fd)
+    finally:
+        os.close(fd)
