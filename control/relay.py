@@ -35,16 +35,16 @@ class StreamFailed(Exception):
 def exit_of(status: bytes) -> pb.Exit:
     """How the process ended, from the Status on the error channel."""
     try:
-        told = json.loads(status)
+        document = json.loads(status)
     except ValueError:
         return pb.Exit(code=1, message=status.decode(errors="replace"))
-    if told.get("status") == "Success":
+    if document.get("status") == "Success":
         return pb.Exit(code=0)
-    causes = (told.get("details") or {}).get("causes") or []
+    causes = (document.get("details") or {}).get("causes") or []
     codes = [cause.get("message", "") for cause in causes if cause.get("reason") == "ExitCode"]
-    if told.get("reason") == "NonZeroExitCode" and codes and codes[0].isdigit():
+    if document.get("reason") == "NonZeroExitCode" and codes and codes[0].isdigit():
         return pb.Exit(code=int(codes[0]))
-    return pb.Exit(code=1, message=told.get("message") or "the stream ended with an error")
+    return pb.Exit(code=1, message=document.get("message") or "the stream ended with an error")
 
 
 async def remote_command(

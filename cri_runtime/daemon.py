@@ -162,12 +162,12 @@ def prepare(config: Config) -> None:
     check_socket_directory(socket_dir.stat(), socket_dir)
 
 
-def check_socket_directory(found: os.stat_result, directory: Path) -> None:
+def check_socket_directory(st: os.stat_result, directory: Path) -> None:
     """Raises OSError if another user than root and our own could replace our socket in this directory."""
-    if found.st_uid not in (0, os.geteuid()):
-        raise OSError(f"{directory} belongs to user {found.st_uid}, who could replace the socket: chown it to root")
-    by_others = found.st_mode & stat.S_IWOTH or (found.st_mode & stat.S_IWGRP and found.st_gid != 0)
-    if by_others and not found.st_mode & stat.S_ISVTX:
+    if st.st_uid not in (0, os.geteuid()):
+        raise OSError(f"{directory} belongs to user {st.st_uid}, who could replace the socket: chown it to root")
+    by_others = st.st_mode & stat.S_IWOTH or (st.st_mode & stat.S_IWGRP and st.st_gid != 0)
+    if by_others and not st.st_mode & stat.S_ISVTX:
         raise OSError(f"{directory} can be written by others, who could replace the socket: chmod go-w it")
 
 

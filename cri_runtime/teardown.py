@@ -95,4 +95,4 @@ def _real(roots: tuple[Path, ...]) -> Iterator[Path]:
 
 def _plain(text: str) -> str:
     """Decode a path of mountinfo, which writes blanks and similar characters as octal escapes."""
-    return re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), text)
+    return re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), text)

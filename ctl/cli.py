@@ -158,8 +158,8 @@ class Group:
 
     def find(self, name: str) -> Any:
         """The command with this name or alias, imported; None if there is none."""
-        found = self.commands.get(self.aliases.get(name, name))
-        return load(found) if isinstance(found, str) else found
+        command = self.commands.get(self.aliases.get(name, name))
+        return load(command) if isinstance(command, str) else command
 
 
 def load(place: str) -> Any:

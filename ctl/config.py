@@ -36,12 +36,12 @@ def render_config(
     }
 
 
-def merged(made: dict[str, Any], old: dict[str, Any]) -> dict[str, Any]:
-    """``made``, with the entries that users added to ``old`` and the current context that they chose. Pure."""
-    merged = {**made, "current-context": old.get("current-context") or made["current-context"]}
+def merged(fresh: dict[str, Any], old: dict[str, Any]) -> dict[str, Any]:
+    """``fresh``, with the entries that users added to ``old`` and the current context that they chose. Pure."""
+    merged = {**fresh, "current-context": old.get("current-context") or fresh["current-context"]}
     for section in ("clusters", "users", "contexts"):
         kept = {each["name"]: each for each in old.get(section) or []}
-        ours = {each["name"]: each for each in made[section]}
+        ours = {each["name"]: each for each in fresh[section]}
         # Users may also change the admin's context, for example its namespace.
         merged[section] = [*((kept | ours) if section != "contexts" else (ours | kept)).values()]
     return merged

@@ -50,22 +50,22 @@ def source_of(context: "GlobalFlags") -> Source:
     named = [
         path for path in named_files() if path != context.layout.kubeconfig
     ]  # ctl has its own config of this cluster
-    if context.state_dir is None and (found := others.current(named)):
-        return found
+    if context.state_dir is None and (other := others.current(named)):
+        return other
     try:
         source = _source(state, name)
     except PermissionError:
-        if found := others.of_cluster(context.layout.state_dir):
-            return found
+        if other := others.of_cluster(context.layout.state_dir):
+            return other
         raise
     except FileNotFoundError:
-        if context.state_dir is None and (found := others.current([_home()]) or others.named()):
-            return found
+        if context.state_dir is None and (other := others.current([_home()]) or others.named()):
+            return other
         others.refuse()
         raise
     if context.state_dir is None and name and name not in entries(source.config, "contexts"):
-        if found := others.current([_home()]) or others.named():
-            return found
+        if other := others.current([_home()]) or others.named():
+            return other
         others.refuse()
     return source
 
@@ -140,8 +140,8 @@ class _Others:
 
     def named(self) -> Source | None:
         """The context that the flags name, if it belongs to a cluster that ``ctl up`` did not make."""
-        found = (each.source for each in self.refusals if isinstance(each, Foreign))
-        return next(found, None) if self._name else None
+        sources = (each.source for each in self.refusals if isinstance(each, Foreign))
+        return next(sources, None) if self._name else None
 
     def refuse(self) -> None:
         """Raise the first recorded reason (Foreign or CtlError), if there is one."""

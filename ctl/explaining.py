@@ -31,14 +31,14 @@ LEADING = ("Service", "Ingress")
 
 def _read(client: Client, kind: Kind, namespace: str) -> Sequence[Any] | None:
     """The objects of a kind, as ``World`` reads them."""
-    found: list[Any] = []
+    objects: list[Any] = []
     token = ""
     try:
         while True:
             page = finish(client.list(kind.message, namespace, limit=PAGE, continue_token=token))
-            found += page.items
+            objects += page.items
             if not (token := page.continue_token):
-                return found
+                return objects
     except errors.Forbidden:
         return None
     except errors.NotFound:  # the cluster does not have this kind
@@ -74,8 +74,8 @@ async def tree(client: Client, wanted: pb.ObjectRef) -> pb.TreeResponse:
     obj = await client.get(by_kind(wanted.api_version, wanted.kind).message, wanted.name, wanted.namespace)
     kinds = [kind for kind in KNOWN.stored() if wanted.kind not in LEADING and _may_be_owned(kind, wanted.namespace)]
     with ThreadPoolExecutor(AT_ONCE) as pool:
-        found = pool.map(lambda kind: _read(client, kind, wanted.namespace), kinds)
-        known = dict(zip(kinds, found, strict=True))
+        listings = pool.map(lambda kind: _read(client, kind, wanted.namespace), kinds)
+        known = dict(zip(kinds, listings, strict=True))
 
     def read(kind: Kind, namespace: str) -> Sequence[Any] | None:
         return known[kind] if kind in known and namespace == wanted.namespace else _read(client, kind, namespace)

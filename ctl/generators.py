@@ -59,18 +59,18 @@ def container(
     """The container that ``run`` describes. Raises CtlError for an empty image or a bad port."""
     if not image.strip():
         raise CtlError("--image is required")
-    made = core.Container(name=name, image=image)
+    result = core.Container(name=name, image=image)
     if port is not None:
-        made.ports.add(containerPort=check_port(port, "--port"))
-    made.env.extend(core.EnvVar(name=key, value=value) for key, value in (env or {}).items())
-    (made.command if as_command else made.args).extend(arguments)
+        result.ports.add(containerPort=check_port(port, "--port"))
+    result.env.extend(core.EnvVar(name=key, value=value) for key, value in (env or {}).items())
+    (result.command if as_command else result.args).extend(arguments)
     if pull_policy:
-        made.imagePullPolicy = pull_policy
+        result.imagePullPolicy = pull_policy
     if interactive:
-        made.stdin = made.stdinOnce = True
+        result.stdin = result.stdinOnce = True
     if tty:
-        made.tty = True
-    return made
+        result.tty = True
+    return result
 
 
 def replication_controller(
@@ -80,24 +80,24 @@ def replication_controller(
     if replicas < 0:
         raise CtlError(f"--replicas {replicas} is out of range: it cannot be negative")
     marks = dict(labels or {"run": check_name(name, "replicationcontroller")})
-    made = core.ReplicationController()
-    made.metadata.name = name
-    made.metadata.labels.update(marks)
-    made.spec.replicas = replicas
-    made.spec.selector.update(marks)
-    made.spec.template.metadata.labels.update(marks)
-    made.spec.template.spec.containers.append(run)
-    return made
+    controller = core.ReplicationController()
+    controller.metadata.name = name
+    controller.metadata.labels.update(marks)
+    controller.spec.replicas = replicas
+    controller.spec.selector.update(marks)
+    controller.spec.template.metadata.labels.update(marks)
+    controller.spec.template.spec.containers.append(run)
+    return controller
 
 
 def pod(name: str, run: core.Container, restart: str, labels: Mapping[str, str] | None = None) -> core.Pod:
     """One pod labelled ``run=name``, or with ``labels``."""
-    made = core.Pod()
-    made.metadata.name = check_name(name, "pod")
-    made.metadata.labels.update(labels or {"run": name})
-    made.spec.containers.append(run)
-    made.spec.restartPolicy = restart
-    return made
+    result = core.Pod()
+    result.metadata.name = check_name(name, "pod")
+    result.metadata.labels.update(labels or {"run": name})
+    result.spec.containers.append(run)
+    result.spec.restartPolicy = restart
+    return result
 
 
 def selector_of(obj: Any) -> dict[str, str]:
@@ -123,9 +123,9 @@ def ports_of(obj: Any) -> list[core.ServicePort]:
     if isinstance(obj, core.Service):
         return [core.ServicePort(name=p.name, protocol=p.protocol or "TCP", port=p.port) for p in obj.spec.ports]
     spec = obj.spec if isinstance(obj, core.Pod) else obj.spec.template.spec
-    found = [(p.containerPort, p.protocol or "TCP") for each in spec.containers for p in each.ports]
-    made = [core.ServicePort(port=port, protocol=protocol) for port, protocol in dict.fromkeys(found)]
-    return _named(made)
+    pairs = [(p.containerPort, p.protocol or "TCP") for each in spec.containers for p in each.ports]
+    ports = [core.ServicePort(port=port, protocol=protocol) for port, protocol in dict.fromkeys(pairs)]
+    return _named(ports)
 
 
 def _named(ports: list[core.ServicePort]) -> list[core.ServicePort]:
@@ -147,21 +147,21 @@ def service(
     labels: Mapping[str, str] | None = None,
 ) -> core.Service:
     """The service that ``expose`` makes for ``obj``. Raises CtlError when it has no port, or a flag is wrong."""
-    made = core.Service()
-    made.metadata.name = check_name(name, "service", RFC1035_LABEL)
-    made.metadata.labels.update(labels or obj.metadata.labels)
-    made.spec.selector.update(selector or selector_of(obj))
+    result = core.Service()
+    result.metadata.name = check_name(name, "service", RFC1035_LABEL)
+    result.metadata.labels.update(labels or obj.metadata.labels)
+    result.spec.selector.update(selector or selector_of(obj))
     given = _named([core.ServicePort(port=check_port(p, "--port"), protocol=protocol or "TCP") for p in ports])
-    made.spec.ports.extend(given or ports_of(obj))
-    if not made.spec.ports:
+    result.spec.ports.extend(given or ports_of(obj))
+    if not result.spec.ports:
         raise CtlError("couldn't find port via --port flag or introspection")
-    for port in made.spec.ports:
+    for port in result.spec.ports:
         port.targetPort.CopyFrom(
             target_port(target, "--target-port") if target else IntOrString(type=0, intVal=port.port)
         )
     if type_:
-        made.spec.type = type_
-    return made
+        result.spec.type = type_
+    return result
 
 
 def target_port(text: str, flag: str) -> IntOrString:
@@ -183,17 +183,17 @@ def autoscaler(
 
     Raises CtlError for any other target.
     """
-    made = HorizontalPodAutoscaler()
-    made.metadata.name = check_name(name, "horizontalpodautoscaler")
-    reference = made.spec.scaleTargetRef
+    result = HorizontalPodAutoscaler()
+    result.metadata.name = check_name(name, "horizontalpodautoscaler")
+    reference = result.spec.scaleTargetRef
     reference.apiVersion, reference.kind, reference.name = target.api_version, target.kind, target_name
-    made.spec.maxReplicas = most
+    result.spec.maxReplicas = most
     if least is not None:
-        made.spec.minReplicas = least
+        result.spec.minReplicas = least
     for resource, text in targets.items():
         if not text:
             continue
-        source = made.spec.metrics.add(type="Resource").resource
+        source = result.spec.metrics.add(type="Resource").resource
         source.name = resource
         if text.endswith("%") and text[:-1].isdecimal():
             source.target.type, source.target.averageUtilization = "Utilization", int(text[:-1])
@@ -203,4 +203,4 @@ def autoscaler(
         except QuantityError as err:
             raise CtlError(f"--{resource} {err}, or a percentage as in 80%") from err
         source.target.type, source.target.averageValue.string = "AverageValue", amount
-    return made
+    return result

@@ -50,10 +50,10 @@ class _Page(click.Group):
         return sorted(self._declared.commands)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        found = self._declared.find(cmd_name)
-        if isinstance(found, Group):
-            return _Page(found, cmd_name)
-        return _of_command(found) if found else None
+        command = self._declared.find(cmd_name)
+        if isinstance(command, Group):
+            return _Page(command, cmd_name)
+        return _of_command(command) if command else None
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         if not self._sections:

@@ -125,8 +125,8 @@ def put(config: Config, section: str, name: str, said: Config | None) -> None:
     others = config.get(section) or []
     names = [str(each.get("name")) for each in others]
     place = names.index(name) if name in names else len(names)
-    made = [] if said is None else [{"name": name, SECTIONS[section]: said}]
-    config[section] = [*others[:place], *made, *others[place + 1 :]]
+    added = [] if said is None else [{"name": name, SECTIONS[section]: said}]
+    config[section] = [*others[:place], *added, *others[place + 1 :]]
 
 
 def _replace(path: Path, text: str) -> None:

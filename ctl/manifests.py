@@ -59,15 +59,15 @@ def _paths(path: Path, recursive: bool) -> list[Path]:
         raise CtlError(f'the path "{path}" does not exist')
     if not path.is_dir():
         return [path]
-    found = sorted(each for each in path.glob("**/*" if recursive else "*") if _is_manifest(each))
-    if not found:
+    paths = sorted(each for each in path.glob("**/*" if recursive else "*") if _is_manifest(each))
+    if not paths:
         raise CtlError(f"the directory {path} has no manifests ({', '.join(SUFFIXES)})")
-    manifests = [each for each in found if each.name not in KUSTOMIZATIONS]
-    if manifests and len(manifests) < len(found):
+    manifests = [each for each in paths if each.name not in KUSTOMIZATIONS]
+    if manifests and len(manifests) < len(paths):
         cli.echo(
             f"Warning: {path} has a kustomization, which only -k follows: -f takes the other files as is", err=True
         )
-    return manifests or found
+    return manifests or paths
 
 
 def _is_manifest(path: Path) -> bool:
@@ -80,8 +80,8 @@ def _objects(name: str, text: str, validation: str) -> list[Any]:
         if DEFINITION in text:
             _know(text)
         objects = from_yaml_documents(text, doubtful)
-        for told in doubtful or () if validation == "warn" else ():
-            cli.echo(f"Warning: {told}", err=True)
+        for warning in doubtful or () if validation == "warn" else ():
+            cli.echo(f"Warning: {warning}", err=True)
         return objects
     except DecodeError as err:
         if KUSTOMIZE in text and any(path.endswith("kind") for path, _ in err.errors):

@@ -26,14 +26,14 @@ def parse_moment(text: str, now: datetime) -> pb.MomentRequest:
         return pb.MomentRequest(time=text)
     for form in FORMS:
         try:
-            found = datetime.strptime(text, form)
+            moment = datetime.strptime(text, form)
         except ValueError:
             continue
         if form.startswith("%H"):
-            found = datetime.combine(now.date(), found.time())
-            if found > now.replace(tzinfo=None):
-                found -= timedelta(days=1)
-        return pb.MomentRequest(time=found.replace(tzinfo=now.tzinfo).isoformat())
+            moment = datetime.combine(now.date(), moment.time())
+            if moment > now.replace(tzinfo=None):
+                moment -= timedelta(days=1)
+        return pb.MomentRequest(time=moment.replace(tzinfo=now.tzinfo).isoformat())
     raise CtlError(f"{text!r} is no moment: {EXAMPLES}")
 
 

@@ -43,11 +43,11 @@ def become(command: Sequence[str]) -> None:
 @cli.option("--name-only", is_flag=True, help="Print names without directories.")
 def list_(context: Context, name_only: bool) -> None:
     """List the plugins in $PATH."""
-    found = [*_found()]
-    if not found:
+    plugins = [*_found()]
+    if not plugins:
         raise CtlError("unable to find any kubectl plugins in your PATH")
     cli.echo("The following compatible plugins are available:\n")
-    for path in found:
+    for path in plugins:
         cli.echo(path.name if name_only else str(path))
 
 

@@ -44,13 +44,13 @@ def _revert(path: str, before: Any, after: Any, now: Any, lost: list[str]) -> An
     if now == after:
         return before
     if all(isinstance(each, Mapping) for each in (before, after, now)):
-        found = {}
+        reverted = {}
         for key in [*now, *(key for key in before if key not in now)]:
             was, became, is_now = (each.get(key, ABSENT) for each in (before, after, now))
             value = _revert(f"{path}.{key}".lstrip("."), was, became, is_now, lost)
             if value is not ABSENT:
-                found[key] = value
-        return found
+                reverted[key] = value
+        return reverted
     if all(isinstance(each, list) for each in (before, after, now)) and len(before) == len(after) == len(now):
         return [
             _revert(f"{path}[{index}]", *items, lost)

@@ -93,13 +93,13 @@ def _enter(group: Group, root: Group, context: Any, given: Given, name: str) -> 
 
 def _find(group: Group, name: str, path: list[str]) -> Any:
     """The command of a group, whose name is added to ``path``. Raises UsageError with a suggestion."""
-    found = group.find(name)
-    if found is None:
+    command = group.find(name)
+    if command is None:
         known = [each for each in (*group.commands, *group.aliases) if not each.startswith("_")]
         hint = _instead(path, name) or _similar(name, known)
         raise UsageError(f'unknown command "{name}" for "{" ".join(["ctl", *path])}"{hint}')
     path.append(group.aliases.get(name, name))
-    return found
+    return command
 
 
 def _with_hint(err: UsageError, command: Any, path: Sequence[str]) -> UsageError:
@@ -118,16 +118,16 @@ def _instead(path: Sequence[str], name: str) -> str:
     """The replacement for a command or option that docker has, or of a kind or file in the place of a command."""
     from ctl.dockers import advice
 
-    found = f"name files with -f, as -f {name}" if name.endswith(FILES) else advice(path, name)
-    if not found and not path and not name.startswith("-"):
+    hint = f"name files with -f, as -f {name}" if name.endswith(FILES) else advice(path, name)
+    if not hint and not path and not name.startswith("-"):
         from control.api.kinds import UnknownKind, by_name
 
         try:
             by_name(name)
-            found = f"use 'ctl get {name}'"
+            hint = f"use 'ctl get {name}'"
         except UnknownKind:
             pass
-    return f": {found}" if found else ""
+    return f": {hint}" if hint else ""
 
 
 def _similar(name: str, known: Sequence[str]) -> str:
@@ -138,12 +138,12 @@ def _similar(name: str, known: Sequence[str]) -> str:
 
 
 def _names(parameters: Iterable[Parameter]) -> Names:
-    found: Names = {}
+    names: Names = {}
     for parameter in parameters:
         for name in parameter.names if parameter.kind == "option" else ():
             on, _, off = name.partition("/")
-            found |= {on: (parameter, True if parameter.is_flag else None), off: (parameter, False)}
-    return found
+            names |= {on: (parameter, True if parameter.is_flag else None), off: (parameter, False)}
+    return names
 
 
 def _split(parameters: Iterable[Parameter], words: Iterable[str], options_first: bool) -> tuple[Given, list[str]]:
@@ -212,13 +212,13 @@ def _values(parameters: Sequence[Parameter], given: Given, words: Iterable[str])
     """The values of all parameters, by name. Arguments take theirs from ``words``, each as many as it may."""
     values, left = {}, [*words]
     for parameter in parameters:
-        found = given.get(parameter, [])
+        texts = given.get(parameter, [])
         if parameter.kind == "argument" and left:
-            found = [left.pop(0)]
+            texts = [left.pop(0)]
             if parameter.attributes.get("nargs") == -1:
-                found += left
+                texts += left
                 left.clear()
-        values[parameter.name] = _value(parameter, found)
+        values[parameter.name] = _value(parameter, texts)
     if left:
         takes_files = any("--filename" in parameter.names for parameter in parameters)
         hint = f"; name files with -f, as -f {left[0]}" if takes_files else ""
@@ -226,15 +226,15 @@ def _values(parameters: Sequence[Parameter], given: Given, words: Iterable[str])
     return values
 
 
-def _value(parameter: Parameter, found: Sequence[str | bool]) -> Any:
+def _value(parameter: Parameter, texts: Sequence[str | bool]) -> Any:
     """The value of a parameter, from the command line, the environment, or the default."""
-    if not found and (text := os.environ.get(parameter.attributes.get("envvar", ""))):
-        found = [VARIABLES.get(text.lower(), text) if parameter.is_flag else text]
-    if not found and parameter.is_required:
+    if not texts and (text := os.environ.get(parameter.attributes.get("envvar", ""))):
+        texts = [VARIABLES.get(text.lower(), text) if parameter.is_flag else text]
+    if not texts and parameter.is_required:
         raise UsageError(f"Missing {parameter.kind} {_shown(parameter)}")
     if parameter.is_many:
-        return tuple(_convert(parameter, each) for each in found)
-    return _convert(parameter, found[-1]) if found else parameter.default
+        return tuple(_convert(parameter, each) for each in texts)
+    return _convert(parameter, texts[-1]) if texts else parameter.default
 
 
 def _convert(parameter: Parameter, value: str | bool) -> Any:

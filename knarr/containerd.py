@@ -21,10 +21,10 @@ NAMESPACE = "k8s.io"
 def settings_of(info: Mapping[str, str]) -> dict[str, Any]:
     """The settings of the CRI plugin, from the information of a verbose status; empty for other runtimes."""
     try:
-        found = json.loads(info.get("config", "{}"))
+        config = json.loads(info.get("config", "{}"))
     except ValueError:
         return {}
-    return found if isinstance(found, dict) else {}
+    return config if isinstance(config, dict) else {}
 
 
 def configurations_of(info: Mapping[str, str]) -> Path | None:

@@ -40,9 +40,9 @@ def main(modules: Sequence[str]) -> list[str]:
     with suppress(OSError):  # the client is gone
         connection.send(b"{}")
         while request := connection.recv(REQUEST_BYTES_MAX):
-            told = json.loads(request)
-            if "reap" in told:
-                connection.send(json.dumps({"status": os.waitpid(told["reap"], 0)[1]}).encode())
+            message = json.loads(request)
+            if "reap" in message:
+                connection.send(json.dumps({"status": os.waitpid(message["reap"], 0)[1]}).encode())
                 continue
             if any(_written_at(path) != written_at for path, written_at in files):
                 break
@@ -50,9 +50,9 @@ def main(modules: Sequence[str]) -> list[str]:
             if (pid := os.fork()) == 0:
                 connection.close()
                 os.close(ready)
-                _become(told["argv"], told["log"])
+                _become(message["argv"], message["log"])
                 os.close(others)
-                return list(told["argv"][3:])
+                return list(message["argv"][3:])
             os.close(others)
             os.read(ready, 1)  # until the process has closed its end: from then on it has its own command line
             os.close(ready)

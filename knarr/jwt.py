@@ -27,11 +27,11 @@ class _AnySecret(HMACAlgorithm):
 
 
 def _signatures() -> PyJWS:
-    made = PyJWS()
+    jws = PyJWS()
     for method, digest in (("HS256", _AnySecret.SHA256), ("HS384", _AnySecret.SHA384), ("HS512", _AnySecret.SHA512)):
-        made.unregister_algorithm(method)
-        made.register_algorithm(method, _AnySecret(digest))
-    return made
+        jws.unregister_algorithm(method)
+        jws.register_algorithm(method, _AnySecret(digest))
+    return jws
 
 
 _SIGNATURES = _signatures()

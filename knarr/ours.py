@@ -16,19 +16,19 @@ HOME = os.path.dirname(os.path.dirname(os.path.realpath(__file__)))  # noqa: PTH
 
 def foreign(names: Iterable[str] = NAMES) -> dict[str, str]:
     """Return those of ``names`` that Python resolves to a package outside HOME, each with that package's location."""
-    found = {name: _place(name) for name in names}
-    return {name: place for name, place in found.items() if place and not _is_at_home(place)}
+    places = {name: _place(name) for name in names}
+    return {name: place for name, place in places.items() if place and not _is_at_home(place)}
 
 
-def sentence(found: dict[str, str], directory: str, python_path: str) -> str:
-    """Return the error message: what is wrong and how to fix it. Empty when ``found`` is empty. Pure.
+def sentence(places: dict[str, str], directory: str, python_path: str) -> str:
+    """Return the error message: what is wrong and how to fix it. Empty when ``places`` is empty. Pure.
 
     Args:
-        found: the result of :func:`foreign`.
+        places: the result of :func:`foreign`.
         directory: the working directory.
         python_path: the value of PYTHONPATH.
     """
-    for name, place in found.items():
+    for name, place in places.items():
         where = os.path.dirname(place)  # noqa: PTH120
         listed = next((entry for entry in python_path.split(os.pathsep) if entry and _same(entry, where)), "")
         if listed:
@@ -57,14 +57,14 @@ def shared() -> dict[str, str]:
     distribution's name. Slow: it reads the metadata of all installed distributions."""
     from importlib import metadata
 
-    found = {}
+    owners = {}
     for each in metadata.distributions():
         if _same(str(each.locate_file("")), HOME):
             files = f"\n{each.read_text('RECORD') or ''}"
             names = [name for name in NAMES if f"\n{name}/" in files]
             if names and (distribution := each.metadata["Name"]) != "knarr":
-                found.update(dict.fromkeys(names, distribution))
-    return found
+                owners.update(dict.fromkeys(names, distribution))
+    return owners
 
 
 def explanation() -> str:
@@ -79,15 +79,15 @@ def explanation() -> str:
 
 def stale(home: str = HOME) -> str:
     """Explain that code must be generated again, because a checkout has changed. Empty if that is not so."""
-    made, sources = os.path.join(home, "protos", "fields.tsv"), []  # noqa: PTH118
+    generated, sources = os.path.join(home, "protos", "fields.tsv"), []  # noqa: PTH118
     if os.path.exists(os.path.join(home, "pyproject.toml")):  # noqa: PTH110, PTH118 - else it is no checkout
-        for directory, _, names in os.walk(os.path.dirname(made)):  # noqa: PTH120
+        for directory, _, names in os.walk(os.path.dirname(generated)):  # noqa: PTH120
             sources += [os.path.join(directory, name) for name in names if name.endswith(".proto")]  # noqa: PTH118
     changed_at = max(map(_written_at, sources), default=0.0)
-    if changed_at <= _written_at(made):
+    if changed_at <= _written_at(generated):
         return ""
     return (
-        f"the files in {os.path.dirname(made)} are newer than the code that is made from them: "  # noqa: PTH120
+        f"the files in {os.path.dirname(generated)} are newer than the code that is made from them: "  # noqa: PTH120
         f"run '{sys.executable} -m pip install --editable {home}'"
     )
 

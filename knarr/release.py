@@ -35,9 +35,9 @@ def package_version(home: Path = HOME) -> str:
         # With --git-dir, git also reads a checkout of another user, and never the repository around ``home``.
         log = ["git", f"--git-dir={home / '.git'}", "log", "-1", "--no-show-signature", "--format=%ct %H"]
         commit = subprocess.run(log, capture_output=True, text=True, check=True).stdout
-    if not (found := re.match(r"(\d+) (\w+)", commit)):
+    if not (match := re.match(r"(\d+) (\w+)", commit)):
         return VERSION
-    return f"{VERSION}.post{time.strftime('%Y%m%d%H%M%S', time.gmtime(int(found[1])))}+{found[2][:DIGITS]}"
+    return f"{VERSION}.post{time.strftime('%Y%m%d%H%M%S', time.gmtime(int(match[1])))}+{match[2][:DIGITS]}"
 
 
 def _checked_out(home: Path) -> str:

@@ -103,8 +103,8 @@ def _blocks(file: FileDescriptorProto) -> Iterator[str]:
 
     def words(path: tuple[int, ...]) -> list[str]:
         place = comments[path]
-        found = MARKER.search(f"{place.leading_comments}\n{place.trailing_comments}")
-        return [" ".join(word.split()) for word in found[1].split(";")] if found else []
+        match = MARKER.search(f"{place.leading_comments}\n{place.trailing_comments}")
+        return [" ".join(word.split()) for word in match[1].split(";")] if match else []
 
     def visit(name: str, message: DescriptorProto, path: tuple[int, ...]) -> Iterator[str]:
         at = path
@@ -135,13 +135,13 @@ def _special(words: Sequence[str]) -> str:
 def form(message: DescriptorProto, field: FieldDescriptorProto, words: Sequence[str]) -> Form:
     """The JSON form of a field whose comment has ``words``."""
     kind = _kind(message, field)
-    found = dict(_known(word, kind) for word in words)
+    settings = dict(_known(word, kind) for word in words)
     changes: dict[str, str] = {}
-    for name in (name for name in WORDS[kind] if name in found):
+    for name in (name for name in WORDS[kind] if name in settings):
         columns = WORDS[kind][name]
         if changes.keys() & columns.keys() - {"list_type"}:
             raise BadComment(f'"{"; ".join(words)}" contradict each other: leave out one')
-        changes |= {key: value.format(found[name]) for key, value in columns.items()}
+        changes |= {key: value.format(settings[name]) for key, value in columns.items()}
     return replace(_usual(message, field, kind), **changes)
 
 
@@ -166,8 +166,8 @@ def _usual(message: DescriptorProto, field: FieldDescriptorProto, kind: str) -> 
 def _known(word: str, kind: str) -> tuple[str, str]:
     """The entry of WORDS for a word from a comment, and the argument in the word."""
     for name in WORDS[kind]:
-        if found := re.fullmatch(re.sub("[A-Z]+", r"(\\S+(?:, \\S+)*)", name), word):
-            return name, "".join(found.groups()).replace(", ", ",")
+        if match := re.fullmatch(re.sub("[A-Z]+", r"(\\S+(?:, \\S+)*)", name), word):
+            return name, "".join(match.groups()).replace(", ", ",")
     raise BadComment(f'"{word}" does not suit a {kind} field; allowed are {"; ".join(WORDS[kind])}')
 
 

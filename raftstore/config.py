@@ -150,8 +150,8 @@ class Config:
 
     def first_members(self) -> list[Member]:
         """The initial members, sorted by id."""
-        found = [Member(ID=self.member_id(name), name=name, peerURLs=urls) for name, urls in self.members().items()]
-        return sorted(found, key=lambda member: member.ID)
+        members = [Member(ID=self.member_id(name), name=name, peerURLs=urls) for name, urls in self.members().items()]
+        return sorted(members, key=lambda member: member.ID)
 
     @property
     def election_ticks(self) -> int:

@@ -23,11 +23,11 @@ def suspects(reports: Iterable[Report]) -> set[int]:
     by_range: dict[tuple[int, int], list[Report]] = {}
     for report in reports:
         by_range.setdefault((report.revision, report.compact_revision), []).append(report)
-    found: set[int] = set()
+    suspects: set[int] = set()
     for group in by_range.values():
         votes = Counter(report.hash for report in group)
         if len(votes) > 1:
             winner, count = votes.most_common(1)[0]
             right = winner if 2 * count > len(group) else None
-            found |= {report.member_id for report in group if report.hash != right}
-    return found
+            suspects |= {report.member_id for report in group if report.hash != right}
+    return suspects

@@ -77,8 +77,8 @@ def _check_unknown(config: Config, own: Identity, known: Known) -> None:
 
 def _has_run(own: Identity, known: Known) -> bool:
     """Whether the member has run before. A member publishes its client URLs as soon as it has joined."""
-    told = any(own.member_id == member.ID and member.clientURLs for member in known.members)
-    return told and known.cluster_id == own.cluster_id
+    has_published = any(own.member_id == member.ID and member.clientURLs for member in known.members)
+    return has_published and known.cluster_id == own.cluster_id
 
 
 async def find_members(config: Config) -> Known:

@@ -56,10 +56,10 @@ class Lessor:
 
     def get(self, id: int) -> Lease:
         """Return the lease. Raises LeaseNotFound."""
-        found = self.leases.get(id)
-        if found is None:
+        lease = self.leases.get(id)
+        if lease is None:
             raise LeaseNotFound(f"lease {id:x} does not exist")
-        return found
+        return lease
 
     def grant(self, id: int, ttl_s: int) -> Lease:
         """Add a lease. Raises LeaseExists."""

@@ -214,13 +214,13 @@ class Member:
     async def _publish(self) -> None:
         """Publish this member's name and client URLs to the cluster, unless they are known already."""
         urls = self.config.advertise_client_urls or self.config.listen_client_urls
-        told = pb.Member(ID=self.id, name=self.config.name, clientURLs=urls)
+        attributes = pb.Member(ID=self.id, name=self.config.name, clientURLs=urls)
         while True:
             try:
                 await self.linearize()
                 known = self.machine.membership.members.get(self.id)
-                if known is None or known.name != told.name or list(known.clientURLs) != list(urls):
-                    await self.propose(Kind.MEMBER_ATTRIBUTES, told, CLUSTER)
+                if known is None or known.name != attributes.name or list(known.clientURLs) != list(urls):
+                    await self.propose(Kind.MEMBER_ATTRIBUTES, attributes, CLUSTER)
                 self._ready.set()
                 return
             except EtcdError as err:
@@ -449,18 +449,18 @@ class Member:
         self._reads.applied(self.machine.applied_index)
         self.checkpoints.note_applied()
 
-    async def install(self, found: Snapshot) -> None:
+    async def install(self, received: Snapshot) -> None:
         """See Shell. A crash leaves the old database or the new one; ``RaftLog.recover`` handles both."""
         async with self.checkpoints.lock:
             before = self.store.revision
-            self.backend.replace(self.neighbours.take_snapshot(found.index))
+            self.backend.replace(self.neighbours.take_snapshot(received.index))
             self.machine.reload()
             self.checkpoints.note_stored()
         self.watches.resync(before)
         self.neighbours.use_members()
         self._proposals.installed_snapshot()
         self._reads.applied(self.machine.applied_index)
-        log.info("installed a snapshot", extra={"index": found.index, "revision": self.store.revision})
+        log.info("installed a snapshot", extra={"index": received.index, "revision": self.store.revision})
 
     def receive(self, messages: Sequence[raft_pb2.Message]) -> None:
         """Handle Raft messages from another member."""

@@ -59,8 +59,8 @@ class Membership:
         """Load the membership of the last checkpoint."""
         facts = self._backend.stored_facts(b"cluster/")
         self.conf_state = stored_conf_state(facts.get(FACT_CONF))
-        found = [Member.FromString(value) for name, value in facts.items() if name.startswith(_FACT_MEMBER)]
-        self.members: dict[MemberId, Member] = {member.ID: member for member in found}
+        members = [Member.FromString(value) for name, value in facts.items() if name.startswith(_FACT_MEMBER)]
+        self.members: dict[MemberId, Member] = {member.ID: member for member in members}
         removed = (name for name in facts if name.startswith(_FACT_REMOVED))
         self.removed: set[MemberId] = {int(name.removeprefix(_FACT_REMOVED), 16) for name in removed}
 
@@ -90,11 +90,11 @@ class Membership:
         member.peerURLs[:] = request.peerURLs
         self._save(member)
 
-    def set_attributes(self, told: Member) -> None:
+    def set_attributes(self, attributes: Member) -> None:
         """Set the name and client URLs that a member has published. Raises MemberNotFound."""
-        member = self._copy_of(told.ID)
-        member.name = told.name
-        member.clientURLs[:] = told.clientURLs
+        member = self._copy_of(attributes.ID)
+        member.name = attributes.name
+        member.clientURLs[:] = attributes.clientURLs
         self._save(member)
 
     def get(self, id: MemberId) -> Member:
@@ -106,13 +106,13 @@ class Membership:
     def list(self) -> list[Member]:
         """All members in the form sent to clients, sorted by id."""
         learners = self.conf_state.learners if self.conf_state else frozenset()
-        found = []
+        members = []
         for id in sorted(self.members):
             member = Member()
             member.CopyFrom(self.members[id])
             member.isLearner = id in learners
-            found.append(member)
-        return found
+            members.append(member)
+        return members
 
     def _copy_of(self, id: MemberId) -> Member:
         member = Member()

@@ -81,15 +81,15 @@ class Neighbours:
             self._node.step(decode(message))
         self._stir()
 
-    def receive_snapshot(self, message: raft_pb2.Message, found: Snapshot, file: Path) -> None:
+    def receive_snapshot(self, message: raft_pb2.Message, received: Snapshot, file: Path) -> None:
         """Handle a completely received snapshot, durable in ``file``.
 
-        ``found`` is the metadata read from the file itself.
+        ``received`` is the metadata read from the file itself.
         """
-        if same := self._arrived.get(found.index):
+        if same := self._arrived.get(received.index):
             same.unlink(missing_ok=True)
-        self._arrived[found.index] = file  # keep the others: one may be about to be installed
-        self._node.step(MsgSnap(message.to, message.sender, message.term, found))
+        self._arrived[received.index] = file  # keep the others: one may be about to be installed
+        self._node.step(MsgSnap(message.to, message.sender, message.term, received))
         self._stir()
 
     def take_snapshot(self, index: int) -> Path:

@@ -134,10 +134,10 @@ class Members:
 
     async def _report_at(self, member: etcd.Member, url: str) -> Report | None:
         try:
-            told = await self._stub(url).Probe(pb.ProbeRequest(sender=self._sender, to=member.ID), timeout=ANSWER_S)
+            response = await self._stub(url).Probe(pb.ProbeRequest(sender=self._sender, to=member.ID), timeout=ANSWER_S)
         except grpc.aio.AioRpcError:
             return None
-        return Report(member, url, told.leader, told.term, told.applied_index)
+        return Report(member, url, response.leader, response.term, response.applied_index)
 
     async def introduce(self, reports: Sequence[Report]) -> None:
         """Tell the members that answer where the others answer. Two that have both moved cannot find each other."""
@@ -184,8 +184,8 @@ class Members:
             message = pb.ForwardRequest(sender=self._sender, method=method, request=request.SerializeToString())
             try:
                 if leader:
-                    told = await self._stub(leader.url).Forward(message, timeout=CHANGE_S)
-                    return response.FromString(told.response)  # type: ignore[attr-defined]
+                    forwarded = await self._stub(leader.url).Forward(message, timeout=CHANGE_S)
+                    return response.FromString(forwarded.response)  # type: ignore[attr-defined]
             except grpc.aio.AioRpcError as err:
                 cause = from_wire(err.code(), err.details() or "")
                 if not isinstance(cause, NotLeader | LeaderChanged):

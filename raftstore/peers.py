@@ -140,7 +140,7 @@ class Link:
 
     async def run(self) -> None:
         """Keep the stream open until cancelled, reconnecting when it ends."""
-        pause_s, attempt, told = 0.05, 0, ""
+        pause_s, attempt, logged_kind = 0.05, 0, ""
         while True:
             url = self.urls[attempt % len(self.urls)]
             attempt += 1
@@ -159,8 +159,8 @@ class Link:
             lived_s = time.monotonic() - started
             pause_s = 0.05 if lived_s > PEER_RETRY_S_MAX else min(2 * pause_s, PEER_RETRY_S_MAX)
             kind = cause.partition(":")[0]  # the rest of gRPC's message differs each time
-            if kind != told or lived_s > PEER_RETRY_S_MAX:
-                told = kind
+            if kind != logged_kind or lived_s > PEER_RETRY_S_MAX:
+                logged_kind = kind
                 log.info("no connection to a member", extra={"peer": f"{self.id:x}", "url": url, "cause": cause})
             with suppress(TimeoutError):
                 async with asyncio.timeout(pause_s * (0.5 + random.random())):

@@ -47,9 +47,9 @@ class Reads:
 
     def answer(self, state: ReadState) -> None:
         """The read index for an earlier request is known."""
-        found = self._asked.pop(state.context, None)
-        if found is not None:
-            heapq.heappush(self._answered, (state.index, state.context, found[1]))
+        asked = self._asked.pop(state.context, None)
+        if asked is not None:
+            heapq.heappush(self._answered, (state.index, state.context, asked[1]))
 
     def applied(self, index: Index) -> None:
         """Complete the reads whose read index is at most ``index``, which is applied."""

@@ -123,8 +123,8 @@ def restore(path: Path, config: Config, bump_revision: int = BUMP_REVISION, chec
         identity = Identity(config.cluster_id(), config.member_id(config.name))
         begun = HardState(term=1, vote=0, commit=_FIRST_INDEX - 1)
         Wal(OSFS(), directory / "wal", identity, first_index=_FIRST_INDEX, hard_state=begun).close()
-        for made in (directory / "db", directory, config.data_dir, config.data_dir.absolute().parent):
-            sync_directory(made)
+        for folder in (directory / "db", directory, config.data_dir, config.data_dir.absolute().parent):
+            sync_directory(folder)
     except BaseException:
         shutil.rmtree(directory, ignore_errors=True)
         raise
@@ -140,14 +140,14 @@ def pairs(path: Path, scratch: Path) -> list[KeyValue]:
         backend.close()
 
 
-def write(path: Path, scratch: Path, found: Sequence[tuple[bytes, bytes]]) -> None:
-    """Write a snapshot with the keys and values ``found`` in another store. ``scratch`` is an empty directory. Raises
+def write(path: Path, scratch: Path, pairs: Sequence[tuple[bytes, bytes]]) -> None:
+    """Write a snapshot with the keys and values ``pairs`` in another store. ``scratch`` is an empty directory. Raises
     StorageError, OSError."""
-    size = sum(len(key) + len(value) for key, value in found)
+    size = sum(len(key) + len(value) for key, value in pairs)
     backend = Backend(scratch, 4 * size + _MAP_HEADROOM_BYTES)
     try:
         machine = Machine(backend, SimpleTokens(lambda: 0.0))
-        for key, value in found:
+        for key, value in pairs:
             change = machine.store.write()
             change.put(key, value, 0)
             change.end()

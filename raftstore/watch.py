@@ -159,15 +159,15 @@ class WatchHub:
         if watcher.next_revision < store.compact_revision:
             watcher.sink.compacted(watcher, store.compact_revision)
             return
-        found: list[Event] = []
+        missed: list[Event] = []
         history = store.history(watcher.next_revision, watcher.key, watcher.end)
         steps = zip(range(WATCH_BATCH_REVISIONS), history, strict=False)
         reached = store.revision
         for step, (main, events) in steps:
-            found += events
+            missed += events
             if step == WATCH_BATCH_REVISIONS - 1:
                 reached = main
-        selected = watcher.select(found) if found else ()
+        selected = watcher.select(missed) if missed else ()
         watcher.next_revision = reached + 1
         if selected:
             watcher.sink.deliver(watcher, Encoded(selected, watcher.prev_kv))

@@ -29,9 +29,9 @@ async def description_of(
     client: Client, kind: Kind, obj: Any, with_events: bool, run: Callable[..., Awaitable[Any]] = directly
 ) -> Lines:
     """The lines that describe an object. Reads related objects and events."""
-    found = await events_about(client, obj, kind.kind) if with_events else None
+    events = await events_about(client, obj, kind.kind) if with_events else None
     related = await _RELATED[kind.resource](client, obj) if kind.resource in _RELATED else ()
-    lines: Lines = await run(load(kind.description), obj, *related, found, time.time())
+    lines: Lines = await run(load(kind.description), obj, *related, events, time.time())
     return lines
 
 
@@ -71,8 +71,8 @@ async def _owned_replica_sets(client: Client, obj: Any) -> Sequence[Any]:
 
 
 async def _owned(client: Client, obj: Any, plural: str) -> list[Any]:
-    found = await list_all(client, by_name(plural), obj.metadata.namespace, selector_of(obj) or "")
-    return [each for each in found if any(o.uid == obj.metadata.uid for o in each.metadata.ownerReferences)]
+    listed = await list_all(client, by_name(plural), obj.metadata.namespace, selector_of(obj) or "")
+    return [each for each in listed if any(o.uid == obj.metadata.uid for o in each.metadata.ownerReferences)]
 
 
 async def _of_claim(client: Client, obj: Any) -> Sequence[Any]:

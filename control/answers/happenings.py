@@ -31,5 +31,5 @@ async def events_about(client: Client, obj: Any, kind: str) -> list[core.Event]:
     meta = obj.metadata
     uid = meta.annotations.get(MIRROR, meta.uid)  # events of a static pod are about itself, not its mirror
     selector = selector_for(kind, meta.name, meta.namespace, "" if kind == "Node" else uid)
-    found = await list_all(client, by_name("events"), meta.namespace, field_selector=selector)
-    return sorted(found, key=happened)
+    events = await list_all(client, by_name("events"), meta.namespace, field_selector=selector)
+    return sorted(events, key=happened)

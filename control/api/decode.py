@@ -156,14 +156,14 @@ class _Decoder:
             self.fail(path, str(err))
 
     def _member(self, target: Any, facts: Fields, key: str, value: JSON, path: str) -> None:
-        found = facts.members.get(key)
-        if found is None:
+        entry = facts.members.get(key)
+        if entry is None:
             if len(self.unknown) < FAULTS_MAX and (key not in TYPE or not type_name(target)):
                 self.unknown.append((_join(path, key), _unknown(key, facts)))
         elif value is not None:
-            for inlined in found[0]:
+            for inlined in entry[0]:
                 target = getattr(target, inlined)
-            self._field(target, found[1], value, _join(path, key))
+            self._field(target, entry[1], value, _join(path, key))
 
     def _field(self, target: Any, field: Field, value: JSON, path: str) -> None:
         if field.map:

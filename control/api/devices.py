@@ -23,16 +23,16 @@ def claim_names(pod: core.Pod) -> dict[str, str]:
 
     A claim that is still to be made from its template has the name "", and one that is not needed is left out.
     """
-    made = {each.name: each for each in pod.status.resourceClaimStatuses}
-    found = {}
+    statuses = {each.name: each for each in pod.status.resourceClaimStatuses}
+    names = {}
     for wanted in pod.spec.resourceClaims:
         if wanted.resourceClaimName:
-            found[wanted.name] = wanted.resourceClaimName
-        elif wanted.name not in made:
-            found[wanted.name] = ""
-        elif made[wanted.name].resourceClaimName:
-            found[wanted.name] = made[wanted.name].resourceClaimName
-    return found
+            names[wanted.name] = wanted.resourceClaimName
+        elif wanted.name not in statuses:
+            names[wanted.name] = ""
+        elif statuses[wanted.name].resourceClaimName:
+            names[wanted.name] = statuses[wanted.name].resourceClaimName
+    return names
 
 
 def lacks_claims(pod: core.Pod) -> bool:

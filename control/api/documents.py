@@ -26,8 +26,8 @@ def yaml_documents(text: str, duplicates: list[str] | None = None) -> list[JSON]
     """
     if text.lstrip().startswith("{"):
         try:
-            if (found := _json_documents(text)) is not None:
-                return found
+            if (documents := _json_documents(text)) is not None:
+                return documents
         except DecodeError:
             if duplicates is None:
                 raise
@@ -55,8 +55,8 @@ def _json_documents(text: str) -> list[JSON] | None:
 
 
 def _end(pattern: re.Pattern[str], text: str, at: int) -> int:
-    found = pattern.match(text, at)
-    return found.end() if found else at
+    match = pattern.match(text, at)
+    return match.end() if match else at
 
 
 def _expect_characters(data: JSON, text: str | bytes) -> None:

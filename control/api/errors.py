@@ -175,8 +175,8 @@ def about(kind: Kind, name: str = "", causes: Sequence[Cause] = ()) -> Details:
 
 def unknown_format(accepted: Sequence[str]) -> UnsupportedMediaType:
     """``the body of the request was in an unknown format - accepted media types include: ...``."""
-    told = "the body of the request was in an unknown format - accepted media types include: "
-    return UnsupportedMediaType(told + ", ".join(accepted))
+    message = "the body of the request was in an unknown format - accepted media types include: "
+    return UnsupportedMediaType(message + ", ".join(accepted))
 
 
 def not_found(kind: Kind, name: str) -> NotFound:
@@ -215,7 +215,7 @@ def is_in_vain(err: ApiError) -> bool:
 def invalid(kind: Kind, name: str, causes: Sequence[Cause]) -> Invalid:
     """``Pod "x" is invalid: spec.containers: Required value``. Several causes are put in brackets."""
     texts = list(dict.fromkeys(f"{cause.field}: {cause.message}" for cause in causes))
-    told = texts[0] if len(texts) == 1 else "[" + ", ".join(texts) + "]"
+    message = texts[0] if len(texts) == 1 else "[" + ", ".join(texts) + "]"
     details = Details(name=name, group=kind.group, kind=kind.kind, causes=tuple(causes))
     named = f"{kind.kind}.{kind.group}" if kind.group else kind.kind
-    return Invalid(f'{named} "{name}" is invalid: {told}', details)
+    return Invalid(f'{named} "{name}" is invalid: {message}', details)

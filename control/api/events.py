@@ -43,5 +43,5 @@ def event_about(
 
 def scheduled(pod: core.Pod, node: str, at: float) -> core.Event:
     """The event that says which node the scheduler has chosen for ``pod``."""
-    told = f"Successfully assigned {pod.metadata.namespace}/{pod.metadata.name} to {node}"
-    return event_about(reference_to(pod), "Normal", SCHEDULED, told, at, pod.spec.schedulerName)
+    message = f"Successfully assigned {pod.metadata.namespace}/{pod.metadata.name} to {node}"
+    return event_about(reference_to(pod), "Normal", SCHEDULED, message, at, pod.spec.schedulerName)

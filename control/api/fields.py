@@ -75,10 +75,10 @@ _resolved: dict[str, Fields] = {}
 
 def fields_of(descriptor: Descriptor) -> Fields:
     """The fields of a message; none if the table does not have the message."""
-    found = _resolved.get(descriptor.full_name)
-    if found is None:
-        found = _resolved[descriptor.full_name] = _resolve(descriptor)
-    return found
+    fields = _resolved.get(descriptor.full_name)
+    if fields is None:
+        fields = _resolved[descriptor.full_name] = _resolve(descriptor)
+    return fields
 
 
 def descriptions() -> dict[str, str]:

@@ -15,7 +15,7 @@ class IndexesError(ValueError):
 
 def parse(text: str, completions: int) -> Indexes:
     """Read a set of indexes below ``completions``. Raises IndexesError, with the messages of Kubernetes."""
-    found: list[range] = []
+    ranges: list[range] = []
     for term in text.split(",") if text else ():
         limits = term.split("-")
         if len(limits) > 2:
@@ -24,10 +24,10 @@ def parse(text: str, completions: int) -> Indexes:
         first, last = _index(limits[0], completions), _index(limits[-1], completions)
         if len(limits) > 1 and first >= last:
             raise IndexesError(f"non-increasing order, previous: {first}, current: {last}")
-        if found and first < found[-1].stop:
-            raise IndexesError(f"non-increasing order, previous: {found[-1].stop - 1}, current: {first}")
-        found.append(range(first, last + 1))
-    return merge(found)
+        if ranges and first < ranges[-1].stop:
+            raise IndexesError(f"non-increasing order, previous: {ranges[-1].stop - 1}, current: {first}")
+        ranges.append(range(first, last + 1))
+    return merge(ranges)
 
 
 def _index(text: str, completions: int) -> int:
@@ -40,13 +40,13 @@ def _index(text: str, completions: int) -> int:
 
 def merge(ranges: Iterable[range]) -> Indexes:
     """The union of ranges that may overlap."""
-    found: list[range] = []
+    merged: list[range] = []
     for one in sorted(ranges, key=lambda one: one.start):
-        if found and one.start <= found[-1].stop:
-            found[-1] = range(found[-1].start, max(found[-1].stop, one.stop))
+        if merged and one.start <= merged[-1].stop:
+            merged[-1] = range(merged[-1].start, max(merged[-1].stop, one.stop))
         else:
-            found.append(one)
-    return tuple(found)
+            merged.append(one)
+    return tuple(merged)
 
 
 def single(numbers: Iterable[int]) -> list[range]:

@@ -23,8 +23,8 @@ NAMESPACE, NAME = "kube-system", "ingress"
 
 def is_served(ingress: Ingress, classes: Mapping[str, IngressClass]) -> bool:
     """Whether the class of the ingress, looked up in ``classes``, is one that the cluster's proxies serve."""
-    found = classes.get(ingress.spec.ingressClassName)
-    return found is not None and found.spec.controller == CONTROLLER
+    ingress_class = classes.get(ingress.spec.ingressClassName)
+    return ingress_class is not None and ingress_class.spec.controller == CONTROLLER
 
 
 def certificate_faults(ingress: Ingress, secret_of: Callable[[str], Secret | None]) -> Iterator[tuple[str, str]]:

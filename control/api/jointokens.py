@@ -38,8 +38,8 @@ class Token:
 
 def parse(text: str) -> Token | None:
     """The token in ``text``, or None if it has another form."""
-    found = TOKEN.fullmatch(text)
-    return Token(*found.groups()) if found else None
+    match = TOKEN.fullmatch(text)
+    return Token(*match.groups()) if match else None
 
 
 def make() -> Token:

@@ -189,7 +189,7 @@ def _path_end(text: str, start: int) -> int:
 
 def _unquote(quoted: str) -> str:
     escapes = {"n": "\n", "t": "\t", "r": "\r"}
-    return re.sub(r"\\(.)", lambda found: escapes.get(found[1], found[1]), quoted[1:-1])
+    return re.sub(r"\\(.)", lambda match: escapes.get(match[1], match[1]), quoted[1:-1])
 
 
 # --- paths ---------------------------------------------------------------------------------------------------------
@@ -217,12 +217,12 @@ def _parse_step(text: str, at: int) -> tuple[Step | None, int]:
     start = at + (text[at] == ".")
     if text.startswith("*", start):
         return _wildcard, start + 1
-    found = _FIELD.match(text, start)
-    if found is None:
+    match = _FIELD.match(text, start)
+    if match is None:
         if start == len(text):
             return None, start  # a lone dot is the value itself
         raise JSONPathError(f"jsonpath: unexpected {text[start:]!r} in {text!r}")
-    return _field(re.sub(r"\\(.)", r"\1", found[0])), found.end()
+    return _field(re.sub(r"\\(.)", r"\1", match[0])), match.end()
 
 
 def _bracket(text: str) -> Step:
@@ -249,7 +249,7 @@ def _split_commas(text: str) -> list[str]:
 
 
 def _union(steps: Sequence[Step]) -> Step:
-    return lambda values, root: [found for step in steps for found in step(values, root)]
+    return lambda values, root: [item for step in steps for item in step(values, root)]
 
 
 def _field(name: str) -> Step:
@@ -260,7 +260,7 @@ def _field(name: str) -> Step:
 def _key(name: str) -> Step:
     """Select by a quoted name: that of a field, or else a path, as in ``['metadata.name', 'status.capacity']``."""
     field, path = _field(name), _parse_path(f".{name}")
-    return lambda values, root: field(values, root) or [found for value in values for found in path.find(value, root)]
+    return lambda values, root: field(values, root) or [item for value in values for item in path.find(value, root)]
 
 
 def _index(text: str) -> Step:
@@ -274,12 +274,12 @@ def _index(text: str) -> Step:
     number = numbers[0]
 
     def step(values: list[Any], root: Any) -> list[Any]:
-        found = []
+        items = []
         for value in _lists(values):
             if number is None or not -len(value) <= number < len(value):
                 raise JSONPathError(f"array index out of bounds: index {text}, length {len(value)}")
-            found.append(value[number])
-        return found
+            items.append(value[number])
+        return items
 
     return step
 
@@ -303,12 +303,12 @@ def _children(value: Any) -> list[Any]:
 
 def _descend(values: list[Any], root: Any) -> list[Any]:
     """The objects and lists among the values, and all that are nested in them."""
-    found: list[Any] = []
+    descendants: list[Any] = []
     for value in values:
         if isinstance(value, (dict, list)):
-            found.append(value)
-            found.extend(_descend(_children(value), root))
-    return found
+            descendants.append(value)
+            descendants.extend(_descend(_children(value), root))
+    return descendants
 
 
 # --- filters -------------------------------------------------------------------------------------------------------
@@ -342,11 +342,11 @@ def _condition(text: str) -> Callable[[Any, Any], bool]:
         if len(parts) > 1:
             conditions = [_condition(part) for part in parts]
             return lambda item, root, c=combine, cs=conditions: c(one(item, root) for one in cs)  # type: ignore[misc]
-    found = _COMPARISON.match(text)
-    if found is None:
+    match = _COMPARISON.match(text)
+    if match is None:
         exists = _operand(text)
         return lambda item, root: bool(exists(item, root))
-    left, right, compare = _operand(found[1]), _operand(found[3]), _COMPARE[found[2]]
+    left, right, compare = _operand(match[1]), _operand(match[3]), _COMPARE[match[2]]
     return lambda item, root: any(_safely(compare, a, b) for a in left(item, root) for b in right(item, root))
 
 

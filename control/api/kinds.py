@@ -121,10 +121,10 @@ class Kinds:
 
     def by_kind(self, api_version: str, kind: str) -> Kind:
         """The kind named by a manifest's apiVersion and kind. Raises UnknownKind."""
-        found = self._by_kind.get((api_version, kind))
-        if found is None:
+        entry = self._by_kind.get((api_version, kind))
+        if entry is None:
             raise UnknownKind(self._unknown_type(api_version, kind))
-        return found
+        return entry
 
     def by_path(self, group: str, version: str, plural: str) -> Kind | None:
         """The kind that is served at a REST path, or None."""
@@ -132,10 +132,10 @@ class Kinds:
 
     def by_message(self, message: type[Any] | Message) -> Kind:
         """The kind of a protobuf class or object. Raises UnknownKind."""
-        found = self.by_class(message)
-        if found is None:
+        kind = self.by_class(message)
+        if kind is None:
             raise UnknownKind(f"{message.DESCRIPTOR.full_name} is not an object that this server keeps")
-        return found
+        return kind
 
     def by_class(self, message: type[Any] | Message) -> Kind | None:
         """The kind of a protobuf class or object, or None if it has no kind."""
@@ -146,15 +146,15 @@ class Kinds:
 
         Raises UnknownKind, which suggests the closest name.
         """
-        found = self._names().get(text.lower())
-        if found is None and self.ask is not None:
+        kind = self._names().get(text.lower())
+        if kind is None and self.ask is not None:
             self.ask(text)
-            found = self._names().get(text.lower())
-        if found is None:
+            kind = self._names().get(text.lower())
+        if kind is None:
             close = self.similar(text)
             hint = f", did you mean {close}?" if close else "; `ctl api-resources` lists all"
             raise UnknownKind(f"there is no resource type {text!r}{hint}")
-        return found
+        return kind
 
     def similar(self, text: str) -> str:
         """The closest name, or "" if none is close."""

@@ -33,14 +33,14 @@ def refusals(obj: core.Pod | core.PersistentVolumeClaim, ranges: Iterable[core.L
     if isinstance(obj, core.PersistentVolumeClaim):
         asked = _texts(obj.spec.resources.requests)
         return [why for item in _items(ranges, "PersistentVolumeClaim") for why in _refusals(item, asked, None)]
-    found = [
+    reasons = [
         why
         for item in _items(ranges, "Container")
         for container in (*obj.spec.initContainers, *obj.spec.containers)
         for why in _refusals(item, _texts(container.resources.requests), _texts(container.resources.limits))
     ]
     sums = _shown(pod_requests(obj)), _shown(pod_limits(obj))
-    return found + [why for item in _items(ranges, "Pod") for why in _refusals(item, *sums)]
+    return reasons + [why for item in _items(ranges, "Pod") for why in _refusals(item, *sums)]
 
 
 def _items(ranges: Iterable[core.LimitRange], type_: str) -> Iterator[core.LimitRangeItem]:
@@ -58,25 +58,25 @@ def _shown(amounts: Amounts) -> Texts:
 def _refusals(item: core.LimitRangeItem, requests: Texts, limits: Texts | None) -> Iterator[str]:
     """The reasons why one item does not allow the resources. ``limits`` is None for claims, which have none."""
     for name, bound in sorted(item.max.items()):
-        told = f"maximum {name} usage per {item.type} is {bound.string}"
+        message = f"maximum {name} usage per {item.type} is {bound.string}"
         if limits is not None and name not in limits:
-            yield f"{told}.  No limit is specified"
+            yield f"{message}.  No limit is specified"
         elif over := _beyond(name, bound.string, requests, limits or {}, 1):
-            yield f"{told}, but {over}"
+            yield f"{message}, but {over}"
     for name, bound in sorted(item.min.items()):
-        told = f"minimum {name} usage per {item.type} is {bound.string}"
+        message = f"minimum {name} usage per {item.type} is {bound.string}"
         if name not in requests:
-            yield f"{told}.  No request is specified"
+            yield f"{message}.  No request is specified"
         elif under := _beyond(name, bound.string, requests, limits or {}, -1):
-            yield f"{told}, but {under}"
+            yield f"{message}, but {under}"
     for name, bound in sorted(item.maxLimitRequestRatio.items()):
-        told = f"{name} max limit to request ratio per {item.type} is {bound.string}"
+        message = f"{name} max limit to request ratio per {item.type} is {bound.string}"
         request, limit = (parse(texts.get(name, "0")) for texts in (requests, limits or {}))
         if not request or not limit:
             missing = "limit" if request else "request"
-            yield f"{told}, but no {missing} is specified or {missing} is 0"
+            yield f"{message}, but no {missing} is specified or {missing} is 0"
         elif limit / request > parse(bound.string):
-            yield f"{told}, but provided ratio is {float(limit / request):f}"
+            yield f"{message}, but provided ratio is {float(limit / request):f}"
 
 
 def _beyond(name: str, bound: str, requests: Texts, limits: Texts, sign: int) -> str:

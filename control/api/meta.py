@@ -48,8 +48,8 @@ def controller_of(obj: Any) -> OwnerReference | None:
 
 def is_controlled_by(obj: Any, owner: Any) -> bool:
     """Whether ``owner`` (by uid) is the object's controller."""
-    found = controller_of(obj)
-    return found is not None and found.uid == owner.metadata.uid
+    controller = controller_of(obj)
+    return controller is not None and controller.uid == owner.metadata.uid
 
 
 def owner_reference(owner: Any, controller: bool = True) -> OwnerReference:
@@ -72,20 +72,20 @@ def find_condition(conditions: Iterable[Any], type_: str) -> Any | None:
 
 def condition_is(conditions: Iterable[Any], type_: str, status: str = "True") -> bool:
     """Whether the condition of a type has a status; an absent one is Unknown."""
-    found = find_condition(conditions, type_)
-    return (found.status if found else "Unknown") == status
+    condition = find_condition(conditions, type_)
+    return (condition.status if condition else "Unknown") == status
 
 
 def set_condition(conditions: Any, type_: str, status: str, reason: str = "", message: str = "") -> bool:
     """Set one condition in a repeated field, keeping lastTransitionTime while the status stays. True if changed."""
-    found = find_condition(conditions, type_)
-    if found is not None and (found.status, found.reason, found.message) == (status, reason, message):
+    condition = find_condition(conditions, type_)
+    if condition is not None and (condition.status, condition.reason, condition.message) == (status, reason, message):
         return False
-    if found is None:
-        found = conditions.add(type=type_)
-    if found.status != status:
-        found.lastTransitionTime.CopyFrom(times.now())
-    found.status, found.reason, found.message = status, reason, message
+    if condition is None:
+        condition = conditions.add(type=type_)
+    if condition.status != status:
+        condition.lastTransitionTime.CopyFrom(times.now())
+    condition.status, condition.reason, condition.message = status, reason, message
     return True
 
 

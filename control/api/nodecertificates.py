@@ -48,11 +48,11 @@ def request_for(
     if hosts:
         alternative = x509.SubjectAlternativeName([host_name(host) for host in hosts])
         builder = builder.add_extension(alternative, critical=False)
-    made = CertificateSigningRequest(metadata={"name": f"node-csr-{os.urandom(8).hex()}"})
-    made.spec.signerName = signer
-    made.spec.request = builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM)
-    made.spec.usages.extend(["digital signature", "server auth" if signer == SERVING else "client auth"])
-    return made
+    request = CertificateSigningRequest(metadata={"name": f"node-csr-{os.urandom(8).hex()}"})
+    request.spec.signerName = signer
+    request.spec.request = builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM)
+    request.spec.usages.extend(["digital signature", "server auth" if signer == SERVING else "client auth"])
+    return request
 
 
 def self_signed(

@@ -175,9 +175,9 @@ def _replace(document: JSON, pointer: JSON, value: JSON, where: str) -> JSON:
 
 
 def _test(document: JSON, pointer: JSON, value: JSON, where: str) -> JSON:
-    found = _find(document, pointer, where)
-    if found != value or isinstance(found, bool) is not isinstance(value, bool):
-        raise PatchError(where, f"test failed: the value is {describe(found)}")
+    actual = _find(document, pointer, where)
+    if actual != value or isinstance(actual, bool) is not isinstance(value, bool):
+        raise PatchError(where, f"test failed: the value is {describe(actual)}")
     return document
 
 
@@ -304,8 +304,8 @@ def _identity(item: JSON, key: str) -> JSON:
 
 
 def _field(descriptor: Descriptor | None, member: str) -> Field | None:
-    found = fields_of(descriptor).members.get(member) if descriptor is not None else None
-    return found[1] if found else None
+    entry = fields_of(descriptor).members.get(member) if descriptor is not None else None
+    return entry[1] if entry else None
 
 
 def _inner(field: Field | None) -> Any:

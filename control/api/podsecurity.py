@@ -85,8 +85,8 @@ def violations(spec: core.PodSpec, standard: Standard, annotations: Mapping[str,
     if spec.HasField("hostUsers") and not spec.hostUsers and standard.is_since(35):  # its root is not the node's
         waived += [_non_root, _root_user] if standard.level == "restricted" else [_proc_mount]
     containers = containers_of(spec)
-    found = [text for check in checks if check not in waived for text in check(spec, containers)]
-    return [*_apparmor_annotations(annotations), *found]
+    violated = [text for check in checks if check not in waived for text in check(spec, containers)]
+    return [*_apparmor_annotations(annotations), *violated]
 
 
 def _named(containers: Iterable[Any]) -> str:
@@ -159,7 +159,7 @@ def _apparmor_annotations(annotations: Mapping[str, str]) -> Iterator[str]:
         yield f"forbidden AppArmor profile (annotation must not set {', '.join(bad)})"
 
 
-def _profiles(field: str, told: str) -> Callable[[core.PodSpec, Containers], Iterator[str]]:
+def _profiles(field: str, title: str) -> Callable[[core.PodSpec, Containers], Iterator[str]]:
     """Neither the pod nor a container may switch off a protection."""
 
     def check(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
@@ -167,7 +167,7 @@ def _profiles(field: str, told: str) -> Callable[[core.PodSpec, Containers], Ite
         bad = [each for each in containers if getattr(each.securityContext, field).type == "Unconfined"]
         who += [_named(bad)] if bad else []
         if who:
-            yield f'{told} ({" and ".join(who)} must not set securityContext.{field}.type to "Unconfined")'
+            yield f'{title} ({" and ".join(who)} must not set securityContext.{field}.type to "Unconfined")'
 
     return check
 
@@ -207,13 +207,13 @@ def _escalation(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
 def _few_capabilities(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
     keeps = [each for each in containers if "ALL" not in each.securityContext.capabilities.drop]
     adds = [each for each in containers if set(each.securityContext.capabilities.add) - {"NET_BIND_SERVICE"}]
-    told = [f'{_named(keeps)} must set securityContext.capabilities.drop=["ALL"]'] if keeps else []
+    problems = [f'{_named(keeps)} must set securityContext.capabilities.drop=["ALL"]'] if keeps else []
     if adds:
         added = {name for each in adds for name in each.securityContext.capabilities.add} - {"NET_BIND_SERVICE"}
         shown = ", ".join(f'"{name}"' for name in sorted(added))
-        told.append(f"{_named(adds)} must not include {shown} in securityContext.capabilities.add")
-    if told:
-        yield f"unrestricted capabilities ({'; '.join(told)})"
+        problems.append(f"{_named(adds)} must not include {shown} in securityContext.capabilities.add")
+    if problems:
+        yield f"unrestricted capabilities ({'; '.join(problems)})"
 
 
 def _volume_types(spec: core.PodSpec, containers: Containers) -> Iterator[str]:

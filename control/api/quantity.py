@@ -84,10 +84,10 @@ def _split(value: str | int | float) -> tuple[Fraction, str]:
 
 
 def _read(text: str) -> tuple[Fraction, str]:
-    found = SYNTAX.fullmatch(text)
-    if found is None:
+    match = SYNTAX.fullmatch(text)
+    if match is None:
         raise QuantityError(f"{text!r} is not a quantity: write a number with an optional suffix, as in 500m, 2, 1.5Gi")
-    sign, number, suffix = found[1], found[2], found[3] or ""
+    sign, number, suffix = match[1], match[2], match[3] or ""
     scale, notation = _scale(suffix)
     exact = math.ceil(Fraction(number) * scale / NANO) * NANO
     return (-exact if sign == "-" else exact), notation

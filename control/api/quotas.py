@@ -123,12 +123,12 @@ def _unstated(quota: core.ResourceQuota, obj: Any) -> list[str]:
     """The quota's entries for CPU and memory that some containers do not state, with the containers' names."""
     if not isinstance(obj, core.Pod):
         return []
-    found = []
+    missing = []
     for name in sorted(name for name in quota.spec.hard if _unit(name) in MUST_BE_STATED):
         part = "limits" if name.startswith("limits.") else "requests"
         silent = [c.name for c in obj.spec.containers if _unit(name) not in getattr(c.resources, part)]
-        found += [f"{name} for: {','.join(silent)}"] if silent else []
-    return found
+        missing += [f"{name} for: {','.join(silent)}"] if silent else []
+    return missing
 
 
 def _covers(quota: core.ResourceQuota, scopes: Scopes) -> bool:
@@ -152,13 +152,13 @@ def _scopes(obj: Any) -> Scopes:
     if not isinstance(obj, core.Pod):
         return "", frozenset()
     spec = obj.spec
-    found = {"Terminating" if spec.HasField("activeDeadlineSeconds") else "NotTerminating": ""}
-    found["BestEffort" if qos_class(obj) == "BestEffort" else "NotBestEffort"] = ""
+    scopes = {"Terminating" if spec.HasField("activeDeadlineSeconds") else "NotTerminating": ""}
+    scopes["BestEffort" if qos_class(obj) == "BestEffort" else "NotBestEffort"] = ""
     if spec.priorityClassName:
-        found["PriorityClass"] = spec.priorityClassName
+        scopes["PriorityClass"] = spec.priorityClassName
     if any(term.namespaces or term.HasField("namespaceSelector") for term in _affinity_terms(spec.affinity)):
-        found["CrossNamespacePodAffinity"] = ""
-    return "Pod", frozenset(found.items())
+        scopes["CrossNamespacePodAffinity"] = ""
+    return "Pod", frozenset(scopes.items())
 
 
 def _affinity_terms(affinity: core.Affinity) -> Iterator[core.PodAffinityTerm]:

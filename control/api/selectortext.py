@@ -104,10 +104,10 @@ def field_terms(text: str) -> list[tuple[str, bool, str]]:
         raise SelectorError(f"invalid selector: a field selector may have {FIELDS_LENGTH_MAX} characters")
     terms = []
     for part in filter(str.strip, FIELD_PART.findall(text)):
-        found = FIELD_TERM.fullmatch(part)
-        if found is None:
+        match = FIELD_TERM.fullmatch(part)
+        if match is None:
             raise SelectorError(f"invalid selector: '{text}'; can't understand '{part}'")
-        terms.append((found[1].strip(), found[2] != "!=", _unescaped(found[3].strip())))
+        terms.append((match[1].strip(), match[2] != "!=", _unescaped(match[3].strip())))
     return terms
 
 

@@ -8,8 +8,8 @@ VERSION = re.compile(r"(\d+)\.(\d+)\.(\d+)(?:-([0-9A-Za-z.-]+))?(?:\+[0-9A-Za-z.
 
 def parse(text: str) -> list[Any]:
     """A version as a list. Raises ValueError."""
-    found = VERSION.fullmatch(text)
-    if found is None:
+    match = VERSION.fullmatch(text)
+    if match is None:
         raise ValueError(f"{text!r} is no semantic version such as 1.2.3")
-    early = [[0, int(part), ""] if part.isdigit() else [1, 0, part] for part in (found[4] or "").split(".") if part]
-    return [*(int(found[number]) for number in (1, 2, 3)), 0 if early else 1, early]
+    early = [[0, int(part), ""] if part.isdigit() else [1, 0, part] for part in (match[4] or "").split(".") if part]
+    return [*(int(match[number]) for number in (1, 2, 3)), 0 if early else 1, early]

@@ -27,9 +27,9 @@ def from_status(status: Status) -> ApiError:
 
     Its class follows from the reason or, as webhooks may give none or one of their own, from the code.
     """
-    told = status.details
-    causes = tuple(Cause(cause.reason, cause.message, cause.field) for cause in told.causes)
-    details = Details(told.name, told.group, told.kind, told.uid, causes, told.retryAfterSeconds)
+    sent = status.details
+    causes = tuple(Cause(cause.reason, cause.message, cause.field) for cause in sent.causes)
+    details = Details(sent.name, sent.group, sent.kind, sent.uid, causes, sent.retryAfterSeconds)
     if status.reason == Expired.reason:
         return Expired(status.message, details, getattr(status.metadata, "continue"))
     if status.reason in ApiError.subclasses:

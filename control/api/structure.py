@@ -182,7 +182,7 @@ def compare(type_: Type, old: JSON, new: JSON) -> tuple[Tree, Tree]:
     before = {key: (inner, item) for key, inner, item in _parts(type_, old)}
     after = {key: (inner, item) for key, inner, item in _parts(type_, new)}
     changed: Tree = {}
-    gone = _with_parts({key: found for key, found in before.items() if key not in after})
+    gone = _with_parts({key: child for key, child in before.items() if key not in after})
     for key, (inner, item) in after.items():
         if key not in before:
             changed |= _with_parts({key: (inner, item)})
@@ -196,8 +196,8 @@ def compare(type_: Type, old: JSON, new: JSON) -> tuple[Tree, Tree]:
     return changed, gone
 
 
-def _with_parts(found: dict[str, tuple[Type, JSON]]) -> Tree:
-    trees = {key: {} if inner.kind == "atomic" else everything(inner, item) for key, (inner, item) in found.items()}
+def _with_parts(children: dict[str, tuple[Type, JSON]]) -> Tree:
+    trees = {key: {} if inner.kind == "atomic" else everything(inner, item) for key, (inner, item) in children.items()}
     return {key: {SELF: {}, **below} if below else {} for key, below in trees.items()}
 
 
@@ -218,8 +218,8 @@ def _in_order(old: list[Any], new: list[Any], wanted: set[str]) -> list[Any]:
     """All parts of both values. The new ones keep their order; parts that only ``old`` has stay between them."""
     result, rest = [], iter(new)
     for part in old:
-        found = next(rest, None) if part[0] in wanted else part
-        result += [found] if found else []  # ``old`` may have the same item twice, ``new`` only once
+        following = next(rest, None) if part[0] in wanted else part
+        result += [following] if following else []  # ``old`` may have the same item twice, ``new`` only once
     return [*result, *rest]
 
 

@@ -53,13 +53,13 @@ def _text(seconds: int) -> str:
 
 def parse_rfc3339(text: str) -> tuple[int, int]:
     """(seconds, nanoseconds) since 1970. Raises TimeError."""
-    found = RFC3339.fullmatch(text)
+    match = RFC3339.fullmatch(text)
     try:
-        if found is None:
+        if match is None:
             raise ValueError
-        year, month, day, hour, minute, second = (int(found[i]) for i in range(1, 7))
-        instant = datetime(year, month, day, hour, minute, second, tzinfo=UTC) - _offset(found[8])
-        return int((instant - EPOCH).total_seconds()), int((found[7] or "").ljust(9, "0"))
+        year, month, day, hour, minute, second = (int(match[i]) for i in range(1, 7))
+        instant = datetime(year, month, day, hour, minute, second, tzinfo=UTC) - _offset(match[8])
+        return int((instant - EPOCH).total_seconds()), int((match[7] or "").ljust(9, "0"))
     except (ValueError, OverflowError) as err:
         raise TimeError(f"{text!r} is not a time: write RFC 3339, as in 2026-01-31T12:00:00Z") from err
 

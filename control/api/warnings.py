@@ -32,10 +32,10 @@ def deprecations(kind: Kind) -> list[str]:
 
 def warnings_of(kind: Kind, new: Any, old: Any | None = None) -> list[str]:
     """The warnings for ``new``. ``old`` is the object that it replaces, or None if it is created."""
-    found = [*_bare_finalizers(new, old)] if kind.custom else []
+    warnings = [*_bare_finalizers(new, old)] if kind.custom else []
     if old is not None and old.metadata.generation == new.metadata.generation != 0:
-        return found
-    return [*found, *load(kind.warnings)(new, old is None)]
+        return warnings
+    return [*warnings, *load(kind.warnings)(new, old is None)]
 
 
 def _bare_finalizers(new: Any, old: Any | None) -> Iterator[str]:

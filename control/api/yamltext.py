@@ -181,8 +181,8 @@ def _items(node: yaml.Node) -> list[yaml.Node]:
 
 def typed_at(nodes: list[yaml.Node], number: int, path: str) -> str | None:
     """The scalar at ``path`` (for example ``.spec.containers[0].name``) as it was typed, or None if there is none."""
-    found = _at(nodes[number], path) if number < len(nodes) else None
-    return str(found.value) if isinstance(found, yaml.ScalarNode) else None
+    node = _at(nodes[number], path) if number < len(nodes) else None
+    return str(node.value) if isinstance(node, yaml.ScalarNode) else None
 
 
 def _at(node: yaml.Node, path: str) -> yaml.Node | None:
@@ -194,8 +194,8 @@ def _at(node: yaml.Node, path: str) -> yaml.Node | None:
     elif isinstance(node, yaml.SequenceNode):
         inner = [(f"[{index}]", item) for index, item in enumerate(node.value)]
     for step, item in inner:
-        if path.startswith(step) and (found := _at(item, path[len(step) :])) is not None:
-            return found
+        if path.startswith(step) and (match := _at(item, path[len(step) :])) is not None:
+            return match
     return None
 
 

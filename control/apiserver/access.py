@@ -25,23 +25,23 @@ def why_access(user: User, request: Attributes, feed: Feed, sees_roles: bool) ->
         return pb.WhyResponse(
             summary=f"{user.name} may {what} {where}.", reasons=_allowing(user, request, feed) if sees_roles else ()
         )
-    found = pb.WhyResponse(summary=f"{user.name} may not {what} {where}: no role allows it.", is_problem=True)
+    response = pb.WhyResponse(summary=f"{user.name} may not {what} {where}: no role allows it.", is_problem=True)
     if not sees_roles:
-        found.reasons.append(because("Ask an administrator: you may not read the roles."))
-        return found
+        response.reasons.append(because("Ask an administrator: you may not read the roles."))
+        return response
     roles = (binding.roleRef for binding, _ in _bindings(user, request, feed))
     held = [f"{role.kind} {role.name}" for role in roles if AUTHENTICATED not in GROUPS.get(role.name, ())]
-    found.reasons.append(because(f"The roles of {user.name} there: {listed(sorted(set(held)))}."))
+    response.reasons.append(because(f"The roles of {user.name} there: {listed(sorted(set(held)))}."))
     missing = list(dict.fromkeys(_missing(request, feed)))
     if missing:
-        found.reasons.append(because(f"These roles allow it: {listed([name for _, name in missing])}."))
+        response.reasons.append(because(f"These roles allow it: {listed([name for _, name in missing])}."))
     for flag, name in missing[:1] or [("clusterrole", "ROLE")]:
         if not missing:
             verb, resource = request.verb, request.resource
             command = f"ctl create clusterrole ROLE --verb={verb} --resource={resource}"
-            found.next.add(command=command, purpose="make a role for it, since there is none")
-        found.next.add(command=_binding(user, request, flag, name), purpose=f"give {user.name} this role")
-    return found
+            response.next.add(command=command, purpose="make a role for it, since there is none")
+        response.next.add(command=_binding(user, request, flag, name), purpose=f"give {user.name} this role")
+    return response
 
 
 def _binding(user: User, request: Attributes, flag: str, role: str) -> str:

@@ -154,8 +154,8 @@ def _user(claims: dict[str, Any]) -> User:
     if "jti" in claims:  # tokens of older versions have none
         extra["credential-id"] = f"JTI={claims['jti']}"
     groups = (*account_groups(bound["namespace"]), AUTHENTICATED)
-    told = {EXTRA + name: (value,) for name, value in extra.items()}
-    return User(claims["sub"], groups, uid=bound["serviceaccount"]["uid"], extra=told)
+    extras = {EXTRA + name: (value,) for name, value in extra.items()}
+    return User(claims["sub"], groups, uid=bound["serviceaccount"]["uid"], extra=extras)
 
 
 async def _exists(registry: Registry, kind: Kind, namespace: str, name: str, uid: str) -> bool:

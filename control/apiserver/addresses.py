@@ -119,8 +119,8 @@ class Allocator:
             raise _refused("spec.ipFamilyPolicy", spec.ipFamilyPolicy, NO_DUAL_STACK)
         for what, values in (("IP families", spec.ipFamilies), ("cluster IPs", spec.clusterIPs)):
             if spec.ipFamilyPolicy == "SingleStack" and len({*values}) == 2:
-                told = f"must be 'RequireDualStack' or 'PreferDualStack' when multiple {what} are specified"
-                raise _refused("spec.ipFamilyPolicy", spec.ipFamilyPolicy, told)
+                message = f"must be 'RequireDualStack' or 'PreferDualStack' when multiple {what} are specified"
+                raise _refused("spec.ipFamilyPolicy", spec.ipFamilyPolicy, message)
         versions = {network.version for network in (self.network, *self.more)}
         for index, family in enumerate(spec.ipFamilies):
             is_given = index == 0 and spec.clusterIP not in ("", HEADLESS)

@@ -63,8 +63,8 @@ def _namespace_lifecycle(request: Request, feed: Feed) -> None:
         raise not_found(NAMESPACES, request.namespace)
     if namespace.metadata.HasField("deletionTimestamp"):
         why = f"unable to create new content in namespace {request.namespace} because it is being terminated"
-        told = f"namespace {request.namespace} is being terminated"
-        raise forbidden(request.kind, request.name, why, [Cause(NAMESPACE_TERMINATING, told, "metadata.namespace")])
+        message = f"namespace {request.namespace} is being terminated"
+        raise forbidden(request.kind, request.name, why, [Cause(NAMESPACE_TERMINATING, message, "metadata.namespace")])
 
 
 def _definition_lifecycle(request: Request, feed: Feed) -> None:
@@ -119,8 +119,8 @@ def _runtime_class(request: Request, feed: Feed) -> None:
         raise forbidden(request.kind, request.name, f'pod rejected: RuntimeClass "{name}" not found')
     overhead = class_.overhead.podFixed if class_ is not None else {}
     if spec.overhead and amounts(spec.overhead) != amounts(overhead):
-        told = "must be that of its RuntimeClass" if class_ is not None else "needs a RuntimeClass"
-        raise forbidden(request.kind, request.name, f"pod rejected: Pod's Overhead {told}: leave it out")
+        message = "must be that of its RuntimeClass" if class_ is not None else "needs a RuntimeClass"
+        raise forbidden(request.kind, request.name, f"pod rejected: Pod's Overhead {message}: leave it out")
     if class_ is None:
         return
     for resource, value in overhead.items():
@@ -142,9 +142,9 @@ def _default_resources(request: Request, feed: Feed) -> None:
 def check_limits(kind: Kind, obj: Any, feed: Feed) -> None:
     """Check a valid new pod or claim against the limit ranges of its namespace. Raises Forbidden."""
     if kind.native in ("Pod", "PersistentVolumeClaim"):
-        found = limits.refusals(obj, _in_namespace(RANGES, obj.metadata.namespace, feed))
-        if found:
-            raise forbidden(kind, obj.metadata.name, found[0] if len(found) == 1 else f"[{', '.join(found)}]")
+        refusals = limits.refusals(obj, _in_namespace(RANGES, obj.metadata.namespace, feed))
+        if refusals:
+            raise forbidden(kind, obj.metadata.name, refusals[0] if len(refusals) == 1 else f"[{', '.join(refusals)}]")
 
 
 def quotas_for(kind: Kind, namespace: str, feed: Feed) -> list[ResourceQuota]:
@@ -213,8 +213,8 @@ def _claim_growth(request: Request, feed: Feed) -> None:
         return
     if old.status.phase != "Bound":  # validation refuses it
         return
-    found = feed.cache(CLASSES).get(CLASSES.registry_prefix + old.spec.storageClassName)
-    if found is None or not found.allowVolumeExpansion:
+    storage_class = feed.cache(CLASSES).get(CLASSES.registry_prefix + old.spec.storageClassName)
+    if storage_class is None or not storage_class.allowVolumeExpansion:
         why = (
             "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support"
         )

@@ -48,8 +48,8 @@ class Answers(ClusterServicer):
         """Read objects as text."""
         warnings = _Warnings()
         limit = 0 if request.form == "name" else MOST
-        found, is_single = await _read(self._registry, _client(self, context, warnings), request, limit)
-        text = await compute(_text, found, request.form, request.with_owners, is_single)
+        objects, is_single = await _read(self._registry, _client(self, context, warnings), request, limit)
+        text = await compute(_text, objects, request.form, request.with_owners, is_single)
         return pb.DocumentsResponse(text=text, warnings=warnings.all)
 
     @answering
@@ -59,12 +59,12 @@ class Answers(ClusterServicer):
 
         warnings = _Warnings()
         client = _client(self, context, warnings)
-        found, _ = await _read(self._registry, client, request)
+        objects, _ = await _read(self._registry, client, request)
         answer = pb.DescribeResponse(mark=secrets.token_hex(8))
         token = parts.mark.set(answer.mark)
         try:
-            for kind, obj in found:
-                answer.descriptions.add(lines=await description_of(client, kind, obj, len(found) == 1, compute))
+            for kind, obj in objects:
+                answer.descriptions.add(lines=await description_of(client, kind, obj, len(objects) == 1, compute))
                 await asyncio.sleep(0)
         finally:
             parts.mark.reset(token)
@@ -139,8 +139,8 @@ class _Warnings:
 
     def new(self) -> str:
         """The lines that the command prints for those since the last time."""
-        told, self._told = self._told, len(self.all)
-        return "".join(f"Warning: {text}\n" for text in self.all[told:])
+        start, self._told = self._told, len(self.all)
+        return "".join(f"Warning: {text}\n" for text in self.all[start:])
 
 
 def _client(service: Answers, context: Call, warnings: _Warnings) -> "Client":
@@ -155,15 +155,15 @@ async def _read(
 ) -> tuple[Found, bool]:
     """The objects that a request wants, by kind, and whether it names just one. Raises the ApiError of the first that
     cannot be read, and BadRequest if there are too many."""
-    found: dict[Kind, list[Any]] = {}
+    by_kind: dict[Kind, list[Any]] = {}
     requests = 0
     for wanted in request.wanted:
         for kind in kinds_named(registry, wanted.type):
-            if kind in found and not wanted.names:  # by another of its names
+            if kind in by_kind and not wanted.names:  # by another of its names
                 continue
             requests += 1
             namespace = request.namespace if kind.namespaced else ""
-            objects = found.setdefault(kind, [])
+            objects = by_kind.setdefault(kind, [])
             for name in wanted.names:
                 objects.append(await client.get(kind.message, name, namespace))
             if not wanted.names:
@@ -173,14 +173,14 @@ async def _read(
                     raise errors.BadRequest(f"more than {limit} objects: list them, and make the text yourself")
                 objects += page.items
     is_single = requests == 1 and len(request.wanted[0].names) == 1
-    return [(kind, obj) for kind, objects in found.items() for obj in objects], is_single
+    return [(kind, obj) for kind, objects in by_kind.items() for obj in objects], is_single
 
 
-def _text(found: Found, form: str, with_owners: bool, is_single: bool) -> str:
+def _text(objects: Found, form: str, with_owners: bool, is_single: bool) -> str:
     """The objects in one of the forms of DocumentsRequest. Raises BadRequest for any other."""
     if form == "name":
-        return "".join(f"{named(kind, obj.metadata.name)}\n" for kind, obj in found)
-    items = [to_json(obj) if with_owners else neat(obj) for _, obj in found]
+        return "".join(f"{named(kind, obj.metadata.name)}\n" for kind, obj in objects)
+    items = [to_json(obj) if with_owners else neat(obj) for _, obj in objects]
     document = items[0] if is_single else list_of(items)
     if form == "yaml":
         return to_yaml(document)
@@ -197,8 +197,8 @@ def _manifest(request: pb.ApplyRequest | pb.RemoveRequest) -> Found:
         objects = [obj for text in request.manifests for obj in from_yaml_documents(text)]
     except DecodeError as err:
         raise errors.BadRequest(str(err)) from err
-    found = [(_plain(by_class(obj)), obj) for obj in objects]
-    for kind, obj in found:
+    pairs = [(_plain(by_class(obj)), obj) for obj in objects]
+    for kind, obj in pairs:
         own = obj.metadata.namespace
         if not kind.namespaced:
             obj.metadata.namespace = ""
@@ -206,9 +206,9 @@ def _manifest(request: pb.ApplyRequest | pb.RemoveRequest) -> Found:
             raise errors.BadRequest(f"{named(kind, obj.metadata.name)} is in the namespace {own}")
         elif not own:
             obj.metadata.namespace = request.namespace
-    if not found:
+    if not pairs:
         raise errors.BadRequest("no objects")
-    return found
+    return pairs
 
 
 def _plain(kind: Kind | None) -> Kind:
@@ -221,8 +221,8 @@ def _plain(kind: Kind | None) -> Kind:
 async def _targets(registry: Registry, client: "Client", request: pb.RemoveRequest) -> list[tuple[Kind, str, str]]:
     """Kind, namespace and name of the objects to delete. Raises an ApiError if something is wrong with the request."""
     if request.manifests:
-        found = await compute(_manifest, request)
-        return [(kind, obj.metadata.namespace, obj.metadata.name) for kind, obj in found]
+        from_manifest = await compute(_manifest, request)
+        return [(kind, obj.metadata.namespace, obj.metadata.name) for kind, obj in from_manifest]
     has_selectors = bool(request.label_selector or request.field_selector or request.everything)
     targets: dict[tuple[Kind, str, str], None] = {}
     for wanted in request.wanted:

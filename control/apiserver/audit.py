@@ -87,14 +87,14 @@ class Rule:
         )
 
 
-def _is_one(about: "Attributes", told: Mapping[str, Any]) -> bool:
+def _is_one(about: "Attributes", entry: Mapping[str, Any]) -> bool:
     """Whether a request is about the resources of a rule, such as ``pods``, ``pods/log``, ``pods/*`` or ``*/scale``."""
     plural, slash, part = about.resource.partition("/")
     names = {about.resource, f"*{slash}{part}", f"{plural}/*" if slash else plural, "*"}
     return (
-        (told.get("group") or "") == about.group
-        and (not told.get("resources") or bool(names & {*told["resources"]}))
-        and (not told.get("resourceNames") or about.name in told["resourceNames"])
+        (entry.get("group") or "") == about.group
+        and (not entry.get("resources") or bool(names & {*entry["resources"]}))
+        and (not entry.get("resourceNames") or about.name in entry["resourceNames"])
     )
 
 
@@ -235,14 +235,14 @@ def read_policy(path: Path) -> list[Rule]:
         raise PolicyError(f"{path} is no audit policy: {why}") from err
 
 
-def _rule(told: Mapping[str, Any]) -> Rule:
-    if told["level"] not in LEVELS:
-        raise ValueError(f"level {told['level']!r}: use one of {', '.join(LEVELS)}")
+def _rule(entry: Mapping[str, Any]) -> Rule:
+    if entry["level"] not in LEVELS:
+        raise ValueError(f"level {entry['level']!r}: use one of {', '.join(LEVELS)}")
     fields = {"users": "users", "groups": "userGroups", "verbs": "verbs", "namespaces": "namespaces"}
-    given = {name: tuple(told.get(key) or ()) for name, key in fields.items()}
-    if told.get("nonResourceURLs"):  # health checks and discovery are not logged
+    given = {name: tuple(entry.get(key) or ()) for name, key in fields.items()}
+    if entry.get("nonResourceURLs"):  # health checks and discovery are not logged
         return Rule(NONE, users=("",))
-    return Rule(told["level"], **given, resources=tuple(told.get("resources") or ()))
+    return Rule(entry["level"], **given, resources=tuple(entry.get("resources") or ()))
 
 
 class _Private(RotatingFileHandler):

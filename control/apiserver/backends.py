@@ -27,7 +27,7 @@ class Elsewhere(Protocol):
     async def measured(self, kind: Kind) -> list[Any] | None:
         """All objects of a measured kind, if one of them serves it now."""
 
-    def extend(self, found: dict[str, Any]) -> dict[str, Any]:
+    def extend(self, document: dict[str, Any]) -> dict[str, Any]:
         """Add what they serve to a discovery document."""
 
 
@@ -44,7 +44,7 @@ def ready_endpoint(feed: Feed, namespace: str, name: str, port: str) -> tuple[st
         if numbered is None:
             raise errors.Unavailable(f'no service port {port} found for service "{name}"')
         port = numbered.name
-    found = [
+    endpoints = [
         (address, each.port)
         for item in feed.cache(SLICES).items(prefix_of(SLICES, namespace))
         if item.obj.metadata.labels.get(SERVICE_LABEL) == name
@@ -54,6 +54,6 @@ def ready_endpoint(feed: Feed, namespace: str, name: str, port: str) -> tuple[st
         if endpoint.conditions.ready or not endpoint.conditions.HasField("ready")
         for address in endpoint.addresses
     ]
-    if not found:
+    if not endpoints:
         raise errors.Unavailable(f'no endpoints available for service "{name}"')
-    return random.choice(found)
+    return random.choice(endpoints)

@@ -202,8 +202,8 @@ class Cache:
 
     def get(self, key: str) -> Any | None:
         """The object at ``key``, or None."""
-        found = self._objects.get(key)
-        return found.obj if found else None
+        entry = self._objects.get(key)
+        return entry.obj if entry else None
 
     def stored(self, key: str) -> Stored | None:
         """The same with its revision."""
@@ -233,14 +233,14 @@ class Cache:
 
         The first call counts. From then on each change updates the sums, so ask with the same function again.
         """
-        found = self._tallies.get(prefix, {}).get(measure)
-        if found is None:
-            found = Counter()
+        tally = self._tallies.get(prefix, {}).get(measure)
+        if tally is None:
+            tally = Counter()
             for item in self.items(prefix):
-                _count(found, measure, item.obj, 1)
+                _count(tally, measure, item.obj, 1)
             if self.count(prefix):
-                self._tallies.setdefault(prefix, {})[measure] = found
-        return found
+                self._tallies.setdefault(prefix, {})[measure] = tally
+        return tally
 
     def items_at(self, prefix: str, start: str, revision: int, most: int = 0) -> list[Stored] | None:
         """The first ``most`` (0: all) of ``items`` as they were at ``revision``.
@@ -249,12 +249,12 @@ class Cache:
         """
         if not self.floor <= revision <= self.revision:
             return None
-        found: Iterable[Stored] = self.items(prefix, start)
+        items: Iterable[Stored] = self.items(prefix, start)
         if undone := self._undone(prefix, start, revision):
             former = [Stored(key, obj, int(obj.metadata.resourceVersion)) for key, obj in undone.items() if obj]
             by_key = attrgetter("key")
-            found = merge(sorted(former, key=by_key), (item for item in found if item.key not in undone), key=by_key)
-        return [*islice(found, most or None)]
+            items = merge(sorted(former, key=by_key), (item for item in items if item.key not in undone), key=by_key)
+        return [*islice(items, most or None)]
 
     def count_at(self, prefix: str, start: str, revision: int) -> int:
         """How many objects ``items_at`` has."""

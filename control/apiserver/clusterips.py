@@ -29,11 +29,11 @@ FAMILY = "ipaddress.kubernetes.io/ip-family"
 
 def other_ranges(feed: Feed) -> list[Network]:
     """The ranges that users have added, in the order of their names."""
-    found: list[Network] = []
+    networks: list[Network] = []
     for entry in feed.cache(RANGES).items(RANGES.registry_prefix):
         if entry.obj.metadata.name != NAME and not meta.is_deleting(entry.obj):
-            found += map(ip_network, entry.obj.spec.cidrs)
-    return found
+            networks += map(ip_network, entry.obj.spec.cidrs)
+    return networks
 
 
 def addresses_of(service: Service | None) -> Iterator[IPAddress]:
@@ -60,21 +60,21 @@ def companions(new: Service | None, old: Service | None, feed: Feed) -> tuple[Co
     """The objects to write and to delete together with a service, where ``feed`` has others than there should be."""
     known = feed.cache(ADDRESSES)
     wanted = {each.metadata.name: each for each in addresses_of(new)}
-    found, held = [], {each.metadata.name for each in addresses_of(old)}
+    companions, held = [], {each.metadata.name for each in addresses_of(old)}
     for name, address in wanted.items():
         key = ADDRESSES.registry_prefix + name
         current = known.get(key)
         # An object that only looks right belongs to a former service of this name, and goes when that goes.
         if current is None or name not in held or not meta.equal(current.spec, address.spec):
             strategy.prepare_create(ADDRESSES, address, times.now())
-            found.append(Companion(ADDRESSES, key, address, _revision(current)))
-            found += _protected(name, feed.cache(RANGES))
+            companions.append(Companion(ADDRESSES, key, address, _revision(current)))
+            companions += _protected(name, feed.cache(RANGES))
     for address in (*addresses_of(old), *(_balanced(old) if new is None else ())):
         key = ADDRESSES.registry_prefix + address.metadata.name
         current = known.get(key)
         if address.metadata.name not in wanted and current is not None and meta.equal(current.spec, address.spec):
-            found.append(Companion(ADDRESSES, key, None, _revision(current)))
-    return tuple(found)
+            companions.append(Companion(ADDRESSES, key, None, _revision(current)))
+    return tuple(companions)
 
 
 def in_use(range_: ServiceCIDR, feed: Feed) -> list[str]:
@@ -86,12 +86,12 @@ def in_use(range_: ServiceCIDR, feed: Feed) -> list[str]:
         for cidr in entry.obj.spec.cidrs
     ]
     mine = [ip_network(cidr) for cidr in range_.spec.cidrs]
-    found = []
+    used = []
     for entry in feed.cache(ADDRESSES).items(ADDRESSES.registry_prefix):
         ip = ip_address(entry.obj.metadata.name)
         if any(ip in network for network in mine) and not any(ip in network for network in others):
-            found.append(entry.obj.metadata.name)
-    return found
+            used.append(entry.obj.metadata.name)
+    return used
 
 
 def doubles(services: Iterable[Service]) -> Iterator[tuple[Service, str, str]]:
@@ -101,13 +101,13 @@ def doubles(services: Iterable[Service]) -> Iterator[tuple[Service, str, str]]:
         for address in addresses_of(service):
             name = address.metadata.name
             if (first := holders.setdefault(name, meta.key(service))) != meta.key(service):
-                told = f"cluster IP {name} belongs to the service {first} too: delete and create one of them"
-                yield service, "ClusterIPAlreadyAllocated", told
+                message = f"cluster IP {name} belongs to the service {first} too: delete and create one of them"
+                yield service, "ClusterIPAlreadyAllocated", message
         for port in service.spec.ports:
             claim = (port.protocol, port.nodePort)
             if port.nodePort and (first := holders.setdefault(claim, meta.key(service))) != meta.key(service):
-                told = f"node port {port.nodePort} belongs to the service {first} too: delete and create one of them"
-                yield service, "PortAlreadyAllocated", told
+                message = f"node port {port.nodePort} belongs to the service {first} too: delete and create one of them"
+                yield service, "PortAlreadyAllocated", message
 
 
 def _protected(ip: str, ranges: Cache) -> Iterator[Companion]:

@@ -56,8 +56,8 @@ async def _turn(etcd: Client, version: int, revision: int) -> tuple[int, int]:
     )
     now = answer.header.revision
     if not answer.succeeded:
-        found = answer.responses[0].response_range.kvs
-        return found[0].version if found else 0, now
+        kvs = answer.responses[0].response_range.kvs
+        return kvs[0].version if kvs else 0, now
     if revision:
         try:
             await etcd.compact(revision)

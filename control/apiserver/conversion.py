@@ -79,8 +79,8 @@ class ConvertingStorage(Storage):
         page = await super().page(kind, prefix, start, limit, revision)
         return replace(page, items=await self._all(kind, page.items))
 
-    async def _one(self, kind: Kind, found: Stored | None) -> Stored | None:
-        return (await self._all(kind, [found]))[0] if found is not None else None
+    async def _one(self, kind: Kind, stored: Stored | None) -> Stored | None:
+        return (await self._all(kind, [stored]))[0] if stored is not None else None
 
     async def _all(self, kind: Kind, items: list[Stored]) -> list[Stored]:
         if kind.custom is None or not has_webhook(kind):

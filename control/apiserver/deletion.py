@@ -83,8 +83,8 @@ def _mark(kind: Kind, obj: Any, grace: int, now_s: int) -> None:
         obj.status.phase = "Terminating"
     if kind.native == "CustomResourceDefinition":
         obj.metadata.finalizers.append(CLEANUP)
-        told = "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon"
-        set_condition(obj.status.conditions, "Terminating", "True", "InstanceDeletionPending", told)
+        message = "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon"
+        set_condition(obj.status.conditions, "Terminating", "True", "InstanceDeletionPending", message)
 
 
 def _shorten(obj: Any, grace: int) -> None:

@@ -70,8 +70,8 @@ class Busy(Exception):
         try:
             await self.seat.flow.level.wait(self.seat.flow.name)
         except Full as err:
-            told = "too many requests, please try again later"
-            raise TooManyRequests(told, Details(retry_after_seconds=1)) from err
+            message = "too many requests, please try again later"
+            raise TooManyRequests(message, Details(retry_after_seconds=1)) from err
         self.seat.is_taken = True
 
 

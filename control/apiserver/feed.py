@@ -56,10 +56,10 @@ class Feed:
 
     def cache(self, kind: Kind) -> Cache:
         """The cache of a kind. Raises NotFound for a custom kind that no longer exists."""
-        found = self._caches.get(kind)
-        if found is None:
+        cache = self._caches.get(kind)
+        if cache is None:
             raise _gone()
-        return found
+        return cache
 
     def close(self) -> None:
         """End every watch: the server is stopping."""
@@ -139,14 +139,14 @@ class Feed:
             self._define(item.obj.metadata.name, kinds_of(item.obj))
         for name in self._defined.keys() - names:
             self._define(name, ())
-        found, _ = await self._range(ROOT, revision)
+        by_kind, _ = await self._range(ROOT, revision)
         for kind, cache in self._caches.items():
-            cache.reset(found[kind], revision)
+            cache.reset(by_kind[kind], revision)
         self._advance(revision)
 
     async def _range(self, prefix: bytes, revision: int) -> tuple[dict[Kind, list[Stored]], int]:
         """All objects below ``prefix`` at ``revision`` (0: the latest), and the revision they were read at."""
-        found: dict[Kind, list[Stored]] = defaultdict(list)
+        by_kind: dict[Kind, list[Stored]] = defaultdict(list)
         start, more = prefix, True
         while more:
             page = await self._etcd.range(start, prefix_end(prefix), revision=revision, limit=PAGE)
@@ -154,9 +154,9 @@ class Feed:
             for kv in page.kvs:
                 for kind in self._kinds_at(kv.key.decode(errors="replace")):
                     if item := await compute(_decoded, kind, kv, self._sealer):
-                        found[kind].append(item)
+                        by_kind[kind].append(item)
             start = page.kvs[-1].key + b"\0" if page.kvs else start
-        return found, revision
+        return by_kind, revision
 
     def _kinds_at(self, key: str) -> Sequence[Kind]:
         """The kinds stored at ``key``: all versions of a custom kind, none for a key that is not ours."""
@@ -218,9 +218,9 @@ class Feed:
         kinds = await compute(kinds_of, definition) if definition is not None else ()
         unread = self._define(key.rpartition("/")[2], kinds)
         if unread:
-            found, _ = await self._range(unread[0].registry_prefix.encode(), kv.mod_revision)
+            by_kind, _ = await self._range(unread[0].registry_prefix.encode(), kv.mod_revision)
             for kind in unread:
-                self._caches[kind].reset(found[kind], kv.mod_revision)
+                self._caches[kind].reset(by_kind[kind], kv.mod_revision)
         return unread
 
     async def _object_of(self, kind: Kind, event: kv_pb2.Event) -> Stored | None:

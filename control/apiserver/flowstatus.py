@@ -37,10 +37,10 @@ async def complete_schema(server: Registry, schema: FlowSchema) -> Basis:
 
 def _set_condition(schema: FlowSchema, level: str, exists: bool) -> None:
     about = f'This FlowSchema references the PriorityLevelConfiguration object named "{level}"'
-    told = (
+    condition = (
         ("False", "Found", f"{about} and it exists") if exists else ("True", "NotFound", f"{about} but there is none")
     )
-    meta.set_condition(schema.status.conditions, "Dangling", *told)
+    meta.set_condition(schema.status.conditions, "Dangling", *condition)
 
 
 async def _tell(registry: Registry, schema: FlowSchema, level: str, exists: bool) -> None:

@@ -79,7 +79,7 @@ async def history(registry: Registry, kind: Kind, request: pb.HistoryRequest) ->
     latest = past[-most:]
     notes = await registry.journal.of([each.revision for each in latest])
     before: Past | None = past[-most - 1] if len(past) > most else None
-    found: list[pb.Version] = []
+    versions: list[pb.Version] = []
     for each in latest:
         version = _version(kind, wanted.namespace, wanted.name, each.revision, notes.get(each.revision))
         if not version.time and (mark := registry.journal.time_of(each.revision)):
@@ -87,11 +87,11 @@ async def history(registry: Registry, kind: Kind, request: pb.HistoryRequest) ->
         await _tell(version, before, each, is_first=oldest > 1 and each is past[0])
         if request.with_objects and (obj := each.stored or (before and before.stored)):
             version.content.CopyFrom(pack(shown(kind, obj.obj)))
-        found.append(version)
+        versions.append(version)
         before = each
     first = registry.journal.time_of(oldest)
     return pb.HistoryResponse(
-        versions=reversed(found),
+        versions=reversed(versions),
         oldest_resource_version=str(oldest),
         oldest_time=_text(first.time_s) if first else "",
         is_cut=len(past) > most or (past[0].stored is not None and oldest > 1 and past[0].revision <= oldest),
@@ -119,21 +119,21 @@ async def writes(registry: Registry, request: pb.ChangesRequest, sees: Sees) -> 
 
     def place(key: str) -> tuple[Kind, str, str] | None:
         if key not in known:
-            found = _place(places, key)
-            known[key] = found if found and sees(found[0], found[1]) else None
+            location = _place(places, key)
+            known[key] = location if location and sees(location[0], location[1]) else None
         return known[key]
 
     def wanted(entry: Entry) -> bool:
         return (
             (request.with_components or entry.trace_id or not entry.user.startswith("system:"))
             and (not request.user or entry.user == request.user)
-            and (found := place(entry.key)) is not None
-            and (not request.namespace or found[1] == request.namespace)
+            and (location := place(entry.key)) is not None
+            and (not request.namespace or location[1] == request.namespace)
         )
 
     after = _number(request.resource_version) if request.resource_version else 0
-    found = await registry.journal.latest(request.limit or WRITES, after, wanted)
-    versions = [_version(*named, entry.revision, entry) for entry in found if (named := place(entry.key))]
+    entries = await registry.journal.latest(request.limit or WRITES, after, wanted)
+    versions = [_version(*named, entry.revision, entry) for entry in entries if (named := place(entry.key))]
     return pb.ChangesResponse(versions=versions)
 
 
@@ -148,11 +148,16 @@ def _place(places: dict[str, Kind], key: str) -> tuple[Kind, str, str] | None:
 
 
 def _version(kind: Kind, namespace: str, name: str, revision: int, note: Entry | None) -> pb.Version:
-    found = pb.Version(resource_version=str(revision), object=reference(kind, namespace, name))
+    version = pb.Version(resource_version=str(revision), object=reference(kind, namespace, name))
     if note is not None:
-        found.time, found.verb, found.user, found.program = _text(note.time_s), note.verb, note.user, note.program
-        found.trace_id, found.request_seconds, found.commit_seconds = note.trace_id, note.request_s, note.commit_s
-    return found
+        version.time, version.verb, version.user, version.program = (
+            _text(note.time_s),
+            note.verb,
+            note.user,
+            note.program,
+        )
+        version.trace_id, version.request_seconds, version.commit_seconds = note.trace_id, note.request_s, note.commit_s
+    return version
 
 
 def reference(kind: Kind, namespace: str, name: str) -> pb.ObjectRef:

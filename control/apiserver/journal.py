@@ -173,24 +173,24 @@ class Journal:
 
     async def load(self) -> None:
         """Read the marks of earlier processes."""
-        start, more, found = PREFIX, True, list[Mark]()
+        start, more, marks = PREFIX, True, list[Mark]()
         while more:
             page = await self._etcd.range(start, prefix_end(PREFIX), limit=PAGE, keys_only=True)
-            found += [mark for kv in page.kvs if (mark := _mark_of(kv.key))]
+            marks += [mark for kv in page.kvs if (mark := _mark_of(kv.key))]
             more, start = page.more, page.kvs[-1].key + b"\0" if page.kvs else start
-        if found:
-            self._clock.resume(found[-1])
-        self._marks, self._read_to = found, page.header.revision
+        if marks:
+            self._clock.resume(marks[-1])
+        self._marks, self._read_to = marks, page.header.revision
 
     async def _catch_up(self) -> None:
         """Learn of what other API servers have stored since, in order of revisions."""
         start = PREFIX + f"{max(self._read_to - OVERLAP, 0):016x}".encode()
         page = await self._etcd.range(start, prefix_end(PREFIX), keys_only=True)
         self._read_to = page.header.revision
-        found = {mark for kv in page.kvs if (mark := _mark_of(kv.key))}
-        first = bisect_left(self._marks, min((mark.revision for mark in found), default=0), key=_revision)
-        if found - {*self._marks[first:]}:
-            self._marks[first:] = sorted({*self._marks[first:], *found})
+        marks = {mark for kv in page.kvs if (mark := _mark_of(kv.key))}
+        first = bisect_left(self._marks, min((mark.revision for mark in marks), default=0), key=_revision)
+        if marks - {*self._marks[first:]}:
+            self._marks[first:] = sorted({*self._marks[first:], *marks})
 
     async def flush(self) -> None:
         """Store the noted writes, or only the time if there are none. Keeps them if the store does not answer."""
@@ -215,26 +215,28 @@ class Journal:
     async def latest(self, most: int, after: int, wanted: Callable[[Entry], bool]) -> list[Entry]:
         """The last noted writes that are ``wanted``, the newest first."""
         await self._catch_up()
-        found = sorted(filter(wanted, self._pending), reverse=True)
+        entries = sorted(filter(wanted, self._pending), reverse=True)
         step, at = 16, len(self._marks)
-        while at > 0 and len(found) < most and self._marks[at - 1].revision > after:
+        while at > 0 and len(entries) < most and self._marks[at - 1].revision > after:
             marks = self._marks[max(at - step, 0) : at]
-            found += reversed([entry for entry in await self._stored(marks) if wanted(entry)])
+            entries += reversed([entry for entry in await self._stored(marks) if wanted(entry)])
             step, at = step * 2, at - len(marks)
-        return sorted({entry for entry in found if entry.revision > after}, reverse=True)[:most]
+        return sorted({entry for entry in entries if entry.revision > after}, reverse=True)[:most]
 
     async def of(self, revisions: Sequence[int]) -> dict[int, Entry]:
         """The notes of some revisions, as far as there are any."""
         await self._catch_up()
-        found, read = {entry.revision: entry for entry in self._pending}, set[int]()
+        by_revision, read = {entry.revision: entry for entry in self._pending}, set[int]()
         for revision in revisions:
             for at in self._batches_of(revision):
-                if revision in found:
+                if revision in by_revision:
                     break
                 if at not in read:
                     read.add(at)
-                    found.update({entry.revision: entry for entry in await self._stored(self._marks[at : at + 1])})
-        return {revision: found[revision] for revision in revisions if revision in found}
+                    by_revision.update(
+                        {entry.revision: entry for entry in await self._stored(self._marks[at : at + 1])}
+                    )
+        return {revision: by_revision[revision] for revision in revisions if revision in by_revision}
 
     def _batch_of(self, revision: int) -> int | None:
         """The index of the mark whose key has the note of a revision; None if it is not stored yet."""

@@ -231,10 +231,10 @@ def _owner(entry: ManagedFieldsEntry) -> Owner:
 
 def _tree(entry: ManagedFieldsEntry) -> Tree:
     try:
-        found = json.loads(entry.fieldsV1.Raw or b"{}")
+        tree = json.loads(entry.fieldsV1.Raw or b"{}")
     except ValueError:
         return {}
-    return found if isinstance(found, dict) else {}
+    return tree if isinstance(tree, dict) else {}
 
 
 def _times(obj: Any) -> dict[Owner, Time]:
@@ -260,15 +260,15 @@ def _write(obj: Any, owners: Owners, times: Mapping[Owner, Time], now: Time, old
 
 
 def _refuse_conflicts(others: Owners, changed: Tree, times: Mapping[Owner, Time]) -> None:
-    found = {
+    paths_by_owner = {
         _said_of(owner, times.get(owner)): list(fieldsets.paths(fieldsets.intersection(tree, changed)))
         for owner, tree in others.items()
     }
-    conflicts = [(who, path) for who, paths in found.items() for path in paths]
+    conflicts = [(who, path) for who, paths in paths_by_owner.items() for path in paths]
     if not conflicts:
         return
     causes = tuple(errors.Cause("FieldManagerConflict", f"conflict with {who}", path) for who, path in conflicts)
-    raise errors.Conflict(_told(found, conflicts), errors.Details(causes=causes))
+    raise errors.Conflict(_told(paths_by_owner, conflicts), errors.Details(causes=causes))
 
 
 def _said_of(owner: Owner, time: Time | None) -> str:
@@ -282,11 +282,14 @@ def _said_of(owner: Owner, time: Time | None) -> str:
     )
 
 
-def _told(found: Mapping[str, Iterable[str]], conflicts: list[tuple[str, str]]) -> str:
+def _told(paths_by_owner: Mapping[str, Iterable[str]], conflicts: list[tuple[str, str]]) -> str:
     if len(conflicts) == 1:
         who, path = conflicts[0]
         return f"Apply failed with 1 conflict: conflict with {who}: {path}"
     rows = [
-        row for who, paths in found.items() if paths for row in (f"conflicts with {who}:", *(f"- {p}" for p in paths))
+        row
+        for who, paths in paths_by_owner.items()
+        if paths
+        for row in (f"conflicts with {who}:", *(f"- {p}" for p in paths))
     ]
     return f"Apply failed with {len(conflicts)} conflicts: " + "\n".join(rows)

@@ -33,42 +33,42 @@ def apply_patch(kind: Kind, obj: Any, type_: str, body: JSON, unknown: Unknown |
     if kind.custom and type_ == "strategic":
         raise unknown_format(CUSTOM_PATCHES)
     try:
-        found: Unknown = []
+        unknown_fields: Unknown = []
         content = _patched(obj, type_, body)
-        new = from_json(content, type(obj), unknown=found, kind=kind)
+        new = from_json(content, type(obj), unknown=unknown_fields, kind=kind)
     except patch.PatchError as err:
         if isinstance(err, patch.MalformedPatch) and (type_ != "json" or not err.path):
             raise BadRequest(str(err)) from err
         raise invalid(kind, name, [Cause("FieldValueInvalid", err.text, err.path or "patch")]) from err
     except DecodeError as err:
         path, text = err.errors[0]
-        told = misfit(content, type(obj), path) if path else text
-        raise _unfit(kind, name, told, err.errors) from err
+        message = misfit(content, type(obj), path) if path else text
+        raise _unfit(kind, name, message, err.errors) from err
     if unknown is not None:
-        unknown[:] = found
-    elif found:
-        told = strict_told(found)
-        raise _unfit(kind, name, told, [("patch", f"Invalid value: {told}")])
+        unknown[:] = unknown_fields
+    elif unknown_fields:
+        message = strict_told(unknown_fields)
+        raise _unfit(kind, name, message, [("patch", f"Invalid value: {message}")])
     _check_identity(kind, obj.metadata, new.metadata)
     if new.metadata.uid not in ("", obj.metadata.uid):
-        told = f"Invalid value: {quoted(new.metadata.uid)}: {IMMUTABLE}"
-        raise invalid(kind, name, [Cause("FieldValueInvalid", told, "metadata.uid")])
+        message = f"Invalid value: {quoted(new.metadata.uid)}: {IMMUTABLE}"
+        raise invalid(kind, name, [Cause("FieldValueInvalid", message, "metadata.uid")])
     return new
 
 
-def _unfit(kind: Kind, name: str, told: str, faults: Unknown) -> Invalid:
+def _unfit(kind: Kind, name: str, cause: str, faults: Unknown) -> Invalid:
     """The error of a patch after which the object is none of its kind."""
     causes = tuple(Cause("FieldValueInvalid", text, path) for path, text in faults)
     named = f"{kind.kind}.{kind.group}" if kind.group else kind.kind
     details = Details(name=name, group=kind.group, kind=kind.kind, causes=causes)
-    return Invalid(f'{named} "{name}" is invalid: patch: Invalid value: {told}', details)
+    return Invalid(f'{named} "{name}" is invalid: patch: Invalid value: {cause}', details)
 
 
 def _check_identity(kind: Kind, old: ObjectMeta, new: ObjectMeta) -> None:
     """A patch does not name another object. Raises BadRequest."""
     if not new.name:
-        told = "was undeterminable: name must be provided"
-        raise BadRequest(f"the name of the object ({old.name} based on URL) {told}")
+        message = "was undeterminable: name must be provided"
+        raise BadRequest(f"the name of the object ({old.name} based on URL) {message}")
     if new.name != old.name:
         raise BadRequest(f"the name of the object ({new.name}) does not match the name on the URL ({old.name})")
     if kind.namespaced and new.namespace and new.namespace != old.namespace:
@@ -83,9 +83,9 @@ def strict_error(kind: Kind, unknown: Unknown, duplicates: Sequence[str] = ()) -
     """
     causes = [*(Cause("FieldValueInvalid", text, path) for path, text in unknown)]
     causes += [Cause("FieldValueInvalid", text) for text in duplicates]
-    told = strict_told(unknown, duplicates)
+    message = strict_told(unknown, duplicates)
     return BadRequest(
-        f'{kind.kind} in version "{kind.version}" cannot be handled as a {kind.kind}: {told}',
+        f'{kind.kind} in version "{kind.version}" cannot be handled as a {kind.kind}: {message}',
         about(kind, causes=tuple(causes)),
     )
 
@@ -99,10 +99,10 @@ def strict_told(unknown: Unknown, duplicates: Sequence[str] = ()) -> str:
 def undeclared(kind: Kind, name: str, unknown: Unknown) -> BadRequest:
     """The error of a configuration with unknown fields, which nobody can own. Clients match on its text, too."""
     faults = [f".{path}: field not declared in schema{text.removeprefix(UNKNOWN)}" for path, text in unknown]
-    told = faults[0] if len(faults) == 1 else "errors:" + "".join(f"\n  {fault}" for fault in faults)
+    message = faults[0] if len(faults) == 1 else "errors:" + "".join(f"\n  {fault}" for fault in faults)
     causes = tuple(Cause("FieldValueInvalid", text, path) for path, text in unknown)
     return BadRequest(
-        f"failed to create typed patch object ({name}; {kind.api_version}, Kind={kind.kind}): {told}",
+        f"failed to create typed patch object ({name}; {kind.api_version}, Kind={kind.kind}): {message}",
         about(kind, causes=causes),
     )
 
@@ -119,18 +119,18 @@ def _patched(obj: Any, type_: str, body: JSON) -> JSON:
         wrong = next((item for item in body if not isinstance(item, dict)), None) if isinstance(body, list) else body
         if wrong is not None:
             into = f"{'[]' * (wrong is body)}handlers.jsonPatchOp"
-            told = f"error decoding patch: json: cannot unmarshal {kind_of(wrong)} into Go value of type {into}"
-            raise patch.MalformedPatch("", told)
+            message = f"error decoding patch: json: cannot unmarshal {kind_of(wrong)} into Go value of type {into}"
+            raise patch.MalformedPatch("", message)
         if len(body or ()) > patch.OPERATIONS_MAX:
-            told = f"The allowed maximum operations in a JSON patch is {patch.OPERATIONS_MAX}, got {len(body)}"
-            raise TooLarge(f"Request entity too large: {told}")
+            message = f"The allowed maximum operations in a JSON patch is {patch.OPERATIONS_MAX}, got {len(body)}"
+            raise TooLarge(f"Request entity too large: {message}")
         return patch.apply_operations(target, body or [])
     if body is None and type_ == "merge":
         raise patch.MalformedPatch("", "Invalid JSON Patch")
     if not isinstance(body, dict | None):
         before = "error decoding patch: " if type_ == "merge" else ""
-        told = f"{before}json: cannot unmarshal {kind_of(body)} into Go value of type map[string]interface {{}}"
-        raise patch.MalformedPatch("", told)
+        message = f"{before}json: cannot unmarshal {kind_of(body)} into Go value of type map[string]interface {{}}"
+        raise patch.MalformedPatch("", message)
     if type_ == "merge":
         return patch.merge(target, body)
     return patch.strategic(target, body or {}, obj.DESCRIPTOR)

@@ -59,7 +59,7 @@ async def bind(
             PODS, pod, [errors.Cause("FieldValueRequired", "Required value: the node to bind to", "target.name")]
         )
 
-    def told(new: core.Pod) -> Basis:
+    def scheduled_event(new: core.Pod) -> Basis:
         if not with_event:
             return NOTHING
         event = scheduled(new, node, time())
@@ -67,7 +67,7 @@ async def bind(
         key = key_of(EVENTS, namespace, event.metadata.name)
         return Basis(companions=(Companion(EVENTS, key, event, revision=0, lease=lease),))
 
-    await registry.change(PODS, namespace, pod, bound, WriteOptions("binding", user, dry_run, beside=told))
+    await registry.change(PODS, namespace, pod, bound, WriteOptions("binding", user, dry_run, beside=scheduled_event))
     return with_event
 
 
@@ -102,8 +102,8 @@ async def _spend_budget(registry: Registry, pod: core.Pod, dry_run: bool) -> Non
 
     def spent(old: policy.PodDisruptionBudget) -> policy.PodDisruptionBudget:
         if old.status.observedGeneration < old.metadata.generation:
-            told = f"The disruption budget {old.metadata.name} is still being processed by the server."
-            raise _not_now(pod, told, retry_after_seconds=10)
+            message = f"The disruption budget {old.metadata.name} is still being processed by the server."
+            raise _not_now(pod, message, retry_after_seconds=10)
         if old.status.disruptionsAllowed <= 0:
             raise _not_now(pod, f"The disruption budget {old.metadata.name} {_lack(old.status)}")
         new: policy.PodDisruptionBudget = meta.copy_of(old)

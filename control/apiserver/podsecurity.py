@@ -35,10 +35,10 @@ def check_security(request: Request, feed: Feed) -> None:
         return
     if request.old is not None and _judged(_pod_of(request.old, request.kind.native)) == _judged(pod):
         return
-    if request.kind is PODS and (found := _violations(pod, enforced)):
-        raise forbidden(request.kind, request.name, f'violates PodSecurity "{enforced}": {", ".join(found)}')
-    if found := _violations(pod, warned):
-        add(f'would violate PodSecurity "{warned}": {", ".join(found)}')
+    if request.kind is PODS and (violated := _violations(pod, enforced)):
+        raise forbidden(request.kind, request.name, f'violates PodSecurity "{enforced}": {", ".join(violated)}')
+    if violated := _violations(pod, warned):
+        add(f'would violate PodSecurity "{warned}": {", ".join(violated)}')
 
 
 def _check_namespace(request: Request, feed: Feed) -> None:
@@ -55,8 +55,8 @@ def _check_namespace(request: Request, feed: Feed) -> None:
         add(f"new PodSecurity enforce level only checked against the first {PODS_MAX} existing pods")
     offenders: dict[str, list[str]] = {}
     for pod in pods[:PODS_MAX]:
-        if found := _violations(pod, enforced):
-            offenders.setdefault(", ".join(text.partition(" (")[0] for text in found), []).append(pod.metadata.name)
+        if violated := _violations(pod, enforced):
+            offenders.setdefault(", ".join(text.partition(" (")[0] for text in violated), []).append(pod.metadata.name)
     for why, (first, *others) in offenders.items():
         add(f'existing pods in namespace "{request.name}" violate the new PodSecurity enforce level "{enforced}"')
         add(f"{first} (and {len(others)} other pod{'s' * (len(others) > 1)}): {why}" if others else f"{first}: {why}")

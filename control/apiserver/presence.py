@@ -127,9 +127,9 @@ class Presence:
         self._lease = lease
 
     async def _servers(self) -> list[Address]:
-        found = await self._etcd.range(PREFIX, prefix_end(PREFIX))
+        response = await self._etcd.range(PREFIX, prefix_end(PREFIX))
         self._heard_at = time.monotonic()
-        return [address for kv in found.kvs for address in _addresses(kv.value)]
+        return [address for kv in response.kvs for address in _addresses(kv.value)]
 
     async def _empty(self) -> None:
         """Remove the endpoints that earlier servers have left."""
@@ -182,9 +182,9 @@ class Presence:
 def _addresses(value: bytes) -> Iterator[Address]:
     """The address in the value of a key. Kubernetes' apiservers say no port: theirs is the usual one."""
     try:
-        found = from_envelope(value, Endpoints) if value.startswith(MAGIC) else Endpoints()
+        endpoints = from_envelope(value, Endpoints) if value.startswith(MAGIC) else Endpoints()
     except DecodeError:
         return
-    for subset in found.subsets:
+    for subset in endpoints.subsets:
         port = subset.ports[0].port if subset.ports else 6443
         yield from ((address.ip, port) for address in subset.addresses)

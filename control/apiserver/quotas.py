@@ -21,12 +21,12 @@ async def run_quota_counting(registry: Registry) -> None:
     feed = registry.feed
     await feed.ready.wait()
     while True:
-        seen, found = feed.revision, [item.obj for item in feed.cache(QUOTAS).items(QUOTAS.registry_prefix)]
-        for quota in found:
+        seen, all_quotas = feed.revision, [item.obj for item in feed.cache(QUOTAS).items(QUOTAS.registry_prefix)]
+        for quota in all_quotas:
             await _count(registry, quota)
             await asyncio.sleep(0)
-        if found:
-            await asyncio.sleep(PAUSE_S * len(found))
+        if all_quotas:
+            await asyncio.sleep(PAUSE_S * len(all_quotas))
             await feed.reach(seen + 1, RESYNC_S)
         else:
             await feed.cache(QUOTAS).changed()

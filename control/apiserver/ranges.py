@@ -76,8 +76,8 @@ async def _keep_ranges(registry: Registry) -> None:
 async def _end(registry: Registry, deleted: ServiceCIDR) -> None:
     """Let a deleted range go once no address depends on it."""
     if left := in_use(deleted, registry.feed):
-        told = f"still has the addresses of services: {', '.join(left[:3])}{' ...' if len(left) > 3 else ''}"
-        await _tell(registry, deleted, "False", "Terminating", told)
+        message = f"still has the addresses of services: {', '.join(left[:3])}{' ...' if len(left) > 3 else ''}"
+        await _tell(registry, deleted, "False", "Terminating", message)
         return
     released = meta.copy_of(deleted)
     if FINALIZER in released.metadata.finalizers:
@@ -96,14 +96,14 @@ async def repair(registry: Registry) -> None:
     services = [entry.obj for entry in registry.feed.cache(SERVICES).items(SERVICES.registry_prefix)]
     known = {entry.obj.metadata.name: entry.obj for entry in registry.feed.cache(ADDRESSES).items("")}
     wanted = await compute(lambda: {each.metadata.name: each for service in services for each in addresses_of(service)})
-    found = await compute(lambda: list(doubles(services)))
+    duplicates = await compute(lambda: list(doubles(services)))
     for name, old in known.items():
         if name not in wanted and old.metadata.labels.get(MANAGER) == OURS:
             await _unless_refused(registry.delete(ADDRESSES, "", name, DeleteOptions(uid=old.metadata.uid)))
     for name, new in wanted.items():
         if name not in known:
             await _unless_refused(registry.create(new))
-    for service, reason, message in found:
+    for service, reason, message in duplicates:
         await _unless_refused(registry.create(_event(service, reason, message)))
 
 

@@ -107,17 +107,17 @@ def select(kind: Kind, namespace: str, label_selector: str, field_selector: str)
 
 def _check_labels(selector: selectors.Selector) -> None:
     """No object has labels with other keys and values. Raises SelectorError."""
-    told = "unable to parse requirement: {}: Invalid value: {}: {}"
+    template = "unable to parse requirement: {}: Invalid value: {}: {}"
     for term in selector.requirements:
         if problems := names.qualified(term.key):
-            raise selectors.SelectorError(told.format("<nil>", quoted(term.key), "; ".join(problems)))
+            raise selectors.SelectorError(template.format("<nil>", quoted(term.key), "; ".join(problems)))
         for index, value in enumerate(sorted(term.values)):
             if term.op in ("Gt", "Lt") and selectors.number(value) is None:
                 rule = "for 'Gt', 'Lt' operators, the value must be an integer"
-                raise selectors.SelectorError(told.format(f"values[{index}]", quoted(value), rule))
+                raise selectors.SelectorError(template.format(f"values[{index}]", quoted(value), rule))
             if problems := names.label_value(value):
                 raise selectors.SelectorError(
-                    told.format(f"values[{index}][{term.key}]", quoted(value), "; ".join(problems))
+                    template.format(f"values[{index}][{term.key}]", quoted(value), "; ".join(problems))
                 )
 
 
@@ -175,10 +175,10 @@ class Reader:
     async def get(self, kind: Kind, namespace: str, name: str) -> Any:
         """The current state of one object. Raises NotFound."""
         if kind in MEASURED:
-            found = [one for one in await self._measured(kind, namespace) if one.metadata.name == name]
-            if not found:
+            matches = [one for one in await self._measured(kind, namespace) if one.metadata.name == name]
+            if not matches:
                 raise errors.not_found(kind, name)
-            return found[0]
+            return matches[0]
         return (await self._read(kind, namespace, name)).obj
 
     async def get_scale(self, kind: Kind, namespace: str, name: str) -> Scale:
@@ -223,10 +223,10 @@ class Reader:
     async def _read(self, kind: Kind, namespace: str, name: str) -> Stored:
         check_stored(kind)
         _check_scope(kind, namespace, name)
-        found = await self._storage.get(kind, key_of(kind, namespace, name))
-        if found is None:
+        stored = await self._storage.get(kind, key_of(kind, namespace, name))
+        if stored is None:
             raise errors.not_found(kind, name)
-        return found
+        return stored
 
     def _cached(self, kind: Kind, namespace: str, name: str) -> Stored | None:
         """The object as the watch cache has it, which may be outdated. None: read it from the store."""
@@ -241,10 +241,10 @@ class Reader:
         await self._fresh("")
         if kind.native == "ComponentStatus":
             return await component_statuses(self.feed, self._storage)
-        found = None if self.elsewhere is None else await self.elsewhere.measured(kind)
-        if found is None:
-            found = await self.measure(kind)
-        return [one for one in found if namespace in ("", one.metadata.namespace)]
+        metrics = None if self.elsewhere is None else await self.elsewhere.measured(kind)
+        if metrics is None:
+            metrics = await self.measure(kind)
+        return [one for one in metrics if namespace in ("", one.metadata.namespace)]
 
     async def list(
         self, chosen: Selection, limit: int = 0, token: str = "", resource_version: str = "", match: str = ""
@@ -254,8 +254,8 @@ class Reader:
         ``match`` "Exact": as they were at ``resource_version``. Else this is the oldest version that will do.
         """
         if chosen.kind in MEASURED:
-            found = await self._measured(chosen.kind, chosen.namespace)
-            return Listing([one for one in found if chosen.matches(one)], self.feed.revision)
+            metrics = await self._measured(chosen.kind, chosen.namespace)
+            return Listing([one for one in metrics if chosen.matches(one)], self.feed.revision)
         check_stored(chosen.kind)
         if token:
             revision, start = decode_token(token)
@@ -305,10 +305,13 @@ class Reader:
             )
         if known is None:
             return await self._page(chosen, limit, revision, start)
-        found = known if chosen.everything else await compute(_matching, chosen, known)
-        if not limit or len(found) <= limit:
-            return Listing([item.obj for item in found], revision)
-        page, count = found[:limit], cache.count_at(chosen.prefix, start, revision) if chosen.everything else len(found)
+        matching = known if chosen.everything else await compute(_matching, chosen, known)
+        if not limit or len(matching) <= limit:
+            return Listing([item.obj for item in matching], revision)
+        page, count = (
+            matching[:limit],
+            cache.count_at(chosen.prefix, start, revision) if chosen.everything else len(matching),
+        )
         token = encode_token(revision, _after(chosen, page[-1].key))
         return Listing([item.obj for item in page], revision, token, count - limit)
 
@@ -362,7 +365,7 @@ class Reader:
     async def _follow(
         self, chosen: Selection, cursor: Cursor, place: int, bookmarks: bool
     ) -> AsyncGenerator[Event, None]:
-        loop, told = asyncio.get_running_loop(), 0
+        loop, sent_revision = asyncio.get_running_loop(), 0
         due = loop.time() + BOOKMARK_S
         while True:
             check_caller(self.feed)
@@ -373,14 +376,14 @@ class Reader:
                     # The store can delete many keys in one revision. Who continues after the first must get the others,
                     # so all but the last event have the revision of the one before them.
                     if following is None or following.revision != change.revision:
-                        place = told = change.revision
+                        place = sent_revision = change.revision
                     yield Event(type_, place, change)
             await cursor.wait(due - loop.time())
             if loop.time() >= due:
                 due = loop.time() + BOOKMARK_S
-                if bookmarks and not cursor.behind and self.feed.revision > told:
-                    place = told = self.feed.revision
-                    yield Event("BOOKMARK", told)
+                if bookmarks and not cursor.behind and self.feed.revision > sent_revision:
+                    place = sent_revision = self.feed.revision
+                    yield Event("BOOKMARK", sent_revision)
 
 
 def _matching(chosen: Selection, items: Sequence[Stored]) -> list[Stored]:
@@ -436,6 +439,6 @@ def parse_version(text: str) -> int:
     """A resourceVersion as a number. Raises BadRequest."""
     version = selectors.number(text)
     if version is None or not text.isdigit():
-        told = f'strconv.ParseUint: parsing "{text[:40]}": invalid syntax'
-        raise errors.BadRequest(f'invalid resource version: resourceVersion: Invalid value: "{text[:40]}": {told}')
+        message = f'strconv.ParseUint: parsing "{text[:40]}": invalid syntax'
+        raise errors.BadRequest(f'invalid resource version: resourceVersion: Invalid value: "{text[:40]}": {message}')
     return version

@@ -16,19 +16,19 @@ _collected: ContextVar[list[str] | None] = ContextVar("warnings", default=None)
 @contextmanager
 def collecting(kind: Kind) -> Iterator[list[str]]:
     """A list with the warnings about ``kind``. It receives those of all writes within the block, each once."""
-    found = deprecations(kind)
-    token = _collected.set(found)
+    warnings = deprecations(kind)
+    token = _collected.set(warnings)
     try:
-        yield found
+        yield warnings
     finally:
         _collected.reset(token)
 
 
 def add(warning: str) -> None:
     """Collect a warning."""
-    found = _collected.get()
-    if found is not None and len(found) < WARNINGS_MAX and warning not in found:
-        found.append(warning)
+    warnings = _collected.get()
+    if warnings is not None and len(warnings) < WARNINGS_MAX and warning not in warnings:
+        warnings.append(warning)
 
 
 def remark(kind: Kind, new: Any, old: Any | None = None) -> None:

@@ -70,5 +70,5 @@ def _find(content: JSON, path: str) -> JSON:
 
 
 def _number(content: JSON, path: str) -> int:
-    found = _find(content, path)
-    return found if isinstance(found, int) and abs(found) < 2**31 else 0
+    value = _find(content, path)
+    return value if isinstance(value, int) and abs(value) < 2**31 else 0

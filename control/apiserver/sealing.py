@@ -97,13 +97,13 @@ def _keys(provider: Mapping[str, Any]) -> list[Key]:
         return [PLAIN]
     if name not in MAKERS:
         raise ValueError(f"the provider {name} is not supported: use {', '.join(MAKERS)} or identity")
-    found = []
+    keys = []
     for each in settings["keys"]:
         secret = b64decode(each["secret"], validate=True)
         if len(secret) not in KEY_BYTES:
             raise ValueError(f"the secret of key {each['name']} has {len(secret)} bytes instead of 16, 24 or 32")
-        found.append(Key(f"k8s:enc:{name}:v1:{each['name']}:".encode(), *MAKERS[name](secret)))
-    return found
+        keys.append(Key(f"k8s:enc:{name}:v1:{each['name']}:".encode(), *MAKERS[name](secret)))
+    return keys
 
 
 Pair = tuple[Callable[[bytes, bytes], bytes], Callable[[bytes, bytes], bytes]]

@@ -96,8 +96,8 @@ class Cluster(Answers):
             raise errors.BadRequest(f"limit must not be negative, got {request.limit}")
         chosen = await compute(select, kind, request.namespace, request.label_selector, request.field_selector)
         version = request.resource_version, request.resource_version_match
-        found = await self._registry.list(chosen, request.limit, request.continue_token, *version)
-        return await compute(_listing, found, kind)
+        page = await self._registry.list(chosen, request.limit, request.continue_token, *version)
+        return await compute(_listing, page, kind)
 
     @answering
     async def Tables(self, request: TablesRequest, context: grpc.aio.ServicerContext) -> TablesResponse:
@@ -109,8 +109,8 @@ class Cluster(Answers):
         self, request: TablesRequest, context: grpc.aio.ServicerContext
     ) -> AsyncGenerator[Table, None]:
         """Stream the objects of a kind, and their changes, as tables."""
-        async with aclosing(tables.watched(self._registry, self._caller(context), request)) as found:
-            async for each in found:
+        async with aclosing(tables.watched(self._registry, self._caller(context), request)) as stream:
+            async for each in stream:
                 yield each
 
     @streaming
@@ -307,11 +307,11 @@ class Cluster(Answers):
     async def Resources(self, request: pb.ResourcesRequest, context: grpc.aio.ServicerContext) -> pb.ResourcesResponse:
         """List the served kinds, and those of other API servers."""
         self._authenticated(context)
-        found = [_resource(kind) for kind in self._registry.feed.kinds.served()]
+        resources = [_resource(kind) for kind in self._registry.feed.kinds.served()]
         if self._registry.elsewhere is not None:
             others = self._registry.elsewhere.extend({"kind": "APIGroupDiscoveryList", "items": []})
-            found += [each for each in resources_in(others) if not each.message]
-        return pb.ResourcesResponse(resources=found)
+            resources += [each for each in resources_in(others) if not each.message]
+        return pb.ResourcesResponse(resources=resources)
 
     @answering
     async def Definitions(
@@ -320,10 +320,10 @@ class Cluster(Answers):
         """List the definitions of custom kinds, which clients need to encode and decode them."""
         self._authenticated(context)
         known = (entry.obj for entry in self._registry.feed.cache(DEFINITIONS).items(DEFINITIONS.registry_prefix))
-        found = [each for each in known if not request.name or is_named(each, request.name)]
+        definitions = [each for each in known if not request.name or is_named(each, request.name)]
         bare = [
             CustomResourceDefinition(metadata={"name": each.metadata.name}, spec=each.spec, status=each.status)
-            for each in found
+            for each in definitions
         ]
         return pb.DefinitionsResponse(definitions=[pack(each) for each in bare])
 

@@ -136,5 +136,5 @@ async def settle_definition(
 
 def _others(server: Server, kind: Kind, obj: Any) -> list[Any]:
     """The other objects of a kind. The caller waits until the caches show all that are stored."""
-    found = (item.obj for item in server.feed.cache(kind).items(kind.registry_prefix))
-    return [other for other in found if meta.key(other) != meta.key(obj)]
+    objects = (item.obj for item in server.feed.cache(kind).items(kind.registry_prefix))
+    return [other for other in objects if meta.key(other) != meta.key(obj)]

@@ -224,13 +224,13 @@ class Storage:
         except etcd_errors.EtcdError as err:
             raise translate(err) from err
         first = await self.get_at(kind, key, oldest) if oldest > 1 else None
-        found = [Past(first.revision, first)] if first is not None and first.revision < oldest else []
+        past = [Past(first.revision, first)] if first is not None and first.revision < oldest else []
         for event in events:
             with suppress(DecodeError):
                 is_there = event.type != event.DELETE
                 stored = await compute(decode, kind, event.kv, self._sealer) if is_there else None
-                found.append(Past(event.kv.mod_revision, stored))
-        return found, oldest
+                past.append(Past(event.kv.mod_revision, stored))
+        return past, oldest
 
     async def oldest(self) -> int:
         """The oldest revision that can be read."""

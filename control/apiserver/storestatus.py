@@ -29,10 +29,10 @@ class StoreStatus(MaintenanceServicer):
         """The member's status, also while the store has no leader."""
         try:
             admitted(user_of(context.auth_context()), self._registry.feed)
-            told = await self._registry.store_status()
+            status = await self._registry.store_status()
             if self._is_apart:
-                told.header.member_id = 0
-            return told
+                status.header.member_id = 0
+            return status
         except errors.ApiError as err:
             await abort(context, err)
             raise AssertionError("abort raises") from err

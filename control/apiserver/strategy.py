@@ -306,8 +306,8 @@ def update_definition(new: CustomResourceDefinition, old: CustomResourceDefiniti
 
 def create_range(range_: ServiceCIDR) -> None:
     """Services may have addresses of a new range at once."""
-    told = "services get addresses of this range"
-    set_condition(range_.status.conditions, "Ready", "True", "InUse", told)
+    message = "services get addresses of this range"
+    set_condition(range_.status.conditions, "Ready", "True", "InUse", message)
 
 
 def create_job(job: batch.Job) -> None:

@@ -23,17 +23,17 @@ STEP = 50
 
 async def tables(registry: Registry, user: User, request: pb.TablesRequest) -> pb.TablesResponse:
     """The tables of all objects that ``request`` wants. Raises the ApiError of the first that cannot be read."""
-    found: dict[Kind, list[Any]] = {}
+    by_kind: dict[Kind, list[Any]] = {}
     for wanted in request.wanted:
         for kind in kinds_named(registry, wanted.type):
-            if kind in found and not wanted.names:  # by another of its names
+            if kind in by_kind and not wanted.names:  # by another of its names
                 continue
-            found.setdefault(kind, []).extend(await _objects(registry, user, kind, wanted.names, request))
-    answer = pb.TablesResponse(namespaced=all(kind.namespaced for kind in found))
-    for kind, objects in found.items():
+            by_kind.setdefault(kind, []).extend(await _objects(registry, user, kind, wanted.names, request))
+    answer = pb.TablesResponse(namespaced=all(kind.namespaced for kind in by_kind))
+    for kind, objects in by_kind.items():
         answer.warnings.extend(deprecations(kind))
         if objects:
-            columns = _columns(kind, request, len(found) > 1)
+            columns = _columns(kind, request, len(by_kind) > 1)
             answer.tables.append(await _table(columns, objects))
     return answer
 
@@ -106,11 +106,11 @@ async def _objects(registry: Registry, user: User, kind: Kind, names: Any, reque
 
 async def _table(columns: Columns, objects: list[Any], revision: int = 0) -> pb.Table:
     header, now = columns.header(), time.time()
-    made = pb.Table(columns=len(header), cells=header, resource_version=str(revision or ""))
+    table = pb.Table(columns=len(header), cells=header, resource_version=str(revision or ""))
 
     def cells(at: int) -> list[str]:
         return [cell for obj in objects[at : at + STEP] for cell in columns.row(obj, now)]
 
     for at in range(0, len(objects), STEP):
-        made.cells.extend(await compute(cells, at))
-    return made
+        table.cells.extend(await compute(cells, at))
+    return table

@@ -43,34 +43,34 @@ async def trace_pod(registry: Registry, user: User, wanted: pb.ObjectRef) -> pb.
     first = next((at for at in reversed(range(len(versions))) if versions[at].verb == "create"), 0)
     versions = versions[first:]  # not those of former pods of this name
     pod = PODS.message.FromString(versions[-1].content.value)
-    found = pb.TraceResponse(trace_id=pod.metadata.uid.replace("-", ""))
-    calls = await _calls(registry, pod, found)
+    response = pb.TraceResponse(trace_id=pod.metadata.uid.replace("-", ""))
+    calls = await _calls(registry, pod, response)
     events = view.present(registry, user).events(pod)
     _measure_pulls(calls, events)
     causes = await _causes(registry, user, pod, seconds(versions[0].time)) if versions[0].time else []
     served = [each async for each in _served(registry, user, pod, int(versions[0].resource_version))]
-    found.spans.extend(timeline(causes, versions, calls, served, _connected(events)))
+    response.spans.extend(timeline(causes, versions, calls, served, _connected(events)))
     if causes and causes[0].trace_id:
-        found.trace_id = causes[0].trace_id
-    return found
+        response.trace_id = causes[0].trace_id
+    return response
 
 
-async def _calls(registry: Registry, pod: Any, found: pb.TraceResponse) -> Sequence[pb.Span]:
+async def _calls(registry: Registry, pod: Any, response: pb.TraceResponse) -> Sequence[pb.Span]:
     if not pod.spec.nodeName:
         return ()
     try:
         node = await registry.get(NODES, "", pod.spec.nodeName)
         return await registry.spans(node, pod.metadata.uid)
     except errors.ApiError as err:
-        found.missing.append(f"kubelet of {pod.spec.nodeName}: {err.message}")
+        response.missing.append(f"kubelet of {pod.spec.nodeName}: {err.message}")
         return ()
 
 
 def _measure_pulls(calls: Sequence[pb.Span], events: Iterable[Any]) -> None:
     """Add the sizes of pulled images, which events have."""
-    sizes = [found for event in events if (found := PULLED.search(event.message))]
+    sizes = [match for event in events if (match := PULLED.search(event.message))]
     for call in calls:
-        for name, size in (found.groups() for found in sizes):
+        for name, size in (match.groups() for match in sizes):
             if call.name == "PullImage" and call.detail == name:
                 call.detail = f"{name}, {int(size) / 1e6:.1f} MB"
 
@@ -98,7 +98,7 @@ async def _causes(registry: Registry, user: User, obj: Any, time_s: float) -> li
     except errors.NotFound:
         return []
     before = [each for each in past.versions if each.time and seconds(each.time) <= time_s]
-    cause = next((each for each in before if any(not told.startswith("status") for told in each.changes)), None)
+    cause = next((each for each in before if any(not change.startswith("status") for change in each.changes)), None)
     if cause is None or time_s - seconds(cause.time) > CAUSE_S:
         return []
     above = kind.message.FromString(cause.content.value)

@@ -40,12 +40,12 @@ class VersionedRegistry(Registry):
         if has_webhook(chosen.kind) and not chosen.everything:  # the selectors look at objects in the chosen version
             await self._fresh(resource_version)
             await self._convert_cached(chosen)
-        found = await super().list(_stored(chosen), limit, token, resource_version, match)
+        page = await super().list(_stored(chosen), limit, token, resource_version, match)
         if has_webhook(chosen.kind):
-            return replace(found, items=await self._from_cache(chosen.kind, found.items))
+            return replace(page, items=await self._from_cache(chosen.kind, page.items))
         if not chosen.kind.stored_as:
-            return found
-        return replace(found, items=[shown(chosen.kind, each) for each in found.items])
+            return page
+        return replace(page, items=[shown(chosen.kind, each) for each in page.items])
 
     def watch(
         self, chosen: Selection, resource_version: str, bookmarks: bool, send_initial: bool
@@ -60,11 +60,11 @@ class VersionedRegistry(Registry):
 
     async def _from_cache(self, kind: Kind, objs: Sequence[Any]) -> builtins.list[Any]:
         """Objects of the cache in the version of ``kind``. The cache keeps them: a webhook converts each only once."""
-        found, cache = await self._storage.convert(kind, objs), self.feed.cache(kind)
-        for obj, same in zip(objs, found, strict=True):
+        converted, cache = await self._storage.convert(kind, objs), self.feed.cache(kind)
+        for obj, same in zip(objs, converted, strict=True):
             if same is not obj:
                 cache.exchange(key_of(kind, obj.metadata.namespace, obj.metadata.name), obj, same)
-        return found
+        return converted
 
     async def _by_webhook(
         self, chosen: Selection, events: AsyncGenerator[Event, None], initial: bool
@@ -112,8 +112,8 @@ class VersionedRegistry(Registry):
             _check(kind, new, old)
             return _to_stored(kind, new)
 
-        made = converted if kind.stored_as else change
-        return shown(kind, await super().change(stored_kind(kind), namespace, name, made, options))
+        effective_change = converted if kind.stored_as else change
+        return shown(kind, await super().change(stored_kind(kind), namespace, name, effective_change, options))
 
     async def delete(
         self, kind: Kind, namespace: str, name: str, options: DeleteOptions = NOW, user: User = LOCAL

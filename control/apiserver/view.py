@@ -56,7 +56,9 @@ async def past(registry: Registry, user: User, revision: int, then: float) -> Wo
         return None
 
     def read(kind: Kind, namespace: str) -> Sequence[Any] | None:
-        found = known.get(kind)
-        return found if found is None or not namespace else [o for o in found if o.metadata.namespace == namespace]
+        objects = known.get(kind)
+        return (
+            objects if objects is None or not namespace else [o for o in objects if o.metadata.namespace == namespace]
+        )
 
     return World(read, then)

@@ -158,10 +158,10 @@ async def _apply(call: Call, request: Request, response: Mapping[str, Any], line
 
 def _denied(name: str, status: Mapping[str, Any]) -> errors.ApiError:
     """The error for a refused request. It has the code and the reason that the webhook gives."""
-    told = status.get("message") or status.get("reason")
+    message = status.get("message") or status.get("reason")
     denied = f'admission webhook "{name}" denied the request'
     code = status.get("code")
-    error = errors.ApiError(f"{denied}: {told}" if told else f"{denied} without explanation")
+    error = errors.ApiError(f"{denied}: {message}" if message else f"{denied} without explanation")
     error.code = code if isinstance(code, int) and 400 <= code < 600 else 400
     error.reason = str(status.get("reason") or "")
     return error

@@ -71,8 +71,8 @@ class _Channel:
         self._written_at = self._certificate_age()
         self._check_at = time.monotonic() + CHECK_S
         is_near = not self._options
-        made = Channel(self._server, self._tls) if is_near else open_channel(self._server, self._tls, self._options)
-        self._channels.append(made)
+        channel = Channel(self._server, self._tls) if is_near else open_channel(self._server, self._tls, self._options)
+        self._channels.append(channel)
         self._stub = ClusterStub(self._channels[-1])
 
     def _certificate_age(self) -> int:

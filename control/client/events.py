@@ -112,8 +112,8 @@ class EventRecorder:
             self._sent.popitem(last=False)
 
     async def _first(self, recorded: _Recorded) -> core.Event:
-        told = (recorded.type, recorded.reason, recorded.message, recorded.at, recorded.component)
-        event = event_about(recorded.reference, *told)
+        fields = (recorded.type, recorded.reason, recorded.message, recorded.at, recorded.component)
+        event = event_about(recorded.reference, *fields)
         if self._host:
             event.source.host = event.reportingInstance = self._host
         return await self._client.create(event)

@@ -127,20 +127,20 @@ class Informer(Generic[T]):
 
     async def _list(self) -> None:
         page = await self._client.list(self._cls, limit=PAGE, **self._scope)
-        found = {meta.key(obj): obj for obj in page.items}
+        listed = {meta.key(obj): obj for obj in page.items}
         version = page.resource_version
         while page.continue_token:
             page = await self._client.list(self._cls, limit=PAGE, continue_token=page.continue_token, **self._scope)
-            found.update((meta.key(obj), obj) for obj in page.items)
-        self._replace(found)
+            listed.update((meta.key(obj), obj) for obj in page.items)
+        self._replace(listed)
         self.resource_version = version
         self._synced.set()
 
-    def _replace(self, found: dict[str, T]) -> None:
-        for key in sorted(self._store.keys() - set(found)):
+    def _replace(self, listed: dict[str, T]) -> None:
+        for key in sorted(self._store.keys() - set(listed)):
             self._notify(self._store.remove(key), None)
-        for key in sorted(found):
-            self._put(found[key])
+        for key in sorted(listed):
+            self._put(listed[key])
 
     async def _watch(self) -> None:
         events = self._client.watch(self._cls, resource_version=self.resource_version, **self._scope)

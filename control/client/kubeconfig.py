@@ -34,11 +34,11 @@ def mark_of(entry: Mapping[str, Any]) -> Mapping[str, Any]:
 
 def entries(config: Mapping[str, Any], section: str) -> dict[str, dict[str, Any]]:
     """The content of a section's entries, by name. The first entry of a name counts; those without content do not."""
-    found: dict[str, dict[str, Any]] = {}
+    by_name: dict[str, dict[str, Any]] = {}
     for each in config.get(section) or ():
         if isinstance(each, dict) and isinstance(said := each.get(SECTIONS[section]), dict):
-            found.setdefault(str(each.get("name")), said)
-    return found
+            by_name.setdefault(str(each.get("name")), said)
+    return by_name
 
 
 def merge(files: Sequence[tuple[Path, Mapping[str, Any]]]) -> dict[str, Any]:
@@ -48,11 +48,11 @@ def merge(files: Sequence[tuple[Path, Mapping[str, Any]]]) -> dict[str, Any]:
     """
     whole: dict[str, Any] = {"apiVersion": "v1", "kind": "Config"}
     for section, member in SECTIONS.items():
-        found: dict[str, dict[str, Any]] = {}
+        merged: dict[str, dict[str, Any]] = {}
         for path, config in files:
             for name, said in entries(config, section).items():
-                found.setdefault(name, _absolute(path, said))
-        whole[section] = [{"name": name, member: said} for name, said in found.items()]
+                merged.setdefault(name, _absolute(path, said))
+        whole[section] = [{"name": name, member: said} for name, said in merged.items()]
     current = (str(config["current-context"]) for _, config in files if config.get("current-context"))
     return {**whole, "current-context": next(current, "")}
 

@@ -39,8 +39,8 @@ class ApiErrors:
 def to_api_error(failure: CallFailed, server: str) -> errors.ApiError:
     """The ApiError of a failed call to ``server``."""
     sent = failure.metadata.get(DETAILS)
-    if isinstance(sent, bytes) and (told := _unpacked(sent)) is not None:
-        return told
+    if isinstance(sent, bytes) and (status := _unpacked(sent)) is not None:
+        return status
     if failure.code == "UNAVAILABLE":
         return errors.Unavailable(f"the apiserver at {server} cannot be reached: {failure.details}")
     if failure.code == "DEADLINE_EXCEEDED":
@@ -57,7 +57,7 @@ def _unpacked(value: bytes) -> errors.ApiError | None:
 
     try:
         status = Status()
-        found = any(detail.Unpack(status) for detail in RpcStatus.FromString(value).details)
+        has_status = any(detail.Unpack(status) for detail in RpcStatus.FromString(value).details)
     except DecodeError:
         return None
-    return from_status(status) if found else None
+    return from_status(status) if has_status else None

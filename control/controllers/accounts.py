@@ -39,13 +39,13 @@ class AccountController(Controller):
         namespace = self._namespaces.get(key)
         if namespace is None or meta.is_deleting(namespace):
             return
-        found = self.env.informer(core.ConfigMap).get(f"{key}/{ROOT_CA}")
+        config_map = self.env.informer(core.ConfigMap).get(f"{key}/{ROOT_CA}")
         if self.env.informer(core.ServiceAccount).get(f"{key}/{ACCOUNT}") is None:
             with suppress(errors.AlreadyExists):
                 await self.client.create(core.ServiceAccount(metadata={"name": ACCOUNT, "namespace": key}))
         wanted = core.ConfigMap(metadata={"name": ROOT_CA, "namespace": key}, data={KEY: self._ca})
-        if found is None:
+        if config_map is None:
             with suppress(errors.AlreadyExists):
                 await self.client.create(wanted)
-        elif found.data != wanted.data:
+        elif config_map.data != wanted.data:
             await self.client.update(wanted)

@@ -69,9 +69,9 @@ def plan(
         elif is_exclusive(volume) and (holder := elsewhere.get(volume.metadata.name)):
             refused[volume.metadata.name] = holder
         else:
-            made = VolumeAttachment(metadata={"name": name}, spec={"attacher": source.driver, "nodeName": node})
-            made.spec.source.persistentVolumeName = volume.metadata.name
-            attach.append(made)
+            attachment = VolumeAttachment(metadata={"name": name}, spec={"attacher": source.driver, "nodeName": node})
+            attachment.spec.source.persistentVolumeName = volume.metadata.name
+            attach.append(attachment)
     surplus = [each for name, each in here.items() if name not in wanted and OURS.fullmatch(name)]
     held = {attachment_of(name, node) for name in mounted}
     left = [each.metadata.name for each in surplus if not meta.is_deleting(each)]
@@ -144,21 +144,21 @@ class AttachmentController(Controller):
         mounted = node.status.volumesInUse if node is not None and not _is_off(node) else ()
         wanted = {name: volume for name, (volume, _) in users.items()}
         others = (each for one in wanted.values() for each in self.attachments.by_index("volume", one.metadata.name))
-        found = plan(key, wanted, [*self.attachments.by_index("node", key), *others], mounted)
+        actions = plan(key, wanted, [*self.attachments.by_index("node", key), *others], mounted)
         if node is not None:
-            await self._tell_node(node, found.attached)
-        for name in (*found.detach, *self._given_up(key, node, found.in_use)):
+            await self._tell_node(node, actions.attached)
+        for name in (*actions.detach, *self._given_up(key, node, actions.in_use)):
             try:
                 await self.client.delete(VolumeAttachment, name)
             except errors.NotFound:
                 log.debug("volume is already detached", extra={"attachment": name})
-        for made in found.attach:
+        for attachment in actions.attach:
             try:
-                await self.client.create(made)
+                await self.client.create(attachment)
             except errors.AlreadyExists:
-                log.debug("volume is already being attached", extra={"attachment": made.metadata.name})
-        self._report(users, found)
-        for volume in found.refused:
+                log.debug("volume is already being attached", extra={"attachment": attachment.metadata.name})
+        self._report(users, actions)
+        for volume in actions.refused:
             self._refused[volume].add(key)
 
     def _pods_on(self, node: str) -> Sequence[core.Pod]:
@@ -166,7 +166,7 @@ class AttachmentController(Controller):
 
     def _users(self, node: str) -> dict[str, tuple[core.PersistentVolume, core.Pod]]:
         """The volumes that must be attached to a node, each with a pod that needs it, by attachment."""
-        found = {}
+        users = {}
         for pod in self._pods_on(node):
             for name in claims.used_by(pod):
                 claim = self.claims.get(f"{pod.metadata.namespace}/{name}")
@@ -177,8 +177,8 @@ class AttachmentController(Controller):
                     continue
                 source = volume.spec.persistentVolumeSource.csi
                 if needs_attachment(self.drivers.get(source.driver)):
-                    found[attachment_name(source.driver, source.volumeHandle, node)] = volume, pod
-        return found
+                    users[attachment_name(source.driver, source.volumeHandle, node)] = volume, pod
+        return users
 
     def _given_up(self, key: str, node: core.Node | None, in_use: Iterable[str]) -> list[str]:
         """The attachments to delete although the node has them mounted: it has not been ready for long."""
@@ -202,11 +202,11 @@ class AttachmentController(Controller):
             except errors.NotFound:
                 log.debug("node was deleted meanwhile", extra={"node": node.metadata.name})
 
-    def _report(self, users: Mapping[str, tuple[core.PersistentVolume, core.Pod]], found: Plan) -> None:
+    def _report(self, users: Mapping[str, tuple[core.PersistentVolume, core.Pod]], actions: Plan) -> None:
         """Record events about the pods that wait for a volume."""
         for name, (volume, pod) in users.items():
             about = volume.metadata.name
-            if holder := found.refused.get(about):
+            if holder := actions.refused.get(about):
                 why = f"Volume is already exclusively attached to node {holder} and can't be attached to another"
                 self.recorder.warning(pod, "FailedAttachVolume", f'Multi-Attach error for volume "{about}" {why}')
             known = self.attachments.get(name)

@@ -68,11 +68,11 @@ def decide(
     troubles: list[Unmeasured] = []
     del status.currentMetrics[:]
     for place, metric in enumerate(spec.metrics):
-        found = (values or {}).get(place)
+        measurements = (values or {}).get(place)
         try:
-            if isinstance(found, Unmeasured):
-                raise found
-            proposals.append(propose(spec, metric, replicas, pods, usage, now, found))
+            if isinstance(measurements, Unmeasured):
+                raise measurements
+            proposals.append(propose(spec, metric, replicas, pods, usage, now, measurements))
             status.currentMetrics.append(proposals[-1].measured)
         except Unmeasured as err:
             troubles.append(err)
@@ -117,21 +117,21 @@ class AutoscalerController(Controller):
 
     async def sync(self, key: str) -> None:
         """Evaluate autoscaler ``key``, and again after ``sync_s``."""
-        found = self.autoscalers.get(key)
-        if found is None:
+        autoscaler = self.autoscalers.get(key)
+        if autoscaler is None:
             self._histories.pop(key, None)
             return
         self.queue.add_after(key, self.sync_s)
-        changed: autoscaling.HorizontalPodAutoscaler = meta.copy_of(found)
+        changed: autoscaling.HorizontalPodAutoscaler = meta.copy_of(autoscaler)
         try:
-            kind, scale = await self._scale_of(found)
+            kind, scale = await self._scale_of(autoscaler)
         except errors.ApiError as err:
             message = f"the HPA controller was unable to get the target's current scale: {err.message}"
             _tell(changed.status, "AbleToScale", False, "FailedGetScale", message)
-            self.recorder.warning(found, "FailedGetScale", err.message)
+            self.recorder.warning(autoscaler, "FailedGetScale", err.message)
         else:
-            changed.status.CopyFrom(await self._follow(found, kind, scale))
-        if changed.status != found.status:
+            changed.status.CopyFrom(await self._follow(autoscaler, kind, scale))
+        if changed.status != autoscaler.status:
             try:
                 await self.client.update_status(changed)
             except errors.NotFound:

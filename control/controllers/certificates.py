@@ -32,19 +32,19 @@ class CertificateController(Controller):
 
     async def sync(self, key: str) -> None:
         """Decide about a node's request, or sign an approved one."""
-        found = self._requests.get(key)
-        if found is None or found.status.certificate or found.spec.signerName not in SIGNERS:
+        request = self._requests.get(key)
+        if request is None or request.status.certificate or request.spec.signerName not in SIGNERS:
             return
-        if any(condition.type in ("Denied", "Failed") for condition in found.status.conditions):
+        if any(condition.type in ("Denied", "Failed") for condition in request.status.conditions):
             return
         from control.controllers.signing import Authority, decide
 
         service = self._services.get("default/kubernetes")
         api = [service.spec.clusterIP, *service.spec.clusterIPs] if service else []
-        decision = decide(found, self._nodes.list(), Authority.read(*self._files), api)
+        decision = decide(request, self._nodes.list(), Authority.read(*self._files), api)
         if decision is None:
             return
-        changed: certificates.CertificateSigningRequest = meta.copy_of(found)
+        changed: certificates.CertificateSigningRequest = meta.copy_of(request)
         if decision.type:
             entry = {"type": decision.type, "reason": decision.reason, "message": decision.message}
             changed.status.conditions.add(status="True", **entry)
@@ -52,5 +52,5 @@ class CertificateController(Controller):
             changed.status.certificate = decision.certificate
         write = self.client.update_approval if decision.type in ("Approved", "Denied") else self.client.update_status
         await write(changed)
-        facts = {"request": key, "user": found.spec.username, "cause": decision.message}
+        facts = {"request": key, "user": request.spec.username, "cause": decision.message}
         log.info("%s a certificate", decision.type.lower() or "signed", extra=facts)

@@ -116,10 +116,10 @@ class ClaimController(Controller):
             if meta.is_deleting(claim):
                 await self._let_go(claim)
             else:
-                found = plan(
+                actions = plan(
                     claim, self._candidates(claim), self.classes.get(claim.spec.storageClassName), self._reach(claim)
                 )
-                await self._carry_out(claim, found)
+                await self._carry_out(claim, actions)
         except errors.NotFound:
             log.debug("claim or volume was deleted meanwhile", extra={"claim": key})
 
@@ -135,32 +135,32 @@ class ClaimController(Controller):
         labels = dict(node.metadata.labels) if node is not None else {}
         return lambda volume: not name or claims.reachable(volume, labels, name)
 
-    async def _carry_out(self, claim: core.PersistentVolumeClaim, found: Plan) -> None:
+    async def _carry_out(self, claim: core.PersistentVolumeClaim, actions: Plan) -> None:
         changed: core.PersistentVolumeClaim = meta.copy_of(claim)
         storage_class = self.classes.get(claim.spec.storageClassName)
-        if found.volume is not None:
-            await self._reserve(found.volume, claim)
-            changed.spec.volumeName = found.volume.metadata.name
+        if actions.volume is not None:
+            await self._reserve(actions.volume, claim)
+            changed.spec.volumeName = actions.volume.metadata.name
             changed.metadata.annotations[claims.BOUND] = "yes"
             if changed != claim:
                 changed = await self.client.update(changed)
-            changed.status.accessModes[:] = found.volume.spec.accessModes
+            changed.status.accessModes[:] = actions.volume.spec.accessModes
             if claim.status.phase != "Bound":  # later, its file system grows after the volume: the kubelet says when
-                changed.status.capacity["storage"].CopyFrom(found.volume.spec.capacity["storage"])
+                changed.status.capacity["storage"].CopyFrom(actions.volume.spec.capacity["storage"])
             is_small = claims.size(changed.status.capacity) < claims.size(claim.spec.resources.requests)
             if is_small and claims.is_provisioned_elsewhere(storage_class):
                 why = "waiting for an external controller to expand this PVC"
                 self.recorder.normal(claim, "ExternalExpanding", why)
         else:
-            if found.reason == "ExternalProvisioning" and claims.is_provisioned_elsewhere(storage_class):
+            if actions.reason == "ExternalProvisioning" and claims.is_provisioned_elsewhere(storage_class):
                 assert storage_class is not None
                 for annotation in claims.PROVISIONERS:
                     changed.metadata.annotations[annotation] = storage_class.provisioner
                 if changed != claim:
                     changed = await self.client.update(changed)
-            tell = self.recorder.normal if found.reason in QUIET else self.recorder.warning
-            tell(claim, found.reason, found.message)
-        changed.status.phase = found.phase
+            tell = self.recorder.normal if actions.reason in QUIET else self.recorder.warning
+            tell(claim, actions.reason, actions.message)
+        changed.status.phase = actions.phase
         if changed.status != claim.status:
             await self.client.update_status(changed)
 

@@ -278,6 +278,6 @@ def _status(job: batch.Job, tally: Tally, verdict: Verdict | None, settled: bool
 
 def _set(status: batch.JobStatus, type_: str, value: str, reason: str, message: str, now: float) -> None:
     if meta.set_condition(status.conditions, type_, value, reason, message):
-        found = meta.find_condition(status.conditions, type_)
-        assert found is not None
-        found.lastProbeTime.seconds = found.lastTransitionTime.seconds = int(now)
+        condition = meta.find_condition(status.conditions, type_)
+        assert condition is not None
+        condition.lastProbeTime.seconds = condition.lastTransitionTime.seconds = int(now)

@@ -60,8 +60,8 @@ class CronJobController(Controller):
         try:
             await self.client.create(job)
         except errors.AlreadyExists as err:
-            found = await self.client.get(batch.Job, job.metadata.name, namespace=job.metadata.namespace)
-            if not meta.is_controlled_by(found, owner):
+            existing = await self.client.get(batch.Job, job.metadata.name, namespace=job.metadata.namespace)
+            if not meta.is_controlled_by(existing, owner):
                 self.recorder.warning(owner, "FailedCreate", f"Error creating job: {err.message}")
         except errors.ApiError as err:
             self.recorder.warning(owner, "FailedCreate", f"Error creating job: {err.message}")

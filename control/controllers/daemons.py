@@ -115,9 +115,9 @@ def reconcile(
     if not create and not delete and not due and owner.spec.updateStrategy.type != "OnDelete":
         create, delete = _renew(owner, places, measure)
     waits = [wait for wait in (look_again_s, *held.values()) if wait is not None and wait > 0]
-    made = tuple(pod_for(owner, mark, name) for name in create[:BURST])
+    new_pods = tuple(pod_for(owner, mark, name) for name in create[:BURST])
     gone = tuple([*due, *delete][:BURST])
-    return Actions(claimed, made, gone, tuple(due[:BURST]), status, min(waits, default=None))
+    return Actions(claimed, new_pods, gone, tuple(due[:BURST]), status, min(waits, default=None))
 
 
 # -- nodes -------------------------------------------------------------------------------------------------------

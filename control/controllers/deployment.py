@@ -85,8 +85,8 @@ class DeploymentController(Controller):
 
     async def _name_taken(self, deployment: apps.Deployment, rs: apps.ReplicaSet) -> None:
         """Handle a taken name: if the ReplicaSet is ours, the cache was behind; else a collision changes the name."""
-        found = await self.client.get(apps.ReplicaSet, rs.metadata.name, namespace=rs.metadata.namespace)
-        if not meta.is_controlled_by(found, deployment) or newest(deployment, [found]) is None:
+        existing = await self.client.get(apps.ReplicaSet, rs.metadata.name, namespace=rs.metadata.namespace)
+        if not meta.is_controlled_by(existing, deployment) or newest(deployment, [existing]) is None:
             changed: apps.Deployment = meta.copy_of(deployment)
             changed.status.collisionCount += 1
             await self.client.update_status(changed)

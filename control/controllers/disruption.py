@@ -137,11 +137,11 @@ class DisruptionController(Controller):
         while (reference := meta.controller_of(controlled)) is not None and reference.uid not in seen:
             seen.add(reference.uid)
             informer = self.scaled.get(reference.kind)
-            found = informer.get(f"{pod.metadata.namespace}/{reference.name}") if informer is not None else None
-            if found is None:
+            owner = informer.get(f"{pod.metadata.namespace}/{reference.name}") if informer is not None else None
+            if owner is None:
                 break
-            replicas = found.spec.replicas if found.spec.HasField("replicas") else 1
-            scale, controlled = Scale(found.metadata.uid, replicas), found
+            replicas = owner.spec.replicas if owner.spec.HasField("replicas") else 1
+            scale, controlled = Scale(owner.metadata.uid, replicas), owner
         if scale is None and reference is not None:
             raise Unscaled(f"{reference.kind} {reference.name}, which controls {pod.metadata.name}, has no replicas")
         return scale

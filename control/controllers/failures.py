@@ -48,8 +48,8 @@ def _exit_code(wanted: batch.PodFailurePolicyOnExitCodesRequirement, pod: core.P
 
 def _condition(rule: batch.PodFailurePolicyRule, pod: core.Pod) -> str:
     for pattern in rule.onPodConditions:
-        found = meta.find_condition(pod.status.conditions, pattern.type)
-        if found is not None and found.status == pattern.status:
+        condition = meta.find_condition(pod.status.conditions, pattern.type)
+        if condition is not None and condition.status == pattern.status:
             return f"Pod {meta.key(pod)} has condition {pattern.type}"
     return ""
 

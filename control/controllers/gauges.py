@@ -31,12 +31,12 @@ async def read_values(client: Client, namespace: str, metric: autoscaling.Metric
         return Unmeasured(reason, err.message)
     try:
         version = served["preferredVersion"]["groupVersion"]
-        found = values(await client.read_elsewhere(f"/apis/{version}/{place(metric, namespace, pods)}"))
+        measurements = values(await client.read_elsewhere(f"/apis/{version}/{place(metric, namespace, pods)}"))
     except errors.ApiError as err:
         return Unmeasured(reason, err.message)
     except (LookupError, ValueError) as err:  # an unknown kind of object, a selector or an answer that cannot be read
         return Unmeasured(reason, str(err))
-    return found or Unmeasured(reason, f"{group} has no value for it now")
+    return measurements or Unmeasured(reason, f"{group} has no value for it now")
 
 
 def place(metric: autoscaling.MetricSpec, namespace: str, pods: str) -> str:
@@ -57,11 +57,11 @@ def place(metric: autoscaling.MetricSpec, namespace: str, pods: str) -> str:
 
 def values(listed: dict[str, Any]) -> Values:
     """The values in a MetricValueList or an ExternalMetricValueList. Raises ValueError, LookupError."""
-    found: dict[str, Fraction] = {}
+    totals: dict[str, Fraction] = {}
     for item in listed.get("items") or ():
         name = (item.get("describedObject") or {}).get("name") or ""
-        found[name] = found.get(name, Fraction(0)) + parse(item["value"])
-    return found
+        totals[name] = totals.get(name, Fraction(0)) + parse(item["value"])
+    return totals
 
 
 def _asking(path: str, **query: str) -> str:

@@ -33,16 +33,16 @@ class JoinTokenController(Controller):
     async def sync(self, key: str) -> None:
         """Delete expired tokens, and bring the signatures up to date. Look again when the next token expires."""
         now = self.env.now()
-        found = [
+        secrets = [
             each for each in self.env.in_namespace(core.Secret, jointokens.NAMESPACE) if each.type == jointokens.TYPE
         ]
-        for secret in found:
+        for secret in secrets:
             end = jointokens.expires_at(secret)
             if end is not None and end <= now:
                 await self._delete(secret)
             elif end is not None:
                 self.queue.add_after("tokens", end - now)
-        tokens = [token for secret in found if (token := jointokens.token_of(secret, "signing", now))]
+        tokens = [token for secret in secrets if (token := jointokens.token_of(secret, "signing", now))]
         info = self._infos.get(f"{jointokens.INFO_NAMESPACE}/{jointokens.INFO}")
         if info is not None:
             await self._sign(info, tokens)

@@ -81,12 +81,12 @@ class Selecting(Generic[T]):
     def keys(self, *objects: Any | None) -> set[str]:
         """The keys of those that select one of ``objects``."""
         return {
-            meta.key(found)
+            meta.key(match)
             for obj in objects
             if obj is not None
             for keys in self._key_sets
-            for found in self._informer.by_index(self._index, _entry(obj, keys, obj.metadata.labels))
-            if self._selector_of(found).matches(obj.metadata.labels)
+            for match in self._informer.by_index(self._index, _entry(obj, keys, obj.metadata.labels))
+            if self._selector_of(match).matches(obj.metadata.labels)
         }
 
     def _fixed(self, obj: T) -> list[str]:

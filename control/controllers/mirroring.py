@@ -34,10 +34,10 @@ def mirrored(endpoints: core.Endpoints) -> list[discovery.EndpointSlice]:
     for subset in endpoints.subsets:
         for endpoint in _endpoints_in(subset):
             family = "IPv6" if ":" in endpoint.addresses[0] else "IPv4"
-            made = _slice(endpoints, family, subset.ports)
-            found = slices.setdefault(_group(made), made)
-            if len(found.endpoints) < ENDPOINTS_MAX:
-                found.endpoints.append(endpoint)
+            new_slice = _slice(endpoints, family, subset.ports)
+            group_slice = slices.setdefault(_group(new_slice), new_slice)
+            if len(group_slice.endpoints) < ENDPOINTS_MAX:
+                group_slice.endpoints.append(endpoint)
     return list(slices.values())
 
 
@@ -56,18 +56,18 @@ def _endpoints_in(subset: core.EndpointSubset) -> Iterator[discovery.Endpoint]:
 
 def _slice(endpoints: core.Endpoints, family: str, ports: Iterable[core.EndpointPort]) -> discovery.EndpointSlice:
     metadata = endpoints.metadata
-    made = discovery.EndpointSlice(addressType=family)
-    made.metadata.generateName, made.metadata.namespace = f"{metadata.name}-", metadata.namespace
-    made.metadata.ownerReferences.append(meta.owner_reference(endpoints))
-    made.metadata.labels.update({**metadata.labels, SERVICE_NAME: metadata.name, MANAGED_BY: MIRROR})
-    made.metadata.annotations.update(
+    endpoint_slice = discovery.EndpointSlice(addressType=family)
+    endpoint_slice.metadata.generateName, endpoint_slice.metadata.namespace = f"{metadata.name}-", metadata.namespace
+    endpoint_slice.metadata.ownerReferences.append(meta.owner_reference(endpoints))
+    endpoint_slice.metadata.labels.update({**metadata.labels, SERVICE_NAME: metadata.name, MANAGED_BY: MIRROR})
+    endpoint_slice.metadata.annotations.update(
         {name: value for name, value in metadata.annotations.items() if name not in NOT_COPIED}
     )
     for port in ports:
-        copy = made.ports.add(name=port.name, protocol=port.protocol or "TCP", port=port.port)
+        copy = endpoint_slice.ports.add(name=port.name, protocol=port.protocol or "TCP", port=port.port)
         if port.appProtocol:
             copy.appProtocol = port.appProtocol
-    return made
+    return endpoint_slice
 
 
 def _group(item: discovery.EndpointSlice) -> tuple[str, bytes]:
@@ -79,17 +79,17 @@ def plan(wanted: Iterable[discovery.EndpointSlice], current: Sequence[discovery.
     """Plan the writes that turn the ``current`` slices into the ``wanted`` ones."""
     left, result = list(current), Plan()
     for item in wanted:
-        found = next((one for one in left if _group(one) == _group(item)), None)
-        if found is None:
+        existing = next((one for one in left if _group(one) == _group(item)), None)
+        if existing is None:
             result.create.append(item)
             continue
-        left.remove(found)
+        left.remove(existing)
         updated = meta.copy_of(item)
-        updated.metadata.CopyFrom(found.metadata)
+        updated.metadata.CopyFrom(existing.metadata)
         for name in ("labels", "annotations"):
             getattr(updated.metadata, name).clear()
             getattr(updated.metadata, name).update(getattr(item.metadata, name))
-        if updated != found:
+        if updated != existing:
             result.update.append(updated)
     result.delete.extend(left)
     return result

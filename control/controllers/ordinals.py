@@ -51,7 +51,7 @@ def reconcile(
     status, look_again_s = members.status()
     if not settled:
         return Actions(claimed, status=status, look_again_s=look_again_s)
-    stored = {found.metadata.name: found for found in claims}
+    stored = {each.metadata.name: each for each in claims}
     missing, delete = members.next_step()
     # A name is free when its last pod is gone, whoever owned that pod, and so are the claims that go with the pod.
     taken = {pod.metadata.name for pod in numbered if meta.is_deleting(pod)}
@@ -80,11 +80,11 @@ def _entrust(
     """Claims whose owner references have to change, by the retention policy."""
     for ordinal, pod in members.pods.items():
         for wanted in claims_for(members.owner, ordinal):
-            found = stored.get(wanted.metadata.name)
-            if found is not None and not meta.is_deleting(found):
-                owners = owners_of(members.owner, found, pod, leaving=ordinal not in members.wanted)
-                if list(found.metadata.ownerReferences) != owners:
-                    yield found, owners
+            existing = stored.get(wanted.metadata.name)
+            if existing is not None and not meta.is_deleting(existing):
+                owners = owners_of(members.owner, existing, pod, leaving=ordinal not in members.wanted)
+                if list(existing.metadata.ownerReferences) != owners:
+                    yield existing, owners
 
 
 class Members:

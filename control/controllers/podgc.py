@@ -44,22 +44,22 @@ def plan_garbage(
 
     ``off``: names of nodes that are out of service.
     """
-    found: list[Garbage] = []
+    garbage: list[Garbage] = []
     finished: list[core.Pod] = []
     for pod in pods:
         node = pod.spec.nodeName
         if node and node not in nodes:
             if node in missing:
-                found.append(Garbage(pod, f"node {node} is gone"))
+                garbage.append(Garbage(pod, f"node {node} is gone"))
         elif not node and meta.is_deleting(pod):
-            found.append(Garbage(pod, "deleted before it was scheduled"))
+            garbage.append(Garbage(pod, "deleted before it was scheduled"))
         elif node in off and meta.is_deleting(pod):
-            found.append(Garbage(pod, f"node {node} is out of service"))
+            garbage.append(Garbage(pod, f"node {node} is out of service"))
         elif meta.pod_is_finished(pod):
             finished.append(pod)
     finished.sort(key=lambda pod: pod.metadata.creationTimestamp.seconds)
     surplus = max(0, len(finished) - finished_max)
-    return found + [Garbage(pod, "too many finished pods") for pod in finished[:surplus]]
+    return garbage + [Garbage(pod, "too many finished pods") for pod in finished[:surplus]]
 
 
 def is_off(node: core.Node | None) -> bool:

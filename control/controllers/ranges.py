@@ -81,8 +81,8 @@ class RangeController(Controller):
             taken = [node.spec.podCIDR for node in nodes.values() if node.spec.podCIDR]
             cidr = self._next([*taken, *self._given.values()])
             if cidr is None:
-                told = f"No range is left in {self._cluster}: remove nodes that no longer exist."
-                self.recorder.warning(nodes[name], "CIDRNotAvailable", told)
+                message = f"No range is left in {self._cluster}: remove nodes that no longer exist."
+                self.recorder.warning(nodes[name], "CIDRNotAvailable", message)
                 self._is_full = True
                 return
             await self._give(nodes[name], cidr)

@@ -34,15 +34,15 @@ class RequestGCController(Controller):
 
     async def sync(self, key: str) -> None:
         """Delete a request whose time has come, or look at it again then."""
-        found = self._requests.get(key)
-        if found is None:
+        request = self._requests.get(key)
+        if request is None:
             return
-        left_s = ends_at(found) - self.env.now()
+        left_s = ends_at(request) - self.env.now()
         if left_s > 0:
             self.queue.add_after(key, left_s)
             return
         try:
-            await self.client.delete(CertificateSigningRequest, found.metadata.name)
-            log.info("deleted an old request for a certificate", extra={"request": found.metadata.name})
+            await self.client.delete(CertificateSigningRequest, request.metadata.name)
+            log.info("deleted an old request for a certificate", extra={"request": request.metadata.name})
         except errors.NotFound:
             return

@@ -16,16 +16,16 @@ POD, CLAIM = "pod ", "claim "
 
 def claim_for(pod: core.Pod, name: str, template: ResourceClaimTemplate) -> ResourceClaim:
     """The claim that a pod gets from a template, for which it has this name. Pure."""
-    made = ResourceClaim()
-    made.metadata.CopyFrom(template.spec.metadata)
-    made.metadata.generateName, made.metadata.namespace = f"{pod.metadata.name}-{name}-", pod.metadata.namespace
-    made.metadata.annotations[devices.POD_CLAIM] = name
-    made.metadata.ownerReferences.add(
+    claim = ResourceClaim()
+    claim.metadata.CopyFrom(template.spec.metadata)
+    claim.metadata.generateName, claim.metadata.namespace = f"{pod.metadata.name}-{name}-", pod.metadata.namespace
+    claim.metadata.annotations[devices.POD_CLAIM] = name
+    claim.metadata.ownerReferences.add(
         apiVersion="v1", kind="Pod", name=pod.metadata.name, uid=pod.metadata.uid, controller=True,
         blockOwnerDeletion=True,
     )  # fmt: skip
-    made.spec.CopyFrom(template.spec.spec)
-    return made
+    claim.spec.CopyFrom(template.spec.spec)
+    return claim
 
 
 class ResourceClaimController(Controller):
@@ -75,8 +75,8 @@ class ResourceClaimController(Controller):
         for wanted in pod.spec.resourceClaims:
             if wanted.resourceClaimTemplateName and wanted.name not in known:
                 known[wanted.name] = await self._claim(pod, wanted)
-        made = {each.name for each in pod.spec.resourceClaims if each.resourceClaimTemplateName}
-        listed = [{"name": name, "resourceClaimName": known[name]} for name in known if name in made]
+        templated = {each.name for each in pod.spec.resourceClaims if each.resourceClaimTemplateName}
+        listed = [{"name": name, "resourceClaimName": known[name]} for name in known if name in templated]
         body = {"metadata": {"uid": pod.metadata.uid}, "status": {"resourceClaimStatuses": listed}}
         await self.client.patch(
             core.Pod, pod.metadata.name, body, pod.metadata.namespace, patch_type="strategic", subresource="status"
@@ -97,8 +97,8 @@ class ResourceClaimController(Controller):
             why = f'PodResourceClaim {wanted.name}: resource claim template "{wanted.resourceClaimTemplateName}"'
             self.recorder.warning(pod, "FailedResourceClaimCreation", f"{why} not found")
             raise errors.Unavailable(f"{why} not found") from err  # tried again: it may be created later
-        made = await self.client.create(claim_for(pod, wanted.name, template))
-        return made.metadata.name
+        created = await self.client.create(claim_for(pod, wanted.name, template))
+        return created.metadata.name
 
     async def _check(self, claim: ResourceClaim) -> None:
         """Take the devices back when no pod uses them any more. A claim from a template goes with its pod."""

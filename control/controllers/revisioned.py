@@ -64,10 +64,10 @@ class RevisionedOwner(PodOwner):
         try:
             return await self.client.create(revision)
         except errors.AlreadyExists:
-            found = await self.client.get(apps.ControllerRevision, revision.metadata.name, owner.metadata.namespace)
-            if not meta.is_controlled_by(found, owner):
+            existing = await self.client.get(apps.ControllerRevision, revision.metadata.name, owner.metadata.namespace)
+            if not meta.is_controlled_by(existing, owner):
                 raise
-            return found
+            return existing
 
     def _revision_changed(self, old: apps.ControllerRevision | None, new: apps.ControllerRevision | None) -> None:
         for revision in (old, new):

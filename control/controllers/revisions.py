@@ -68,14 +68,14 @@ def trace(owner: Revised, revisions: Iterable[apps.ControllerRevision]) -> Histo
     """Sort the owner's revisions. The current template gets the highest number, even if it had an earlier one."""
     known = sorted(revisions, key=lambda revision: (revision.revision, revision.metadata.name))
     wanted = _patch(owner.spec.template)
-    found = next((revision for revision in reversed(known) if json.loads(revision.data.raw) == wanted), None)
-    past = tuple(revision for revision in known if revision is not found)
+    same = next((revision for revision in reversed(known) if json.loads(revision.data.raw) == wanted), None)
+    past = tuple(revision for revision in known if revision is not same)
     number = max((revision.revision for revision in past), default=0) + 1
-    if found is None:
+    if same is None:
         return History(_make(owner, wanted, number), False, past)
-    if found.revision >= number:
-        return History(found, True, past)
-    renumbered: apps.ControllerRevision = meta.copy_of(found)
+    if same.revision >= number:
+        return History(same, True, past)
+    renumbered: apps.ControllerRevision = meta.copy_of(same)
     renumbered.revision = number
     return History(renumbered, False, past)
 

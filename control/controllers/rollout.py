@@ -55,11 +55,11 @@ def reconcile(deployment: apps.Deployment, owned: Iterable[apps.ReplicaSet], now
     status, look_again_s = status_of(deployment, current, old, now)
     if meta.is_deleting(deployment):
         return Actions(status=status)
-    made = _make(deployment, old, revision) if current is None and not deployment.spec.paused else None
-    scale = () if made is not None else tuple(_scale(deployment, current, old))
+    new_set = _make(deployment, old, revision) if current is None and not deployment.spec.paused else None
+    scale = () if new_set is not None else tuple(_scale(deployment, current, old))
     revise = _revise(deployment, current, revision) if current is not None else None
     surplus = _surplus_history(deployment, old) if current is not None else ()
-    return Actions(made, scale, revise, tuple(surplus), revision, status, look_again_s)
+    return Actions(new_set, scale, revise, tuple(surplus), revision, status, look_again_s)
 
 
 def orphans(deployment: apps.Deployment, sets: Iterable[apps.ReplicaSet]) -> list[apps.ReplicaSet]:
@@ -320,6 +320,6 @@ def _condition(
     """Set a condition. Its lastUpdateTime changes with the condition, or always if ``touch`` is set."""
     changed = meta.set_condition(status.conditions, type_, "True" if true else "False", reason, message)
     if changed or touch:
-        found = meta.find_condition(status.conditions, type_)
-        if found is not None:
-            found.lastUpdateTime.seconds = int(now)
+        condition = meta.find_condition(status.conditions, type_)
+        if condition is not None:
+            condition.lastUpdateTime.seconds = int(now)

@@ -167,11 +167,11 @@ def _shared(
     ready = replicas if by_pod else sum(pod.status.phase == "Running" and meta.pod_is_ready(pod) for pod in pods)
     wished = replicas if abs(ratio - 1) <= _tolerance(behavior, ratio > 1) else math.ceil(ratio * ready)
     status = autoscaling.MetricStatus(type=metric.type)
-    told = _part(metric, status)
-    told.metric.CopyFrom(source.metric)
+    part = _part(metric, status)
+    part.metric.CopyFrom(source.metric)
     if metric.type == "Object":
-        told.describedObject.CopyFrom(source.describedObject)
-    shown = told.current.averageValue if by_pod else told.current.value
+        part.describedObject.CopyFrom(source.describedObject)
+    shown = part.current.averageValue if by_pod else part.current.value
     shown.string = _thousandths(value / replicas if by_pod else value)
     return Proposal(wished, status, _title(metric))
 
@@ -220,16 +220,16 @@ def _ratio(loads: Iterable[Load]) -> Fraction:
 def _status(metric: autoscaling.MetricSpec, known: Sequence[Load]) -> autoscaling.MetricStatus:
     """The pods' average usage."""
     used, status = sum((load.used for load in known), Fraction(0)), autoscaling.MetricStatus(type=metric.type)
-    source, told = _part(metric, metric), _part(metric, status)
-    told.current.averageValue.string = _thousandths(used / len(known))
+    source, reported = _part(metric, metric), _part(metric, status)
+    reported.current.averageValue.string = _thousandths(used / len(known))
     if metric.type == "Pods":
-        told.metric.CopyFrom(source.metric)
+        reported.metric.CopyFrom(source.metric)
         return status
-    told.name = source.name
+    reported.name = source.name
     if metric.type == "ContainerResource":
-        told.container = source.container
+        reported.container = source.container
     if source.target.HasField("averageUtilization"):
-        told.current.averageUtilization = int(used * 100 / sum(load.requested for load in known))
+        reported.current.averageUtilization = int(used * 100 / sum(load.requested for load in known))
     return status
 
 

@@ -14,12 +14,12 @@ def serves(pod: core.Pod) -> bool:
 
 def ports_of(service: core.Service, pod: core.Pod) -> Ports:
     """The service's ports as numbers in this pod; a named target port that the pod does not have is left out."""
-    found = []
+    ports = []
     for port in service.spec.ports:
         number = target_port(port, pod)
         if number is not None:
-            found.append((port.name, port.protocol or "TCP", number, port.appProtocol))
-    return tuple(sorted(found))
+            ports.append((port.name, port.protocol or "TCP", number, port.appProtocol))
+    return tuple(sorted(ports))
 
 
 def target_port(port: core.ServicePort, pod: core.Pod) -> int | None:

@@ -48,10 +48,10 @@ class Authority:
     @classmethod
     def read(cls, certificate: Path, key: Path) -> "Authority":
         """Read them from PEM files. Raises OSError, ValueError."""
-        found = load_pem_private_key(key.read_bytes(), None)
-        if not isinstance(found, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
+        private_key = load_pem_private_key(key.read_bytes(), None)
+        if not isinstance(private_key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
             raise ValueError(f"{key} is neither an RSA nor an elliptic curve key")
-        return cls(x509.load_pem_x509_certificate(certificate.read_bytes()), found)
+        return cls(x509.load_pem_x509_certificate(certificate.read_bytes()), private_key)
 
     def sign(
         self,
@@ -135,8 +135,8 @@ def objection(
 
 def _one(request: x509.CertificateSigningRequest, oid: x509.ObjectIdentifier) -> str:
     """The only value of a part of the subject. Empty if there are none or several."""
-    found = [str(each.value) for each in request.subject.get_attributes_for_oid(oid)]
-    return found[0] if len(found) == 1 else ""
+    values = [str(each.value) for each in request.subject.get_attributes_for_oid(oid)]
+    return values[0] if len(values) == 1 else ""
 
 
 @dataclass(frozen=True)
@@ -150,7 +150,7 @@ class Decision:
 
 
 def decide(
-    found: certificates.CertificateSigningRequest,
+    csr: certificates.CertificateSigningRequest,
     nodes: Sequence[core.Node],
     authority: Authority,
     api: Container[str] = (),
@@ -161,18 +161,18 @@ def decide(
     get it only in a cluster that has no other addresses.
     """
     try:
-        request = x509.load_pem_x509_csr(found.spec.request)
+        request = x509.load_pem_x509_csr(csr.spec.request)
         if not request.is_signature_valid:
             raise InvalidSignature
     except (ValueError, InvalidSignature):
         return Decision("Failed", "BadRequest", "the request is not signed by its own key")
-    if any(condition.type == "Approved" for condition in found.status.conditions):
-        asked = timedelta(seconds=found.spec.expirationSeconds) if found.spec.expirationSeconds else LIFE
-        usage = "server auth" if found.spec.signerName == SERVING else "client auth"
+    if any(condition.type == "Approved" for condition in csr.status.conditions):
+        asked = timedelta(seconds=csr.spec.expirationSeconds) if csr.spec.expirationSeconds else LIFE
+        usage = "server auth" if csr.spec.signerName == SERVING else "client auth"
         addresses = {each.address for node in nodes for each in node.status.addresses if each.type == "InternalIP"}
         without = LOOPBACK if addresses - LOOPBACK else ()
         return Decision(certificate=authority.sign(request, [usage], min(asked, LIFE), without))
-    why = objection(found.spec, request, nodes, api)
+    why = objection(csr.spec, request, nodes, api)
     if why is None:
         return None
     word, reason = ("Denied", "NotAllowed") if why else ("Approved", "AutoApproved")

@@ -125,8 +125,8 @@ class HollowNode:
         worker = self._workers[new.metadata.uid] = HollowWorker(self._services, self._runtime, new.metadata.uid)
         worker.update(new)
         is_new = worker.is_active and not new.status.HasField("startTime")
-        if is_new and (found := rejection(new, others, self._offer)) is not None:
-            worker.refuse(found.message, found.reason)
+        if is_new and (refusal := rejection(new, others, self._offer)) is not None:
+            worker.refuse(refusal.message, refusal.reason)
         self._start(self._run(worker))
 
     async def _run(self, worker: PodWorker) -> None:

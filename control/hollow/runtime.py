@@ -128,7 +128,7 @@ class HollowExecutor(Executor):
 
     def _begin(self, action: StartContainer) -> None:
         spec, now = self._spec(action.name), time.time()
-        made = Container(
+        container = Container(
             id=self._hollow.new_id(),
             name=spec.name,
             attempt=action.attempt,
@@ -142,9 +142,9 @@ class HollowExecutor(Executor):
             backoff_s=action.backoff_s,
             limits=limits_of(spec),
         )
-        self._hollow.put(self.subject.uid, made)
+        self._hollow.put(self.subject.uid, container)
         if (end := end_of(self._pod(), spec)) is not None:
-            asyncio.get_running_loop().call_later(end[0], self._end, made.id, end[1])
+            asyncio.get_running_loop().call_later(end[0], self._end, container.id, end[1])
 
     def _end(self, container_id: str, code: int) -> None:
         known = self._hollow.find(self.subject.uid, container_id)

@@ -36,19 +36,19 @@ def changes(before: Any | None, after: Any | None) -> list[str]:
     if after.DESCRIPTOR.name == "Pod":
         for data in (old, new):
             _shorten(data.get("status") or {})
-    found = list(_differences("", old, new, after.DESCRIPTOR.name == "Secret"))
+    texts = list(_differences("", old, new, after.DESCRIPTOR.name == "Secret"))
     if not before.metadata.HasField("deletionTimestamp") and after.metadata.HasField("deletionTimestamp"):
-        found = ["marked for deletion", *(text for text in found if not text.startswith("metadata.deletion"))]
-    return found if len(found) <= MOST else [*found[:MOST], f"and {len(found) - MOST} more"]
+        texts = ["marked for deletion", *(text for text in texts if not text.startswith("metadata.deletion"))]
+    return texts if len(texts) <= MOST else [*texts[:MOST], f"and {len(texts) - MOST} more"]
 
 
 def _shorten(status: dict[str, Any]) -> None:
     """Describe each container of a pod's status in a word or two, since one event changes a dozen of its members."""
     for key in CONTAINERS:
         for container in status.get(key) or ():
-            [(state, told)] = (container.get("state") or {"waiting": {}}).items()
-            words = {"running": "running", "waiting": told.get("reason") or "waiting"}
-            word = words.get(state) or f"ended with exit code {told.get('exitCode', 0)}"
+            [(state, details)] = (container.get("state") or {"waiting": {}}).items()
+            words = {"running": "running", "waiting": details.get("reason") or "waiting"}
+            word = words.get(state) or f"ended with exit code {details.get('exitCode', 0)}"
             restarts = container.get("restartCount", 0)
             kept = {"name": container["name"], "state": word, **({"restarts": restarts} if restarts else {})}
             container.clear()

@@ -27,9 +27,9 @@ def why_gone(last: Any, versions: Sequence[pb.Version], world: World) -> pb.WhyR
         reasons.append(because(f"It belonged to {owner.kind} {owner.name}, which makes another one if it needs it."))
     target = [c for c in getattr(last.status, "conditions", ()) if c.type == "DisruptionTarget"] if _has(last) else []
     reasons += [because(sentence(condition.message)) for condition in target if condition.message]
-    told = [event for event in world.events(last) if event.reason in ENDINGS or event.type == "Warning"]
-    if told:
-        reasons.append(because("Its last events:", [sentence(event.message) for event in told[-4:]]))
+    endings = [event for event in world.events(last) if event.reason in ENDINGS or event.type == "Warning"]
+    if endings:
+        reasons.append(because("Its last events:", [sentence(event.message) for event in endings[-4:]]))
     steps = [(f"ctl history {named(last)}{within(last)}", "see its whole story")]
     if owner is not None:
         steps.append((f"ctl why {owner.kind.lower()}/{owner.name}{within(last)}", "see what its owner does now"))

@@ -25,20 +25,20 @@ def why_claim(claim: core.PersistentVolumeClaim, world: World) -> pb.WhyResponse
         return answer(claim, f"{name} is bound to volume {claim.spec.volumeName}.", is_problem=False)
     volumes = list(world.list("persistentvolumes"))
     storage_class = world.get("storageclasses", claim.spec.storageClassName)
-    found = plan(claim, volumes, storage_class, _reach(claim, world))
-    if found.volume is not None:
-        text = f"{name} is about to be bound to volume {found.volume.metadata.name}."
+    actions = plan(claim, volumes, storage_class, _reach(claim, world))
+    if actions.volume is not None:
+        text = f"{name} is about to be bound to volume {actions.volume.metadata.name}."
         return answer(claim, text, is_problem=False)
     misfits = [because(f"Volume {v.metadata.name} does not fit: {claims.misfit(v, claim)}.") for v in volumes]
-    if found.reason == "WaitForFirstConsumer":
+    if actions.reason == "WaitForFirstConsumer":
         users = [p for p in world.list("pods", claim.metadata.namespace) if claim.metadata.name in claims.used_by(p)]
         if not users:
             text = f"{name} is not bound yet, because no pod uses it: its storage class waits for the first one."
             return answer(claim, text, is_problem=False)
         return answer(claim, f"{name} waits until {named(users[0])} has a node.", cause=users[0])
     steps = [("ctl get storageclasses", "see the classes; the default one makes volumes by itself")]
-    wanted, cause = claim.spec.storageClassName, sentence(found.message)
-    if found.reason == "ProvisioningFailed" and storage_class is None:
+    wanted, cause = claim.spec.storageClassName, sentence(actions.message)
+    if actions.reason == "ProvisioningFailed" and storage_class is None:
         cause = f"its storage class {wanted} does not exist." if world.lacks("storageclasses", wanted) else ""
     return answer(claim, f"{name} is not bound" + (f": {cause}" if cause else "."), misfits[:5], steps)
 
@@ -55,20 +55,22 @@ def why_node(node: core.Node, world: World) -> pb.WhyResponse:
     name = f"Node {node.metadata.name}"
     ready = meta.find_condition(node.status.conditions, "Ready")
     lease = world.get("leases", f"{LEASES}/{node.metadata.name}")
-    told = [f"Its kubelet last reported {ago(lease.spec.renewTime, world.now)}."] if lease is not None else []
+    last_report = [f"Its kubelet last reported {ago(lease.spec.renewTime, world.now)}."] if lease is not None else []
     pressed = [c for c in node.status.conditions if c.type.endswith("Pressure") and c.status == "True"]
     reasons = [because(f"{c.type}: {sentence(c.message or c.reason)}") for c in pressed]
     if ready is None or ready.status == "Unknown":
         text = f"{name} is not ready: its kubelet does not report any more."
         why = "Nodes count as lost after 40 seconds. Their pods are replaced elsewhere after 5 minutes."
         steps = [("ctl status", "see whether the kubelet of this machine runs, and why it ended")]
-        return answer(node, text, [*told, why, *reasons], steps)
+        return answer(node, text, [*last_report, why, *reasons], steps)
     if ready.status == "False":
         steps = [
             ("ctl status", "see the components of this machine"),
             ("ctl doctor", "look for problems of the machine"),
         ]
-        return answer(node, f"{name} is not ready: {sentence(ready.message or ready.reason)}", [*told, *reasons], steps)
+        return answer(
+            node, f"{name} is not ready: {sentence(ready.message or ready.reason)}", [*last_report, *reasons], steps
+        )
     if node.spec.unschedulable:
         text = f"{name} is ready, but closed for new pods (cordoned)."
         return answer(node, text, reasons, [(f"ctl uncordon {node.metadata.name}", "open it again")])
@@ -76,7 +78,7 @@ def why_node(node: core.Node, world: World) -> pb.WhyResponse:
         short = listed([each.type.removesuffix("Pressure").lower() for each in pressed])
         steps = [("ctl top pods -A", "see which pods use most"), ("ctl top nodes", "see how full the nodes are")]
         return answer(node, f"{name} is short of {short}, so it takes fewer pods.", reasons, steps)
-    return answer(node, f"{name} is ready.", told, is_problem=False)
+    return answer(node, f"{name} is ready.", last_report, is_problem=False)
 
 
 def why_namespace(namespace: core.Namespace, world: World, kinds: Iterable[str]) -> pb.WhyResponse:

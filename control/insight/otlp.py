@@ -9,18 +9,18 @@ PATH = "/v1/traces"
 """Where a collector takes traces, below its URL."""
 
 
-def request_of(found: pb.TraceResponse) -> dict[str, Any]:
+def request_of(trace: pb.TraceResponse) -> dict[str, Any]:
     """The trace as OpenTelemetry's ExportTraceServiceRequest in JSON.
 
     Source: opentelemetry.io, OTLP specification, JSON Protobuf encoding.
     """
     by_service: dict[str, list[dict[str, Any]]] = {}
-    for number, span in enumerate(found.spans, 1):
+    for number, span in enumerate(trace.spans, 1):
         seconds, nanos = parse_rfc3339(span.begin)
         begin = seconds * 10**9 + nanos
         by_service.setdefault(span.service, []).append(
             {
-                "traceId": found.trace_id,
+                "traceId": trace.trace_id,
                 "spanId": f"{number:016x}",
                 "name": span.name,
                 "kind": 1,

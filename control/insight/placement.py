@@ -60,8 +60,8 @@ class Placement:
 
     def _record(self) -> PodRecord:
         def labels_of(namespace: str) -> dict[str, str]:
-            found = self.world.get("namespaces", namespace)
-            return dict(found.metadata.labels) if found is not None else {}
+            obj = self.world.get("namespaces", namespace)
+            return dict(obj.metadata.labels) if obj is not None else {}
 
         def claim_of(name: str) -> core.PersistentVolumeClaim | None:
             return self.world.get("persistentvolumeclaims", f"{self.pod.metadata.namespace}/{name}")
@@ -251,14 +251,14 @@ class Placement:
         if len({verdict.total for verdict in fitting}) == 1:
             text = f"All {count(len(fitting), 'node')} that fit were equally good, and it had the fewest pods."
             return [because(text), *([because("Other nodes did not fit.", self.refusals())] if refused else [])]
-        best, found = fitting[0], []
+        best, reasons = fitting[0], []
         for verdict in fitting[:5]:
             points = [
                 f"{points} of 100 for {SCORE_WORDS.get(name, name)}" + (f", times {weight}" if weight > 1 else "")
                 for name, points in verdict.scores.items()
                 if (weight := SCORES[name][1]) and any(v.scores[name] != points for v in fitting)
             ]
-            found.append(because(f"Node {verdict.node} has {verdict.total} points.", points))
+            reasons.append(because(f"Node {verdict.node} has {verdict.total} points.", points))
         if best.total == max(verdict.total for verdict in fitting):
             equal = sum(verdict.total == best.total for verdict in fitting) > 1
             text = f"It has the most points of {count(len(fitting), 'node')} that fit" + (
@@ -266,7 +266,7 @@ class Placement:
             )
         else:
             text = "Other nodes have more points now: several pods got their nodes at the same time."
-        return [because(text, found), *([because("Other nodes did not fit.", self.refusals())] if refused else [])]
+        return [because(text, reasons), *([because("Other nodes did not fit.", self.refusals())] if refused else [])]
 
 
 def _taint(reason: str) -> str:

@@ -54,8 +54,8 @@ def _waiting_for_node(pod: core.Pod, world: World, placement: Placement | None) 
         return answer(pod, text, ["knarr's own scheduler leaves such pods alone."], [step])
     if placement is None:
         condition = meta.find_condition(pod.status.conditions, "PodScheduled")
-        told = condition.message if condition is not None else "the scheduler has not decided yet"
-        text = f"{_name(pod)} is pending: {sentence(told)}"
+        message = condition.message if condition is not None else "the scheduler has not decided yet"
+        text = f"{_name(pod)} is pending: {sentence(message)}"
         return answer(pod, text, ["You may not list nodes, so the reasons for each are left out."])
     decision = placement.decision
     if not decision.verdicts:
@@ -64,14 +64,14 @@ def _waiting_for_node(pod: core.Pod, world: World, placement: Placement | None) 
     if decision.node is not None:
         text = f"{_name(pod)} is pending, but node {decision.node} has room for it now."
         why = ["The scheduler tries again within seconds. If this lasts, the scheduler does not run."]
-        found = answer(pod, text, why, [("ctl status", "see whether the scheduler runs")])
+        response = answer(pod, text, why, [("ctl status", "see whether the scheduler runs")])
     else:
         obstacle, steps, cause = placement.obstacle()
         text = f"{_name(pod)} is pending: no node can take it. {obstacle}".strip()
         reasons = [each for each in placement.refusals() if each.text != obstacle]
-        found = answer(pod, text, [*reasons, *filter(None, [placement.preemption()])], steps, cause=cause)
-    found.nodes.extend(placement.verdicts(""))
-    return found
+        response = answer(pod, text, [*reasons, *filter(None, [placement.preemption()])], steps, cause=cause)
+    response.nodes.extend(placement.verdicts(""))
+    return response
 
 
 # -- a node, but not running ------------------------------------------------------------------------------------------

@@ -31,18 +31,18 @@ def timeline(
         served: for each service the write after which it sends requests to the pod.
         others: spans of other components.
     """
-    found = [span for version in (*causes, *versions) for span in _written(version)]
+    spans = [span for version in (*causes, *versions) for span in _written(version)]
     known = sorted(calls, key=attrgetter("begin"))
-    found += known
-    found += _between(versions, known)
-    found += others
+    spans += known
+    spans += _between(versions, known)
+    spans += others
     for version in served:
         what = f"service {version.object.name} sends requests to it"
-        found.append(pb.Span(service="controllers", name=what, begin=version.time))
-    found = sorted((span for span in found if span.begin), key=lambda span: seconds(span.begin))
-    for span in found:
-        span.offset_seconds = seconds(span.begin) - seconds(found[0].begin)
-    return found
+        spans.append(pb.Span(service="controllers", name=what, begin=version.time))
+    spans = sorted((span for span in spans if span.begin), key=lambda span: seconds(span.begin))
+    for span in spans:
+        span.offset_seconds = seconds(span.begin) - seconds(spans[0].begin)
+    return spans
 
 
 def _written(version: pb.Version) -> Iterator[pb.Span]:

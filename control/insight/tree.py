@@ -33,15 +33,15 @@ def tree(obj: Any, world: World, kinds: Iterable[str]) -> pb.Branch:
             everything[each.metadata.uid] = each
             for owner in each.metadata.ownerReferences:
                 owned[owner.uid].append(each)
-    found = _branch(obj, "", world, _owned(obj, owned, world, DEPTH))
+    branch = _branch(obj, "", world, _owned(obj, owned, world, DEPTH))
     above = obj
     for _ in range(DEPTH):  # begin with the topmost owner, and follow only the line that leads to the object
         owner = next((everything[o.uid] for o in above.metadata.ownerReferences if o.uid in everything), None)
         if owner is None:
             break
-        found.relation = "owns"
-        found, above = _branch(owner, "", world, [found]), owner
-    return found
+        branch.relation = "owns"
+        branch, above = _branch(owner, "", world, [branch]), owner
+    return branch
 
 
 def _owned(obj: Any, owned: Owned, world: World, depth: int) -> Iterator[pb.Branch]:

@@ -79,5 +79,5 @@ def _placement(pod: Any, world: World, then: World | None) -> Placement | None:
     seen = then if pod.spec.nodeName else world
     if seen is None or meta.is_deleting(pod) or meta.pod_is_finished(pod):
         return None
-    found = Placement(pod, seen)
-    return None if seen.hidden & {"nodes", "pods"} else found
+    placement = Placement(pod, seen)
+    return None if seen.hidden & {"nodes", "pods"} else placement

@@ -109,10 +109,10 @@ class World:
     def _objects(self, plural: str, namespace: str) -> Mapping[str, Any]:
         known = self._known.get((plural, namespace))
         if known is None:
-            found = self._read(self._kinds.by_name(plural), namespace)
-            if found is None:
+            objects = self._read(self._kinds.by_name(plural), namespace)
+            if objects is None:
                 self.hidden.add(plural)
-            known = self._known[plural, namespace] = {meta.key(obj): obj for obj in found or ()}
+            known = self._known[plural, namespace] = {meta.key(obj): obj for obj in objects or ()}
         return known
 
     def events(self, obj: Any) -> Sequence[Any]:

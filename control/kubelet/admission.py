@@ -67,7 +67,7 @@ def rejection(pod: core.Pod, others: Iterable[core.Pod], allocatable: Mapping[st
 
 def resize_refusal(pod: core.Pod, others: Iterable[core.Pod], allocatable: Mapping[str, str]) -> Refusal | None:
     """Why the node cannot give a running pod the resources in its spec now, or None."""
-    if (found := rejection(pod, (), allocatable)) is not None:
-        return Refusal("Infeasible", found.message)
-    found = rejection(pod, others, allocatable)
-    return Refusal("Deferred", found.message) if found is not None else None
+    if (refusal := rejection(pod, (), allocatable)) is not None:
+        return Refusal("Infeasible", refusal.message)
+    refusal = rejection(pod, others, allocatable)
+    return Refusal("Deferred", refusal.message) if refusal is not None else None

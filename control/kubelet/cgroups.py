@@ -10,8 +10,8 @@ from pathlib import Path
 
 def hierarchies(mounts: Path = Path("/proc/self/mounts")) -> list[Path]:
     """The mount points of every cgroup hierarchy, v1 and v2."""
-    found = (line.split() for line in mounts.read_text(errors="surrogateescape").splitlines())
-    return [Path(fields[1]) for fields in found if len(fields) > 2 and fields[2] in ("cgroup", "cgroup2")]
+    rows = (line.split() for line in mounts.read_text(errors="surrogateescape").splitlines())
+    return [Path(fields[1]) for fields in rows if len(fields) > 2 and fields[2] in ("cgroup", "cgroup2")]
 
 
 def remove(parent: str, roots: Iterable[Path]) -> None:

@@ -56,20 +56,20 @@ class Devices:
             return known
         record = self._pods / pod.metadata.uid / RECORD
         claims = {name: await self._claim(pod, claim_name) for name, claim_name in devices.claim_names(pod).items()}
-        made: dict[str, Any] = {
+        by_claim: dict[str, Any] = {
             name: {"namespace": claim.metadata.namespace, "name": claim.metadata.name, "uid": claim.metadata.uid}
             | {"drivers": sorted({each.driver for each in claim.status.allocation.devices.results}), "devices": []}
             for name, claim in claims.items()
         }
-        write_record(record, made)
+        write_record(record, by_claim)
         try:
-            for driver, names in _by_driver(made).items():
-                for name, prepared in (await self._prepare(driver, {name: made[name] for name in names})).items():
-                    made[name]["devices"] += prepared
+            for driver, names in _by_driver(by_claim).items():
+                for name, prepared in (await self._prepare(driver, {name: by_claim[name] for name in names})).items():
+                    by_claim[name]["devices"] += prepared
         except DriverFailed as err:
             raise ConfigError(str(err)) from err
-        self._ready[pod.metadata.uid] = made
-        return made
+        self._ready[pod.metadata.uid] = by_claim
+        return by_claim
 
     async def _claim(self, pod: core.Pod, name: str) -> "ResourceClaim":
         from protos.k8s.resource_v1_pb2 import ResourceClaim
@@ -93,14 +93,14 @@ class Devices:
                 answer = await DRAPluginStub(channel).NodePrepareResources(request, timeout=CALL_S)
             except grpc.aio.AioRpcError as err:
                 raise DriverFailed(f"device driver {driver}: {err.details()}") from err
-        found = {}
+        devices = {}
         for name, claim in claims.items():
             if claim["uid"] not in answer.claims or answer.claims[claim["uid"]].error:
                 why = answer.claims[claim["uid"]].error or "it did not answer for the claim"
                 raise DriverFailed(f'device driver {driver} cannot prepare resourceclaim "{claim["name"]}": {why}')
             prepared = answer.claims[claim["uid"]].devices
-            found[name] = [{"requests": [*each.request_names], "ids": [*each.cdi_device_ids]} for each in prepared]
-        return found
+            devices[name] = [{"requests": [*each.request_names], "ids": [*each.cdi_device_ids]} for each in prepared]
+        return devices
 
     def _endpoint(self, driver: str) -> str:
         if driver not in self._plugins.device_drivers:
@@ -141,21 +141,21 @@ def cdi_ids(spec: core.Container, claims: Mapping[str, Any]) -> list[str]:
 
     A container names a claim, or one request of a claim.
     """
-    found: dict[str, None] = {}
+    ids: dict[str, None] = {}
     for wanted in spec.resources.claims:
         for device in claims.get(wanted.name, {}).get("devices", ()):
             requests = {name.partition("/")[0] for name in device["requests"]}
             if not wanted.request or not requests or wanted.request in requests:
-                found.update(dict.fromkeys(device["ids"]))
-    return [*found]
+                ids.update(dict.fromkeys(device["ids"]))
+    return [*ids]
 
 
 def _by_driver(claims: Mapping[str, Mapping[str, Any]]) -> dict[str, list[str]]:
-    found = defaultdict(list)
+    by_driver = defaultdict(list)
     for name, claim in claims.items():
         for driver in claim["drivers"]:
-            found[driver].append(name)
-    return found
+            by_driver[driver].append(name)
+    return by_driver
 
 
 def _message(claim: Mapping[str, str]) -> "dra.Claim":

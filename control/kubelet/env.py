@@ -61,11 +61,11 @@ def environment(pod: core.Pod, spec: core.Container, sources: Sources) -> dict[s
 def expand(text: str, variables: Mapping[str, str | bytes]) -> str:
     """Replace each ``$(NAME)`` by its value; a reference to an unknown name stays as it is."""
 
-    def replace(found: re.Match[str]) -> str:
-        if found[0] == "$$":
+    def replace(match: re.Match[str]) -> str:
+        if match[0] == "$$":
             return "$"
-        value = variables.get(found[1])
-        return found[0] if value is None else value if isinstance(value, str) else value.decode(errors="replace")
+        value = variables.get(match[1])
+        return match[0] if value is None else value if isinstance(value, str) else value.decode(errors="replace")
 
     return REFERENCE.sub(replace, text)
 
@@ -73,8 +73,8 @@ def expand(text: str, variables: Mapping[str, str | bytes]) -> str:
 def _env_from(namespace: str, source: core.EnvFromSource, sources: Sources) -> dict[str, str | bytes]:
     if source.HasField("configMapRef"):
         name, optional = source.configMapRef.localObjectReference.name, source.configMapRef.optional
-        found = _needed(sources.config_maps, "configmap", name, optional)
-        data: dict[str, str | bytes] = dict(found.data) if found is not None else {}
+        holder = _needed(sources.config_maps, "configmap", name, optional)
+        data: dict[str, str | bytes] = dict(holder.data) if holder is not None else {}
     else:
         name, optional = source.secretRef.localObjectReference.name, source.secretRef.optional
         secret = _needed(sources.secrets, "secret", name, optional)
@@ -94,9 +94,9 @@ def _value(
         return resource_value(pod, spec, source.resourceFieldRef, sources.allocatable)
     if source.HasField("configMapKeyRef"):
         ref = source.configMapKeyRef
-        found = _needed(sources.config_maps, "configmap", ref.localObjectReference.name, ref.optional)
+        holder = _needed(sources.config_maps, "configmap", ref.localObjectReference.name, ref.optional)
         return _key(
-            found.data if found is not None else {},
+            holder.data if holder is not None else {},
             ref.key,
             "ConfigMap",
             ref.localObjectReference.name,
@@ -117,8 +117,8 @@ def _value(
     raise ConfigError(f"env {variable.name}: valueFrom names no source this kubelet knows")
 
 
-def _needed(found: Mapping[str, T | None], kind: str, name: str, optional: bool) -> T | None:
-    value = found.get(name)
+def _needed(objects: Mapping[str, T | None], kind: str, name: str, optional: bool) -> T | None:
+    value = objects.get(name)
     if value is None and not optional:
         raise ConfigError(f'{kind} "{name}" not found')
     return value
@@ -154,10 +154,10 @@ def field_value(pod: core.Pod, path: str, sources: Sources) -> str:
         return _pairs(meta.labels)
     if path == "metadata.annotations":
         return _pairs(meta.annotations)
-    found = FIELD_KEY.fullmatch(path)
-    if found is None:
+    match = FIELD_KEY.fullmatch(path)
+    if match is None:
         raise ConfigError(f"unsupported fieldPath: {path}")
-    return (meta.labels if found[1] == "labels" else meta.annotations).get(found[2], "")
+    return (meta.labels if match[1] == "labels" else meta.annotations).get(match[2], "")
 
 
 def _pairs(pairs: Mapping[str, str]) -> str:

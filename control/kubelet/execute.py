@@ -215,10 +215,10 @@ class Executor:
         added = (one for one in pod.spec.ephemeralContainers if one.ephemeralContainerCommon.name == spec.name)
         if not (name := next((one.targetContainerName for one in added), "")):
             return ""
-        found = self.subject.runtime.newest(name) if self.subject.runtime is not None else None
-        if found is None or not found.running:
+        target = self.subject.runtime.newest(name) if self.subject.runtime is not None else None
+        if target is None or not target.running:
             raise ConfigError(f'target container "{name}" is not running')
-        return found.id
+        return target.id
 
     async def _resize(self, action: ResizeContainer) -> None:
         """Change the limits of a running container. A memory limit below its usage would kill it."""
@@ -289,14 +289,14 @@ class Executor:
 
     async def _image_volumes(self, pod: core.Pod, spec: core.Container) -> dict[str, cri.ImageSpec]:
         """The images that the container mounts as volumes, by volume name. Pulls them like the container's own."""
-        mounted, found = {mount.name for mount in spec.volumeMounts}, {}
+        mounted, images = {mount.name for mount in spec.volumeMounts}, {}
         for volume in pod.spec.volumes:
             if volume.name in mounted and volume.volumeSource.HasField("image"):
                 source = volume.volumeSource.image
                 wanted = core.Container(name=spec.name, image=source.reference, imagePullPolicy=source.pullPolicy)
                 image = await self._image(pod, wanted)
-                found[volume.name] = cri.ImageSpec(image=image.ref, user_specified_image=source.reference)
-        return found
+                images[volume.name] = cri.ImageSpec(image=image.ref, user_specified_image=source.reference)
+        return images
 
     async def _image(self, pod: core.Pod, spec: core.Container) -> Image:
         def tell(type_: str, reason: str, message: str) -> None:
@@ -310,8 +310,8 @@ class Executor:
 
     async def _pull_secrets(self, pod: core.Pod) -> list[core.Secret]:
         names = {reference.name for reference in pod.spec.imagePullSecrets}
-        found = await self._fetch(core.Secret, names, pod.metadata.namespace)
-        return [secret for secret in found.values() if secret is not None]
+        secrets = await self._fetch(core.Secret, names, pod.metadata.namespace)
+        return [secret for secret in secrets.values() if secret is not None]
 
     # -- the API -------------------------------------------------------------------------------------------------
 
@@ -348,10 +348,10 @@ class Executor:
 
     async def _claimed(self, pod: core.Pod) -> dict[str, core.PersistentVolume | None]:
         """The PersistentVolumes of the pod's claims, by claim name."""
-        found = await self._fetch(core.PersistentVolumeClaim, set(claims.used_by(pod)), pod.metadata.namespace)
-        bound = {name: claim.spec.volumeName for name, claim in found.items() if claim and claims.is_bound(claim)}
+        claimed = await self._fetch(core.PersistentVolumeClaim, set(claims.used_by(pod)), pod.metadata.namespace)
+        bound = {name: claim.spec.volumeName for name, claim in claimed.items() if claim and claims.is_bound(claim)}
         volumes = await self._fetch(core.PersistentVolume, set(bound.values()), "")
-        return {name: volumes.get(bound.get(name, "")) for name in found}
+        return {name: volumes.get(bound.get(name, "")) for name in claimed}
 
     async def _fetch(self, cls: type[Any], names: set[str], namespace: str) -> dict[str, Any]:
         async def one(name: str) -> Any:

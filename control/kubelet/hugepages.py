@@ -19,11 +19,11 @@ class NoHugePages(ValueError):
 
 def read_hugepages(place: Path = Path("/sys/kernel/mm/hugepages")) -> tuple[tuple[str, int], ...]:
     """(size of a page, bytes reserved for such pages) for each size that the processor has."""
-    found = {}
+    bytes_by_size = {}
     for pages in place.glob("hugepages-*kB"):
         size = int(pages.name.removeprefix("hugepages-").removesuffix("kB")) << 10
-        found[size] = size * int((pages / "nr_hugepages").read_text())
-    return tuple((quantity.format_value(size, "binary"), total) for size, total in sorted(found.items()))
+        bytes_by_size[size] = size * int((pages / "nr_hugepages").read_text())
+    return tuple((quantity.format_value(size, "binary"), total) for size, total in sorted(bytes_by_size.items()))
 
 
 def limits(spec: core.Container, sizes: tuple[str, ...]) -> list[cri.HugepageLimit]:

@@ -81,10 +81,10 @@ class Images:
         """
         policy, name = pull_policy(spec), spec.image
         if policy != "Always":
-            found = await self._find(name)
-            if found is not None:
+            image = await self._find(name)
+            if image is not None:
                 tell("Normal", "Pulled", f'Container image "{name}" already present on machine')
-                return found
+                return image
         if policy == "Never":
             message = f'Container image "{name}" is not present with pull policy of Never'
             tell("Warning", "ErrImageNeverPull", message)
@@ -113,13 +113,13 @@ class Images:
 
         With IfNotPresent another container may have pulled the image in the meantime.
         """
-        if policy == "IfNotPresent" and (found := await self._find(name)) is not None:
+        if policy == "IfNotPresent" and (present := await self._find(name)) is not None:
             tell("Normal", "Pulled", f'Container image "{name}" already present on machine')
-            return found
+            return present
         node = await self._fetch(name) if self._fetch is not None and policy == "IfNotPresent" else ""
-        if node and (found := await self._find(name)) is not None:
+        if node and (present := await self._find(name)) is not None:
             tell("Normal", "Pulled", f'Container image "{name}" copied from node {node}')
-            return found
+            return present
         held = backoffs.get(name)
         if held is not None and held.until > self._now():
             raise ImageProblem("ErrImagePull", held.message, held.until)
@@ -132,17 +132,17 @@ class Images:
                 raise
             raise self._failed(name, err, tell, backoffs) from err
         backoffs.pop(name, None)
-        found = await self._find(name)
-        if found is None:
+        present = await self._find(name)
+        if present is None:
             raise ImageProblem("ErrImagePull", f"{name} was pulled but is not there", self._now() + BACKOFF_INITIAL_S)
         now = self._now()
         tell(
             "Normal",
             "Pulled",
             f'Successfully pulled image "{name}" in {_duration(now - began)} ({_duration(now - asked)} including '
-            f"waiting). Image size: {found.size_bytes} bytes.",
+            f"waiting). Image size: {present.size_bytes} bytes.",
         )
-        return found
+        return present
 
     async def _pull_with(self, name: str, auths: list[cri.AuthConfig]) -> None:
         """Pull with each credential in turn until one works; without credentials pull anonymously."""

@@ -24,14 +24,14 @@ _HUB_HOSTS = (_HUB, "index.docker.io", "registry-1.docker.io")
 def credentials(image: str, secrets: Iterable[core.Secret]) -> list[cri.AuthConfig]:
     """The credentials for ``image`` in secrets of type dockerconfigjson or dockercfg, in the order to try them."""
     repository = repository_of(image)
-    found = [
+    matching = [
         (place_of(server), auth)
         for secret in secrets
         for server, auth in _entries(secret).items()
         if matches(place_of(server), repository) or _is_named(place_of(server), image)
     ]
-    found.sort(key=lambda row: row[0], reverse=True)  # "quay.io/team" before "quay.io", and that before "*.io"
-    distinct = {auth.SerializeToString(deterministic=True): auth for _, auth in found}
+    matching.sort(key=lambda row: row[0], reverse=True)  # "quay.io/team" before "quay.io", and that before "*.io"
+    distinct = {auth.SerializeToString(deterministic=True): auth for _, auth in matching}
     return [*distinct.values()]
 
 
@@ -86,13 +86,13 @@ def _entries(secret: core.Secret) -> Mapping[str, cri.AuthConfig]:
     except (ValueError, AttributeError, TypeError):
         log.warning("cannot parse pull secret", extra={"secret": secret.metadata.name})
         return {}
-    found = {}
+    logins = {}
     for server, entry in entries.items():
         try:
-            found[server] = _auth(server, entry)
+            logins[server] = _auth(server, entry)
         except (ValueError, TypeError, binascii.Error):
             log.warning("cannot parse a login in pull secret", extra={"secret": secret.metadata.name, "server": server})
-    return found
+    return logins
 
 
 def _auth(server: str, entry: Mapping[str, Any]) -> cri.AuthConfig:

@@ -125,8 +125,8 @@ class Kubelet:
             return
         if why := refusal(pod, self.housekeeper.pressures):
             worker.refuse(why)
-        elif found := unsupported(pod, self._settings.unsafe_sysctls) or rejection(pod, others, allocatable):
-            worker.refuse(found.message, found.reason)
+        elif obstacle := unsupported(pod, self._settings.unsafe_sysctls) or rejection(pod, others, allocatable):
+            worker.refuse(obstacle.message, obstacle.reason)
 
     def _judge_resize(self, pod: core.Pod) -> Refusal | None:
         return resize_refusal(pod, self._others(pod), offer(self.reporter.identity, self.reporter.machine))

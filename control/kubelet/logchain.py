@@ -72,7 +72,7 @@ class LogChain:
         try:
             return self._path.open("rb")
         except FileNotFoundError:
-            names = [found.name for found in self._path.parent.iterdir()] if self._path.parent.exists() else []
+            names = [entry.name for entry in self._path.parent.iterdir()] if self._path.parent.exists() else []
             plain = [name for name in rotated_files(self._path.name, names) if not name.endswith(".gz")]
             if not plain:
                 raise
@@ -84,7 +84,7 @@ class LogChain:
         for _ in range(OPEN_TRIES):
             opened: list[BinaryIO] = []
             try:
-                names = [found.name for found in self._path.parent.iterdir()]
+                names = [entry.name for entry in self._path.parent.iterdir()]
                 for name in rotated_files(self._path.name, names):
                     opened.append(_open(self._path.with_name(name)))
             except FileNotFoundError:

@@ -106,14 +106,14 @@ def tail_offset(read: Callable[[int, int], bytes], size: int, lines: int) -> int
         pieces = block.split(b"\n")
         tail = pieces[0]
         offset = position + len(pieces[0]) + 1
-        found: list[int] = []
+        offsets: list[int] = []
         for piece in pieces[1:]:
             if piece and offset < size:
                 entry = parse(piece)
                 if entry is not None and not entry.partial:
-                    found.append(offset + len(piece) + 1)
+                    offsets.append(offset + len(piece) + 1)
             offset += len(piece) + 1
-        ends += reversed(found)
+        ends += reversed(offsets)
         if len(ends) > lines:
             return ends[lines]
     first = parse(tail)

@@ -19,8 +19,8 @@ def last_output(path: Path, lines: int, size: int) -> str:
     """The end of a log: at most ``lines`` lines and ``size`` bytes. Raises OSError."""
     assembler, chain, text = Assembler(Query()), LogChain(path, lines), b""
     try:
-        while (found := chain.read()) is not None:
-            text = (text + b"".join(map(assembler.text, found)))[-size:]
+        while (chunk := chain.read()) is not None:
+            text = (text + b"".join(map(assembler.text, chunk)))[-size:]
     finally:
         chain.close()
     return text.decode(errors="replace")

@@ -72,7 +72,7 @@ def _references(pod: core.Pod) -> Iterator[str]:
     maps, secrets = wanted_objects(pod)
     secrets |= {reference.name for reference in pod.spec.imagePullSecrets}
     names = {"configmap": maps, "secret": secrets, "persistentvolumeclaim": set(claims.used_by(pod))}
-    for kind, found in names.items():
-        yield from (f"{kind} {name}" for name in found)
+    for kind, referenced in names.items():
+        yield from (f"{kind} {name}" for name in referenced)
     if pod.spec.serviceAccountName:
         yield f"serviceaccount {pod.spec.serviceAccountName}"

@@ -33,8 +33,8 @@ class NotShared(Exception):
 
 async def give(runtime: Runtime, name: str) -> AsyncIterator[bytes]:
     """An archive with an image of this node. Raises NotShared, RuntimeFailed."""
-    found = await runtime.call("ImageStatus", cri.ImageStatusRequest(image=cri.ImageSpec(image=name)))
-    if not found.HasField("image") or found.image.repo_digests:
+    response = await runtime.call("ImageStatus", cri.ImageStatusRequest(image=cri.ImageSpec(image=name)))
+    if not response.HasField("image") or response.image.repo_digests:
         raise NotShared(f'image "{name}" was not made on this node')
     async for chunk in runtime.save(images_pb2.SaveRequest(images=[name])):
         yield chunk.data

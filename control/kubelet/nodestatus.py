@@ -279,25 +279,25 @@ class NodeReporter:
         node.metadata.name = self.identity.name
         node.metadata.labels.update(labels)
         node.spec.taints.extend(self.identity.taints)
-        told = {MACHINE: self.identity.machine_ip, RELEASE: self.identity.release, TUNNEL: self.identity.tunnel}
-        node.metadata.annotations.update({name: text for name, text in told.items() if text})
+        annotations = {MACHINE: self.identity.machine_ip, RELEASE: self.identity.release, TUNNEL: self.identity.tunnel}
+        node.metadata.annotations.update({name: text for name, text in annotations.items() if text})
         node.metadata.annotations[RESTRICTED] = "true"
         _give_range(node, self.identity.pod_cidr)
         now, health = self.now(), await self._health()
         try:
             # With its status: the control plane need not take it for a node that is not ready, and taint it.
-            made = await self.client.create(self._changed_node(node, health, now))
+            created = await self.client.create(self._changed_node(node, health, now))
             log.info("registered node", extra={"node": self.identity.name})
             self._reported_at = self._registered_at = now
-            return made
+            return created
         except errors.AlreadyExists:
-            found = await self.client.get(core.Node, self.identity.name)
-        wanted: core.Node = meta.copy_of(found)
+            existing = await self.client.get(core.Node, self.identity.name)
+        wanted: core.Node = meta.copy_of(existing)
         wanted.metadata.labels.update(labels)
         wanted.metadata.annotations.pop(TUNNEL, None)
         wanted.metadata.annotations.update(node.metadata.annotations)
         _give_range(wanted, self.identity.pod_cidr)
-        return found if wanted == found else await self.client.update(wanted)
+        return existing if wanted == existing else await self.client.update(wanted)
 
     async def _tell_runtime(self, pod_cidr: str) -> None:
         """Tell the runtime the range of pod addresses that the control plane has given this node.

@@ -449,12 +449,12 @@ def spec_hash(spec: core.Container) -> str:
 
 def ephemeral(pod: core.Pod) -> list[core.Container]:
     """The ephemeral containers as ordinary container specs, with restartPolicy Never."""
-    found = []
+    specs = []
     for added in pod.spec.ephemeralContainers:
         spec = core.Container.FromString(added.ephemeralContainerCommon.SerializeToString())
         spec.restartPolicy = "Never"
-        found.append(spec)
-    return found
+        specs.append(spec)
+    return specs
 
 
 def specs(pod: core.Pod) -> Iterable[core.Container]:

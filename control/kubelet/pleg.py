@@ -93,11 +93,11 @@ class Listener:
                 continue
 
     async def _relist(self) -> None:
-        found = await self._runtime.fingerprint()
-        for uid in sorted(set(found) | set(self._known)):
-            if uid and found.get(uid) != self._known.get(uid):
+        fingerprints = await self._runtime.fingerprint()
+        for uid in sorted(set(fingerprints) | set(self._known)):
+            if uid and fingerprints.get(uid) != self._known.get(uid):
                 self._look_at(uid)
-        self._known = found
+        self._known = fingerprints
 
     def _say(self, answers: bool) -> None:
         if answers != self._answers:

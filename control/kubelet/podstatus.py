@@ -260,8 +260,8 @@ class _Status:
                 type="PodResizePending", status="True", reason=refusal.reason, message=refusal.message
             )
         specs = (*self.pod.spec.initContainers, *self.pod.spec.containers)
-        found = [(spec, self.runtime.newest(spec.name)) for spec in specs]
-        if all(newest is None or self._has_its_limits(spec, newest) for spec, newest in found):
+        instances = [(spec, self.runtime.newest(spec.name)) for spec in specs]
+        if all(newest is None or self._has_its_limits(spec, newest) for spec, newest in instances):
             return None
         condition = core.PodCondition(type="PodResizeInProgress", status="True")
         if self.view.resize_error:

@@ -222,10 +222,10 @@ def port_number(spec: core.Container, port: IntOrString) -> int:
     """A probe's port: a number, or the name of one of the container's ports. Raises OSError for an unknown name."""
     if port.type == 0:
         return port.intVal
-    found = next((p.containerPort for p in spec.ports if p.name == port.strVal), None)
-    if found is None and not port.strVal.isdigit():
+    number = next((p.containerPort for p in spec.ports if p.name == port.strVal), None)
+    if number is None and not port.strVal.isdigit():
         raise OSError(f"couldn't find port: {port.strVal} in container {spec.name}")
-    return int(port.strVal) if found is None else found
+    return int(port.strVal) if number is None else number
 
 
 async def _tcp(host: str, port: int) -> Answer:

@@ -39,10 +39,10 @@ class Own:
 
     def renew_at(self) -> float:
         """When it should be renewed, in seconds since 1970. Raises OSError, ValueError."""
-        found = x509.load_pem_x509_certificate(self.cert.read_bytes())
-        if self.address and not nodecertificates.is_for(found, self.address):
+        certificate = x509.load_pem_x509_certificate(self.cert.read_bytes())
+        if self.address and not nodecertificates.is_for(certificate, self.address):
             return 0.0
-        begin, end = found.not_valid_before_utc.timestamp(), found.not_valid_after_utc.timestamp()
+        begin, end = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
         return begin + SHARE * (end - begin)
 
 

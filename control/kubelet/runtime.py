@@ -140,8 +140,8 @@ class Runtime:
     async def pods(self) -> dict[str, Found]:
         """Every pod with a sandbox, by uid."""
         answer = await self.call("ListPodSandbox", cri.ListPodSandboxRequest())
-        found = (item.metadata for item in answer.items if item.metadata.uid)
-        return {meta.uid: Found(meta.uid, meta.name, meta.namespace) for meta in found}
+        metadata = (item.metadata for item in answer.items if item.metadata.uid)
+        return {meta.uid: Found(meta.uid, meta.name, meta.namespace) for meta in metadata}
 
     async def fingerprint(self) -> dict[str, int]:
         """A hash per pod uid of the states of its sandboxes and containers: a cheap way to find changed pods."""
@@ -220,5 +220,5 @@ class Runtime:
             stream.cancel()
 
 
-def _present(found: "Iterable[Any]") -> list[Any]:
-    return [item for item in found if item is not None]
+def _present(items: "Iterable[Any]") -> list[Any]:
+    return [item for item in items if item is not None]

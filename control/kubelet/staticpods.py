@@ -80,20 +80,20 @@ class Mirror:
         about = self.pod.metadata
         # A node may not get a pod that does not exist, or is on another node.
         own = f"metadata.name={about.name},spec.nodeName={self.pod.spec.nodeName}"
-        found = next(iter((await self._client.list(core.Pod, about.namespace, field_selector=own)).items), None)
-        if found is not None and not is_mirror(found):
-            raise errors.Conflict(f"another pod has the name of the static pod {meta.key(found)}: delete it")
-        is_stale = found is not None and found.metadata.annotations[MIRROR] != about.uid
-        if found is not None and (self.is_over or is_stale or meta.is_deleting(found)):
-            await delete(self._client, found)
-            found = None
+        mirror = next(iter((await self._client.list(core.Pod, about.namespace, field_selector=own)).items), None)
+        if mirror is not None and not is_mirror(mirror):
+            raise errors.Conflict(f"another pod has the name of the static pod {meta.key(mirror)}: delete it")
+        is_stale = mirror is not None and mirror.metadata.annotations[MIRROR] != about.uid
+        if mirror is not None and (self.is_over or is_stale or meta.is_deleting(mirror)):
+            await delete(self._client, mirror)
+            mirror = None
         if self.is_over:
             return
-        if found is None:
+        if mirror is None:
             node = await self._client.get(core.Node, self.pod.spec.nodeName)
-            found = await self._client.create(mirror_of(self.pod, node))
-        if self.is_reported and found.status != self.pod.status:
-            changed: core.Pod = meta.copy_of(found)
+            mirror = await self._client.create(mirror_of(self.pod, node))
+        if self.is_reported and mirror.status != self.pod.status:
+            changed: core.Pod = meta.copy_of(mirror)
             changed.status.CopyFrom(self.pod.status)
             await self._client.update_status(changed)
 
@@ -204,21 +204,21 @@ class StaticPods:
         from control.kubelet.manifests import manifests  # here: few nodes have static pods, and it takes memory
 
         assert self._place is not None
-        found: dict[Path, tuple[int, int, int]] = {}
+        stamps: dict[Path, tuple[int, int, int]] = {}
         try:
             for path in manifests(self._place):
                 facts = path.stat()
-                found[path] = (facts.st_mtime_ns, facts.st_size, facts.st_ino)
+                stamps[path] = (facts.st_mtime_ns, facts.st_size, facts.st_ino)
         except OSError as err:
             log.warning("cannot read the manifests of static pods", extra={"cause": str(err)})
             return
-        for path in {*self._seen, *found}:
-            if found.get(path) != self._seen.get(path):
-                if path in found:
+        for path in {*self._seen, *stamps}:
+            if stamps.get(path) != self._seen.get(path):
+                if path in stamps:
                     self._take(path)
                 else:
                     self._pods.pop(path, None)
-        self._seen = found
+        self._seen = stamps
 
     def _take(self, path: Path) -> None:
         """Read a file. If it is wrong, its pod stays as it was."""

@@ -26,13 +26,13 @@ def bind_subpath(volume: str, path: str, target: Path) -> None:
     """
     top = os.open(volume, os.O_PATH | os.O_CLOEXEC)
     try:
-        found = _ensure(top, path)
+        source_fd = _ensure(top, path)
         try:
             _release(target)
-            _make_like(found, target)
-            bind(f"/proc/self/fd/{found}", target, path)
+            _make_like(source_fd, target)
+            bind(f"/proc/self/fd/{source_fd}", target, path)
         finally:
-            os.close(found)
+            os.close(source_fd)
     finally:
         os.close(top)
 
@@ -57,9 +57,9 @@ def _release(target: Path) -> None:
         target.rmdir() if target.is_dir() else target.unlink()
 
 
-def _make_like(found: int, target: Path) -> None:
+def _make_like(source_fd: int, target: Path) -> None:
     target.parent.mkdir(parents=True, exist_ok=True, mode=0o750)
-    if stat.S_ISDIR(os.fstat(found).st_mode):
+    if stat.S_ISDIR(os.fstat(source_fd).st_mode):
         target.mkdir()
     else:
         target.touch()
@@ -81,11 +81,11 @@ def _open_or_make(top: int, parts: list[str], mode: int) -> int:
     try:
         with suppress(FileExistsError):
             os.mkdir(parts[-1], dir_fd=parent)
-            made = os.open(parts[-1], os.O_RDONLY | os.O_NOFOLLOW | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=parent)
+            fd = os.open(parts[-1], os.O_RDONLY | os.O_NOFOLLOW | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=parent)
             try:
-                os.fchmod(made, mode)  # regardless of the umask, with fsGroup's setgid bit
+                os.fchmod(fd, mode)  # regardless of the umask, with fsGroup's setgid bit
             finally:
-                os.close(made)
+                os.close(fd)
     finally:
         os.close(parent)
     return _open(top, "/".join(parts), os.O_PATH)

@@ -32,10 +32,10 @@ def worker_of(kubelet: Kubelet, namespace: str, name: str) -> PodWorker:
 
 def instance(worker: PodWorker, name: str, previous: bool) -> Container:
     """The newest instance of a container, or with ``previous`` the one before it. Raises NotHere, NotNow."""
-    found = worker.subject.runtime.instances(_default(worker, name)) if worker.subject.runtime is not None else []
+    instances = worker.subject.runtime.instances(_default(worker, name)) if worker.subject.runtime is not None else []
     position = 1 if previous else 0
-    if len(found) > position:
-        return found[position]
+    if len(instances) > position:
+        return instances[position]
     if previous:
         raise NotHere(f'previous terminated container "{name}" in pod "{worker.subject.name}" not found')
     raise NotNow(f'container "{name}" in pod "{worker.subject.name}" is waiting to start')
@@ -51,10 +51,10 @@ def running(worker: PodWorker, name: str) -> Container:
 
 def sandbox(worker: PodWorker) -> str:
     """The id of the pod's ready sandbox. Raises NotNow."""
-    found = worker.subject.runtime.sandbox if worker.subject.runtime is not None else None
-    if found is None:
+    current = worker.subject.runtime.sandbox if worker.subject.runtime is not None else None
+    if current is None:
         raise NotNow(f"pod {worker.subject.key} is not running")
-    return found.id
+    return current.id
 
 
 async def read(worker: PodWorker, request: pb.LogRequest, place: Place | None = None) -> AsyncGenerator[bytes, None]:

@@ -39,5 +39,5 @@ class Tokens:
 
     async def _ask(self, pod: core.Pod, audience: str, life_s: int) -> tuple[str, float]:
         began = self._services.now()
-        made = await request_token(self._services.client, pod, audience, life_s)
-        return made.status.token, began + RENEW_AFTER * made.spec.expirationSeconds
+        issued = await request_token(self._services.client, pod, audience, life_s)
+        return issued.status.token, began + RENEW_AFTER * issued.spec.expirationSeconds

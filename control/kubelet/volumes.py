@@ -71,21 +71,21 @@ def _mode(source: object) -> int:
 
 
 def _config_map(name: str, optional: bool, sources: Sources) -> dict[str, bytes]:
-    found = sources.config_maps.get(name)
-    if found is None:
+    config_map = sources.config_maps.get(name)
+    if config_map is None:
         if optional:
             return {}
         raise ConfigError(f'configmap "{name}" not found')
-    return {**{key: text.encode() for key, text in found.data.items()}, **found.binaryData}
+    return {**{key: text.encode() for key, text in config_map.data.items()}, **config_map.binaryData}
 
 
 def _secret(name: str, optional: bool, sources: Sources) -> dict[str, bytes]:
-    found = sources.secrets.get(name)
-    if found is None:
+    secret = sources.secrets.get(name)
+    if secret is None:
         if optional:
             return {}
         raise ConfigError(f'secret "{name}" not found')
-    return dict(found.data)
+    return dict(secret.data)
 
 
 def _chosen(
@@ -195,8 +195,8 @@ class Volumes:
 
         Images are left out: the runtime mounts them.
         """
-        made = (volume for volume in pod.spec.volumes if not volume.volumeSource.HasField("image"))
-        return {volume.name: str(self._mount_one(pod, volume, sources)) for volume in made}
+        prepared = (volume for volume in pod.spec.volumes if not volume.volumeSource.HasField("image"))
+        return {volume.name: str(self._mount_one(pod, volume, sources)) for volume in prepared}
 
     def _mount_one(self, pod: core.Pod, volume: core.Volume, sources: Sources) -> Path:
         source = volume.volumeSource
@@ -378,7 +378,7 @@ def write_files(path: Path, files: Iterable[File], group: int | None = None) -> 
 
 
 def _holds(data: Path, files: list[File]) -> bool:
-    there = {str(found.relative_to(data)): found for found in data.rglob("*") if found.is_file()}
+    there = {str(entry.relative_to(data)): entry for entry in data.rglob("*") if entry.is_file()}
     return set(there) == {file.path for file in files} and all(
         there[file.path].read_bytes() == file.content for file in files
     )

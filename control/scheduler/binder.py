@@ -58,17 +58,17 @@ class VolumeBinder:
         if not names:
             return NO_STORAGE
         volumes = {volume.metadata.name: volume for volume in self.volumes.list()}
-        found = storage_of(
+        needs = storage_of(
             names, lambda name: self._claim(pod, name), volumes, self.classes.get, self._node_of, self.drivers.get,
             self.capacities.list,
         )  # fmt: skip
         if not (wanted := self._volumes_of(pod)):
-            return found
+            return needs
 
         def fits(node: str) -> bool:
             return has_room(self.nodes.get(node), wanted, lambda: map(self._volumes_of, self._pods_on(node)))
 
-        return replace(found, has_room=fits)
+        return replace(needs, has_room=fits)
 
     def _volumes_of(self, pod: core.Pod) -> set[Volume]:
         return volumes_of(pod, self.claims.get, self.volumes.get, self.classes.get)

@@ -62,13 +62,13 @@ def record_of(pod: core.Pod, node: str = "") -> PodRecord:
 
 def host_ports(pod: core.Pod) -> tuple[Port, ...]:
     """The host ports that the pod uses; with hostNetwork every container port is one."""
-    found = []
+    ports = []
     for spec in pod.spec.containers:
         for port in spec.ports:
             number = port.hostPort or (port.containerPort if pod.spec.hostNetwork else 0)
             if number:
-                found.append((port.hostIP or "0.0.0.0", port.protocol or "TCP", number))
-    return tuple(found)
+                ports.append((port.hostIP or "0.0.0.0", port.protocol or "TCP", number))
+    return tuple(ports)
 
 
 @dataclass
@@ -100,14 +100,14 @@ class NodeInfo:
     def share(self, expected: tuple[int, int]) -> tuple[float, float]:
         """The shares of CPU and memory, 0 to 1, that would be in use with one more pod. Known until the node changes:
         most pods are like others."""
-        found = self._shares.get(expected)
-        if found is None:
+        share = self._shares.get(expected)
+        if share is None:
             cpu, memory = self.allocatable.get("cpu", 0), self.allocatable.get("memory", 0)
-            found = self._shares[expected] = (
+            share = self._shares[expected] = (
                 min(1.0, (self.expected_cpu + expected[0]) / cpu) if cpu else 1.0,
                 min(1.0, (self.expected_memory + expected[1]) / memory) if memory else 1.0,
             )
-        return found
+        return share
 
     def set_node(self, node: core.Node) -> None:
         """Read the fields of a new or changed node."""

@@ -48,11 +48,13 @@ class Preemptor:
         if any(self._leaving.get(record.key, frozenset()) & info.pods.keys() for info in nodes):
             return None
         self.forget(record.key)
-        found = plan_preemption(pod, record, nodes, self._budgets_of) if pod.spec.preemptionPolicy != "Never" else None
-        if found is not None:
-            self._kept[record.key] = record_of(pod, found.node)
-            self._leaving[record.key] = frozenset(victim.key for victim in found.victims)
-        return found
+        preemption = (
+            plan_preemption(pod, record, nodes, self._budgets_of) if pod.spec.preemptionPolicy != "Never" else None
+        )
+        if preemption is not None:
+            self._kept[record.key] = record_of(pod, preemption.node)
+            self._leaving[record.key] = frozenset(victim.key for victim in preemption.victims)
+        return preemption
 
     def _budgets_of(self, key: str) -> list[PodDisruptionBudget]:
         near = [one for one in self.budgets.list() if one.metadata.namespace == meta.split_key(key)[0]]

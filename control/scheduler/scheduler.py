@@ -156,8 +156,8 @@ class Scheduler:
         return [pod for key in self.cache.pods_on(node) if (pod := self.pods.get(key)) is not None]
 
     def _labels_of(self, namespace: str) -> Mapping[str, str]:
-        found = self.namespaces.get(namespace)
-        return found.metadata.labels if found is not None else {}
+        obj = self.namespaces.get(namespace)
+        return obj.metadata.labels if obj is not None else {}
 
     def _refuse(self, pod: core.Pod, decision: Decision, tasks: asyncio.TaskGroup) -> None:
         key = meta.key(pod)

@@ -19,7 +19,7 @@ def volumes_of(
     class_of: Callable[[str], StorageClass | None],
 ) -> set[Volume]:
     """The volumes of storage drivers that a pod claims. ``claim_of`` finds a claim by ``namespace/name``."""
-    found = set()
+    volumes = set()
     for name in claims.used_by(pod):
         key = f"{pod.metadata.namespace}/{name}"
         claim = claim_of(key)
@@ -28,10 +28,10 @@ def volumes_of(
         volume = volume_of(claim.spec.volumeName) if claim.spec.volumeName else None
         storage_class = class_of(claim.spec.storageClassName)
         if volume is not None and volume.spec.persistentVolumeSource.HasField("csi"):
-            found.add((volume.spec.persistentVolumeSource.csi.driver, volume.metadata.name))
+            volumes.add((volume.spec.persistentVolumeSource.csi.driver, volume.metadata.name))
         elif volume is None and storage_class is not None and claims.is_provisioned_elsewhere(storage_class):
-            found.add((storage_class.provisioner, key))
-    return found
+            volumes.add((storage_class.provisioner, key))
+    return volumes
 
 
 def has_room(node: CSINode | None, wanted: set[Volume], others: Callable[[], Iterable[set[Volume]]]) -> bool:

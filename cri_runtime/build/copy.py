@@ -37,11 +37,11 @@ class Source:
     mtime_ns: int | None = None
     """The modification time of everything; None: its own."""
 
-    def attributes(self, found: Found) -> Attributes:
+    def attributes(self, entry: Found) -> Attributes:
         """The attributes of a file in this source, before flags such as ``--chown`` apply."""
-        st = found.st
+        st = entry.st
         uid, gid = (st.st_uid, st.st_gid) if self.keeps_owner else (0, 0)
-        mode = stat.S_IMODE(st.st_mode) if self.mode is None or found.is_dir else self.mode
+        mode = stat.S_IMODE(st.st_mode) if self.mode is None or entry.is_dir else self.mode
         return Attributes(uid, gid, mode, st.st_mtime_ns if self.mtime_ns is None else self.mtime_ns)
 
 
@@ -62,17 +62,17 @@ def plan_archive(contents: Stack, stage: Stack, target: Rel, asked: Asked) -> It
     """The items of an archive. ``contents`` is the unpacked archive, with its files at their paths in the image."""
 
     def stream() -> Iterator[Item]:
-        for place, found, fd in walk(contents, ()):
-            if not found.is_dir or found.st.st_mtime_ns != IMPLIED_NS:
-                got = attributes(Part.ARCHIVED, asked, _OWN.attributes(found), None, found.is_dir)
-                yield Item(place, *got, (contents, place, found), None, fd)
+        for place, entry, fd in walk(contents, ()):
+            if not entry.is_dir or entry.st.st_mtime_ns != IMPLIED_NS:
+                got = attributes(Part.ARCHIVED, asked, _OWN.attributes(entry), None, entry.is_dir)
+                yield Item(place, *got, (contents, place, entry), None, fd)
                 continue
             there = stage.lookup(place)
             if there is None or not there.is_dir:
                 part = Part.MADE if len(place) <= len(target) else Part.IMPLIED
                 yield Item(place, *attributes(part, asked, _NOTHING, None, is_dir=True))
 
-    return Items([stream], stage, lambda made: Item(made, *_made(asked)))
+    return Items([stream], stage, lambda parents: Item(parents, *_made(asked)))
 
 
 _NOTHING = Attributes(0, 0, 0, 0)
@@ -99,8 +99,8 @@ class _Match:
 
 
 def _pivot(text: str) -> int:
-    before, found, _ = text.removeprefix("./").partition("/./")
-    return len(split(before)) if found else 0
+    before, separator, _ = text.removeprefix("./").partition("/./")
+    return len(split(before)) if separator else 0
 
 
 class _Planner:
@@ -162,16 +162,16 @@ class _Planner:
         stack = self._source.stack
         pattern = [name for name in split(text) if name != ".."]
         places = list(self._glob((), pattern)) if has_glob(text) else [stack.resolve(split(text), follow_last=True)]
-        found = []
+        matches = []
         for place in places:
             real = stack.resolve(place, follow_last=True)
             entry = stack.lookup(real)
             if entry is not None:
                 name = place[-1] if has_glob(text) and place else (split(text) or ("",))[-1]
-                found.append(_Match(name, place if has_glob(text) else tuple(pattern), real, entry, _pivot(text)))
-        if not found and not has_glob(text):  # a glob may match nothing: "yarn.lock*" is used for optional files
+                matches.append(_Match(name, place if has_glob(text) else tuple(pattern), real, entry, _pivot(text)))
+        if not matches and not has_glob(text):  # a glob may match nothing: "yarn.lock*" is used for optional files
             raise self._fail(f'"{text}" is not in {self._source.title}{self._hint(text)}')
-        return [match for match in found if not self._is_left_out(match)]
+        return [match for match in matches if not self._is_left_out(match)]
 
     def _is_left_out(self, match: "_Match") -> bool:
         path = self._excludable(match)
@@ -198,8 +198,8 @@ class _Planner:
         if pattern[0] == "**":
             yield from self._glob(at, pattern[1:])
         here = self._source.stack.resolve(at, follow_last=True)
-        found = self._source.stack.lookup(here)
-        if found is None or not found.is_dir:
+        entry = self._source.stack.lookup(here)
+        if entry is None or not entry.is_dir:
             return
         for name in self._source.stack.listdir(here):
             if pattern[0] == "**":
@@ -237,9 +237,9 @@ class _Planner:
         stack = self._source.stack
         for depth in range(1, len(kept)):
             above = stack.resolve(match.named[: match.pivot + depth], follow_last=True)
-            found = stack.lookup(above)
-            if found is not None and found.is_dir:
-                yield from self._placed(Part.LED, (*self._base, *kept[:depth]), above, found)
+            entry = stack.lookup(above)
+            if entry is not None and entry.is_dir:
+                yield from self._placed(Part.LED, (*self._base, *kept[:depth]), above, entry)
         target = (*self._base, *kept)
         if match.found.is_dir:
             yield from self._directory(match, target, Part.COPIED if kept else Part.TARGET)
@@ -266,44 +266,44 @@ class _Planner:
             if entry.is_dir and self._stage.lookup(target) is None:
                 new = target
 
-    def _placed(self, part: Part, target: Rel, place: Rel, found: Found, folder_fd: int = -1) -> Iterator[Item]:
+    def _placed(self, part: Part, target: Rel, place: Rel, entry: Found, folder_fd: int = -1) -> Iterator[Item]:
         """Yield an item, unless it is a directory that exists and needs no change.
 
         Raises StepFailed if the stage has a file where a directory is needed, or the reverse.
         """
-        if not target or stat.S_ISSOCK(found.st.st_mode):
+        if not target or stat.S_ISSOCK(entry.st.st_mode):
             return
         there = self._stage.lookup(target)
-        if there is not None and there.is_dir != found.is_dir:
+        if there is not None and there.is_dir != entry.is_dir:
             raise self._conflict(target, there)
         if there is None or not there.is_dir:
-            yield self._item(part, target, place, found, folder_fd)
+            yield self._item(part, target, place, entry, folder_fd)
             return
         has = _OWN.attributes(there)
-        got = attributes(part, self._asked, self._source.attributes(found), has, is_dir=True)
+        got = attributes(part, self._asked, self._source.attributes(entry), has, is_dir=True)
         if got != has:
-            yield Item(target, *got, (self._source.stack, place, found), None, folder_fd)
+            yield Item(target, *got, (self._source.stack, place, entry), None, folder_fd)
 
     def _conflict(self, target: Rel, there: Found) -> StepFailed:
         what = "a directory" if there.is_dir else "no directory"
         return self._fail(f'"/{"/".join(target)}" is {what} in the image')
 
-    def _item(self, part: Part, target: Rel, place: Rel, found: Found, folder_fd: int = -1) -> Item:
+    def _item(self, part: Part, target: Rel, place: Rel, entry: Found, folder_fd: int = -1) -> Item:
         """The item for a new file or directory, or for a file that replaces another."""
-        got = self._source.attributes(found)
+        got = self._source.attributes(entry)
         if part is not Part.COPIED or not self._is_plain:  # else skip the call: a context may have a million files
-            got = attributes(part, self._asked, got, None, found.is_dir)
-        return Item(target, *got, (self._source.stack, place, found), None, folder_fd)
+            got = attributes(part, self._asked, got, None, entry.is_dir)
+        return Item(target, *got, (self._source.stack, place, entry), None, folder_fd)
 
 
 def plan_directory(target: str, stage: Stack, asked: Asked) -> list[Item]:
     """The directories that WORKDIR must create, with the owner in ``asked``; empty if all exist. Raises UnsafeLayer."""
     place = stage.resolve(split(target), follow_last=True)
-    made = []
+    items = []
     for depth in range(1, len(place) + 1):
         there = stage.lookup(place[:depth])
         if there is None:
-            made.append(Item(place[:depth], *_made(asked)))
+            items.append(Item(place[:depth], *_made(asked)))
         elif not there.is_dir:
             raise UnsafeLayer(f'"/{"/".join(place[:depth])}" is no directory in the image')
-    return made
+    return items

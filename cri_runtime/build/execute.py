@@ -63,8 +63,8 @@ class Builder:
                 return await self._store.add_config(*built, names)
             manifests = []
             for platform in dict.fromkeys(platforms):
-                told = partial(_told_of, platform, report)
-                built = await self._built(request, dockerfile, context, hold, told, platform)
+                progress = partial(_told_of, platform, report)
+                built = await self._built(request, dockerfile, context, hold, progress, platform)
                 manifests.append(replace(await self._store.put_config(*built), platform=platform))
             return await self._add_index(manifests, names)
 
@@ -176,9 +176,9 @@ def _dockerfile_text(request: BuildRequest, context: Tree) -> bytes:
     folder, slash, name = request.dockerfile_path.rpartition("/")
     for path in (request.dockerfile_path, folder + slash + name.lower() if name == "Dockerfile" else ""):
         place = stack.resolve(split(path), follow_last=True)
-        found = stack.lookup(place) if path else None
-        if found is not None and not found.is_dir:
-            with open(found.tree.open(place), "rb") as file:  # noqa: PTH123 (a descriptor)
+        entry = stack.lookup(place) if path else None
+        if entry is not None and not entry.is_dir:
+            with open(entry.tree.open(place), "rb") as file:  # noqa: PTH123 (a descriptor)
                 return file.read(parser.BYTES_MAX + 1)
     raise BuildError(0, f'there is no "{request.dockerfile_path}" in the build context; name it with -f')
 

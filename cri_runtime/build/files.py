@@ -57,7 +57,7 @@ class Files:
         asked = Asked(resolve_owner(action.owner, stage, action.line), action.mode, self._now_ns)
         if action.linked:
             stage = Stack(())
-        repositories = [found for s in action.sources if action.extract and (found := parse_repository(s))]
+        repositories = [parsed for s in action.sources if action.extract and (parsed := parse_repository(s))]
         urls = [s for s in action.sources if action.extract and is_url(s) and not parse_repository(s)]
         local = tuple(s for s in action.sources if not (action.extract and (is_url(s) or parse_repository(s))))
         parts: list[Items] = []
@@ -82,35 +82,35 @@ class Files:
         self, opened: ExitStack, action: CopyFiles, source: copy.Source, stage: Stack, asked: Asked, unpacks: bool
     ) -> list[Items]:
         """The items of files in the context or an image. ``unpacks``: unpack the archives among them."""
-        found: dict[Rel, Items] = {}
+        unpacked: dict[Rel, Items] = {}
         if unpacks:
-            found = await asyncio.to_thread(self._archives, opened, action, source, stage, asked)
-        return [await asyncio.to_thread(copy.plan_copy, action, source, stage, asked, found), *found.values()]
+            unpacked = await asyncio.to_thread(self._archives, opened, action, source, stage, asked)
+        return [await asyncio.to_thread(copy.plan_copy, action, source, stage, asked, unpacked), *unpacked.values()]
 
     def _archives(
         self, opened: ExitStack, action: CopyFiles, source: copy.Source, stage: Stack, asked: Asked
     ) -> dict[Rel, Items]:
         target = stage.resolve(split(action.target), follow_last=True)
-        found: dict[Rel, Items] = {}
+        unpacked: dict[Rel, Items] = {}
         for place, item in copy.named_files(action, source, stage).items():
             if item.kind == "file":
                 scratch = self._tools.store.blobs.scratch()
                 inside = unpack_archive(item, scratch, opened, stage, target)
                 if inside is not None:
                     plain = asked._replace(mode=None)
-                    found[place] = copy.plan_archive(Stack([inside]), stage, target, plain)
-        return found
+                    unpacked[place] = copy.plan_archive(Stack([inside]), stage, target, plain)
+        return unpacked
 
     async def _url(self, opened: ExitStack, action: CopyFiles, url: str, stage: Stack, asked: Asked) -> list[Items]:
         """The items of ADD with a URL: a file named as in the URL, or with ``--unpack`` the contents of an archive."""
-        found = await self._tools.download(url, action.checksum)
-        name = "" if "/" in found.name or found.name in (".", "..") else found.name
+        downloaded = await self._tools.download(url, action.checksum)
+        name = "" if "/" in downloaded.name or downloaded.name in (".", "..") else downloaded.name
         if not name and action.target.endswith("/"):
             raise StepFailed(action.line, f"{url} has no file name: say one in the target")
         folder = self._scratch(opened)
-        os.link(self._tools.store.blobs.path(found.digest), folder / (name or "file"))
+        os.link(self._tools.store.blobs.path(downloaded.digest), folder / (name or "file"))
         single = replace(action, sources=("*",), documents=(), exclude=())  # the directory has only this file
-        time_ns = found.mtime_s * 10**9 or self._now_ns
+        time_ns = downloaded.mtime_s * 10**9 or self._now_ns
         source = replace(self._fetched(opened, folder, url), mode=_URL_MODE, mtime_ns=time_ns)
         return await self._local(opened, single, source, stage, asked, unpacks=bool(action.unpack))
 

@@ -45,18 +45,18 @@ def fingerprint_of(stack: Stack, place: Rel) -> Digest:
 
 
 def _as_they_are(stack: Stack, place: Rel) -> Iterator[Item]:
-    found = stack.lookup(place)
-    if found is not None:
-        yield from _as_it_is((), stack, place, found)
-    if found is None or found.is_dir:
+    present = stack.lookup(place)
+    if present is not None:
+        yield from _as_it_is((), stack, place, present)
+    if present is None or present.is_dir:
         for rel, entry, fd in walk(stack, place):
             yield from _as_it_is(rel, stack, (*place, *rel), entry, fd)
 
 
-def _as_it_is(rel: Rel, stack: Stack, place: Rel, found: Found, fd: int = -1) -> Iterator[Item]:
-    st = found.st
+def _as_it_is(rel: Rel, stack: Stack, place: Rel, entry: Found, fd: int = -1) -> Iterator[Item]:
+    st = entry.st
     if stat.S_IFMT(st.st_mode) in (stat.S_IFREG, stat.S_IFLNK, stat.S_IFDIR):
-        yield Item(rel, st.st_uid, st.st_gid, stat.S_IMODE(st.st_mode), 0, (stack, place, found), None, fd)
+        yield Item(rel, st.st_uid, st.st_gid, stat.S_IMODE(st.st_mode), 0, (stack, place, entry), None, fd)
 
 
 def _content_digest(item: Item, kind: str) -> str:

@@ -115,13 +115,13 @@ async def _fetch(git: "_Git", ref: str) -> None:
     """Fetch a ref and check it out. If the server refuses to send a single commit, fetch everything."""
     try:
         await git.run("fetch", "--quiet", "--depth=1", "--no-tags", "origin", ref)
-        found = "FETCH_HEAD"
+        revision = "FETCH_HEAD"
     except BuildError:
         if not _COMMIT.match(ref):
             raise
         await git.run("fetch", "--quiet", "--tags", "origin")  # servers may refuse commit ids, and know no short ones
-        found = ref
-    await git.run("checkout", "--quiet", "--detach", found)
+        revision = ref
+    await git.run("checkout", "--quiet", "--detach", revision)
 
 
 def _tidy(target: Path, keep_git: bool) -> None:

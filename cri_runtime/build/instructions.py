@@ -173,13 +173,13 @@ class Maintainer(Instruction):
 
 def read(dockerfile: Dockerfile) -> tuple[Instruction, ...]:
     """Convert all instructions. Raises DockerfileError with the line and the fault."""
-    found = tuple(_Reader(node, dockerfile.escape).read() for node in dockerfile.nodes)
-    for instruction in found:
+    instructions = tuple(_Reader(node, dockerfile.escape).read() for node in dockerfile.nodes)
+    for instruction in instructions:
         if isinstance(instruction, From):
-            return found
+            return instructions
         if not isinstance(instruction, Arg):
             raise DockerfileError(instruction.line, "only ARG may stand before the first FROM")
-    raise DockerfileError(found[-1].line, "there is no FROM: a build begins with a base image, or FROM scratch")
+    raise DockerfileError(instructions[-1].line, "there is no FROM: a build begins with a base image, or FROM scratch")
 
 
 def read_triggers(texts: Sequence[str], line: int, escape: str) -> list[Instruction]:

@@ -78,11 +78,11 @@ class Items:
     Raises StepFailed naming line and file, UnsafeLayer, OSError.
     """
 
-    def __init__(self, streams: Sequence[Stream], stage: Stack, made: Callable[[Rel], Item]) -> None:
-        """``made`` returns the item for a parent directory that ``stage`` lacks."""
+    def __init__(self, streams: Sequence[Stream], stage: Stack, new_directory: Callable[[Rel], Item]) -> None:
+        """``new_directory`` returns the item for a parent directory that ``stage`` lacks."""
         self._streams = streams
         self._stage = stage
-        self._made = made
+        self._made = new_directory
 
     def __iter__(self) -> Iterator[Item]:
         one = len(self._streams) == 1
@@ -147,7 +147,7 @@ def hard_links(items: Iterable[Item]) -> Iterator[tuple[Item, str]]:
             yield item, ""
             continue
         path = "/".join(item.target)
-        yield item, "" if (found := first.setdefault(inode, path)) == path else found
+        yield item, "" if (first_path := first.setdefault(inode, path)) == path else first_path
 
 
 def write_layer(items: Iterable[Item], writer: LayerWriter) -> WrittenLayer:
@@ -195,8 +195,8 @@ def open_item(item: Item) -> BinaryIO:
 def open_source(item: Item) -> int:
     """Open the source file of an item, and return its descriptor. The caller closes it."""
     assert item.source is not None
-    _, place, found = item.source
+    _, place, entry = item.source
     if item.folder_fd >= 0:
         flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
         return os.open(place[-1], flags, dir_fd=item.folder_fd)
-    return found.tree.open(place)
+    return entry.tree.open(place)

@@ -34,9 +34,9 @@ def _numbers(name: str, what: str, file: str, stage: Stack, line: int) -> tuple[
 
 def _rows(stage: Stack, path: str) -> Iterator[list[str]]:
     place = stage.resolve(split(path), follow_last=True)
-    found = stage.lookup(place)
-    if found is None or found.is_dir:
+    entry = stage.lookup(place)
+    if entry is None or entry.is_dir:
         return
-    with open(found.tree.open(place), "rb") as file:  # noqa: PTH123 (a descriptor)
+    with open(entry.tree.open(place), "rb") as file:  # noqa: PTH123 (a descriptor)
         for row in file.read(_FILE_BYTES_MAX).decode("utf-8", "replace").splitlines():
             yield row.split(":")

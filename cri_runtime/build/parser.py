@@ -160,7 +160,7 @@ def _words(text: str, escape: str) -> list[str]:
 
 
 def _heredocs(words: list[str], lines: list[str], at: int, line: int) -> tuple[tuple[Heredoc, ...], int]:
-    found = []
+    heredocs = []
     for dash, quote, name in (match.groups() for match in map(_HEREDOC.match, words) if match):
         body: list[str] = []
         while True:
@@ -172,8 +172,8 @@ def _heredocs(words: list[str], lines: list[str], at: int, line: int) -> tuple[t
             if current == name:
                 break
             body.append(current + "\n")
-        found.append(Heredoc(name, "".join(body), expand=not quote))
-    return tuple(found), at
+        heredocs.append(Heredoc(name, "".join(body), expand=not quote))
+    return tuple(heredocs), at
 
 
 __all__ = ["Dockerfile", "Heredoc", "Node", "parse"]

@@ -264,8 +264,8 @@ def _run(state: StageState, i: Run) -> Step:
 
 def _proxies(given: Mapping[str, str]) -> dict[str, str]:
     """The proxies among the build arguments, in upper and lower case, since programs differ in which they read."""
-    found = {name: value for name, value in given.items() if name in PROXY_ARGS and value}
-    return {other: value for name, value in found.items() for other in (name.upper(), name.lower())} | found
+    proxies = {name: value for name, value in given.items() if name in PROXY_ARGS and value}
+    return {other: value for name, value in proxies.items() for other in (name.upper(), name.lower())} | proxies
 
 
 def _placed(state: StageState, mount: RunMount) -> RunMount:

@@ -17,7 +17,7 @@ def walk(stack: Stack, top: Rel) -> Iterator[tuple[Rel, Found, int]]:
     descriptor is valid until the next row.
     """
     if len(stack.trees) > 1:
-        yield from ((rel, found, -1) for rel, found in _walk_merged(stack, top, ()))
+        yield from ((rel, entry, -1) for rel, entry in _walk_merged(stack, top, ()))
         return
     yield from _walk_tree(stack.trees[0], top)
 
@@ -29,10 +29,10 @@ def _walk_merged(stack: Stack, top: Rel, below: Rel) -> Iterator[tuple[Rel, Foun
         if rel is None:
             folders.pop()
             continue
-        found = stack.lookup((*top, *rel))
-        if found is not None:
-            yield rel, found
-            if found.is_dir:
+        entry = stack.lookup((*top, *rel))
+        if entry is not None:
+            yield rel, entry
+            if entry.is_dir:
                 folders.append(iter([(*rel, name) for name in stack.listdir((*top, *rel))]))
 
 
@@ -50,12 +50,12 @@ def _walk_tree(tree: Tree, top: Rel) -> Iterator[tuple[Rel, Found, int]]:
                 folders.pop().close()
                 continue
             fd = folder.open()
-            found = Found(os.stat(name, dir_fd=fd, follow_symlinks=False), tree)
-            if is_whiteout(found.st):
+            entry = Found(os.stat(name, dir_fd=fd, follow_symlinks=False), tree)
+            if is_whiteout(entry.st):
                 continue
             rel = (*folder.below, name)
-            yield rel, found, fd
-            if found.is_dir:
+            yield rel, entry, fd
+            if entry.is_dir:
                 folders.append(_Folder(tree, top, rel, fd))
                 if len(folders) > _OPEN_MAX:
                     folders[-1 - _OPEN_MAX].close()

@@ -168,10 +168,10 @@ def _replace(value: str, pattern: str, new: str, all_of_it: bool) -> str:
     if not pattern:
         return value
     _check_matched(value)
-    found = re.compile(glob_regex(pattern), re.DOTALL)
+    regex = re.compile(glob_regex(pattern), re.DOTALL)
     if all_of_it:
-        _check_length(len(value) + len(new) * sum(1 for _ in found.finditer(value)))
-    return found.sub(lambda _: new, value, count=0 if all_of_it else 1)
+        _check_length(len(value) + len(new) * sum(1 for _ in regex.finditer(value)))
+    return regex.sub(lambda _: new, value, count=0 if all_of_it else 1)
 
 
 def _check_matched(value: str) -> None:

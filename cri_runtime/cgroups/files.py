@@ -112,10 +112,10 @@ def _subdirectories(directory: Place) -> list[str]:
 
 def pids_of(directory: Place) -> list[int]:
     """The processes in a cgroup and in those below, which a privileged container may have made."""
-    found = [int(pid) for pid in read(f"{directory}/cgroup.procs").split()]
+    pids = [int(pid) for pid in read(f"{directory}/cgroup.procs").split()]
     for below in _subdirectories(directory):
-        found += pids_of(below)
-    return found
+        pids += pids_of(below)
+    return pids
 
 
 def subdirectory_names(directory: Place) -> list[str]:

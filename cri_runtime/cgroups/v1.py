@@ -153,7 +153,7 @@ class V1:
         """See the protocol."""
         acct, cpu, memory, pids = (self._dir(name, path) for name in ("cpuacct", "cpu", "memory", "pids"))
         cpu_stat, memory_stat = read_table(f"{cpu}/cpu.stat"), read_table(f"{memory}/memory.stat")
-        found = {
+        counters = {
             "cpu_user_ns": read_int(f"{acct}/cpuacct.usage_user"),
             "cpu_system_ns": read_int(f"{acct}/cpuacct.usage_sys"),
             "periods": cpu_stat.get("nr_periods"),
@@ -168,7 +168,7 @@ class V1:
             "threads": len(read(f"{pids}/tasks").split()),
             "threads_max": read_int(f"{pids}/pids.max"),
         }
-        return {name: value for name, value in found.items() if value is not None}
+        return {name: value for name, value in counters.items() if value is not None}
 
     def _wanted(self, limits: Limits) -> list[str]:
         freezer = () if self._unified else ("freezer",)  # v2 can freeze too

@@ -115,7 +115,7 @@ class V2:
         """See the protocol."""
         home = self._dir(path)
         cpu, memory, events = (read_table(home / name) for name in ("cpu.stat", "memory.stat", "memory.events"))
-        found = {
+        counters = {
             "cpu_user_ns": cpu.get("user_usec", 0) * 1000,
             "cpu_system_ns": cpu.get("system_usec", 0) * 1000,
             "periods": cpu.get("nr_periods"),
@@ -130,7 +130,7 @@ class V2:
             "threads": len(read(home / "cgroup.threads").split()),
             "threads_max": read_int(home / "pids.max"),
         }
-        return {name: value for name, value in found.items() if value is not None}
+        return {name: value for name, value in counters.items() if value is not None}
 
     def _dir(self, path: str) -> Path:
         return self._top / path.strip("/")

@@ -70,11 +70,11 @@ def choose(store: ImageStore, references: Sequence[str], referrers: bool = False
     chosen: dict[Digest, _Named] = {}
     for reference in references:
         artifact = store.maybe_artifact(reference)
-        found = _artifact(store, artifact.manifest) if artifact else _image(store.get(reference))
+        item = _artifact(store, artifact.manifest) if artifact else _image(store.get(reference))
         known = artifact.names if artifact else store.get(reference).repo_tags
         names = tuple(name for name in known if "@" not in name and _means(reference, name))
-        before = chosen.get(found.manifest.digest, found)
-        chosen[found.manifest.digest] = replace(found, names=tuple(sorted({*before.names, *names})))
+        before = chosen.get(item.manifest.digest, item)
+        chosen[item.manifest.digest] = replace(item, names=tuple(sorted({*before.names, *names})))
     subjects = [*chosen]
     for subject in subjects if referrers else ():
         for descriptor in store.referrers_of(subject):
@@ -180,9 +180,9 @@ async def load(store: ImageStore, archive: Path) -> list[str]:
     async with store.holding():
         files = await asyncio.to_thread(_ingest, store, archive)
         loaded = []
-        found = await asyncio.to_thread(_images, store, files)
-        here = {manifest.digest for manifest, _ in found}
-        for manifest, names in found:
+        images = await asyncio.to_thread(_images, store, files)
+        here = {manifest.digest for manifest, _ in images}
+        for manifest, names in images:
             try:
                 document = parse_document(store.blobs.read(manifest.digest), manifest.media_type)
                 accompanies = not names and document.subject is not None and document.subject.digest in here
@@ -252,14 +252,14 @@ def _images(store: ImageStore, files: _Files) -> list[_Found]:
     """The images that the archive's OCI index lists, or without one docker's manifest.json."""
     index, manifest = files.find("index.json"), files.find("manifest.json")
     if index is not None and files.find("oci-layout") is not None:
-        found = list(_layout_images(store, _json(store, index, "index.json")))
+        images = list(_layout_images(store, _json(store, index, "index.json")))
     elif manifest is not None:
-        found = list(_docker_images(store, files, _json(store, manifest, "manifest.json")))
+        images = list(_docker_images(store, files, _json(store, manifest, "manifest.json")))
     else:
         raise InvalidArchive("this is no archive of images: it has neither an index.json nor a manifest.json")
-    if not found:
+    if not images:
         raise InvalidArchive("the archive holds no image")
-    return found
+    return images
 
 
 def _json(store: ImageStore, digest: Digest, name: str) -> Any:
@@ -273,15 +273,15 @@ def _json(store: ImageStore, digest: Digest, name: str) -> Any:
 
 def _layout_images(store: ImageStore, index: Any) -> Iterator[_Found]:
     entries = index.get("manifests") if isinstance(index, dict) else None
-    found: dict[Digest, _Found] = {}
+    by_digest: dict[Digest, _Found] = {}
     for entry in entries if isinstance(entries, list) else ():
         given = parse_descriptor(entry)
         if given.annotations.get(_REF_NAME, "").startswith(_STAND_INS):
             continue  # an index of the referrers tag schema: not needed, since the manifests have their subjects
         descriptor = _manifest_of(store, given)
         names = _annotated_names(parse_descriptor(entry).annotations)
-        found.setdefault(descriptor.digest, (descriptor, []))[1].extend(names)
-    yield from found.values()
+        by_digest.setdefault(descriptor.digest, (descriptor, []))[1].extend(names)
+    yield from by_digest.values()
 
 
 def _manifest_of(store: ImageStore, descriptor: Descriptor) -> Descriptor:

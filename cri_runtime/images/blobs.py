@@ -67,14 +67,14 @@ class BlobWriter:
 
         Raises ContentMismatch when ``digest`` or ``size`` is given and differs. Nothing is stored then.
         """
-        found = self._digest(digest.algorithm if digest else None)
+        actual = self._digest(digest.algorithm if digest else None)
         if size is not None and size != self.size:
-            raise ContentMismatch(f"{digest or found}: got {self.size} bytes where {size} were promised")
-        if digest is not None and digest != found:
-            raise ContentMismatch(f"{digest}: the content that arrived has the digest {found}")
+            raise ContentMismatch(f"{digest or actual}: got {self.size} bytes where {size} were promised")
+        if digest is not None and digest != actual:
+            raise ContentMismatch(f"{digest}: the content that arrived has the digest {actual}")
         os.fsync(self._file.fileno())
-        self._store.adopt(self.path, found)
-        return found
+        self._store.adopt(self.path, actual)
+        return actual
 
     def _digest(self, algorithm: str | None) -> Digest:
         """The digest by ``algorithm``. Read the file again if the running hash uses another algorithm."""

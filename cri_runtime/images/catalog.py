@@ -101,8 +101,8 @@ class Table:
 
     def referrers_of(self, subject: Digest) -> list[Descriptor]:
         """The referrers of a manifest, sorted by digest."""
-        found = [row.manifest for row in self.artifacts.values() if row.subject == subject]
-        return sorted(found, key=lambda descriptor: descriptor.digest)
+        manifests = [row.manifest for row in self.artifacts.values() if row.subject == subject]
+        return sorted(manifests, key=lambda descriptor: descriptor.digest)
 
     def without_names(self, doomed: set[str]) -> "Table":
         """Remove names."""

@@ -46,17 +46,17 @@ def read_directories(directories: Sequence[Path], registry: str) -> Directory:
 
     Raises RegistriesFileError naming file and key.
     """
-    found, trust = Directory(), Trust()
+    settings, trust = Directory(), Trust()
     for directory in directories:
         place = next((place for name in _names(registry) if (place := directory / name).is_dir()), None)
         if place is None:
             continue
-        if found == Directory() and (place / "hosts.toml").exists():
-            found = _read_hosts(place / "hosts.toml")
+        if settings == Directory() and (place / "hosts.toml").exists():
+            settings = _read_hosts(place / "hosts.toml")
         else:
             trust += _certificates(place)
-    own = Host(found.own.api, found.own.trust + trust, found.own.headers, found.own.capabilities)
-    return Directory(own, found.mirrors)
+    own = Host(settings.own.api, settings.own.trust + trust, settings.own.headers, settings.own.capabilities)
+    return Directory(own, settings.mirrors)
 
 
 def _names(registry: str) -> list[str]:

@@ -28,22 +28,22 @@ class Challenge:
 
 def parse_challenges(headers: Iterable[str]) -> list[Challenge]:
     """Parse every challenge of the headers, in order. Text that does not fit the grammar is skipped."""
-    found: list[Challenge] = []
+    challenges: list[Challenge] = []
     for text in headers:
-        begun, position = len(found), 0
+        begun, position = len(challenges), 0
         while position < len(text):
             parameter = _PARAMETER.match(text, position)
-            if parameter and len(found) > begun:
+            if parameter and len(challenges) > begun:
                 name, quoted, single, bare = parameter.groups()
                 value = _ESCAPED.sub(r"\1", quoted) if quoted is not None else single if single is not None else bare
-                found[-1].parameters.setdefault(name.lower(), value)
+                challenges[-1].parameters.setdefault(name.lower(), value)
                 position = parameter.end()
             elif scheme := _SCHEME.match(text, position):
-                found.append(Challenge(scheme[1].lower()))
+                challenges.append(Challenge(scheme[1].lower()))
                 position = scheme.end()
             else:
                 position += 1
-    return found
+    return challenges
 
 
 def scopes(asked: str, repository: str, actions: str, sources: Sequence[str] = ()) -> list[str]:

@@ -22,23 +22,23 @@ def export(lower: list[Path]) -> Iterator[bytes]:
     with ExitStack() as opened:
         stack = Stack([opened.enter_context(Tree(path)) for path in lower])
         links: dict[tuple[int, int], str] = {}
-        for rel, found in _walk(stack):
-            yield from _entry(stack, rel, found, links)
+        for rel, entry in _walk(stack):
+            yield from _entry(stack, rel, entry, links)
     yield b"\0" * tarfile.BLOCKSIZE * 2
 
 
 def _walk(stack: Stack, at: Rel = ()) -> Iterator[tuple[Rel, Found]]:
     for name in stack.listdir(at) if stack.trees else ():
         rel = (*at, name)
-        found = stack.lookup(rel)
-        if found is not None:
-            yield rel, found
-            if found.is_dir:
+        entry = stack.lookup(rel)
+        if entry is not None:
+            yield rel, entry
+            if entry.is_dir:
                 yield from _walk(stack, rel)
 
 
-def _entry(stack: Stack, rel: Rel, found: Found, links: dict[tuple[int, int], str]) -> Iterator[bytes]:
-    st, name = found.st, "/".join(rel)
+def _entry(stack: Stack, rel: Rel, entry: Found, links: dict[tuple[int, int], str]) -> Iterator[bytes]:
+    st, name = entry.st, "/".join(rel)
     kind, common = stat.S_IFMT(st.st_mode), (stat.S_IMODE(st.st_mode), st.st_uid, st.st_gid, int(st.st_mtime))
     if kind == stat.S_IFDIR:
         yield directory_entry(name, *common).tobuf(tarfile.PAX_FORMAT)
@@ -56,14 +56,14 @@ def _entry(stack: Stack, rel: Rel, found: Found, links: dict[tuple[int, int], st
             hard.type, hard.linkname = tarfile.LNKTYPE, first
             yield hard.tobuf(tarfile.PAX_FORMAT)
             return
-        yield from _content(rel, found, common)
+        yield from _content(rel, entry, common)
 
 
-def _content(rel: Rel, found: Found, common: tuple[int, int, int, int]) -> Iterator[bytes]:
-    with open(found.tree.open(rel), "rb") as file:  # noqa: PTH123 (a descriptor)
-        entry = file_entry("/".join(rel), found.st.st_size, *common)
+def _content(rel: Rel, source: Found, common: tuple[int, int, int, int]) -> Iterator[bytes]:
+    with open(source.tree.open(rel), "rb") as file:  # noqa: PTH123 (a descriptor)
+        entry = file_entry("/".join(rel), source.st.st_size, *common)
         entry.pax_headers = kept_xattrs(file.fileno())
         yield entry.tobuf(tarfile.PAX_FORMAT)
         while chunk := file.read(CHUNK_BYTES):
             yield chunk
-    yield b"\0" * (-found.st.st_size % tarfile.BLOCKSIZE)
+    yield b"\0" * (-source.st.st_size % tarfile.BLOCKSIZE)

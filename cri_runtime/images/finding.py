@@ -30,9 +30,9 @@ def find_artifact(table: Table, reference: str) -> Digest | None:
         return digest if digest in table.artifacts else None
     match = _ID_PREFIX.match(reference)
     artifacts = table.artifacts.keys() - table.manifests_of_images
-    found = [d for d in artifacts if match and d.hex.startswith(match[1])]
+    matches = [d for d in artifacts if match and d.hex.startswith(match[1])]
     is_image = any(match and i.hex.startswith(match[1]) for i in table.images)
-    return found[0] if len(found) == 1 and not is_image else None
+    return matches[0] if len(matches) == 1 and not is_image else None
 
 
 def find_image(table: Table, reference: str, removed: bool = False) -> Digest:
@@ -61,9 +61,9 @@ def _by_prefix(table: Table, reference: str) -> Digest:
     if match is None:
         parse(reference)  # raises InvalidReference for a text that cannot be a name either
         raise ImageNotFound(reference)
-    found = [i for i, row in table.images.items() if i.hex.startswith(match[1]) and not row.removed]
-    if len(found) > 1:
-        raise AmbiguousId(f'"{reference}" begins the ids of {len(found)} images; give more digits')
-    if not found:
+    matches = [i for i, row in table.images.items() if i.hex.startswith(match[1]) and not row.removed]
+    if len(matches) > 1:
+        raise AmbiguousId(f'"{reference}" begins the ids of {len(matches)} images; give more digits')
+    if not matches:
         raise ImageNotFound(reference)
-    return found[0]
+    return matches[0]

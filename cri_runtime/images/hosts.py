@@ -116,10 +116,10 @@ class Registries:
         Raises RegistriesFileError for a file that cannot be used.
         """
         settings = self._table(registry)
-        found = [each for url in settings.mirrors for each in self._mirror(registry, url)]
+        endpoints = [each for url in settings.mirrors for each in self._mirror(registry, url)]
         directory = read_directories(self.directories, registry)
-        found += [self._host(registry, host) for host in directory.mirrors if "pull" in host.capabilities]
-        return [*found, self._own(registry, settings, directory, auth)]
+        endpoints += [self._host(registry, host) for host in directory.mirrors if "pull" in host.capabilities]
+        return [*endpoints, self._own(registry, settings, directory, auth)]
 
     def upstream(self, url: str) -> Endpoint:
         """The registry at a URL, with the login and the certificates of its host. Raises as :meth:`endpoints`."""
@@ -166,14 +166,16 @@ class Registries:
         own, theirs = self._table(host), read_directories(self.directories, host).own
         ours = self._table(registry)  # its CA applies to its mirrors too
         trust = Trust((ours.ca,) if ours.ca else (), (), ours.insecure) + own.trust + theirs.trust
-        found = Endpoint(
+        endpoint = Endpoint(
             registry, address, login or own.auth, trust.for_aiohttp(), True, _root(address), headers=theirs.headers
         )
-        yield found
+        yield endpoint
         path = urlsplit(address).path
-        if path and not found.root:
+        if path and not endpoint.root:
             origin = _origin(address)
-            yield Endpoint(registry, origin, found.auth, found.tls, True, f"{origin}/v2{path}", headers=theirs.headers)
+            yield Endpoint(
+                registry, origin, endpoint.auth, endpoint.tls, True, f"{origin}/v2{path}", headers=theirs.headers
+            )
 
     def _host(self, registry: str, host: Host) -> Endpoint:
         """The endpoint of a mirror in a ``hosts.toml``."""
@@ -232,9 +234,9 @@ class _File(Mapping[str, Settings]):
         self._tables = _read(path)
 
     def _now(self) -> Mapping[str, Settings]:
-        found = stamp(self._path)
-        if found not in (self._stamp, NOT_THERE):
-            self._tables, self._stamp = _read(self._path), found
+        current_stamp = stamp(self._path)
+        if current_stamp not in (self._stamp, NOT_THERE):
+            self._tables, self._stamp = _read(self._path), current_stamp
         return self._tables
 
     def __getitem__(self, registry: str) -> Settings:

@@ -155,13 +155,13 @@ class Index:
         processor is chosen only if there is no such entry. Raises InvalidManifest naming the platforms on offer.
         """
         entries = self.images
-        found = _best(entries, wanted)
-        if found is None and wanted == Platform("linux", "amd64") and Platform.host() == wanted:
-            found = _best(entries, replace(wanted, variant=machine_level()))
-        if found is None:  # old tools write entries without a platform: only the image config has it
-            found = next((entry for entry in entries if entry.platform is None), None)
-        if found is not None:
-            return found
+        best = _best(entries, wanted)
+        if best is None and wanted == Platform("linux", "amd64") and Platform.host() == wanted:
+            best = _best(entries, replace(wanted, variant=machine_level()))
+        if best is None:  # old tools write entries without a platform: only the image config has it
+            best = next((entry for entry in entries if entry.platform is None), None)
+        if best is not None:
+            return best
         offered = ", ".join(sorted({str(m.platform) for m in entries if m.platform})) or "none"
         raise InvalidManifest(f"the image has no variant for {wanted}; it offers {offered}")
 

@@ -183,8 +183,8 @@ class Puller:
         subjects = {resolved.manifest.digest, *(document.digest for document in content.documents)}
         seen: set[Digest] = set()
         for _ in range(_REFERRER_DEPTH_MAX):
-            found = [d for subject in sorted(subjects) for d in await list_referrers(resolved.remote, subject)]
-            new = {d.digest: d for d in found if d.digest not in seen | subjects}
+            referrers = [d for subject in sorted(subjects) for d in await list_referrers(resolved.remote, subject)]
+            new = {d.digest: d for d in referrers if d.digest not in seen | subjects}
             seen |= new.keys()
             if len(seen) > _REFERRERS_MAX:
                 raise InvalidManifest(f"more than {_REFERRERS_MAX} manifests refer to this image")
@@ -260,10 +260,10 @@ class Puller:
         self, remote: Remote, reference: Reference, index: Index, platform: Platform, hold: Hold
     ) -> Descriptor:
         """The entry of an index for a platform. For entries without a platform, read it from their image configs."""
-        found = index.choose(platform)
+        chosen = index.choose(platform)
         unsaid = [entry for entry in index.images if entry.platform is None]
-        if found.platform is not None or len(index.images) == 1:
-            return found
+        if chosen.platform is not None or len(index.images) == 1:
+            return chosen
         offered = []
         for entry in unsaid[:_ENTRIES_MAX]:
             await hold([entry.digest])

@@ -175,14 +175,14 @@ class Pusher:
 
         Choose the one with the most similar path: this login can most likely read it.
         """
-        found = {
+        repositories = {
             name.path
             for image in self._store.images()
             if any(layer.descriptor.digest == blob for layer in image.layers)
             for name in map(parse, image.repo_digests)
             if name.domain == reference.domain and name.path != reference.path
         }
-        return max(sorted(found), key=lambda path: len(commonpath((path, reference.path))), default=None)
+        return max(sorted(repositories), key=lambda path: len(commonpath((path, reference.path))), default=None)
 
     @staticmethod
     def _location(remote: Remote, response: "aiohttp.ClientResponse", default: str = "") -> str:
@@ -276,9 +276,9 @@ class Pusher:
             data=data,
             accept_status=_MADE,
         ) as response:
-            told = "OCI-Subject" in response.headers
+            knows_subject = "OCI-Subject" in response.headers
         parsed = parse_document(data, document.media_type)
-        if parsed.subject and not told:  # a registry without the referrers API
+        if parsed.subject and not knows_subject:  # a registry without the referrers API
             described = replace(document, artifact_type=artifact_type_of(parsed), annotations=parsed.annotations)
             await note_referrer(remote, parsed.subject.digest, described, _PUSH)
 

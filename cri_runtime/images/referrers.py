@@ -29,18 +29,18 @@ async def list_referrers(remote: Remote, subject: Digest, artifact_type: str = "
     if artifact_type:
         first += f"{'&' if '?' in first else '?'}artifactType={quote(artifact_type, safe='')}"
     url: str | None = first
-    found: list[Descriptor] = []
+    referrers: list[Descriptor] = []
     for _ in range(_PAGES_MAX):
         if url is None:
             break
         async with remote.request("GET", url, subject, accept_status=(200, *_NO_API)) as response:
             if response.status in _NO_API:
-                found = await _by_tag(remote, subject)
+                referrers = await _by_tag(remote, subject)
                 break
-            found += _entries(await read_bounded(response, MANIFEST_BYTES_MAX))
+            referrers += _entries(await read_bounded(response, MANIFEST_BYTES_MAX))
             links = response.links
             url = remote.absolute(str(links["next"]["url"])) if "next" in links else None
-    return [each for each in found if not artifact_type or each.artifact_type == artifact_type]
+    return [each for each in referrers if not artifact_type or each.artifact_type == artifact_type]
 
 
 async def _by_tag(remote: Remote, subject: Digest) -> list[Descriptor]:

@@ -148,8 +148,12 @@ class Remote:
     def _reached(self, url: str) -> str:
         """Replace the scheme of an endpoint's URL by the one that :meth:`_find_scheme` found."""
         scheme, rest = url.partition("://")[::2]
-        found = self._session.schemes.get(self.host) if self.endpoint.schemes else None
-        return f"{found}://{rest}" if found and found != scheme and urlsplit(url).netloc == self.host else url
+        known_scheme = self._session.schemes.get(self.host) if self.endpoint.schemes else None
+        return (
+            f"{known_scheme}://{rest}"
+            if known_scheme and known_scheme != scheme and urlsplit(url).netloc == self.host
+            else url
+        )
 
     def _unreachable(self, err: BaseException, what: str) -> RegistryUnavailable:
         import aiohttp

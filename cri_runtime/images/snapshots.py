@@ -83,10 +83,10 @@ class Snapshots:
     def get(self, chain_id: Digest) -> Snapshot | None:
         """The snapshot of a chain id; None if it is not unpacked."""
         if chain_id not in self._known:
-            found = self._load(self.path(chain_id))
-            if found is None or found.chain_id != chain_id:
+            snapshot = self._load(self.path(chain_id))
+            if snapshot is None or snapshot.chain_id != chain_id:
                 return None
-            self._known[chain_id] = found
+            self._known[chain_id] = snapshot
         return self._known[chain_id]
 
     @staticmethod
@@ -147,8 +147,8 @@ class Snapshots:
         job = Job(self._blobs.path(layer), scratch, self._lowers(chain), self._limits or Limits())
         try:
             async with self.workers.one() as worker:
-                usage, found = await worker.unpack(job, below)
-            return self._install(scratch, layer, diff_id, found, chain[-1], usage)
+                usage, actual = await worker.unpack(job, below)
+            return self._install(scratch, layer, diff_id, actual, chain[-1], usage)
         finally:
             if scratch.exists():
                 await asyncio.to_thread(_remove_trees, [scratch])
@@ -167,17 +167,17 @@ class Snapshots:
         try:
             with self._blobs.open(layer) as blob, LayerReader(blob) as reader:
                 usage = unpack(reader, scratch, self._lowers(chain), self._limits)
-                found = reader.diff_id()
-            return self._install(scratch, layer, diff_id, found, chain[-1], usage)
+                actual = reader.diff_id()
+            return self._install(scratch, layer, diff_id, actual, chain[-1], usage)
         finally:
             _remove_trees([scratch])
 
     def _install(
-        self, scratch: Path, layer: Digest, diff_id: Digest, found: Digest, chain_id: Digest, usage: Usage
+        self, scratch: Path, layer: Digest, diff_id: Digest, actual: Digest, chain_id: Digest, usage: Usage
     ) -> Snapshot:
         """Move an unpacked layer to its final path. Raises ContentMismatch if its diff id is not the expected one."""
-        if found != diff_id:
-            raise ContentMismatch(f"layer {layer} unpacks to {found}, the image config says {diff_id}")
+        if actual != diff_id:
+            raise ContentMismatch(f"layer {layer} unpacks to {actual}, the image config says {diff_id}")
         snapshot = Snapshot(chain_id, diff_id, usage.size_bytes, usage.inodes)
         target = self.path(chain_id)
         record = scratch.with_suffix(".json")
@@ -193,9 +193,9 @@ class Snapshots:
     def all(self) -> Iterator[Snapshot]:
         """Every complete snapshot, in no order."""
         for record in self._dir.glob("*.json"):
-            found = self._load(record.with_suffix(""))
-            if found is not None:
-                yield found
+            snapshot = self._load(record.with_suffix(""))
+            if snapshot is not None:
+                yield snapshot
 
     def sweep(self, keep: set[Digest]) -> int:
         """Remove every snapshot whose chain id is neither in ``keep`` nor fresh; returns the bytes freed. Blocks."""

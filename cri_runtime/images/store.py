@@ -87,8 +87,8 @@ class ImageStore:
     def artifacts(self) -> list[Artifact]:
         """All artifacts that have a name or no subject, sorted by name. :meth:`referrers` lists the others."""
         rows = self._table.artifacts.items()
-        found = [self._artifact(digest) for digest, row in rows if not row.subject or self._table.names_of(digest)]
-        return sorted(found, key=lambda artifact: (artifact.names, artifact.manifest.digest))
+        artifacts = [self._artifact(digest) for digest, row in rows if not row.subject or self._table.names_of(digest)]
+        return sorted(artifacts, key=lambda artifact: (artifact.names, artifact.manifest.digest))
 
     def maybe_artifact(self, reference: str) -> Artifact | None:
         """The artifact with this name or digest; None if there is none. Raises InvalidReference as :meth:`get`."""
@@ -100,8 +100,8 @@ class ImageStore:
 
         For the name of an index: the referrers of the index and of this node's image in it. Raises as :meth:`get`.
         """
-        found = [d for subject in self.subjects(reference) for d in self._table.referrers_of(subject)]
-        return [d for d in found if not artifact_type or d.artifact_type == artifact_type]
+        descriptors = [d for subject in self.subjects(reference) for d in self._table.referrers_of(subject)]
+        return [d for d in descriptors if not artifact_type or d.artifact_type == artifact_type]
 
     def referrers_of(self, subject: Digest) -> list[Descriptor]:
         """The referrers of a manifest."""
@@ -126,8 +126,8 @@ class ImageStore:
         ``image_id`` may be any reference. Pin the image first, since a sweep may remove an unused image. Raises as
         :meth:`get`; if layers must be unpacked, also UnsafeLayer, ContentMismatch, BlobNotFound, OSError.
         """
-        found = find_image(self._table, image_id, removed=True)
-        _, layers = self._parsed(found)
+        full_id = find_image(self._table, image_id, removed=True)
+        _, layers = self._parsed(full_id)
         await self._unpack(layers)
         return [self.snapshots.path(layer.chain_id) for layer in reversed(layers)]
 

@@ -202,8 +202,8 @@ class Stack:
 
     def readlink(self, rel: Rel) -> str | None:
         """The target of the link at ``rel`` in the merged stack; None if there is no link."""
-        found = self.lookup(rel)
-        return found.tree.readlink(rel) if found and found.is_link else None
+        entry = self.lookup(rel)
+        return entry.tree.readlink(rel) if entry and entry.is_link else None
 
     def resolve(self, path: Rel, follow_last: bool = False) -> Rel:
         """The canonical path of ``path``. Raises UnsafeLayer."""

@@ -46,10 +46,10 @@ NOT_THERE = (0, 0, 0)
 def stamp(file: Path) -> tuple[int, int, int]:
     """A value that changes when the file changes."""
     try:
-        found = file.stat()
+        st = file.stat()
     except OSError:
         return NOT_THERE
-    return found.st_ino, found.st_mtime_ns, found.st_size
+    return st.st_ino, st.st_mtime_ns, st.st_size
 
 
 @lru_cache(maxsize=64)

@@ -235,40 +235,40 @@ class _Unpacker:
         place = names if self._upper.is_made(names[:-1]) else resolve(names, self._upper.readlink)
         present = self._upper.tree.lstat(place) if place else None
         if present is not None and not is_whiteout(present):
-            found: Found | None = Found(present, self._upper.tree)
+            linked: Found | None = Found(present, self._upper.tree)
         else:
-            found = self._upper.stack.lookup(place) if place else None
-        if found is None or place == rel:
+            linked = self._upper.stack.lookup(place) if place else None
+        if linked is None or place == rel:
             raise UnsafeLayer(f'"{entry.name}": a hard link to "{entry.linkname}", which is not there')
-        if found.is_dir:
+        if linked.is_dir:
             raise UnsafeLayer(f'"{entry.name}": a hard link to "{entry.linkname}", a directory')
-        if found.tree is not self._upper.tree:
-            self._copy_up(found, place, entry.name)
+        if linked.tree is not self._upper.tree:
+            self._copy_up(linked, place, entry.name)
         with self._upper.tree.directory(place[:-1]) as source:
             os.link(place[-1], rel[-1], src_dir_fd=source, dst_dir_fd=self._upper.at(rel[:-1]), follow_symlinks=False)
 
-    def _copy_up(self, found: Found, rel: Rel, entry_name: str) -> None:
+    def _copy_up(self, lower: Found, rel: Rel, entry_name: str) -> None:
         """Copy a lower layer's file into this layer, so that a hard link to it can be created."""
-        if not stat.S_ISREG(found.st.st_mode):
+        if not stat.S_ISREG(lower.st.st_mode):
             raise UnsafeLayer(f'"{entry_name}": a hard link to a lower layer\'s special file or link')
         if rel in self._brought_up:  # copying it again and again would let a tiny layer fill the disk
             raise UnsafeLayer(f'"{entry_name}": a hard link to "{"/".join(rel)}", which this layer has removed')
         self._brought_up.add(rel)
         self._upper.directory(rel[:-1], entry_name)
-        source = found.tree.open(rel)
+        source = lower.tree.open(rel)
         target = os.open(rel[-1], _CREATE, 0o600, dir_fd=self._upper.at(rel[:-1]))
         try:
-            os.fchown(target, found.st.st_uid, found.st.st_gid)
-            os.fchmod(target, stat.S_IMODE(found.st.st_mode))
+            os.fchown(target, lower.st.st_uid, lower.st.st_gid)
+            os.fchmod(target, stat.S_IMODE(lower.st.st_mode))
             while os.sendfile(target, source, None, 1 << 30):
                 pass
             for key in os.listxattr(source):
                 os.setxattr(target, key, os.getxattr(source, key))
-            os.utime(target, ns=(found.st.st_atime_ns, found.st.st_mtime_ns))
+            os.utime(target, ns=(lower.st.st_atime_ns, lower.st.st_mtime_ns))
         finally:
             os.close(target)
             os.close(source)
-        self.size_bytes += found.st.st_size
+        self.size_bytes += lower.st.st_size
         self._upper.inodes += 1
 
     def _set_attributes(self, fd: int, entry: Header) -> None:

@@ -117,13 +117,13 @@ def _ranges(profile: Profile, machine: str) -> list[tuple[int, _Body]]:
 
 
 def _by_number(profile: Profile, machine: str) -> dict[int, list[Rule]]:
-    found: dict[int, list[Rule]] = {}
+    by_number: dict[int, list[Rule]] = {}
     for rule in profile.rules:
         for name in rule.names:
             number = number_of(name, machine)
             if number is not None:
-                found.setdefault(number, []).append(rule)
-    return found
+                by_number.setdefault(number, []).append(rule)
+    return by_number
 
 
 def _body(rules: list[Rule], default_action: int) -> _Body:

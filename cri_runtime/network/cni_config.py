@@ -87,18 +87,18 @@ def runtime_config(pod: PodIdentity, mappings: Iterable[PortMapping]) -> dict[st
         for mapping in mappings
         if mapping.host_port
     ]
-    found = {"portMappings": ports, "bandwidth": _bandwidth(pod.annotations), "dns": dict(pod.dns)}
-    return {name: value for name, value in found.items() if value}
+    values = {"portMappings": ports, "bandwidth": _bandwidth(pod.annotations), "dns": dict(pod.dns)}
+    return {name: value for name, value in values.items() if value}
 
 
 def _bandwidth(annotations: Mapping[str, str]) -> dict[str, int]:
     """Bits per second, from Kubernetes' annotations for bandwidth."""
-    found: dict[str, int] = {}
+    limits: dict[str, int] = {}
     for direction in ("ingress", "egress"):
         name = f"kubernetes.io/{direction}-bandwidth"
         if name in annotations:
-            found |= {f"{direction}Rate": _quantity(name, annotations[name]), f"{direction}Burst": BURST_MAX}
-    return found
+            limits |= {f"{direction}Rate": _quantity(name, annotations[name]), f"{direction}Burst": BURST_MAX}
+    return limits
 
 
 def _quantity(name: str, text: str) -> int:
@@ -125,8 +125,8 @@ def addresses_of(result: Mapping[str, Any]) -> tuple[list[str], str, str]:
     """(IPs, device, MAC) of the pod in a plugin's result: IPv4 first, devices in other namespaces left out."""
     interfaces = result.get("interfaces", [])
     inside = {i for i, interface in enumerate(interfaces) if interface.get("sandbox")}
-    found = [ip["address"].partition("/")[0] for ip in result.get("ips", []) if ip.get("interface", 0) in inside]
-    found = found or [ip["address"].partition("/")[0] for ip in result.get("ips", [])]
+    addresses = [ip["address"].partition("/")[0] for ip in result.get("ips", []) if ip.get("interface", 0) in inside]
+    addresses = addresses or [ip["address"].partition("/")[0] for ip in result.get("ips", [])]
     device: Mapping[str, str] = next((interface for interface in interfaces if interface.get("sandbox")), {})
-    ordered = sorted(found, key=lambda address: ":" in address)
+    ordered = sorted(addresses, key=lambda address: ":" in address)
     return ordered, device.get("name", "eth0"), device.get("mac", "")

@@ -154,9 +154,9 @@ def _remove(items: Any, field: str, value: str) -> None:
 
 def _is_device(path: str, wanted: nri.LinuxDevice) -> bool:
     try:
-        found = os.stat(path)  # noqa: PTH116
+        st = os.stat(path)  # noqa: PTH116
     except OSError:
         return False
-    kind = "b" if stat.S_ISBLK(found.st_mode) else "c" if stat.S_ISCHR(found.st_mode) else ""
+    kind = "b" if stat.S_ISBLK(st.st_mode) else "c" if stat.S_ISCHR(st.st_mode) else ""
     same_kind = wanted.type in (kind, {"c": "u"}.get(kind, kind))
-    return bool(kind) and same_kind and found.st_rdev == os.makedev(wanted.major, wanted.minor)
+    return bool(kind) and same_kind and st.st_rdev == os.makedev(wanted.major, wanted.minor)

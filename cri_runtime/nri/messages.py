@@ -97,9 +97,9 @@ def _mount(mount: cri.Mount) -> nri.Mount:
 
 def _device(device: cri.Device) -> nri.LinuxDevice | None:
     try:
-        found = Path(device.host_path).stat()
+        st = Path(device.host_path).stat()
     except OSError:
         return None
-    kind = "b" if stat.S_ISBLK(found.st_mode) else "c"
-    major, minor = os.major(found.st_rdev), os.minor(found.st_rdev)
+    kind = "b" if stat.S_ISBLK(st.st_mode) else "c"
+    major, minor = os.major(st.st_rdev), os.minor(st.st_rdev)
     return nri.LinuxDevice(path=device.container_path, type=kind, major=major, minor=minor)

@@ -23,16 +23,16 @@ def mask(names: Iterable[str]) -> int:
 
 def parse(names: Iterable[str], field: str) -> frozenset[str]:
     """Names with or without ``CAP_``, in any case; ``ALL`` is every one. Raises InvalidConfig."""
-    found: set[str] = set()
+    capabilities: set[str] = set()
     for given in names:
         name = given.upper().removeprefix("CAP_")
         if name == "ALL":
-            found |= ALL
+            capabilities |= ALL
         elif name in ALL:
-            found.add(name)
+            capabilities.add(name)
         else:
             raise InvalidConfig(field, f'there is no capability "{given}"')
-    return frozenset(found)
+    return frozenset(capabilities)
 
 
 def effective(add: Iterable[str], drop: Iterable[str], field: str) -> frozenset[str]:

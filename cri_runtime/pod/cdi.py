@@ -69,11 +69,11 @@ def _specs(directories: Iterable[Path]) -> Iterator[Mapping[str, Any]]:
             if path.suffix not in (".json", ".yaml", ".yml"):
                 continue
             try:
-                found = _parse(path)
+                spec = _parse(path)
             except (OSError, ValueError):
                 continue
-            if isinstance(found, dict) and found.get("kind"):
-                yield found
+            if isinstance(spec, dict) and spec.get("kind"):
+                yield spec
 
 
 def _parse(path: Path) -> Any:

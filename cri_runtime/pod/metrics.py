@@ -135,8 +135,8 @@ class Metrics:
                 rows = await asyncio.to_thread(self._rows_now, container)
                 config = container.record.message
                 own = (config.metadata.name, container.record.id, config.image.image, container.record.id)
-                found = answer.container_metrics.add(container_id=container.record.id)
-                found.metrics.extend(_messages(rows, (*own, meta.namespace, meta.name)))
+                metrics = answer.container_metrics.add(container_id=container.record.id)
+                metrics.metrics.extend(_messages(rows, (*own, meta.namespace, meta.name)))
         return answer
 
     def _rows_now(self, container: Container) -> list[Row]:

@@ -178,15 +178,15 @@ class Records:
 
 
 def _load(directory: Path, decode: Callable[[bytes], T], unreadable: list[Path]) -> list[T]:
-    found: list[T] = []
+    records: list[T] = []
     for path in sorted(directory.iterdir()):
         try:
             if path.suffix != ".json":
                 raise ValueError(path)
-            found.append(decode(path.read_bytes()))
+            records.append(decode(path.read_bytes()))
         except (ValueError, KeyError, TypeError):
             unreadable.append(path)
-    return found
+    return records
 
 
 def _sync(fd: int, directory: Path, also: Sequence[Callable[[], None]]) -> None:

@@ -72,16 +72,16 @@ async def _discard_leftover_sandboxes(world: World, sandboxes: Sandboxes) -> Non
 async def _meet(world: World, sandboxes: Sandboxes, containers: Containers, sandbox: Sandbox) -> None:
     """Reconnect to the sandbox's supervisor; if it is dead, end the sandbox."""
     record = sandbox.record
-    found = await Supervisor.find(world.sandbox_state(record.id), *sandboxes.callbacks(sandbox))
+    supervisor = await Supervisor.find(world.sandbox_state(record.id), *sandboxes.callbacks(sandbox))
     reports = {c.record.id: read_report(str(world.container_home(c.record.id))) for c in world.containers_of(record.id)}
-    if found is not None:
-        sandbox.supervisor = found[0]
-        reports |= found[1]
+    if supervisor is not None:
+        sandbox.supervisor = supervisor[0]
+        reports |= supervisor[1]
     for container_id, report in reports.items():
         container = world.containers.get(container_id)
         if container is not None and report is not None:
             container.set(machine.observed(container.record, report))
-    if found is None or not record.ready:
+    if supervisor is None or not record.ready:
         if record.ready:
             log.warning("sandbox died while the daemon was down", extra={"sandbox": record.id[:13]})
         with _going_on(record.id):

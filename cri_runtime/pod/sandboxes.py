@@ -299,10 +299,10 @@ class Sandboxes:
 
     async def discard_leftover(self, state: Path) -> None:
         """Remove what is left of a sandbox without a record: it was never announced, or its removal was interrupted."""
-        found = await Supervisor.find(state, lambda event: None, lambda: None)
-        if found is not None:
-            await found[0].end_containers()
-            await found[0].quit()
+        supervisor = await Supervisor.find(state, lambda event: None, lambda: None)
+        if supervisor is not None:
+            await supervisor[0].end_containers()
+            await supervisor[0].quit()
         unmount(state)
         remove_tree(state)
 
@@ -367,8 +367,8 @@ def _settled(record: SandboxRecord, hostname: str) -> dict[str, Any]:
 
 def _refused_sysctl(err: ShimFailed) -> ShimFailed | InvalidConfig:
     """The error to raise for a failed sandbox: InvalidConfig if the kernel refused a sysctl, else ``err``."""
-    _, found, name = err.step.partition("set sysctl ")
-    return InvalidConfig(f'config.linux.sysctls["{name}"]', f"the kernel refuses it: {err.text}") if found else err
+    _, separator, name = err.step.partition("set sysctl ")
+    return InvalidConfig(f'config.linux.sysctls["{name}"]', f"the kernel refuses it: {err.text}") if separator else err
 
 
 def _write_files(shared: Path, record: SandboxRecord, config: cri.PodSandboxConfig, hostname: str) -> None:

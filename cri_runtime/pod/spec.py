@@ -238,8 +238,8 @@ def _mounts(config: cri.ContainerConfig, places: Places, readonly_root: bool) ->
         for index, mount in enumerate(config.mounts)
     ]
     taken = {mount["target"].rstrip("/") for mount in given}
-    made = [_row(f"{places.shared}/{f}", f"/etc/{f}", readonly_root) for f in ("hostname", "hosts", "resolv.conf")]
-    return [mount for mount in made if mount["target"] not in taken] + given
+    rows = [_row(f"{places.shared}/{f}", f"/etc/{f}", readonly_root) for f in ("hostname", "hosts", "resolv.conf")]
+    return [mount for mount in rows if mount["target"] not in taken] + given
 
 
 def _row(source: str, target: str, readonly: bool) -> Mount:
@@ -288,12 +288,12 @@ def private_mount(path: Path) -> str:
     """The mount point that a path is on if that mount is not shared with others (mount_namespaces(7)), else ""."""
     opened = os.open(path, os.O_PATH | os.O_CLOEXEC)
     try:
-        told = dict(line.split(":", 1) for line in Path(f"/proc/self/fdinfo/{opened}").read_text().splitlines())
+        fdinfo = dict(line.split(":", 1) for line in Path(f"/proc/self/fdinfo/{opened}").read_text().splitlines())
     finally:
         os.close(opened)
     for line in Path("/proc/self/mountinfo").read_text(errors="surrogateescape").splitlines():
         fields = line.split()
-        if fields[0] == told["mnt_id"].strip():
+        if fields[0] == fdinfo["mnt_id"].strip():
             return "" if any(each.startswith("shared:") for each in fields[6 : fields.index("-")]) else fields[4]
     return ""
 
@@ -307,9 +307,9 @@ def _device_nodes(config: cri.ContainerConfig) -> list[Device]:
         host, inside = Path(device.host_path), os.path.normpath(device.container_path or device.host_path)
         if not inside.startswith("/dev/"):
             raise InvalidConfig(f"config.devices[{index}].container_path", "must lie below /dev")
-        found = _devices_below(host) if host.is_dir() else [host]
+        paths = _devices_below(host) if host.is_dir() else [host]
         try:
-            nodes += [_node(path, os.path.normpath(inside[5:] / path.relative_to(host))) for path in found]
+            nodes += [_node(path, os.path.normpath(inside[5:] / path.relative_to(host))) for path in paths]
         except (OSError, ValueError) as err:
             raise InvalidConfig(f"config.devices[{index}].host_path", f'"{host}" is no device: {reason(err)}') from err
     return nodes
@@ -319,16 +319,16 @@ _NOT_DEVICES = ("pts", "shm", "mqueue", "fd", "console", "null", "zero", "full",
 
 
 def _devices_below(directory: Path) -> list[Path]:
-    found: list[Path] = []
+    paths: list[Path] = []
     for path in sorted(directory.iterdir()):
         if directory == Path("/dev") and path.name in _NOT_DEVICES:
             continue
         mode = path.lstat().st_mode
         if stat.S_ISDIR(mode):
-            found += _devices_below(path)
+            paths += _devices_below(path)
         elif stat.S_ISCHR(mode) or stat.S_ISBLK(mode):
-            found.append(path)
-    return found
+            paths.append(path)
+    return paths
 
 
 def _node(path: Path, name: str) -> Device:

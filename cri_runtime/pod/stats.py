@@ -102,13 +102,13 @@ def _devices(pid: int) -> list[_Device]:
 
 def parse_devices(lines: Sequence[str]) -> list[_Device]:
     """The rows of /proc/net/dev, without loopback. Pure."""
-    found: list[_Device] = []
+    devices: list[_Device] = []
     for line in lines:
         name, _, rest = line.partition(":")
         numbers = [int(word) for word in rest.split()]
         if name.strip() != "lo":
-            found.append((name.strip(), numbers[0], numbers[2], numbers[8], numbers[10]))
-    return found
+            devices.append((name.strip(), numbers[0], numbers[2], numbers[8], numbers[10]))
+    return devices
 
 
 def _fill_network(usage: cri.NetworkUsage, devices: Sequence[_Device]) -> None:

@@ -209,9 +209,9 @@ async def _logged(work: Coroutine[Any, Any, None]) -> None:
 
 
 def _find(table: dict[str, T], name: str, kind: str) -> T:
-    found = table.get(name)
-    if found is not None:
-        return found
+    entry = table.get(name)
+    if entry is not None:
+        return entry
     matches = [key for key in table if key.startswith(name)] if name else []
     if len(matches) > 1:
         raise AmbiguousId(f'"{name}" begins the ids of {len(matches)} of kind {kind}; give more digits')

@@ -315,8 +315,10 @@ class Registry:
         """end-12a, end-12b: list the referrers of a manifest, all or those of one artifact type."""
         repository, wanted = self._repository(request), request.query.get("artifactType", "")
         subject = _digest(request.match_info["digest"])
-        found = await asyncio.to_thread(lambda: [self._describe(repository, d) for d in repository.referrers(subject)])
-        kept = [descriptor for descriptor in found if not wanted or descriptor.artifact_type == wanted]
+        descriptors = await asyncio.to_thread(
+            lambda: [self._describe(repository, d) for d in repository.referrers(subject)]
+        )
+        kept = [descriptor for descriptor in descriptors if not wanted or descriptor.artifact_type == wanted]
         headers = {"Content-Type": OCI_INDEX} | ({"OCI-Filters-Applied": "artifactType"} if wanted else {})
         return web.Response(body=referrers_index(kept), headers=headers)
 

@@ -171,9 +171,9 @@ class Mirror:
         if key not in self._downloads:
             self._downloads[key] = asyncio.get_running_loop().create_future()
             self._tasks.create_task(self._fetch(repository, digest), name=f"mirror-{digest[:19]}")
-        found = await asyncio.shield(self._downloads[key])
-        found.hold()
-        return found
+        downloaded = await asyncio.shield(self._downloads[key])
+        downloaded.hold()
+        return downloaded
 
     async def _fetch(self, repository: Repository, digest: Digest) -> None:
         """Fetch a blob. If that fails, its readers get the error, and the mirror continues."""

@@ -61,12 +61,12 @@ class Repositories:
 
     def all(self) -> Iterator["Repository"]:
         """Every repository that exists, sorted by name."""
-        found = []
+        names = []
         for folder, folders, _ in os.walk(self._root):
             if any(name.startswith("_") for name in folders):
-                found.append(str(Path(folder).relative_to(self._root)))
+                names.append(str(Path(folder).relative_to(self._root)))
             folders[:] = [name for name in folders if not name.startswith("_")]
-        return (Repository(name, self._root / name, self) for name in sorted(found))
+        return (Repository(name, self._root / name, self) for name in sorted(names))
 
     def _linked(self) -> set[Digest]:
         return {digest for repository in self.all() for digest in repository.linked()}

@@ -35,10 +35,10 @@ def crypt(password: str, setting: str) -> str:
     Raises OSError for a setting of an unknown method.
     """
     data = ctypes.create_string_buffer(_CRYPT_DATA_BYTES)
-    found = _crypt.crypt_r(password.encode(), setting.encode(), data)
-    if found is None or found.startswith(b"*"):
+    hashed = _crypt.crypt_r(password.encode(), setting.encode(), data)
+    if hashed is None or hashed.startswith(b"*"):
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), "crypt")
-    return bytes(found).decode()
+    return bytes(hashed).decode()
 
 
 class Users:

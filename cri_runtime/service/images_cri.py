@@ -46,8 +46,8 @@ class ImageService(runtime_pb2_grpc.ImageServiceServicer):
     def _selected(self, wanted: pb.ImageFilter) -> list[pb.Image]:
         if not wanted.image.image:
             return [to_message(image) for image in self._store.images()]
-        found = self._maybe(wanted.image.image)
-        return [to_message(found)] if found else []
+        match = self._maybe(wanted.image.image)
+        return [to_message(match)] if match else []
 
     def _maybe(self, reference: str) -> Image | None:
         try:

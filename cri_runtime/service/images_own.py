@@ -143,10 +143,10 @@ class Images(images_pb2_grpc.ImagesServicer):
     async def Referrers(self, request: pb.ReferrersRequest, context: grpc.aio.ServicerContext) -> pb.ReferrersResponse:
         """List the referrers of an image or artifact (signatures, SBOMs) on this node or in the registry."""
         if request.remote:
-            found = await self._puller.referrers(request.image, request.artifact_type, _auth(request))
+            descriptors = await self._puller.referrers(request.image, request.artifact_type, _auth(request))
         else:
-            found = self._store.referrers(request.image, request.artifact_type)
-        return pb.ReferrersResponse(referrers=map(_referrer, found))
+            descriptors = self._store.referrers(request.image, request.artifact_type)
+        return pb.ReferrersResponse(referrers=map(_referrer, descriptors))
 
     @answers
     async def Build(self, requests: AsyncIterator[pb.BuildRequest], context: grpc.aio.ServicerContext) -> None:

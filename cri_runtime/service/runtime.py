@@ -97,8 +97,8 @@ class RuntimeService(RuntimeServiceServicer):
             handler.features.user_namespaces = USER_NAMESPACES
         response.features.supplemental_groups_policy = True
         if request.verbose:
-            found = {"cgroups": self._world.cgroups.version, "apparmor": self._world.apparmor.describe()}
-            response.info["config"] = json.dumps({**self._config, **found})
+            details = {"cgroups": self._world.cgroups.version, "apparmor": self._world.apparmor.describe()}
+            response.info["config"] = json.dumps({**self._config, **details})
         return response
 
     async def RuntimeConfig(
@@ -345,8 +345,8 @@ class RuntimeService(RuntimeServiceServicer):
         self, request: cri.ListContainerStatsRequest, context: grpc.aio.ServicerContext
     ) -> cri.ListContainerStatsResponse:
         """Return the resource usage of running containers."""
-        found = self._running_containers(request.filter)
-        stats = await asyncio.gather(*(self._stats.container(container) for container in found))
+        containers = self._running_containers(request.filter)
+        stats = await asyncio.gather(*(self._stats.container(container) for container in containers))
         return cri.ListContainerStatsResponse(stats=stats)
 
     @translated
@@ -383,8 +383,8 @@ class RuntimeService(RuntimeServiceServicer):
         self, request: cri.ListPodSandboxStatsRequest, context: grpc.aio.ServicerContext
     ) -> cri.ListPodSandboxStatsResponse:
         """Return the resource usage of ready pods."""
-        found = self._ready_sandboxes(request.filter)
-        stats = await asyncio.gather(*(self._stats.sandbox(sandbox) for sandbox in found))
+        sandboxes = self._ready_sandboxes(request.filter)
+        stats = await asyncio.gather(*(self._stats.sandbox(sandbox) for sandbox in sandboxes))
         return cri.ListPodSandboxStatsResponse(stats=stats)
 
     @translated
@@ -416,8 +416,8 @@ class RuntimeService(RuntimeServiceServicer):
         self, request: cri.ListPodSandboxMetricsRequest, context: grpc.aio.ServicerContext
     ) -> cri.ListPodSandboxMetricsResponse:
         """Return the metrics of ready pods, under cadvisor's names."""
-        found = self._ready_sandboxes(cri.PodSandboxStatsFilter())
-        pods = await asyncio.gather(*(self._metrics.sandbox(pod) for pod in found))
+        sandboxes = self._ready_sandboxes(cri.PodSandboxStatsFilter())
+        pods = await asyncio.gather(*(self._metrics.sandbox(pod) for pod in sandboxes))
         return cri.ListPodSandboxMetricsResponse(pod_metrics=pods)
 
     @translated

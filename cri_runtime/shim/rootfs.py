@@ -157,10 +157,10 @@ def seal(root: int, spec: "Spec", step: Steps) -> None:
         for path in paths:
             step(name, path)
             try:
-                found = openat2(root, path, os.O_PATH)
+                fd = openat2(root, path, os.O_PATH)
             except (FileNotFoundError, NotADirectoryError):
                 continue
-            with Held(found) as place:
+            with Held(fd) as place:
                 change(place)
     if spec["readonly_rootfs"]:
         step("make the working directory", spec["process"]["cwd"])

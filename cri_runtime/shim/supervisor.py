@@ -176,9 +176,9 @@ class Supervisor:
     # --- serving
 
     def _listen_to_children(self) -> None:
-        self._wake, told = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._wake, wake_writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.signal(signal.SIGCHLD, lambda *_: None)
-        signal.set_wakeup_fd(told, warn_on_full_buffer=False)
+        signal.set_wakeup_fd(wake_writer, warn_on_full_buffer=False)
         self._loop.watch(self._wake, self._reap)
 
     def serve(self, connection: socket.socket, listener: socket.socket, birth: int) -> None:

@@ -23,15 +23,15 @@ def make(ids: "UserNamespace", flags: int) -> int:
     return a descriptor of the user namespace. A child makes them all, and is killed afterwards. Raises OSError."""
     ours = {kind: os.stat(f"/proc/self/ns/{kind}").st_ino for kind in KINDS}
     go, proceed = os.pipe2(os.O_CLOEXEC)
-    ready, told = os.pipe2(os.O_CLOEXEC)
+    ready, ready_writer = os.pipe2(os.O_CLOEXEC)
     pid, pidfd = clone3(CLONE_NEWUSER)
     if pid == 0:
         os.close(proceed)
         os.close(ready)
-        _be_founder(flags, go, told)
+        _be_founder(flags, go, ready_writer)
     try:
         os.close(go)
-        os.close(told)
+        os.close(ready_writer)
         for name, first, length in (("uid", ids["uid"], ids["uids"]), ("gid", ids["gid"], ids["gids"])):
             write(f"/proc/{pid}/{name}_map", f"0 {first} {length}\n")
         os.write(proceed, b"1")
@@ -51,12 +51,12 @@ def make(ids: "UserNamespace", flags: int) -> int:
             os.close(fd)
 
 
-def _be_founder(flags: int, go: int, told: int) -> None:
+def _be_founder(flags: int, go: int, ready_writer: int) -> None:
     try:
         signal.set_wakeup_fd(-1)
         if os.read(go, 1):
             unshare(flags)
-            os.write(told, b"1")
+            os.write(ready_writer, b"1")
             os.read(go, 1)  # until this process is killed, or its parent has ended
     finally:
         os._exit(0)

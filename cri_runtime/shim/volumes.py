@@ -284,10 +284,10 @@ class Volume(Tree):
     def execute(self, root: int) -> None:
         """Mount the path on itself beneath ``root``. Raises OSError."""
         with Held(ensure(root, self.target)) as place:
-            found, top = os.stat(place), os.stat(root)
-            if found.st_dev != top.st_dev or os.path.samestat(found, top):
+            st, top = os.stat(place), os.stat(root)
+            if st.st_dev != top.st_dev or os.path.samestat(st, top):
                 return  # the path is on another mount, such as /sys, or is the root itself
-            if self.owner and found.st_uid == 0:  # new, and made by the node's root user
+            if self.owner and st.st_uid == 0:  # new, and made by the node's root user
                 os.chown(f"/proc/self/fd/{place}", self.owner["uid"], self.owner["gid"])
             self.tree = open_tree(place)
         self.attach(root)
@@ -315,11 +315,11 @@ def plan(spec: "Spec", processes: "Processes | None" = None) -> list:
     """Pure: the mounts of a container, in order. A mount that the user asked for replaces the default ones at and below
     its target."""
     taken = taken_by(spec["mounts"])
-    made: list = [processes] if processes else []
-    made += [Terminals(terminals(spec))] if spec["tty"] else []
-    made += [Bind(spec["shm"], "/dev/shm"), *(Volume(path, spec["userns"]) for path in spec["volumes"])]
+    volumes: list = [processes] if processes else []
+    volumes += [Terminals(terminals(spec))] if spec["tty"] else []
+    volumes += [Bind(spec["shm"], "/dev/shm"), *(Volume(path, spec["userns"]) for path in spec["volumes"])]
     binds = [_wanted(row) for row in spec["mounts"]]
-    return [each for each in made if not taken(each.target)] + sorted(binds, key=_depth)
+    return [each for each in volumes if not taken(each.target)] + sorted(binds, key=_depth)
 
 
 def _depth(wanted: Tree) -> int:

@@ -33,15 +33,15 @@ def complete(context: Context, shell: str, line: str, breaks: str) -> None:
 
 def render(offers: Iterable[Offer], spot: Spot, shell: str, breaks: str) -> str:
     """The answer in the format of one shell, with only the words that continue the typed one. Pure."""
-    found = dict(offers)
-    ways = [name for name in found if name.startswith(":")]
-    words = [f"{spot.before}{name}" for name in found if name not in ways and name.startswith(spot.word)]
+    descriptions = dict(offers)
+    ways = [name for name in descriptions if name.startswith(":")]
+    words = [f"{spot.before}{name}" for name in descriptions if name not in ways and name.startswith(spot.word)]
     if words and all(word[-1] in "/:=" for word in words):
         ways.append(":nospace")
     typed = f"{spot.before}{spot.word}"
     lines = []
     for word in words:
-        about = found[word[len(spot.before) :]].partition("\n")[0]
+        about = descriptions[word[len(spot.before) :]].partition("\n")[0]
         if shell == "zsh":
             escaped = word.replace("\\", "\\\\").replace(":", "\\:")
             lines.append(f"{escaped}:{about}" if about else escaped)

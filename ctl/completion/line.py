@@ -127,11 +127,11 @@ def _enter(spot: Spot, word: str) -> None:
     if not spot.path and word in UNLOADED:
         spot.path, spot.place, spot.command = (word,), spot.command.commands[word], None
         return
-    found = spot.command.find(word)
-    if found is None:
+    command = spot.command.find(word)
+    if command is None:
         spot.only_arguments = True  # the rest of the line is unknown
         spot.command = None
         return
-    spot.command = found
+    spot.command = command
     spot.path = (*spot.path, word)
     spot.parameters += spot.command.parameters

@@ -23,8 +23,8 @@ def answer(root: Group, sections: "Sections") -> str:
     if shell != "fish":  # in fish, the line ends at the cursor
         words = [*words, ""][: int(place or 0) + 1]
     spot = spot_of(root, words[1:] or [""])
-    found = [offer for offer in offers_of(spot, sections) if offer[0].startswith((":", words[-1]))]
-    return "".join(f"{_shown(shell, offer, words[-1])}\n" for offer in found)
+    matching = [offer for offer in offers_of(spot, sections) if offer[0].startswith((":", words[-1]))]
+    return "".join(f"{_shown(shell, offer, words[-1])}\n" for offer in matching)
 
 
 def _shown(shell: str, offer: Offer, typed: str) -> str:

@@ -121,14 +121,14 @@ def _kinds(spot: Spot, allowed: str = "") -> Iterator[Offer]:
 
     before, comma, word = spot.word.rpartition(",")
     wanted = allowed.split()
-    found = [kind for kind in KINDS if not wanted or kind.plural in wanted]
-    for kind in found:
+    kinds = [kind for kind in KINDS if not wanted or kind.plural in wanted]
+    for kind in kinds:
         yield f"{before}{comma}{kind.plural}", kind.api_version
-    for kind in found if word else ():
+    for kind in kinds if word else ():
         for name in (kind.singular, *kind.short_names):
             if name.startswith(word) and not kind.plural.startswith(word):
                 yield f"{before}{comma}{name}", kind.api_version
-    if word and not wanted and not any(kind.plural.startswith(word) for kind in found):
+    if word and not wanted and not any(kind.plural.startswith(word) for kind in kinds):
         for each in _objects(spot, "customresourcedefinitions"):
             yield f"{before}{comma}{each.metadata.name}", ""  # type: ignore[attr-defined]
 
@@ -167,8 +167,8 @@ def containers(spot: Spot) -> Iterator[Offer]:
     from ctl.pods import container_names
 
     word = (spot.arguments or [""])[-1 if spot.path[0] == "set" else 0].removeprefix("pods/").removeprefix("pod/")
-    found = _objects(spot, "pods")
-    mine = [each for each in found if each.metadata.name == word] or found  # type: ignore[attr-defined]
+    pods = _objects(spot, "pods")
+    mine = [each for each in pods if each.metadata.name == word] or pods  # type: ignore[attr-defined]
     for pod in mine:
         yield from ((name, "") for name in container_names(pod))  # type: ignore[arg-type]
 
@@ -250,11 +250,11 @@ def _commands(spot: Spot) -> Iterator[Offer]:
     """Complete names of commands, for ``ctl help``."""
     from ctl.cli import Group
 
-    found: object = spot.root
+    command: object = spot.root
     for word in spot.arguments:
-        found = found.find(word) if isinstance(found, Group) else None
-    if isinstance(found, Group):
-        yield from ((name, "") for name in found.commands if not name.startswith("_"))
+        command = command.find(word) if isinstance(command, Group) else None
+    if isinstance(command, Group):
+        yield from ((name, "") for name in command.commands if not name.startswith("_"))
 
 
 def _nothing(spot: Spot) -> Iterable[Offer]:

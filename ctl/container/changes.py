@@ -26,35 +26,35 @@ async def diff(node: Node, name: str) -> None:
     """List what was added (A), changed (C) and deleted (D) in a container's file system."""
     container = await node.find(name)
     _, info = await node.status(container) if container.cri_id else (None, {})
-    made = info.get("spec", {})
-    if not made.get("upper"):
+    spec = info.get("spec", {})
+    if not spec.get("upper"):
         raise DaemonError("this runtime does not say where a container's layers are")
-    found = list(changes(Path(made["upper"]), [Path(layer) for layer in made["lower"]]))
-    for kind, path in visible(found, mount_points(made)):
+    differences = list(changes(Path(spec["upper"]), [Path(layer) for layer in spec["lower"]]))
+    for kind, path in visible(differences, mount_points(spec)):
         cli.echo(f"{kind} {path}")
 
 
-def visible(found: list[tuple[str, str]], hidden: set[str]) -> list[tuple[str, str]]:
+def visible(differences: list[tuple[str, str]], hidden: set[str]) -> list[tuple[str, str]]:
     """Pure: the changes without mount points, and without directories that changed, or exist, only because a mount
     point was made in them."""
-    made = {path.rpartition("/")[0] for _, path in found if path in hidden}
+    parents = {path.rpartition("/")[0] for _, path in differences if path in hidden}
     shown: list[tuple[str, str]] = []
     busy: set[str] = set()
-    for kind, path in reversed(found):  # what is in a directory comes before it
+    for kind, path in reversed(differences):  # what is in a directory comes before it
         above = path.rpartition("/")[0]
         if path in hidden:
             continue
-        if kind != "D" and path in made and path not in busy:
-            made.add(above)
+        if kind != "D" and path in parents and path not in busy:
+            parents.add(above)
             continue
         shown.append((kind, path))
         busy.add(above)
     return shown[::-1]
 
 
-def mount_points(made: dict[str, Any]) -> set[str]:
+def mount_points(spec: dict[str, Any]) -> set[str]:
     """Pure: the paths with a mount on them: what is seen there is not in the layer."""
-    return {*MADE_BY_US, "/dev/console", *(f"/{mount['target'].strip('/')}" for mount in made.get("mounts", []))}
+    return {*MADE_BY_US, "/dev/console", *(f"/{mount['target'].strip('/')}" for mount in spec.get("mounts", []))}
 
 
 def changes(upper: Path, lowers: Sequence[Path]) -> Iterator[tuple[str, str]]:

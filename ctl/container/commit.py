@@ -66,8 +66,8 @@ async def commit(
     reference = _full_name(reference) if reference else ""
     container = await node.find(name)
     info = (await node.status(container))[1] if container.cri_id else {}
-    made = info.get("spec", {})
-    if not made.get("upper"):
+    spec = info.get("spec", {})
+    if not spec.get("upper"):
         raise DaemonError("this runtime does not say where a container's layers are")
     base = await node.images.Inspect(images_pb.InspectRequest(image=container.spec.image_id))
     document, manifest = json.loads(base.config), json.loads(base.manifest)
@@ -75,9 +75,9 @@ async def commit(
     now = datetime.now(UTC).isoformat().replace("+00:00", "Z")
     document |= {"created": now, "author": author}
     step = {"created": now, "created_by": " ".join(document["config"].get("Cmd") or []), "comment": message}
-    with tempfile.TemporaryDirectory(dir=Path(made["upper"]).parent, prefix="commit-") as place:
+    with tempfile.TemporaryDirectory(dir=Path(spec["upper"]).parent, prefix="commit-") as place:
         with _still(info if pause and container.is_running else {}):
-            layer = _write_layer(Path(place), made)
+            layer = _write_layer(Path(place), spec)
         document.setdefault("history", []).append(step if layer else {**step, "empty_layer": True})
         if layer:
             is_dockers = any(each["mediaType"] == DOCKERS_LAYER for each in manifest["layers"])
@@ -103,8 +103,8 @@ def _full_name(reference: str) -> str:
 
 
 def _config(container: Container, image: dict[str, Any]) -> dict[str, Any]:
-    found = config_of(container.spec, image)
-    return {**image, **{name: found[name] for name in KEPT if found[name]}}
+    config = config_of(container.spec, image)
+    return {**image, **{name: config[name] for name in KEPT if config[name]}}
 
 
 def changed(config: dict[str, Any], instructions: Sequence[str]) -> dict[str, Any]:
@@ -176,7 +176,7 @@ def _still(info: dict[str, Any]) -> Iterator[None]:
         freeze(cgroup, False)
 
 
-def _write_layer(place: Path, made: dict[str, Any]) -> tuple[dict[str, Any], str] | None:
+def _write_layer(place: Path, spec: dict[str, Any]) -> tuple[dict[str, Any], str] | None:
     """Write a container's own layer below ``place``; its descriptor and its diff id, or None when it is empty."""
     from cri_runtime.build.diff import write_changes
     from cri_runtime.images.blobs import BlobStore
@@ -184,14 +184,16 @@ def _write_layer(place: Path, made: dict[str, Any]) -> tuple[dict[str, Any], str
     from cri_runtime.images.tree import Stack, Tree, split
 
     with ExitStack() as opened, LayerWriter(BlobStore(place)) as writer:
-        lower = Stack([opened.enter_context(Tree(Path(path))) for path in made["lower"]])
-        upper = opened.enter_context(Tree(Path(made["upper"])))
-        targets = [lower.resolve(split(mount["target"]), follow_last=True) for mount in made.get("mounts", [])]
+        lower = Stack([opened.enter_context(Tree(Path(path))) for path in spec["lower"]])
+        upper = opened.enter_context(Tree(Path(spec["upper"])))
+        targets = [lower.resolve(split(mount["target"]), follow_last=True) for mount in spec.get("mounts", [])]
         layer = write_changes(upper, lower, writer, mounted=targets)
     if layer is None:
         return None
-    found = layer.descriptor
-    return {"mediaType": found.media_type, "digest": str(found.digest), "size": found.size}, str(layer.diff_id)
+    descriptor = layer.descriptor
+    return {"mediaType": descriptor.media_type, "digest": str(descriptor.digest), "size": descriptor.size}, str(
+        layer.diff_id
+    )
 
 
 def _write_layout(place: Path, config: dict[str, Any], manifest: dict[str, Any], reference: str) -> None:

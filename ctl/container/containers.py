@@ -78,12 +78,12 @@ def choose(containers: list[Container], name: str) -> Container:
     """Pure: the container that ``name`` means: a name, an id, or the beginning of one. Raises DaemonError."""
     plain = name.removeprefix("/")
     exact = [c for c in containers if plain in (c.spec.name, c.spec.id)]
-    found = exact or [c for c in containers if plain and c.spec.id.startswith(plain)]
-    if not found:
+    matches = exact or [c for c in containers if plain and c.spec.id.startswith(plain)]
+    if not matches:
         raise DaemonError(f"No such container: {name}")
-    if len(found) > 1:
+    if len(matches) > 1:
         raise DaemonError(f"Multiple IDs found with provided prefix: {name}")
-    return found[0]
+    return matches[0]
 
 
 def code_of_failed_start(text: str) -> int:

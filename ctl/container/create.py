@@ -120,8 +120,8 @@ def creation_flags(function: Callable[..., Any]) -> Callable[..., Any]:
 @cli.argument("words", nargs=-1, metavar="[COMMAND] [ARG...]")
 async def create(node: Node, image: str, words: tuple[str, ...], **given: Any) -> None:
     """Create a container without starting it, and print its id."""
-    made = await create_container(node, image, words, given)
-    cli.echo(made.spec.id)
+    container = await create_container(node, image, words, given)
+    cli.echo(container.spec.id)
 
 
 async def create_container(node: Node, image: str, words: tuple[str, ...], given: dict[str, Any], **more: Any) -> Any:
@@ -141,10 +141,10 @@ async def create_container(node: Node, image: str, words: tuple[str, ...], given
         spec = named(spec, {container.spec.name: container.spec.id for container in existing})
         config = json.loads(described.config).get("config", {})
         spec = completed(spec, described.image.id, config, given["publish_all"], node.volumes)
-        made = await node.create(spec)
+        created = await node.create(spec)
     if cidfile:
         cidfile.write_text(spec.id)
-    return made
+    return created
 
 
 def with_others(spec: Spec, existing: list[Container], volumes_from: tuple[str, ...]) -> Spec:
@@ -314,9 +314,9 @@ async def ensure_image(node: Node, name: str, policy: str, platform: str = "", q
     platform. Raises DaemonError."""
     if policy != "always":
         try:
-            found = await node.images.Inspect(images_pb.InspectRequest(image=name))
-            if not (here := mismatch(json.loads(found.config), platform)):
-                return found
+            response = await node.images.Inspect(images_pb.InspectRequest(image=name))
+            if not (here := mismatch(json.loads(response.config), platform)):
+                return response
             if policy == "never":
                 what = f"does not match the specified platform: wanted {platform}"
                 raise DaemonError(f"image with reference {name} was found but its platform ({here}) {what}")

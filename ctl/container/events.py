@@ -32,9 +32,9 @@ async def events(node: Node, filters: tuple[str, ...], form: str) -> None:
     wanted = parse_filters(filters)
     story = Story(await node.containers(), lambda spec: marks.spec_now(node.folder(spec.id), spec))
     async for event in node.cri.GetContainerEvents(pb.GetEventsRequest()):
-        found = story.told(event)
-        if found and matches(found, wanted):
-            cli.echo(shown(found, form))
+        entry = story.told(event)
+        if entry and matches(entry, wanted):
+            cli.echo(shown(entry, form))
 
 
 class Story:
@@ -85,13 +85,13 @@ def _event(action: str, spec: Spec, at_ns: int, **more: str) -> dict[str, Any]:
 
 def parse_filters(texts: Sequence[str]) -> dict[str, list[str]]:
     """Pure: the values of each key. Raises CtlError for an unknown key."""
-    found: dict[str, list[str]] = {}
+    filters: dict[str, list[str]] = {}
     for text in texts:
         key, equals, value = text.partition("=")
         if key not in FILTERS or not equals:
             fail(f"invalid filter '{text}': KEY=VALUE is expected, KEY one of {', '.join(FILTERS)}")
-        found.setdefault(key, []).append(value)
-    return found
+        filters.setdefault(key, []).append(value)
+    return filters
 
 
 def matches(event: Mapping[str, Any], wanted: Mapping[str, Sequence[str]]) -> bool:

@@ -69,11 +69,11 @@ def _protocol(text: str) -> tuple[str, str]:
 
 def parse_exposed(texts: Iterable[str]) -> list[str]:
     """``PORT[-PORT][/PROTOCOL]`` each, as ``PORT/PROTOCOL``."""
-    found = []
+    exposed = []
     for text in texts:
         ports, protocol = _protocol(text)
-        found += [f"{port}/{protocol}" for port in _range(ports, text)]
-    return found
+        exposed += [f"{port}/{protocol}" for port in _range(ports, text)]
+    return exposed
 
 
 def _range(text: str, whole: str) -> list[int]:
@@ -131,16 +131,16 @@ def parse_cpus(text: str) -> int:
 def parse_env(texts: Iterable[str], files: Iterable[Path], environment: Mapping[str, str] = os.environ) -> list[str]:
     """``NAME=VALUE`` of all files, then of the flags. A NAME alone gets its value from our environment, if it is
     there."""
-    found: dict[str, str] = {}
+    variables: dict[str, str] = {}
     for text in [*(line for file in files for line in _env_lines(file)), *texts]:
         name, equals, value = text.partition("=")
         if not name:
             fail(f"invalid environment variable: {text!r}: NAME=VALUE is expected")
         if equals:
-            found[name] = value
+            variables[name] = value
         elif name in environment:
-            found[name] = environment[name]
-    return [f"{name}={value}" for name, value in found.items()]
+            variables[name] = environment[name]
+    return [f"{name}={value}" for name, value in variables.items()]
 
 
 def _env_lines(file: Path, flag: str = "--env-file") -> list[str]:
@@ -313,7 +313,7 @@ def parse_security(texts: Iterable[str]) -> tuple[bool, str]:
 
 def parse_ulimits(texts: Iterable[str]) -> dict[str, list[int]]:
     """``NAME=SOFT[:HARD]`` each, as {NAME: [SOFT, HARD]}; -1 means no limit."""
-    found: dict[str, list[int]] = {}
+    limits: dict[str, list[int]] = {}
     for text in texts:
         name, _, numbers = text.partition("=")
         soft, _, hard = numbers.partition(":")
@@ -324,8 +324,8 @@ def parse_ulimits(texts: Iterable[str]) -> dict[str, list[int]]:
         pair = [int(soft), int(hard or soft)]
         if pair[1] != -1 and (pair[0] == -1 or pair[0] > pair[1]):
             fail(f"ulimit soft limit must be less than or equal to hard limit: {pair[0]} > {pair[1]}")
-        found[name] = pair
-    return found
+        limits[name] = pair
+    return limits
 
 
 def parse_log_options(texts: Iterable[str]) -> tuple[int, int]:
@@ -346,14 +346,14 @@ def parse_log_options(texts: Iterable[str]) -> tuple[int, int]:
 
 def parse_hosts(texts: Iterable[str]) -> list[list[str]]:
     """``HOST:IP`` or ``HOST=IP`` each, as [HOST, IP]; IP may be ``host-gateway``."""
-    found = []
+    hosts = []
     for text in texts:
         host, _, address = text.partition("=" if "=" in text else ":")
         address = address.removeprefix("[").removesuffix("]")
         if not host or not (address == "host-gateway" or _is_address(address)):
             fail(f'invalid argument "{text}" for "--add-host": HOST:IP is expected, IP an address or host-gateway')
-        found.append([host, address])
-    return found
+        hosts.append([host, address])
+    return hosts
 
 
 def _is_address(text: str) -> bool:
@@ -368,20 +368,20 @@ def _is_address(text: str) -> bool:
 
 def parse_addresses(texts: Iterable[str], flag: str) -> list[str]:
     """IP addresses."""
-    found = list(texts)
-    for text in found:
+    addresses = list(texts)
+    for text in addresses:
         if not _is_address(text):
             fail(f'invalid argument "{text}" for "{flag}": an IP address is expected')
-    return found
+    return addresses
 
 
 def parse_groups(texts: Iterable[str]) -> list[int]:
     """``--group-add``: CRI has numbers only."""
-    found = list(texts)
-    for text in found:
+    groups = list(texts)
+    for text in groups:
         if not text.isdecimal() or int(text) > ID_MAX:
             fail(f"--group-add {text}: give the group's number, which is in /etc/group of the image")
-    return [int(text) for text in found]
+    return [int(text) for text in groups]
 
 
 def parse_pids(number: int | None) -> int:
@@ -430,12 +430,12 @@ def _near_max(number: int) -> str:
 
 def parse_detach_keys(text: str) -> bytes:
     """``ctrl-p,ctrl-q`` as the bytes that a terminal sends."""
-    found = b""
+    sequence = b""
     for key in text.split(",") if text else ():
         if len(key) == 1:
-            found += key.encode()
+            sequence += key.encode()
         elif match := re.fullmatch(r"ctrl-([a-z@\[\\\]^_])", key):
-            found += bytes([ord(match[1].upper()) & 0x1F])
+            sequence += bytes([ord(match[1].upper()) & 0x1F])
         else:
             fail(f"invalid detach keys: {key!r} is neither a character nor ctrl- and one of a-z @ [ \\ ] ^ _")
-    return found
+    return sequence

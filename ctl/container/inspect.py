@@ -37,8 +37,8 @@ async def inspect(node: Node, names: tuple[str, ...], form: str, sizes: bool) ->
             missing.append(name)
     if not form:
         cli.echo(json.dumps(documents, indent=4, ensure_ascii=False))
-    for found in documents if form else ():
-        cli.echo(json.dumps(found, ensure_ascii=False) if form == "json" else template.render(form, found), raw=True)
+    for each in documents if form else ():
+        cli.echo(json.dumps(each, ensure_ascii=False) if form == "json" else template.render(form, each), raw=True)
     for name in missing:
         cli.echo(f"Error: No such container: {name}", err=True)
     if missing:
@@ -54,7 +54,7 @@ async def document(node: Node, container: Container, sizes: bool = False) -> dic
     addresses = await node.addresses(container) if container.is_running else []
     image = await image_config(node, spec.image_id)
     command = command_line(spec, image)
-    found = {
+    fields = {
         **zero.CONTAINER,
         "Id": spec.id,
         "Created": timestamp(spec.created_ns),
@@ -81,8 +81,8 @@ async def document(node: Node, container: Container, sizes: bool = False) -> dic
     }
     if sizes and container.cri_id:
         stats = (await node.cri.ContainerStats(pb.ContainerStatsRequest(container_id=container.cri_id))).stats
-        found["SizeRw"] = stats.writable_layer.used_bytes.value
-    return found
+        fields["SizeRw"] = stats.writable_layer.used_bytes.value
+    return fields
 
 
 def state(container: Container, status: Any, info: dict[str, Any]) -> dict[str, Any]:
@@ -183,11 +183,11 @@ def log_options(spec: Spec) -> dict[str, str]:
 
 def bindings(spec: Spec) -> dict[str, Any]:
     """Pure: host addresses and ports by container port."""
-    found: dict[str, Any] = {}
+    by_port: dict[str, Any] = {}
     for port in spec.ports:
         binding = {"HostIp": port.host_ip or "0.0.0.0", "HostPort": str(port.host_port)}
-        found.setdefault(port.inside, []).append(binding)
-    return found
+        by_port.setdefault(port.inside, []).append(binding)
+    return by_port
 
 
 def network(spec: Spec, addresses: list[str]) -> dict[str, Any]:
@@ -220,12 +220,12 @@ def mount_point(mount: Mount) -> dict[str, Any]:
 def graph_driver(info: dict[str, Any]) -> dict[str, Any]:
     """Pure: where the layers are. The merged tree is mounted in the container only; others see it through its
     process."""
-    made, pid = info.get("spec", {}), info.get("pid")
+    spec, pid = info.get("spec", {}), info.get("pid")
     places = {
-        "LowerDir": ":".join(made.get("lower", [])),
+        "LowerDir": ":".join(spec.get("lower", [])),
         "MergedDir": f"/proc/{pid}/root" if pid else "",
-        "UpperDir": made.get("upper", ""),
-        "WorkDir": made.get("work", ""),
+        "UpperDir": spec.get("upper", ""),
+        "WorkDir": spec.get("work", ""),
     }
     return {"Name": "overlay2", "Data": places}
 

@@ -76,20 +76,20 @@ async def ps(
     last = 1 if latest else last
     every = every or last >= 0 or bool({"status", "exited"} & wanted.keys())
     containers = [c for c in await node.tidy() if every or c.is_running or c.spec.restart]
-    found = [await describe(node, container, no_trunc, sizes or "Size" in form) for container in containers]
-    up = [every or row["State"] in UP for row in found]
-    containers, found = [*compress(containers, up)], [*compress(found, up)]
+    rows = [await describe(node, container, no_trunc, sizes or "Size" in form) for container in containers]
+    up = [every or row["State"] in UP for row in rows]
+    containers, rows = [*compress(containers, up)], [*compress(rows, up)]
     bounds = await _bounds(node, wanted)
-    chosen = [row for container, row in zip(containers, found, strict=True) if matches(container, row, wanted, bounds)]
+    chosen = [row for container, row in zip(containers, rows, strict=True) if matches(container, row, wanted, bounds)]
     chosen = chosen[:last] if last >= 0 else chosen
     cli.echo(shown(chosen, form, quiet, sizes), nl=False)
 
 
-def shown(found: list[dict[str, Any]], form: str, quiet: bool, sizes: bool) -> str:
+def shown(described: list[dict[str, Any]], form: str, quiet: bool, sizes: bool) -> str:
     """Pure: ids, JSON lines, a template's text, or the table."""
     if quiet:
-        return "".join(f"{row['ID']}\n" for row in found)
-    return rows.shown([_public(row) for row in found], form, {**COLUMNS, "Size": "SIZE"} if sizes else COLUMNS)
+        return "".join(f"{row['ID']}\n" for row in described)
+    return rows.shown([_public(row) for row in described], form, {**COLUMNS, "Size": "SIZE"} if sizes else COLUMNS)
 
 
 def _public(row: dict[str, Any]) -> dict[str, Any]:
@@ -159,15 +159,15 @@ async def written_bytes(node: Node, container: Container) -> int:
 
 def parse_filters(texts: tuple[str, ...]) -> dict[str, list[str]]:
     """Pure: the values of each key. Raises CtlError for an unknown key."""
-    found: dict[str, list[str]] = {}
+    filters: dict[str, list[str]] = {}
     for text in texts:
         key, equals, value = text.partition("=")
         if key not in FILTERS or not equals:
             fail(f"invalid filter '{text}': KEY=VALUE is expected, KEY one of {', '.join(FILTERS)}")
         if key == "status" and value not in STATES:
             fail(f"invalid filter '{text}': a status is one of {', '.join(STATES)}")
-        found.setdefault(key, []).append(value)
-    return found
+        filters.setdefault(key, []).append(value)
+    return filters
 
 
 async def _bounds(node: Node, wanted: dict[str, list[str]]) -> tuple[int, int]:
@@ -218,9 +218,9 @@ async def port(node: Node, name: str, inside: str) -> None:
     """List the ports that are published, or where one is."""
     container = await node.find(name)
     wanted = inside if "/" in inside or not inside else f"{inside}/tcp"
-    found = [p for p in container.spec.ports if container.is_running and wanted in ("", p.inside)]
-    if wanted and not found:
+    ports = [p for p in container.spec.ports if container.is_running and wanted in ("", p.inside)]
+    if wanted and not ports:
         raise DaemonError(f"No public port '{wanted}' published for {name}")
-    for published in found:
+    for published in ports:
         where = f"{published.host_ip or '0.0.0.0'}:{published.host_port}"
         cli.echo(where if wanted else f"{published.inside} -> {where}")

@@ -42,8 +42,8 @@ class Lookup:
         grouped: dict[str, list[Attempt]] = {}
         for sandbox in ours:
             grouped.setdefault(sandbox.labels[ID_LABEL], []).append(Attempt(sandbox, by_sandbox.get(sandbox.id)))
-        found = [self._container(sorted(attempts, key=lambda a: -a.number)) for attempts in grouped.values()]
-        return sorted(found, key=lambda container: -container.spec.created_ns)
+        containers = [self._container(sorted(attempts, key=lambda a: -a.number)) for attempts in grouped.values()]
+        return sorted(containers, key=lambda container: -container.spec.created_ns)
 
     def _container(self, attempts: list[Attempt]) -> Container:
         spec = specs.decode(attempts[0].sandbox.annotations[SPEC_ANNOTATION])

@@ -88,9 +88,9 @@ class Node(Stopping):
         for place in self._tmpfs_places(spec).values():
             Path(place).mkdir(parents=True, exist_ok=True)
         request = pb.CreateContainerRequest(pod_sandbox_id=sandbox, config=config, sandbox_config=sandbox_config)
-        made = (await self.cri.CreateContainer(request)).container_id
+        container_id = (await self.cri.CreateContainer(request)).container_id
         if empty and attempt == 0:  # later it is empty because the container has emptied it
-            await self._fill(made, empty)
+            await self._fill(container_id, empty)
 
     def _make_sources(self, spec: Spec) -> list[specs.Mount]:
         """Make missing directories and volumes, as docker does; the volumes that are empty and may be filled."""

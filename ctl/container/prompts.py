@@ -9,15 +9,15 @@ from ctl.container.errors import DaemonError
 
 def parse_filters(texts: Collection[str], keys: Collection[str]) -> dict[str, list[str]]:
     """Pure: the values of each key; ``label!=x`` is the key ``label!``. Raises DaemonError for an unknown key."""
-    found: dict[str, list[str]] = {}
+    filters: dict[str, list[str]] = {}
     for text in texts:
         key, equals, value = text.partition("=")
         if not equals:
             raise DaemonError(f"invalid filter '{text}': KEY=VALUE is expected, KEY one of {', '.join(keys)}")
         if key not in keys:
             raise DaemonError(f"invalid filter '{key}': it is one of {', '.join(keys)}")
-        found.setdefault(key, []).append(value)
-    return found
+        filters.setdefault(key, []).append(value)
+    return filters
 
 
 def agreed(warning: str) -> bool:

@@ -29,15 +29,15 @@ async def root_of(node: Lookup, container: Container) -> Any:
                 return
         finally:
             os.close(fd)
-    made = info.get("spec", {})
-    if not made.get("upper"):
+    spec = info.get("spec", {})
+    if not spec.get("upper"):
         raise DaemonError("this runtime does not say where a container's layers are")
-    with mounted(made) as fd:
+    with mounted(spec) as fd:
         yield fd
 
 
 @contextlib.contextmanager
-def mounted(made: dict[str, Any]) -> Iterator[int]:
+def mounted(spec: dict[str, Any]) -> Iterator[int]:
     """The layers of the runtime's spec, merged into one writable tree. It is mounted nowhere, and ends with its
     descriptor."""
     from knarr.linux.constants import MNT_DETACH
@@ -45,11 +45,11 @@ def mounted(made: dict[str, Any]) -> Iterator[int]:
     from knarr.linux.overlay import mount_overlay
 
     # Overlayfs wants its work directory on the same disk.
-    place = Path(tempfile.mkdtemp(prefix="view-", dir=Path(made["upper"]).parent))
+    place = Path(tempfile.mkdtemp(prefix="view-", dir=Path(spec["upper"]).parent))
     try:
         (place / "work").mkdir()
         (place / "root").mkdir()
-        mount_overlay(made["lower"], made["upper"], str(place / "work"), str(place / "root"))
+        mount_overlay(spec["lower"], spec["upper"], str(place / "work"), str(place / "root"))
         fd = os.open(place / "root", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         umount2(str(place / "root"), MNT_DETACH)
         try:

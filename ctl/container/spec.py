@@ -278,13 +278,13 @@ def _annotations(spec: Spec) -> dict[str, str]:
     limits = ",".join(f"{name}={soft}:{hard}" for name, (soft, hard) in spec.ulimits.items())
     # Do not prepare it early: the layer of the last attempt, a tmpfs and files of 'cp' arrive before the start.
     late = "true"
-    found = {
+    annotations = {
         ULIMITS_ANNOTATION: limits,
         INIT_ANNOTATION: "true" if spec.init else "",
         LATE_ANNOTATION: late,
         LOG_ANNOTATION: f"{spec.log_bytes_max}:{spec.log_files}" if spec.log_bytes_max else "",
     }
-    return {key: value for key, value in found.items() if value}
+    return {key: value for key, value in annotations.items() if value}
 
 
 def _command(spec: Spec) -> list[str]:

@@ -84,11 +84,11 @@ class Stopping(Lookup):
 
     async def tidy(self) -> list[Container]:
         """All containers, after releasing those that ended by themselves since the last command."""
-        found = await self.containers()
-        ended = [container for container in found if container.is_exited and container.is_ready]
+        containers = await self.containers()
+        ended = [container for container in containers if container.is_exited and container.is_ready]
         for container in ended:
             await self.release(container)
-        return await self.containers() if ended else found
+        return await self.containers() if ended else containers
 
     async def find_tidied(self, name: str) -> Container:
         """As :meth:`find`, after containers that have ended have released their ports."""
@@ -98,8 +98,8 @@ class Stopping(Lookup):
         """Remove a container: its attempts, its log, and with ``with_volumes`` its anonymous volumes."""
         marks.stop(self.folder(container.spec.id))
         with self.changing(container):
-            found = [each for each in await self.containers() if each.spec.id == container.spec.id]
-            for attempt in found[0].attempts if found else ():
+            matches = [each for each in await self.containers() if each.spec.id == container.spec.id]
+            for attempt in matches[0].attempts if matches else ():
                 await self._remove_sandbox(attempt.sandbox.id)
             remove_tree(self.folder(container.spec.id))
         if with_volumes:

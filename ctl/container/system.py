@@ -34,19 +34,19 @@ system = cli.Group(
 @cli.option("--format", "form", default="", metavar="TEMPLATE", help="table, json, or a Go template.")
 async def df(node: Node, form: str) -> None:
     """Show how much room images, containers and volumes take, and how much of it is of no use now."""
-    found = [await _images(node), await _containers(node), await _volumes(node)]
-    cli.echo(rows.shown(found, form, COLUMNS), nl=False)
+    totals = [await _images(node), await _containers(node), await _volumes(node)]
+    cli.echo(rows.shown(totals, form, COLUMNS), nl=False)
 
 
 def row(kind: str, sizes: Iterable[tuple[int, bool]]) -> dict[str, str]:
     """Pure: docker's row for one kind of thing. ``sizes`` has the bytes of each, and whether it is in use."""
-    found = list(sizes)
-    total = sum(size for size, _ in found)
-    free = total - min(total, sum(size for size, is_used in found if is_used))
+    values = list(sizes)
+    total = sum(size for size, _ in values)
+    free = total - min(total, sum(size for size, is_used in values if is_used))
     return {
         "Type": kind,
-        "TotalCount": str(len(found)),
-        "Active": str(sum(is_used for _, is_used in found)),
+        "TotalCount": str(len(values)),
+        "Active": str(sum(is_used for _, is_used in values)),
         "Size": human_size(total, 4),
         "Reclaimable": human_size(free, 4) + (f" ({100 * free // total}%)" if total else ""),
     }

@@ -41,13 +41,13 @@ async def update(node: Node, names: tuple[str, ...], **given: Any) -> None:
 def wanted_changes(given: dict[str, Any]) -> dict[str, Any]:
     """Pure: the fields of a spec that flags change. Raises CtlError, DaemonError."""
     memory = flags.parse_memory(given["memory"])
-    found = {
+    wanted = {
         "memory_bytes": memory,
         "memory_swap_bytes": flags.parse_swap(given["memory_swap"], memory) if memory or given["memory_swap"] else 0,
         "nano_cpus": flags.parse_cpus(given["cpus"]),
         **{name: given[name] for name in ("cpu_shares", "cpuset_cpus", "cpuset_mems")},
     }
-    changes = {name: value for name, value in found.items() if value}
+    changes = {name: value for name, value in wanted.items() if value}
     if given["pids_limit"] is not None:
         changes["pids_limit"] = flags.parse_pids(given["pids_limit"])
     if given["restart"] is not None:

@@ -60,8 +60,8 @@ async def _sample(node: Node, names: tuple[str, ...], every: bool) -> dict[str, 
     containers = await node.containers()
     chosen = [choose(containers, name) for name in names] or [c for c in containers if every or c.is_running]
     answer = await node.cri.ListPodSandboxStats(pb.ListPodSandboxStatsRequest())
-    found = {one.attributes.id: one for one in answer.stats}
-    return {c.spec.id: (c, found.get(c.sandbox_id) if c.is_running else None) for c in chosen}
+    by_id = {one.attributes.id: one for one in answer.stats}
+    return {c.spec.id: (c, by_id.get(c.sandbox_id) if c.is_running else None) for c in chosen}
 
 
 def usage_row(container: Container, before: Any, now: Any, full: bool) -> dict[str, str]:
@@ -123,7 +123,7 @@ async def top(node: Node, name: str, options: tuple[str, ...]) -> None:
 def processes_of(first: int, cgroup: str) -> list[int]:
     """The process ``first`` and those in the container's ``cgroup``. Others may share its process namespace, and do not
     count."""
-    found = []
+    pids = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
             try:
@@ -132,8 +132,8 @@ def processes_of(first: int, cgroup: str) -> list[int]:
                 continue
             paths = [line.split(":", 2)[2] for line in lines]
             if int(entry.name) == first or (cgroup and any(p == cgroup or p.startswith(f"{cgroup}/") for p in paths)):
-                found.append(int(entry.name))
-    return found
+                pids.append(int(entry.name))
+    return pids
 
 
 def process_row(pid: int) -> list[str]:

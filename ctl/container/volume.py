@@ -51,11 +51,11 @@ async def ls(node: Node, quiet: bool, filters: tuple[str, ...], form: str) -> No
     """List volumes."""
     wanted = parse_filters(filters, FILTERS)
     used = await used_volumes(node) if "dangling" in wanted else set()
-    found = matching(Volumes(node.volumes).all(), wanted, used)
+    volumes = matching(Volumes(node.volumes).all(), wanted, used)
     if quiet and not form:
-        cli.echo("".join(f"{each.name}\n" for each in found), nl=False)
+        cli.echo("".join(f"{each.name}\n" for each in volumes), nl=False)
     else:
-        cli.echo(rows.shown([each.row for each in found], form, COLUMNS), nl=False)
+        cli.echo(rows.shown([each.row for each in volumes], form, COLUMNS), nl=False)
 
 
 async def used_volumes(node: Node) -> set[str]:
@@ -76,8 +76,8 @@ async def inspect(node: Node, names: tuple[str, ...], form: str) -> None:
             missing.append(str(err))
     if not form:
         cli.echo(json.dumps(documents, indent=4, ensure_ascii=False))
-    for found in documents if form else ():
-        cli.echo(json.dumps(found, ensure_ascii=False) if form == "json" else render(form, found))
+    for each in documents if form else ():
+        cli.echo(json.dumps(each, ensure_ascii=False) if form == "json" else render(form, each))
     for text in missing:
         cli.echo(f"Error response from daemon: {text}", err=True)
     if missing:

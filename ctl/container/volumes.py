@@ -118,10 +118,10 @@ class Volumes:
     def _read(self, name: str) -> Volume:
         place = self._folder / name
         try:
-            told = json.loads((place / ABOUT).read_text())
+            about = json.loads((place / ABOUT).read_text())
         except (OSError, ValueError):
-            told = {}
-        labels = told.get("labels", {ANONYMOUS: ""} if is_nameless(name) else {})
+            about = {}
+        labels = about.get("labels", {ANONYMOUS: ""} if is_nameless(name) else {})
         return Volume(name, place, place.stat().st_mtime, labels)
 
 

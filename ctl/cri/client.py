@@ -60,8 +60,8 @@ def cri_command(
         def command(context: Context, /, **values: Any) -> None:
             asyncio.run(_with_runtime(function, settings_of(context), with_template(values)))
 
-        group.commands[name] = made = cli.Command(function, name, command, **attributes)
-        return made
+        group.commands[name] = declared = cli.Command(function, name, command, **attributes)
+        return declared
 
     return decorate
 

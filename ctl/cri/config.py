@@ -66,14 +66,14 @@ def unknown_fields(data: Any, descriptor: Any, path: str = "") -> list[str]:
     if not isinstance(data, dict) or descriptor is None:
         return []
     fields = {name: field for field in descriptor.fields for name in (field.name, field.json_name)}
-    found = [f"{path}{name}" for name in data if name not in fields]
+    unknown = [f"{path}{name}" for name in data if name not in fields]
     for name, value in data.items():
         field = fields.get(name)
         if field is None or _is_map(field):
             continue
         for item in value if isinstance(value, list) else [value]:
-            found += unknown_fields(item, field.message_type, f"{path}{name}.")
-    return found
+            unknown += unknown_fields(item, field.message_type, f"{path}{name}.")
+    return unknown
 
 
 def _is_map(field: Any) -> bool:

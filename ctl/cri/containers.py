@@ -39,18 +39,18 @@ filters = options.flags(
 @options.output()
 async def ps(cri: Cri, form: str, verbose: bool, quiet: bool, no_trunc: bool, resolve: bool, **filters: Any) -> None:
     """List containers."""
-    found = await find_containers(cri, **filters)
+    containers = await find_containers(cri, **filters)
     if form != "table":
-        show.print_data({"containers": [show.to_dict(container) for container in found]}, form)
+        show.print_data({"containers": [show.to_dict(container) for container in containers]}, form)
     elif quiet:
-        cli.echo("".join(f"{container.id}\n" for container in found), nl=False)
+        cli.echo("".join(f"{container.id}\n" for container in containers), nl=False)
     elif verbose:
-        for container in found:
+        for container in containers:
             show.print_fields(_fields(container))
             cli.echo()
     else:
-        images = {c.image.image: await _repo_tag(cri, c.image.image) for c in found} if resolve else {}
-        rows = [_row(container, no_trunc, images) for container in found]
+        images = {c.image.image: await _repo_tag(cri, c.image.image) for c in containers} if resolve else {}
+        rows = [_row(container, no_trunc, images) for container in containers]
         cli.echo(show.table([COLUMNS, *rows]), nl=False)
 
 

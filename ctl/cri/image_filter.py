@@ -14,13 +14,13 @@ from ctl.errors import CtlError
 
 def matching(images: Sequence[Any], conditions: Sequence[str]) -> list[Any]:
     """The images that meet every condition. Raises CtlError."""
-    found = list(images)
+    matches = list(images)
     for condition in conditions:
         name, _, value = condition.partition("=")
         if name not in FILTERS:
             raise CtlError(f"unknown filter {condition}: use dangling=, reference=, before= or since=")
-        found = FILTERS[name](found, value)
-    return found
+        matches = FILTERS[name](matches, value)
+    return matches
 
 
 def _dangling(images: list[Any], value: str) -> list[Any]:

@@ -41,18 +41,18 @@ async def images(
     conditions: tuple[str, ...],
 ) -> None:
     """List images."""
-    found = matching(await find_images(cri, repository), conditions)
+    matches = matching(await find_images(cri, repository), conditions)
     if form != "table":
-        show.print_data({"images": [show.to_dict(image) for image in found]}, form)
+        show.print_data({"images": [show.to_dict(image) for image in matches]}, form)
     elif quiet:
-        cli.echo("".join(f"{image.id}\n" for image in found), nl=False)
+        cli.echo("".join(f"{image.id}\n" for image in matches), nl=False)
     elif verbose:
-        for image in found:
+        for image in matches:
             show.print_fields(_fields(image))
             cli.echo()
     else:
         header = ["IMAGE", "TAG", *(["DIGEST"] if digests else []), "IMAGE ID", "SIZE", *(["PINNED"] if pinned else [])]
-        rows = [row for image in found for row in _rows(image, no_trunc, digests, pinned)]
+        rows = [row for image in matches for row in _rows(image, no_trunc, digests, pinned)]
         cli.echo(show.table([header, *rows]), nl=False)
 
 

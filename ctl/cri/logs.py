@@ -103,23 +103,23 @@ class LogReader:
     def seek_tail(self, lines: int) -> None:
         """Seek to the last ``lines`` lines of all files together; a negative number means all."""
         for number in count(1):
-            found = self._seek_tail(lines) if lines >= 0 else 0
-            if 0 <= lines <= found or not self._go_to(self._older(number)):
+            seen = self._seek_tail(lines) if lines >= 0 else 0
+            if 0 <= lines <= seen or not self._go_to(self._older(number)):
                 return
-            lines -= found if lines >= 0 else 0
+            lines -= seen if lines >= 0 else 0
 
     def _seek_tail(self, lines: int) -> int:
         """Seek to the last ``lines`` lines of this file. Returns how many it has."""
         size = start = self._file.seek(0, os.SEEK_END)
-        found, data = 0, b""
-        while start and not found:  # the file may be larger than the memory
+        count, data = 0, b""
+        while start and not count:  # the file may be larger than the memory
             start = max(size - max(4 * (size - start), TAIL_BYTES), 0)
             self._file.seek(start)
             data = self._file.read(size - start)
             begin = data.find(b"\n") + 1 if start else 0
-            found = tail_start(data[begin:], lines)
-            self._file.seek(start + begin + found)
-        return lines if found else count_lines(data)
+            count = tail_start(data[begin:], lines)
+            self._file.seek(start + begin + count)
+        return lines if count else count_lines(data)
 
     def lines(self) -> Iterator[bytes]:
         """The complete lines since the last call."""
@@ -145,10 +145,10 @@ class LogReader:
 
     def _newer(self) -> list[Path]:
         """The files that are newer than the current one, the oldest first."""
-        found = [self._path]
-        while found[-1].exists() and not self._is_at(found[-1]):
-            found.append(self._older(len(found)))
-        return found[-2::-1]
+        paths = [self._path]
+        while paths[-1].exists() and not self._is_at(paths[-1]):
+            paths.append(self._older(len(paths)))
+        return paths[-2::-1]
 
     def _is_at(self, path: Path) -> bool:
         with suppress(FileNotFoundError):

@@ -30,17 +30,19 @@ async def diff(cri: Cri, container_id: str, form: str) -> None:
 
     answer = await status_of(cri, container_id, verbose=True)
     upper, lowers, mounts = _layers(info_of(answer), answer.status)
-    found = visible(list(changes(Path(upper), [Path(layer) for layer in lowers])), mount_points({"mounts": mounts}))
+    differences = visible(
+        list(changes(Path(upper), [Path(layer) for layer in lowers])), mount_points({"mounts": mounts})
+    )
     if form != "table":
-        show.print_data({"changes": [{"kind": kind, "path": path} for kind, path in found]}, form)
+        show.print_data({"changes": [{"kind": kind, "path": path} for kind, path in differences]}, form)
     else:
-        cli.echo("".join(f"{kind} {path}\n" for kind, path in found), nl=False)
+        cli.echo("".join(f"{kind} {path}\n" for kind, path in differences), nl=False)
 
 
 def info_of(answer: Any) -> dict[str, Any]:
     """The JSON under ``info`` of a verbose status."""
-    found = json.loads(answer.info.get("info", "{}"))
-    return found if isinstance(found, dict) else {}
+    info = json.loads(answer.info.get("info", "{}"))
+    return info if isinstance(info, dict) else {}
 
 
 def _layers(info: dict[str, Any], status: Any) -> tuple[str, Sequence[str], list[dict[str, str]]]:
@@ -49,10 +51,10 @@ def _layers(info: dict[str, Any], status: Any) -> tuple[str, Sequence[str], list
     spec = info.get("spec", {})
     if spec.get("upper"):
         return spec["upper"], spec["lower"], [*mounts, *spec.get("mounts", [])]
-    found = machine.root_layers(int(info.get("pid") or 0))
-    if found is None or not found[0]:
+    layers = machine.root_layers(int(info.get("pid") or 0))
+    if layers is None or not layers[0]:
         raise CtlError(f'container "{status.id}": its layers can only be seen while it runs, on this machine')
-    return *found, [*mounts, *({"target": m["destination"]} for m in info.get("runtimeSpec", {}).get("mounts", []))]
+    return *layers, [*mounts, *({"target": m["destination"]} for m in info.get("runtimeSpec", {}).get("mounts", []))]
 
 
 @cri_command(cri, "top")
@@ -89,7 +91,7 @@ def _use(old: Any, new: Any) -> tuple[float, int, tuple[str, ...]]:
         percent = 0.0
     used, left = new.memory.working_set_bytes.value, new.memory.available_bytes.value
     labels, name = new.attributes.labels, new.attributes.metadata.name
-    pid_count = str(len(machine.processes(found))) if (found := _cgroup_of_id(new.attributes.id)) else "-"
+    pid_count = str(len(machine.processes(cgroup))) if (cgroup := _cgroup_of_id(new.attributes.id)) else "-"
     cells = (labels.get("io.kubernetes.pod.name", "-"), name, f"{percent:.1f}", show.human_size(used))
     limit = show.human_size(used + left) if left else "-"
     swap = show.human_size(new.swap.swap_usage_bytes.value)
@@ -173,11 +175,11 @@ def _mount(mount: Any) -> str:
     return f"{mount.container_path} <- {source}{' (read-only)' if mount.readonly else ''}"
 
 
-def _forest(found: list[tuple[int, int, str]]) -> list[Branch]:
+def _forest(processes: list[tuple[int, int, str]]) -> list[Branch]:
     """Processes below their parents; those whose parent is elsewhere are roots. Pure."""
-    branches = {pid: Branch(f"{pid}  {command}") for pid, _, command in found}
+    branches = {pid: Branch(f"{pid}  {command}") for pid, _, command in processes}
     roots: list[Branch] = []
-    for pid, parent, _ in found:
+    for pid, parent, _ in processes:
         (branches[parent].below if parent in branches else roots).append(branches[pid])
     return roots
 

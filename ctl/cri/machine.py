@@ -13,15 +13,15 @@ NAMESPACES = ("pid", "net", "ipc", "uts", "mnt", "user", "cgroup")
 def namespaces(pid: int) -> dict[str, str]:
     """The inode number for each kind of namespace in which the process differs from this one. Empty if the process is
     gone."""
-    found = {}
+    by_kind = {}
     for kind in NAMESPACES:
         try:
             theirs, ours = (os.readlink(f"/proc/{who}/ns/{kind}") for who in (pid, "self"))  # noqa: PTH115
         except OSError:
             continue
         if theirs != ours:
-            found[kind] = theirs.partition("[")[2].rstrip("]")
-    return found
+            by_kind[kind] = theirs.partition("[")[2].rstrip("]")
+    return by_kind
 
 
 def cgroup_of(pid: int) -> str:
@@ -41,7 +41,7 @@ def processes(cgroup: str) -> list[tuple[int, int, str]]:
             pids |= {int(pid) for pid in (top / cgroup.lstrip("/") / "cgroup.procs").read_text().split()}
         except OSError:
             continue
-    return [found for pid in sorted(pids) if (found := _process(pid))]
+    return [process for pid in sorted(pids) if (process := _process(pid))]
 
 
 def _process(pid: int) -> tuple[int, int, str] | None:

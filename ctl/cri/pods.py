@@ -33,17 +33,17 @@ filters = options.flags(
 @options.output()
 async def pods(cri: Cri, form: str, verbose: bool, quiet: bool, no_trunc: bool, **filters: Any) -> None:
     """List pods."""
-    found = await find_pods(cri, **filters)
+    sandboxes = await find_pods(cri, **filters)
     if form != "table":
-        show.print_data({"items": [show.to_dict(pod) for pod in found]}, form)
+        show.print_data({"items": [show.to_dict(pod) for pod in sandboxes]}, form)
     elif quiet:
-        cli.echo("".join(f"{pod.id}\n" for pod in found), nl=False)
+        cli.echo("".join(f"{pod.id}\n" for pod in sandboxes), nl=False)
     elif verbose:
-        for pod in found:
+        for pod in sandboxes:
             show.print_fields(_fields(pod))
             cli.echo()
     else:
-        cli.echo(show.table([COLUMNS, *(_row(pod, no_trunc) for pod in found)]), nl=False)
+        cli.echo(show.table([COLUMNS, *(_row(pod, no_trunc) for pod in sandboxes)]), nl=False)
 
 
 def _row(pod: Any, full: bool) -> tuple[str, ...]:

@@ -37,8 +37,8 @@ async def find_pods(
         wanted.state.MergeFrom(pb.PodSandboxStateValue(state=f"SANDBOX_{state.upper()}"))
     answer = await cri.call(cri.runtime.ListPodSandbox(pb.ListPodSandboxRequest(filter=wanted)), "listing pods")
     named, spaced = _regex(name), _regex(namespace)
-    found = [p for p in answer.items if named.search(p.metadata.name) and spaced.search(p.metadata.namespace)]
-    return _newest(found, latest, last)
+    pods = [p for p in answer.items if named.search(p.metadata.name) and spaced.search(p.metadata.namespace)]
+    return _newest(pods, latest, last)
 
 
 async def find_containers(
@@ -64,11 +64,11 @@ async def find_containers(
         wanted.state.MergeFrom(pb.ContainerStateValue(state=f"CONTAINER_{(state or 'running').upper()}"))
     answer = await cri.call(cri.runtime.ListContainers(pb.ListContainersRequest(filter=wanted)), "listing containers")
     named, spaced = _regex(name), _regex(namespace)
-    found = [c for c in answer.containers if named.search(c.metadata.name) and spaced.search(namespace_of(c))]
+    containers = [c for c in answer.containers if named.search(c.metadata.name) and spaced.search(namespace_of(c))]
     if image:
         image_id = await id_of_image(cri, image)
-        found = [c for c in found if image_id in (c.image_id, await id_of_image(cri, c.image.image))]
-    return _newest(found, latest, last)
+        containers = [c for c in containers if image_id in (c.image_id, await id_of_image(cri, c.image.image))]
+    return _newest(containers, latest, last)
 
 
 async def id_of_image(cri: Cri, reference: str) -> str:

@@ -86,7 +86,7 @@ def changed(text: str, rows: Mapping[str, str]) -> str:
         written = value if value and not value.startswith(tuple("'\"#&*!|>%@`{[")) else repr(value)
         line = re.compile(rf"^(['\"]?){key}\1[ \t]*:[^\n#]*?(?=[ \t]+#|[ \t]*$)", re.M)
         if line.search(text):
-            text = line.sub(lambda found, k=key, w=written: f"{k}: {w}", text)  # type: ignore[misc]
+            text = line.sub(lambda match, k=key, w=written: f"{k}: {w}", text)  # type: ignore[misc]
         else:
             text += ("" if not text or text.endswith("\n") else "\n") + f"{key}: {written}\n"
     return text

@@ -85,10 +85,10 @@ async def exec_(
 
 async def _targets(cri: Cri, words: tuple[str, ...], filters: dict[str, Any]) -> tuple[list[str], list[str]]:
     if any(filters.values()):
-        found = [container.id for container in await find_containers(cri, **filters)]
-        if not found:
+        ids = [container.id for container in await find_containers(cri, **filters)]
+        if not ids:
             raise CtlError("no container matches the filters")
-        return found, list(words)
+        return ids, list(words)
     if len(words) < 2:
         raise CtlError("a container and a command are needed: ctl cri exec CONTAINER-ID COMMAND [ARG...]")
     return [words[0]], list(words[1:])

@@ -143,12 +143,12 @@ def scale_and_look(stage: Stage) -> None:
     stage.ctl("get", "nodes,rc,services,pods")
     for what in ("nodes", "rc/kubia", "service/kubia-http"):
         stage.ctl("describe", what)
-    found = sorted(_objects(stage, "pods", "-l", "run=kubia"), key=_name)[0]
-    pod = _name(found)
+    first_pod = sorted(_objects(stage, "pods", "-l", "run=kubia"), key=_name)[0]
+    pod = _name(first_pod)
     stage.ctl("describe", "pod", pod, lines=60)
     stage.ctl("cri", "pods")
     stage.ctl("cri", "ps")
-    hit(found["status"]["podIP"], PORT)
+    hit(first_pod["status"]["podIP"], PORT)
     expect("Received request" in stage.ctl("logs", pod, "--tail=3"), f"the log of {pod} has no request in it")
     _terminal(stage, pod)
 
@@ -272,7 +272,7 @@ def _restarts(pod: dict[str, Any]) -> int:
 def _pid_of(stage: Stage, pod: dict[str, Any]) -> int:
     """The host's pid of a pod's process, from the node runtime."""
     container = pod["status"]["containerStatuses"][0]["containerID"].rpartition("//")[2]
-    found = re.search(r'"pid":\s*(\d+)', stage.ctl("cri", "inspect", container, shown=False))
-    if found is None:
+    match = re.search(r'"pid":\s*(\d+)', stage.ctl("cri", "inspect", container, shown=False))
+    if match is None:
         raise StepFailed(f"'ctl cri inspect {container}' shows no pid")
-    return int(found[1])
+    return int(match[1])

@@ -61,13 +61,13 @@ class Person:
     def read_until(self, pattern: str) -> re.Match[str]:
         """Wait for ``pattern`` to appear after what was read before. Raises StepFailed when it does not in time."""
         ends = time.monotonic() + PATIENCE_S
-        while (found := re.search(pattern, self.transcript[self._read :])) is None:
+        while (match := re.search(pattern, self.transcript[self._read :])) is None:
             ready, _, _ = select.select([self._screen], [], [], max(0.0, ends - time.monotonic()))
             if not ready:
                 raise StepFailed(f"the terminal did not show {pattern!r}; it shows: {self.transcript[-500:]!r}")
             self.transcript += self._read_screen().replace("\r", "")
-        self._read += found.end()
-        return found
+        self._read += match.end()
+        return match
 
     def _read_screen(self) -> str:
         try:

@@ -70,8 +70,8 @@ class Marks:
         """Add the ids of the runtime's present sandboxes and of their pods."""
         with grpc.insecure_channel(endpoint, [("grpc.default_authority", "localhost")]) as channel:
             stub = runtime_pb2_grpc.RuntimeServiceStub(channel)
-            found = stub.ListPodSandbox(cri.ListPodSandboxRequest(), timeout=10).items
-        for sandbox in found:
+            sandboxes = stub.ListPodSandbox(cri.ListPodSandboxRequest(), timeout=10).items
+        for sandbox in sandboxes:
             self.texts |= {sandbox.id[:ID_SHOWN], sandbox.metadata.uid}
 
     def are_on(self, thing: Thing) -> bool:
@@ -85,7 +85,7 @@ class Marks:
 
 def take(state_dir: Path) -> Traces:
     """List everything, except the content of ``state_dir``, which is meant to stay."""
-    found: set[Thing] = set()
+    things: set[Thing] = set()
     for sort, names in (
         ("process", _processes()),
         ("mount", _mounts()),
@@ -96,8 +96,8 @@ def take(state_dir: Path) -> Traces:
         ("cgroup", _cgroups()),
         ("file", _files(state_dir)),
     ):
-        found.update((sort, name) for name in names)
-    return Traces(frozenset(found))
+        things.update((sort, name) for name in names)
+    return Traces(frozenset(things))
 
 
 def left_behind(before: Traces, after: Traces, marks: Marks, strict: bool) -> tuple[list[Thing], list[Thing]]:

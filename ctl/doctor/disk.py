@@ -55,11 +55,11 @@ def upper_layer(facts: Facts) -> Iterator[Finding]:
 def mount_options(facts: Facts) -> Iterator[Finding]:
     """Mount options that restrict the volumes of pods. The containers' own files are not affected."""
     disk = facts.disk
-    found = [option for option in ("noexec", "nodev") if option in disk.options]
-    if "noexec" in found:
-        what = f"{disk.mounted_on} is mounted with {', '.join(found)}: no program runs from a pod's volumes"
+    options = [option for option in ("noexec", "nodev") if option in disk.options]
+    if "noexec" in options:
+        what = f"{disk.mounted_on} is mounted with {', '.join(options)}: no program runs from a pod's volumes"
         yield warning(what, f"mount -o remount,exec,dev {disk.mounted_on}")
-    elif found:
+    elif options:
         yield note(f"{disk.mounted_on} is mounted with nodev: device files in volumes cannot be opened")
     else:
         yield ok(f"programs run from {disk.mounted_on}")

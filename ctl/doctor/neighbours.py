@@ -24,23 +24,23 @@ CLUSTERS = {
 
 def engines(facts: Facts) -> Iterator[Finding]:
     """Other container engines. They do not conflict with knarr, but have their own images."""
-    found = [name for name in ENGINES if name in facts.programs]
-    if "dockerd" in found and "containerd" in found:
-        found.remove("containerd")  # it is part of Docker
-    for name in found:
+    installed = [name for name in ENGINES if name in facts.programs]
+    if "dockerd" in installed and "containerd" in installed:
+        installed.remove("containerd")  # it is part of Docker
+    for name in installed:
         who, copy = ENGINES[name]
         yield note(f"{who} runs here too, with images of its own", f"to have one of them here: {copy}")
-    if not found:
+    if not installed:
         yield ok("no other container engine runs")
 
 
 def clusters(facts: Facts) -> Iterator[Finding]:
     """Other Kubernetes nodes. They use the same ports and directories."""
-    found = [name for name in CLUSTERS if name in facts.programs]
-    for name in found:
+    installed = [name for name in CLUSTERS if name in facts.programs]
+    for name in installed:
         what = f"this machine is a node of another Kubernetes ({name} runs): ports and /var/log/pods are shared"
         yield warning(what, CLUSTERS[name])
-    if not found:
+    if not installed:
         yield ok("this machine is no node of another Kubernetes")
 
 

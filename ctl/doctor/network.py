@@ -24,14 +24,14 @@ def ports(facts: Facts) -> Iterator[Finding]:
 def ranges(facts: Facts) -> Iterator[Finding]:
     """Whether another network, for example of a company or a VPN, uses addresses of the cluster's ranges."""
     taken = {network: device for network, device in facts.routes.items() if network.prefixlen}
-    if not (found := _overlaps(facts.settings, taken)):
+    if not (overlaps := _overlaps(facts.settings, taken)):
         yield ok("nobody else has the cluster's address ranges")
         return
     free = [number for number in range(NETWORKS) if not _overlaps(Settings("", "", network=number), taken)]
     move = f"a new cluster can have other ranges: {facts.ctl} up --network {free[0]}" if free else ""
     if facts.settings.joined or facts.settings.members:  # all machines have the same ranges
         move = ""
-    for theirs, ours in found.items():
+    for theirs, ours in overlaps.items():
         what = f"{theirs}, reached by {taken[theirs]}, has addresses of the cluster ({', '.join(map(str, ours))})"
         renumber = f"give the network of {taken[theirs]} other addresses"
         if all(network.prefixlen > theirs.prefixlen for network in ours):  # the kernel prefers the more specific route
@@ -42,8 +42,8 @@ def ranges(facts: Facts) -> Iterator[Finding]:
 
 def _overlaps(settings: Settings, taken: Iterable[IPv4Network]) -> dict[IPv4Network, list[IPv4Network]]:
     """The networks of ``taken`` that overlap with the cluster's ranges, and these ranges."""
-    found = {theirs: [ours for ours in _cluster_ranges(settings) if ours.overlaps(theirs)] for theirs in taken}
-    return {theirs: ours for theirs, ours in found.items() if ours}
+    overlaps = {theirs: [ours for ours in _cluster_ranges(settings) if ours.overlaps(theirs)] for theirs in taken}
+    return {theirs: ours for theirs, ours in overlaps.items() if ours}
 
 
 def _cluster_ranges(settings: Settings) -> list[IPv4Network]:

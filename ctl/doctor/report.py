@@ -37,9 +37,9 @@ def verdict(results: Sequence[Result]) -> str:
     """The conclusion in one sentence."""
     errors, warnings = (sum(each.finding.level is level for each in results) for level in (Level.ERROR, Level.WARNING))
     unseen = sum(each.finding.is_unseen for each in results)
-    found = [_count(errors, "error")] if errors else []
-    found += [_count(warnings, "warning"), *([f"{_count(unseen, 'check')} not made"] if unseen else [])]
-    return f"This machine is {'not ready' if errors else 'ready'} for a cluster: {', '.join(found)}."
+    counts = [_count(errors, "error")] if errors else []
+    counts += [_count(warnings, "warning"), *([f"{_count(unseen, 'check')} not made"] if unseen else [])]
+    return f"This machine is {'not ready' if errors else 'ready'} for a cluster: {', '.join(counts)}."
 
 
 def is_ready(results: Sequence[Result]) -> bool:

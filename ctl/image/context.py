@@ -57,8 +57,8 @@ def tar_directory(context: Path, ignore: Ignore) -> Iterator[bytes]:
     try:
         while folders:
             prefix = folders.pop()
-            with os.scandir(f"{context}/{prefix}") as found:
-                entries = sorted(found, key=lambda entry: entry.name)
+            with os.scandir(f"{context}/{prefix}") as listing:
+                entries = sorted(listing, key=lambda entry: entry.name)
             inner = [entry for entry in entries if entry.is_dir(follow_symlinks=False)]
             for entry in entries:
                 if not entry.is_dir(follow_symlinks=False) and not ignore.excludes(prefix + entry.name):
@@ -85,16 +85,16 @@ def joined(chunks: Iterable[bytes]) -> Iterator[bytes]:
         yield bytes(data)
 
 
-def _entry(found: "os.DirEntry[str]", name: str, links: dict[tuple[int, int], str]) -> Iterator[bytes]:
+def _entry(dir_entry: "os.DirEntry[str]", name: str, links: dict[tuple[int, int], str]) -> Iterator[bytes]:
     """The tar entry of a file, directory or symbolic link. ``links`` maps each file with several hard links to the name
     under which it was sent first."""
-    st = found.stat(follow_symlinks=False)
+    st = dir_entry.stat(follow_symlinks=False)
     entry = tarfile.TarInfo(name)
     entry.mode, entry.mtime = stat.S_IMODE(st.st_mode), int(st.st_mtime)
     if stat.S_ISREG(st.st_mode):
         first = links.setdefault((st.st_dev, st.st_ino), name) if st.st_nlink > 1 else name
         if first == name:
-            yield from _file(found.path, entry)
+            yield from _file(dir_entry.path, entry)
             return
         entry.type, entry.linkname = tarfile.LNKTYPE, first
         yield header_bytes(entry)
@@ -102,7 +102,7 @@ def _entry(found: "os.DirEntry[str]", name: str, links: dict[tuple[int, int], st
     if stat.S_ISDIR(st.st_mode):
         entry.type = tarfile.DIRTYPE
     elif stat.S_ISLNK(st.st_mode):
-        entry.type, entry.linkname = tarfile.SYMTYPE, str(Path(found.path).readlink())
+        entry.type, entry.linkname = tarfile.SYMTYPE, str(Path(dir_entry.path).readlink())
     else:
         return  # skip sockets, fifos and devices
     yield header_bytes(entry)

@@ -23,19 +23,21 @@ _NAME = "build-context"
 @asynccontextmanager
 async def named_contexts(images: "ImagesStub", texts: tuple[str, ...]) -> AsyncIterator[dict[str, str]]:
     """The image for each NAME. Temporary images, made from files, are removed at the end. Raises CtlError."""
-    found, made = {}, []
+    references, temporary_tags = {}, []
     try:
         for text in texts:
             name, place = parse_context(text)
             if is_image(place):
-                found[name] = place.removeprefix(IMAGE)
+                references[name] = place.removeprefix(IMAGE)
                 continue
-            made.append(f"{_NAME}:{secrets.token_hex(16)}")  # a unique name, since other builds may have the same files
+            temporary_tags.append(
+                f"{_NAME}:{secrets.token_hex(16)}"
+            )  # a unique name, since other builds may have the same files
             with ExitStack() as opened:
-                found[name] = await _image_of(images, _open(place, opened), made[-1])
-        yield found
+                references[name] = await _image_of(images, _open(place, opened), temporary_tags[-1])
+        yield references
     finally:
-        for tag in made:
+        for tag in temporary_tags:
             with suppress(CallFailed):  # it may not exist yet
                 await images.Remove(pb.RemoveRequest(image=tag))
 

@@ -61,20 +61,20 @@ def all_logins() -> dict[str, Login]:
 
     Logins that a helper does not return are left out. Raises CtlError for a file that cannot be read.
     """
-    found: dict[str, Login] = {}
+    logins: dict[str, Login] = {}
     for path in login_files():
         config = read_config(path)
         for key in {*_table(config, "auths"), *_table(config, "credHelpers")}:
             where = place_of(key)
             try:
-                login = None if where in found else _find(path, config, where)
+                login = None if where in logins else _find(path, config, where)
             except CtlError:  # if the login is needed, the registry will ask for it
                 continue
             if login:
-                found[where] = login
-    for where, login in [*found.items()]:  # docker also uses a login for one part of a registry for the other parts
-        found.setdefault(where.partition("/")[0], login)
-    return found
+                logins[where] = login
+    for where, login in [*logins.items()]:  # docker also uses a login for one part of a registry for the other parts
+        logins.setdefault(where.partition("/")[0], login)
+    return logins
 
 
 def login_files() -> list[str]:
@@ -219,8 +219,8 @@ def ask(helper: str, registry: str) -> Login | None:
     import json
 
     try:
-        found = json.loads(answer)
-        username, secret = str(found["Username"]), str(found["Secret"])
+        login = json.loads(answer)
+        username, secret = str(login["Username"]), str(login["Secret"])
     except (ValueError, KeyError, TypeError) as err:
         raise CtlError(f"docker-credential-{helper} gave no login for {registry}") from err
     if not username and not secret:

@@ -52,10 +52,10 @@ def clone(context: str, opened: ExitStack) -> Path:
 
 def inside(folder: Path, name: str) -> Path:
     """A directory below ``folder``. The files are untrusted, so refuse links that lead out of it. Raises CtlError."""
-    found = (folder / name).resolve()
-    if not found.is_dir() or not found.is_relative_to(folder.resolve()):
+    path = (folder / name).resolve()
+    if not path.is_dir() or not path.is_relative_to(folder.resolve()):
         raise CtlError(f'the repository has no directory "{name}"')
-    return found
+    return path
 
 
 def download(url: str, opened: ExitStack) -> IO[bytes]:

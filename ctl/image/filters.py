@@ -17,10 +17,10 @@ if TYPE_CHECKING:
 KEYS = ("dangling", "reference", "label", "before", "since", "until")
 
 
-async def matching(images: "ImagesStub", found: Sequence["Image"], filters: Sequence[str]) -> list["Image"]:
-    """The images of ``found`` that match all filters. With a ``reference`` filter, they have only the matching names.
+async def matching(images: "ImagesStub", listed: Sequence["Image"], filters: Sequence[str]) -> list["Image"]:
+    """The images of ``listed`` that match all filters. With a ``reference`` filter, they have only the matching names.
     Raises CtlError."""
-    chosen = list(found)
+    chosen = list(listed)
     references = [text.partition("=")[2] for text in filters if text.startswith("reference=")]
     if references:
         chosen = [named for image in chosen if (named := _named(image, references))]

@@ -60,21 +60,21 @@ async def ls(
     """List images, newest first, then artifacts."""
     if any(char in reference for char in "*?["):
         reference, filters = "", (f"reference={reference}", *filters)
-    found = list((await images.List(pb.ListRequest(reference=reference))).images)
+    listed = list((await images.List(pb.ListRequest(reference=reference))).images)
     if filters:
         from ctl.image.filters import matching
 
-        found = await matching(images, found, filters)
+        listed = await matching(images, listed, filters)
     if artifacts:
-        found = [image for image in found if image.artifact_type]
+        listed = [image for image in listed if image.artifact_type]
     if quiet:
-        ids = dict.fromkeys(short(image.id, no_trunc) for image in found)
+        ids = dict.fromkeys(short(image.id, no_trunc) for image in listed)
         cli.echo("".join(f"{image_id}\n" for image_id in ids), nl=False)
         return
     left_out = {"Digest"} if not digests else set()
     left_out |= {"ArtifactType"} if not artifacts else set()
     columns = {name: heading for name, heading in _COLUMNS.items() if name not in left_out}
-    cli.echo(shown([row for image in found for row in _rows(image, no_trunc)], form, columns), nl=False)
+    cli.echo(shown([row for image in listed for row in _rows(image, no_trunc)], form, columns), nl=False)
 
 
 def _rows(image: "Image", full: bool) -> Iterator[dict[str, str]]:

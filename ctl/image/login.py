@@ -67,7 +67,7 @@ def _ask(place: str, username: str, from_stdin: bool) -> Login:
 def logout(context: object, server: str) -> None:
     """Forget the login of a registry (docker.io when none is named)."""
     place = place_of(server)
-    found, left = forget(place)
-    cli.echo(f"Removing login credentials for {place}" if found else f"Not logged in to {place}")
+    was_known, left = forget(place)
+    cli.echo(f"Removing login credentials for {place}" if was_known else f"Not logged in to {place}")
     for path in left:
         cli.echo(f"There is a login for {place} in {path} too, which another tool keeps: log out with that", err=True)

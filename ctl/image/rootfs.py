@@ -57,11 +57,11 @@ async def import_(
         try:
             cli.echo(await follow(images, start, context_of(file), Steps(quiet=True)))
         except CallFailed as err:
-            found = re.match(r"Dockerfile:(\d+): (.*)", err.details, re.DOTALL)
-            at = int(found[1]) - len(BEGIN) - 1 if found else -1
-            if found is None or at < 0:
+            match = re.match(r"Dockerfile:(\d+): (.*)", err.details, re.DOTALL)
+            at = int(match[1]) - len(BEGIN) - 1 if match else -1
+            if match is None or at < 0:
                 raise
-            raise CtlError(f"--change {changes[at]!r}: {found[2]}") from err
+            raise CtlError(f"--change {changes[at]!r}: {match[2]}") from err
     return (tag,) if tag else ()
 
 

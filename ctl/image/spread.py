@@ -86,5 +86,5 @@ async def _named(endpoint: str) -> dict[str, str]:
             [*names, *(name.removeprefix("docker.io/").removeprefix("library/") for name in names)], ""
         )
     with WordedErrors(endpoint):
-        found = (await images_at(endpoint).List(pb.ListRequest())).images
-    return {name: image.id for image in found if not image.artifact_type for name in image.repo_tags}
+        listed = (await images_at(endpoint).List(pb.ListRequest())).images
+    return {name: image.id for image in listed if not image.artifact_type for name in image.repo_tags}

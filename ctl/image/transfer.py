@@ -105,8 +105,8 @@ async def _tagged(images: ImagesStub, name: str, target: str) -> list[str]:
     if target or _repository(name) != familiar(name):
         fail("--all-tags takes the name of a repository, without a tag or TARGET")
     listed = (await images.List(pb.ListRequest())).images
-    found = sorted(tag for image in listed for tag in image.repo_tags if _repository(tag) == familiar(name))
-    return found or fail(f"no image of the repository {name} is here; pull, build or tag one first")
+    tags = sorted(tag for image in listed for tag in image.repo_tags if _repository(tag) == familiar(name))
+    return tags or fail(f"no image of the repository {name} is here; pull, build or tag one first")
 
 
 @image_command("referrers", short_help="List signatures, SBOMs and other artifacts of an image.")
@@ -124,11 +124,11 @@ async def referrers(images: ImagesStub, name: str, artifact_type: str, remote: b
 
     auth = auth_for(name, creds) if remote else None
     request = pb.ReferrersRequest(image=name, artifact_type=artifact_type, remote=remote, auth=auth)
-    found = (await images.Referrers(request)).referrers
+    descriptors = (await images.Referrers(request)).referrers
     if form == "json":
-        cli.echo(json.dumps([_document(each) for each in found], indent=4, ensure_ascii=False))
+        cli.echo(json.dumps([_document(each) for each in descriptors], indent=4, ensure_ascii=False))
         return
-    rows = [[each.digest, each.artifact_type, human_size(each.size_bytes, 3)] for each in found]
+    rows = [[each.digest, each.artifact_type, human_size(each.size_bytes, 3)] for each in descriptors]
     cli.echo(render(["DIGEST", "ARTIFACT TYPE", "SIZE"], rows), nl=False)
 
 

@@ -104,10 +104,10 @@ def _patch(resources: list[Resource], patches: list[Settings], directory: Direct
 def _documents(source: str, text: str) -> list[Any]:
     """The JSON patch operations or the objects in a patch. Values of objects are parsed like those of resources."""
     try:
-        found = yaml_documents(text)
+        documents = yaml_documents(text)
     except DecodeError as err:
         raise KustomizeError(f"{source}: {err}") from err
-    return found if found and isinstance(found[0], list) else load(source, text, is_patch=True)
+    return documents if documents and isinstance(documents[0], list) else load(source, text, is_patch=True)
 
 
 def _set_namespace(resources: list[Resource], namespace: str, directory: Directory) -> None:
@@ -169,13 +169,13 @@ def _annotate(resources: list[Resource], annotations: Mapping[str, str], directo
 def _scale(resources: list[Resource], entries: list[Settings], directory: Directory) -> None:
     for entry in entries:
         name, count = entry.get("name"), entry.get("count") or 0
-        found = False
+        has_match = False
         for each in resources:
             for place in places.REPLICAS:
                 if any(known.name == name and known.type.fits(place.type) for known in each.ids):
-                    found = True
+                    has_match = True
                     places.change(each, [place], lambda _, count=count: count, 0)  # type: ignore[misc]
-        if not found:
+        if not has_match:
             raise KustomizeError(f"{directory.path}: replicas: nothing that has replicas is called {name}")
 
 
@@ -193,8 +193,8 @@ def _replace(resources: list[Resource], entries: list[Settings], directory: Dire
         shape = {key: value for key, value in FIELDS["replacements"][0].items() if key != "path"}
         text = _text(directory, entry["path"])
         is_list = text.lstrip().startswith(("-", "[")) and not text.lstrip().startswith("---")
-        found: Any = parse(f"{directory.path}/{entry['path']}", text, [shape] if is_list else shape)
-        for each in found if is_list else [found]:
+        replacements: Any = parse(f"{directory.path}/{entry['path']}", text, [shape] if is_list else shape)
+        for each in replacements if is_list else [replacements]:
             replace(resources, each)
 
 

@@ -20,10 +20,10 @@ class Directory:
 
     def enter(self, name: str) -> "Directory":
         """Another directory, by a path relative to this one."""
-        found = Directory(self.path / name, (*self.above, self.path))
-        if found.path in found.above:
+        directory = Directory(self.path / name, (*self.above, self.path))
+        if directory.path in directory.above:
             raise KustomizeError(f"{self.path}: {name}: it leads back to itself")
-        return found
+        return directory
 
     def has_directory(self, name: str) -> bool:
         """Whether ``name`` is a directory."""
@@ -46,8 +46,8 @@ class Directory:
 
     def kustomization(self) -> tuple[str, str]:
         """The path and the text of the directory's kustomization file."""
-        found = [path for name in NAMES if (path := self.path / name).is_file()]
-        if len(found) != 1:
-            what = "has more than one of" if found else "has no kustomization:"
+        paths = [path for name in NAMES if (path := self.path / name).is_file()]
+        if len(paths) != 1:
+            what = "has more than one of" if paths else "has no kustomization:"
             raise KustomizeError(f"{self.path} {what} {', '.join(NAMES)}")
-        return str(found[0]), read_text(found[0])
+        return str(paths[0]), read_text(paths[0])

@@ -95,31 +95,31 @@ def hash_of(resource: Resource) -> str:
     return hashlib.sha256(json_text(hashed).encode()).hexdigest()[:10].translate(_LETTERS)
 
 
-def absorb(resources: list[Resource], made: Resource) -> None:
+def absorb(resources: list[Resource], generated: Resource) -> None:
     """Add a generated object, or merge it into an existing one of that name, or replace that, depending on its
     ``behavior``."""
-    same = [each for each in resources if made.id in each.ids]
-    if not same and made.behavior in ("merge", "replace"):
-        raise KustomizeError(f"{made.id} does not exist: there is nothing to {made.behavior}")
+    same = [each for each in resources if generated.id in each.ids]
+    if not same and generated.behavior in ("merge", "replace"):
+        raise KustomizeError(f"{generated.id} does not exist: there is nothing to {generated.behavior}")
     if not same:
-        resources.append(made)
+        resources.append(generated)
         return
     if len(same) > 1:
         raise KustomizeError(
-            f"{made.id}: several objects are, or were, called so: {', '.join(str(e.id) for e in same)}"
+            f"{generated.id}: several objects are, or were, called so: {', '.join(str(e.id) for e in same)}"
         )
-    if made.behavior not in ("merge", "replace"):
-        raise KustomizeError(f"{made.id} exists: set behavior to merge or replace")
+    if generated.behavior not in ("merge", "replace"):
+        raise KustomizeError(f"{generated.id} exists: set behavior to merge or replace")
     old = same[0]
-    metadata = {**made.metadata, "name": old.name}
+    metadata = {**generated.metadata, "name": old.name}
     for member in ("labels", "annotations"):
-        if both := {**(old.metadata.get(member) or {}), **(made.metadata.get(member) or {})}:
+        if both := {**(old.metadata.get(member) or {}), **(generated.metadata.get(member) or {})}:
             metadata[member] = both
     if old.namespace:
         metadata["namespace"] = old.namespace
-    data = {**made.data, "metadata": metadata}
-    if made.behavior == "merge":
+    data = {**generated.data, "metadata": metadata}
+    if generated.behavior == "merge":
         for member in ("data", "binaryData"):
-            if both := {**(old.data.get(member) or {}), **(made.data.get(member) or {})}:
+            if both := {**(old.data.get(member) or {}), **(generated.data.get(member) or {})}:
                 data[member] = both
-    old.data, old.is_hashed = data, old.is_hashed and made.is_hashed
+    old.data, old.is_hashed = data, old.is_hashed and generated.is_hashed

@@ -57,13 +57,13 @@ def _addressee(resources: Sequence[Resource], patch: Any, source: str) -> Resour
         raise KustomizeError(f"{source}: a patch is an object, or a list of operations")
     named = Resource({key: patch[key] for key in ("apiVersion", "kind", "metadata") if key in patch})
     wanted: Id = named.id
-    found = find(resources, wanted)
+    matches = find(resources, wanted)
     if not wanted.name or not wanted.type.kind:
         raise KustomizeError(f"{source}: a patch without target names its object: kind and metadata.name are missing")
-    if len(found) != 1:
-        count = "several objects match" if found else "no object matches"
+    if len(matches) != 1:
+        count = "several objects match" if matches else "no object matches"
         raise KustomizeError(f"{source}: {count} the patch of {wanted} ({patch.get('apiVersion')})")
-    return found[0]
+    return matches[0]
 
 
 def _operate(resource: Resource, operations: list[Any], source: str) -> None:
@@ -177,8 +177,8 @@ def _is_same(one: Any, other: Any, keys: Sequence[str]) -> bool:
 
 
 def _field(descriptor: Descriptor | None, member: str) -> Field | None:
-    found = fields_of(descriptor).members.get(member) if descriptor is not None else None
-    return found[1] if found else None
+    entry = fields_of(descriptor).members.get(member) if descriptor is not None else None
+    return entry[1] if entry else None
 
 
 def _inner(field: Field | None) -> Descriptor | None:

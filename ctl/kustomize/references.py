@@ -24,8 +24,8 @@ def _renamer(referrer: Resource, target: Type, place: Place, resources: Sequence
             return [rename(item) for item in value]
         if isinstance(value, dict):
             return _renamed_object(value, referrer, target, place, candidates)
-        found = _meant(str(value), referrer, target, place, candidates)
-        return found.name if found else value
+        meant = _meant(str(value), referrer, target, place, candidates)
+        return meant.name if meant else value
 
     candidates = _within_reach(referrer, resources)
     return rename
@@ -41,10 +41,10 @@ def _renamed_object(
         candidates = [each for each in candidates if each.ids[0].namespace == namespace] or [
             each for each in candidates if each.id.namespace == namespace
         ]
-    found = _meant(str(value["name"]), referrer, target, place, candidates)
-    if found is None:
+    meant = _meant(str(value["name"]), referrer, target, place, candidates)
+    if meant is None:
         return value
-    return {**value, "name": found.name, **({"namespace": found.namespace} if found.namespace else {})}
+    return {**value, "name": meant.name, **({"namespace": meant.namespace} if meant.namespace else {})}
 
 
 def _within_reach(referrer: Resource, resources: Sequence[Resource]) -> list[Resource]:
@@ -61,7 +61,7 @@ def _meant(
     name: str, referrer: Resource, target: Type, place: Place, candidates: Sequence[Resource]
 ) -> Resource | None:
     """The object of type ``target`` that formerly had this name; None if there is none."""
-    found = [
+    matches = [
         each
         for each in candidates
         if any(old.name == name for old in each.earlier) and any(old.type.fits(target) for old in each.earlier)
@@ -69,17 +69,17 @@ def _meant(
     role = referrer.data.get("roleRef")
     if place.path == "roleRef/name" and isinstance(role, dict) and "apiGroup" in role and "kind" in role:
         wanted = Type(str(role["apiGroup"] or ""), kind=str(role["kind"] or ""))
-        found = [each for each in found if any(old.type.fits(wanted) for old in each.earlier)]
+        matches = [each for each in matches if any(old.type.fits(wanted) for old in each.earlier)]
     here = referrer.id.namespace
     if here != NOWHERE:
-        found = [e for e in found if e.id.namespace in (NOWHERE, here) or e.type.kind == "ServiceAccount"]
-    if len(found) > 1:
-        found = [each for each in found if _is_near(each, referrer, True)]
-    if len(found) > 1:
-        found = [each for each in found if _is_near(each, referrer, False)]
-    if len({each.name for each in found}) > 1:
-        raise KustomizeError(f"{referrer.id}: {place.path} may mean {' or '.join(str(each.id) for each in found)}")
-    return found[0] if found else None
+        matches = [e for e in matches if e.id.namespace in (NOWHERE, here) or e.type.kind == "ServiceAccount"]
+    if len(matches) > 1:
+        matches = [each for each in matches if _is_near(each, referrer, True)]
+    if len(matches) > 1:
+        matches = [each for each in matches if _is_near(each, referrer, False)]
+    if len({each.name for each in matches}) > 1:
+        raise KustomizeError(f"{referrer.id}: {place.path} may mean {' or '.join(str(each.id) for each in matches)}")
+    return matches[0] if matches else None
 
 
 def _is_near(one: Resource, other: Resource, may_lack: bool) -> bool:

@@ -30,19 +30,19 @@ def replace(resources: Sequence[Resource], replacement: Mapping[str, Any]) -> No
 
 def _value(resources: Sequence[Resource], source: Mapping[str, Any]) -> Any:
     path = source.get("fieldPath") or NAME
-    found = [each for each in resources if _is_source(each, source)]
-    if len(found) != 1:
+    matches = [each for each in resources if _is_source(each, source)]
+    if len(matches) != 1:
         what = " ".join(str(source[key]) for key in ("kind", "name", "namespace") if source.get(key))
-        raise KustomizeError(f"replacements: {'several objects are' if found else 'no object is'} the source {what}")
-    places = list(_places(found[0].data, split(path), None))
+        raise KustomizeError(f"replacements: {'several objects are' if matches else 'no object is'} the source {what}")
+    places = list(_places(matches[0].data, split(path), None))
     if not places or (value := places[0][0][places[0][1]]) in (None, "", {}, []):
-        raise KustomizeError(f"replacements: {found[0].id} has no {path}")
+        raise KustomizeError(f"replacements: {matches[0].id} has no {path}")
     options = source.get("options") or {}
     if not options.get("delimiter"):
         return value
     parts, index = str(value).split(options["delimiter"]), options.get("index") or 0
     if not 0 <= index < len(parts):
-        raise KustomizeError(f"replacements: {found[0].id}: {path}: {value!r} has no part {index}")
+        raise KustomizeError(f"replacements: {matches[0].id}: {path}: {value!r} has no part {index}")
     return parts[index]
 
 
@@ -133,8 +133,8 @@ def _elements(items: list[Any], name: str, empty: Any) -> list[int]:
         return [int(name)] if int(name) < len(items) else []
     field, _, pattern = name.strip("[]").partition("=")
     values = [item.get(field) if field and isinstance(item, dict) else item for item in items]
-    found = [at for at, value in enumerate(values) if value is not None and re.search(pattern, str(value))]
-    if not found and empty is not None:
+    indexes = [at for at, value in enumerate(values) if value is not None and re.search(pattern, str(value))]
+    if not indexes and empty is not None:
         items.append({field: pattern} if field else pattern)
         return [len(items) - 1]
-    return found
+    return indexes

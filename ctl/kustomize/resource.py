@@ -83,8 +83,8 @@ class Resource:
         """The object's metadata, created if there is none."""
         if not isinstance(self.data.get("metadata"), dict):
             self.data["metadata"] = {}
-        found: dict[str, Any] = self.data["metadata"]
-        return found
+        metadata: dict[str, Any] = self.data["metadata"]
+        return metadata
 
     @property
     def name(self) -> str:
@@ -119,8 +119,8 @@ class Resource:
     @property
     def subjects(self) -> list[dict[str, Any]]:
         """The subjects of a role binding; empty for other kinds."""
-        found = self.data.get("subjects") if self.type.kind in ("RoleBinding", "ClusterRoleBinding") else None
-        return [each for each in found if isinstance(each, dict)] if isinstance(found, list) else []
+        subjects = self.data.get("subjects") if self.type.kind in ("RoleBinding", "ClusterRoleBinding") else None
+        return [each for each in subjects if isinstance(each, dict)] if isinstance(subjects, list) else []
 
     def remember(self) -> None:
         """Record the present id, so that references to it can be updated."""

@@ -80,8 +80,8 @@ def parse(name: str, text: str, shape: Any = FIELDS) -> dict[str, Any]:
     ]
     if faults:
         raise KustomizeError(f"{name}: " + "\n  ".join(faults))
-    found: dict[str, Any] = documents[0]
-    return found
+    document: dict[str, Any] = documents[0]
+    return document
 
 
 def _faults(value: Any, shape: Any, path: str) -> Iterator[tuple[str, str]]:

@@ -22,12 +22,12 @@ CALL_S = 25.0
 HOW = "run 'ctl token create --control-plane' on a control plane, and copy the whole command that it prints"
 
 
-def fetch(found: Found, token: jointokens.Token, key: str | None) -> Parcel:
+def fetch(cluster: Found, token: jointokens.Token, key: str | None) -> Parcel:
     """The keys that wait for the holder of ``token``. Raises LabError."""
     if key is None:
         raise LabError(f"--control-plane needs --certificate-key: {HOW}")
     try:
-        data = found.door.call("GET", parcel.path_of(token))["data"][parcel.DATA]
+        data = cluster.door.call("GET", parcel.path_of(token))["data"][parcel.DATA]
     except Refused as err:
         raise LabError(f"the token {token.id} is not for control planes: {HOW}") from err
     try:
@@ -211,14 +211,14 @@ def lost_among(layout: Layout, nodes: Sequence[str], force: bool) -> list[str]:
     if not settings.members:
         return []
     reports = asyncio.run(_reports(layout, settings))
-    found = [each for each in reports if each.member.name in nodes and len(reports) > 1]
-    for each in found:
+    lost = [each for each in reports if each.member.name in nodes and len(reports) > 1]
+    for each in lost:
         if each.url and not force:
             raise LabError(
                 f"{each.member.name} is a control plane that runs: 'ctl leave' there takes it out of the cluster in "
                 f"order. --force removes it all the same"
             )
-    return [each.member.name for each in found]
+    return [each.member.name for each in lost]
 
 
 def forget(layout: Layout, name: str) -> str:

@@ -57,15 +57,15 @@ class Door:
         try:
             line.request(method, path, json.dumps(body) if body is not None else None, headers)
             answer = line.getresponse()
-            found = json.loads(answer.read())
+            document = json.loads(answer.read())
         except (OSError, http.client.HTTPException, ValueError) as err:
             raise LabError(self._explained(err)) from err
         finally:
             line.close()
         _check_clock(answer.getheader("Date", ""))
         if answer.status >= 400:
-            raise Refused(answer.status, str(found.get("message", answer.reason)))
-        return found
+            raise Refused(answer.status, str(document.get("message", answer.reason)))
+        return document
 
     def _explained(self, err: Exception) -> str:
         where = f"{self.host}:{self.port}"
@@ -118,8 +118,8 @@ def find(address: str, token: jointokens.Token, ca_hash: str) -> Found:
     [config] = yaml_documents(text)
     cluster = config["clusters"][0]["cluster"]
     ca = base64.b64decode(cluster["certificate-authority-data"])
-    if (found := jointokens.hash_of_ca(ca)) != ca_hash:
-        raise LabError(f"the cluster's CA has the hash {found}, not {ca_hash}: do not join, or copy the hash again")
+    if (actual := jointokens.hash_of_ca(ca)) != ca_hash:
+        raise LabError(f"the cluster's CA has the hash {actual}, not {ca_hash}: do not join, or copy the hash again")
     trusting = default_context(cadata=ca.decode())
     return Found(Door(host, port, trusting, str(token)), ca, str(cluster.get("server") or ""))
 
@@ -135,15 +135,13 @@ def split_address(address: str, usual: int = 6443) -> tuple[str, int]:
 
 
 @waiting_for("the controllers to sign a certificate for this node")
-def certificate(
-    door: Door, signer: str, key: ec.EllipticCurvePrivateKey, node: str, hosts: Sequence[str] = ()
-) -> bytes:
+def certificate(api: Door, signer: str, key: ec.EllipticCurvePrivateKey, node: str, hosts: Sequence[str] = ()) -> bytes:
     """A certificate for a node's key, in PEM. Waits until it is signed. Raises LabError."""
     request = nodecertificates.request_for(node, signer, key, hosts)
-    door.call("POST", REQUESTS, to_json(request))
+    api.call("POST", REQUESTS, to_json(request))
     end = time.monotonic() + SIGNING_S
     while time.monotonic() < end:
-        request = from_json(door.call("GET", f"{REQUESTS}/{request.metadata.name}"), unknown=[])
+        request = from_json(api.call("GET", f"{REQUESTS}/{request.metadata.name}"), unknown=[])
         if request.status.certificate:
             return request.status.certificate
         if why := nodecertificates.refusal(request):

@@ -82,11 +82,11 @@ def _check_purge(layout: Layout) -> None:
 def _containers_and_volumes(layout: Layout) -> str:
     """The data that the user loses with the state directory besides the cluster: containers and volumes of ``ctl
     container``."""
-    found = []
+    counts = []
     for folder, kind in ((layout.containers, "container"), (layout.volumes, "volume")):
         count = len(list(folder.iterdir())) if folder.is_dir() else 0
-        found += [f"{count} {kind}{'s' if count > 1 else ''}"] if count else []
-    return f", with {' and '.join(found)} of 'ctl container'" if found else ""
+        counts += [f"{count} {kind}{'s' if count > 1 else ''}"] if count else []
+    return f", with {' and '.join(counts)} of 'ctl container'" if counts else ""
 
 
 def _objects_in_etcd(layout: Layout) -> str:

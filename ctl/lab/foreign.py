@@ -102,8 +102,8 @@ async def remove_pods(layout: Layout, settings: Settings) -> int:
     async with open_channel(settings.runtime) as channel:
         runtime: Any = RuntimeServiceStub(channel)
         try:
-            found = (await runtime.ListPodSandbox(cri.ListPodSandboxRequest(), timeout=REMOVAL_S)).items
-            ours = [each.id for each in found if each.annotations.get(OWNER) == layout.cgroup_root]
+            sandboxes = (await runtime.ListPodSandbox(cri.ListPodSandboxRequest(), timeout=REMOVAL_S)).items
+            ours = [each.id for each in sandboxes if each.annotations.get(OWNER) == layout.cgroup_root]
             async with asyncio.TaskGroup() as tasks:
                 for id in ours:
                     tasks.create_task(_remove(runtime, id))

@@ -40,13 +40,13 @@ def write_shared(shared: Shared) -> dict[str, str]:
 
 def read_shared(data: dict[str, str]) -> Shared:
     """Read them. Raises ValueError, KeyError, TypeError for other data."""
-    found = json.loads(data["settings.json"])
+    fields = json.loads(data["settings.json"])
     return Shared(
-        network=int(found["network"]),
-        api=str(found["api"]),
-        lan=str(found.get("lan", "")),
-        wireguard=bool(found.get("wireguard")),
-        kernel_path=bool(found.get("kernel_path", True)),
+        network=int(fields["network"]),
+        api=str(fields["api"]),
+        lan=str(fields.get("lan", "")),
+        wireguard=bool(fields.get("wireguard")),
+        kernel_path=bool(fields.get("kernel_path", True)),
     )
 
 

@@ -98,35 +98,35 @@ def join(
     if (parsed := jointokens.parse(token)) is None:
         raise LabError(f"{token!r} is no token: copy the whole of what 'ctl token create' prints")
     name = node_name or node_name_of(os.uname().nodename)
-    found = discovery.find(address, parsed, ca_hash)
-    machine = Settings(node_name=name, node_ip=node_ip or _address_for(found.door.host), port_offset=port_offset)
+    cluster = discovery.find(address, parsed, ca_hash)
+    machine = Settings(node_name=name, node_ip=node_ip or _address_for(cluster.door.host), port_offset=port_offset)
     machine = replace(machine, card=card_of(machine.node_ip))
-    told: kubeadm.Told | None = None
-    if shared := _shared(found):
+    published: kubeadm.Told | None = None
+    if shared := _shared(cluster):
         settings = check(_with(machine, shared))
     else:
-        told = kubeadm.ask(found.door)
-        settings = check(kubeadm.settings_of(machine, found.server, told))
-    if control_plane and told:
+        published = kubeadm.ask(cluster.door)
+        settings = check(kubeadm.settings_of(machine, cluster.server, published))
+    if control_plane and published:
         raise LabError("a cluster that is not one of knarr takes this machine as a node only: omit --control-plane")
     if runtime := foreign.chosen(layout, context.runtime_flag):
         foreign.check(runtime)
         settings = replace(settings, runtime=runtime)
-    parcel = controlplane.fetch(found, parsed, certificate_key) if control_plane else None
+    parcel = controlplane.fetch(cluster, parsed, certificate_key) if control_plane else None
     if shared:
         _check_network(settings, needs_store=parcel is not None and not parcel.settings.get("store"))
     if parcel is not None:
         settings = controlplane.settings_of(settings, parcel)
     supervision.interrupt(layout)
     with warned_of(layout), exclusive(layout):
-        _refuse_taken(found, settings)
+        _refuse_taken(cluster, settings)
         if before:
             _forget_cluster(layout)
         check_room(components(layout, settings))
         write_settings(layout, settings)  # first, since they say what there is to remove
         try:
             if parcel is None:
-                _get_certificates(layout, settings, found, told)
+                _get_certificates(layout, settings, cluster, published)
             else:
                 controlplane.enter(layout, settings, parcel)
             bring_up(layout, settings, cli.echo)
@@ -143,7 +143,7 @@ def join(
         for line in kubectl.tell(layout, settings, kubeconfig, keep_context):
             cli.echo(line)
         cli.echo(controlplane.advice(layout, settings))
-    for line in kubeadm.advice(told) if told else ():
+    for line in kubeadm.advice(published) if published else ():
         cli.echo(line)
 
 
@@ -188,11 +188,11 @@ def _forget_cluster(layout: Layout) -> None:
         raise NotWritable(layout.state_dir, err) from err
 
 
-def _shared(found: Found) -> Shared | None:
+def _shared(cluster: Found) -> Shared | None:
     """The settings that the cluster's machines share. None if it is not a cluster of knarr. Raises LabError."""
     path = f"/api/v1/namespaces/{SETTINGS_NAMESPACE}/configmaps/{SETTINGS}"
     try:
-        return read_shared(found.door.call("GET", path)["data"])
+        return read_shared(cluster.door.call("GET", path)["data"])
     except Refused as err:
         if err.code in (403, 404):  # Kubernetes tells nobody without a role whether there is such an object
             return None
@@ -212,10 +212,10 @@ def _with(machine: Settings, shared: Shared) -> Settings:
     )
 
 
-def _refuse_taken(found: Found, settings: Settings) -> None:
+def _refuse_taken(cluster: Found, settings: Settings) -> None:
     """Raise LabError if the cluster has a node of this name."""
     try:
-        found.door.call("GET", f"/api/v1/nodes/{settings.node_name}")
+        cluster.door.call("GET", f"/api/v1/nodes/{settings.node_name}")
     except Refused as err:
         if err.code == 404:
             return
@@ -227,29 +227,29 @@ def _refuse_taken(found: Found, settings: Settings) -> None:
     )
 
 
-def _get_certificates(layout: Layout, settings: Settings, found: Found, told: kubeadm.Told | None) -> None:
+def _get_certificates(layout: Layout, settings: Settings, cluster: Found, published: kubeadm.Told | None) -> None:
     """Get the certificates of this node. Raises LabError, NotWritable."""
     node = nodes(settings)[0]
     keys = {node.kubelet: nodecertificates.make_key(), SERVING: nodecertificates.make_key()}
-    mine = discovery.certificate(found.door, nodecertificates.CLIENT, keys[node.kubelet], node.name)
+    mine = discovery.certificate(cluster.door, nodecertificates.CLIENT, keys[node.kubelet], node.name)
     try:
         layout.pki.mkdir(mode=0o700, parents=True, exist_ok=True)
-        _write(layout, "ca.crt", found.ca)
+        _write(layout, "ca.crt", cluster.ca)
         _write_pair(layout, node.kubelet, keys[node.kubelet], mine)
         for suffix in ("crt", "key"):  # commands on this machine have the rights of its node
             (layout.pki / f"admin.{suffix}").symlink_to(f"{node.kubelet}.{suffix}")
-        tls = default_context(cadata=found.ca.decode())
+        tls = default_context(cadata=cluster.ca.decode())
         tls.load_cert_chain(layout.tls(node.kubelet).cert, layout.tls(node.kubelet).key)
-        door = discovery.Door(found.door.host, found.door.port, tls)
-        if told is not None:
+        api = discovery.Door(cluster.door.host, cluster.door.port, tls)
+        if published is not None:
             if settings.proxy:
-                kubeadm.check_rights(door)
-            served = kubeadm.serving_certificate(settings, keys[SERVING], told)
+                kubeadm.check_rights(api)
+            served = kubeadm.serving_certificate(settings, keys[SERVING], published)
             _write_pair(layout, SERVING, keys[SERVING], served)
-            _write(layout, "ca.crt", found.ca + served)  # commands on this machine check the kubelet's certificate
+            _write(layout, "ca.crt", cluster.ca + served)  # commands on this machine check the kubelet's certificate
             return
         hosts = (node.name, node.ip, "localhost", "127.0.0.1")
-        served = discovery.certificate(door, nodecertificates.SERVING, keys[SERVING], node.name, hosts)
+        served = discovery.certificate(api, nodecertificates.SERVING, keys[SERVING], node.name, hosts)
         _write_pair(layout, SERVING, keys[SERVING], served)
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err

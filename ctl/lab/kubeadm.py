@@ -49,71 +49,71 @@ class Told:
     approves: bool = False
 
 
-def ask(door: Door) -> Told:
+def ask(api: Door) -> Told:
     """Fetch the settings that the cluster shows to the holder of a token. Raises LabError."""
-    found: dict[str, Mapping[str, str]] = {}
+    config_maps: dict[str, Mapping[str, str]] = {}
     for name in (CLUSTER, KUBELET, PROXY):
         try:
-            found[name] = door.call("GET", f"/api/v1/namespaces/{NAMESPACE}/configmaps/{name}").get("data") or {}
+            config_maps[name] = api.call("GET", f"/api/v1/namespaces/{NAMESPACE}/configmaps/{name}").get("data") or {}
         except Refused as err:
             if name != PROXY:
                 raise LabError(
                     f"the cluster does not tell machines with this token how to join ({err}): if neither 'ctl up' nor "
                     "kubeadm made it, start the kubelet yourself, as docs/other-clusters.md says"
                 ) from err
-    return read(found)
+    return read(config_maps)
 
 
-def read(found: Mapping[str, Mapping[str, str]]) -> Told:
+def read(config_maps: Mapping[str, Mapping[str, str]]) -> Told:
     """The same from the data of the ConfigMaps, by their names. Raises LabError."""
     try:
         cluster, kubelet = (
-            _document(found[name][key]) for name, key in ((CLUSTER, "ClusterConfiguration"), (KUBELET, "kubelet"))
+            _document(config_maps[name][key]) for name, key in ((CLUSTER, "ClusterConfiguration"), (KUBELET, "kubelet"))
         )
         network = cluster.get("networking") or {}
         return Told(
             pods=_first(network.get("podSubnet")),
             services=_first(network.get("serviceSubnet")) or "10.96.0.0/12",
             dns=next((str(each) for each in kubelet.get("clusterDNS") or () if ":" not in str(each)), ""),
-            has_proxy=PROXY in found,
+            has_proxy=PROXY in config_maps,
             approves=bool(kubelet.get("serverTLSBootstrap")),
         )
     except (KeyError, ValueError, AttributeError, TypeError) as err:
         raise LabError(f"the cluster's settings of kubeadm cannot be read: {err!r}") from err
 
 
-def check_rights(door: Door) -> None:
-    """Raise LabError if the node that uses ``door`` may not read what knarr's proxy needs."""
+def check_rights(api: Door) -> None:
+    """Raise LabError if the node that uses ``api`` may not read what knarr's proxy needs."""
     for each in READ:
         resource, _, group = each.partition(".")
         asked = {"resourceAttributes": {"verb": "watch", "group": group, "resource": resource}}
         review = {"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview", "spec": asked}
-        if not door.call("POST", REVIEWS, review)["status"].get("allowed"):
+        if not api.call("POST", REVIEWS, review)["status"].get("allowed"):
             raise LabError(
                 f"the cluster has no kube-proxy, and knarr's proxy may not read its {resource}: run this on the "
                 "control plane, and join again\n  " + "\n  ".join(GRANT)
             )
 
 
-def settings_of(machine: Settings, server: str, told: Told) -> Settings:
+def settings_of(machine: Settings, server: str, published: Told) -> Settings:
     """The settings of a machine that joins the cluster at the URL ``server``."""
     return replace(
         machine,
         network=free_network(),
         joined=server,
-        pods=told.pods,
-        services=told.services,
-        dns=told.dns,
-        proxy=not told.has_proxy,
+        pods=published.pods,
+        services=published.services,
+        dns=published.dns,
+        proxy=not published.has_proxy,
     )
 
 
-def serving_certificate(settings: Settings, key: "ec.EllipticCurvePrivateKey", told: Told) -> bytes:
+def serving_certificate(settings: Settings, key: "ec.EllipticCurvePrivateKey", published: Told) -> bytes:
     """The certificate with which the kubelet answers, signed by itself, as kubeadm has it.
 
     If an administrator approves the certificates of kubelets, it is old enough for the kubelet to renew it at once.
     """
-    return _self_signed(settings, key, told.approves)
+    return _self_signed(settings, key, published.approves)
 
 
 def certify_address(layout: Layout, settings: Settings) -> None:
@@ -140,9 +140,9 @@ def _self_signed(settings: Settings, key: "ec.EllipticCurvePrivateKey", approves
     return nodecertificates.self_signed(settings.node_name, key, hosts, begin, end)
 
 
-def advice(told: Told) -> Iterator[str]:
+def advice(published: Told) -> Iterator[str]:
     """The steps that the administrator of the cluster may have to do next."""
-    if told.approves:
+    if published.approves:
         yield (
             "the kubelet waits for its certificate: 'kubectl get csr' on the control plane shows the request, and "
             "'kubectl certificate approve' approves it"
@@ -150,10 +150,10 @@ def advice(told: Told) -> Iterator[str]:
 
 
 def _document(text: str) -> dict[str, Any]:
-    [found] = yaml_documents(text)
-    if not isinstance(found, dict):
+    [document] = yaml_documents(text)
+    if not isinstance(document, dict):
         raise ValueError(f"{text[:40]!r} is no configuration")
-    return found
+    return document
 
 
 def _first(ranges: str | None) -> str:

@@ -50,7 +50,7 @@ class Record:
 
 def options(function: Callable[..., Any]) -> Callable[..., Any]:
     """Add the flags of ``ctl up`` for kubectl's config."""
-    told = cli.option(
+    switch = cli.option(
         "--kubeconfig/--no-kubeconfig",
         default=None,
         envvar=KUBECONFIG_VARIABLE,
@@ -61,7 +61,7 @@ def options(function: Callable[..., Any]) -> Callable[..., Any]:
         default=None,
         help="In kubectl's config, keep the current context, or switch to the cluster's (default).",
     )
-    return told(kept(function))
+    return switch(kept(function))
 
 
 # --- the rules, pure -----------------------------------------------------------------------------------------------
@@ -304,8 +304,8 @@ def _as(uid: int) -> Iterator[None]:
 
 def _read(layout: Layout) -> Record:
     try:
-        found = json.loads(_record(layout).read_text())
-        return from_stored(Record, {**found, "files": tuple(from_stored(File, each) for each in found["files"])})
+        record = json.loads(_record(layout).read_text())
+        return from_stored(Record, {**record, "files": tuple(from_stored(File, each) for each in record["files"])})
     except (OSError, ValueError, TypeError, KeyError):
         return Record()
 

@@ -35,7 +35,7 @@ def claim(name: str) -> socket.socket | None:
 @contextmanager
 def exclusive(layout: Layout) -> Iterator[None]:
     """Hold the lock of the state directory during the block; first wait for other holders. Raises NotWritable."""
-    made = not layout.state_dir.exists()
+    is_new = not layout.state_dir.exists()
     try:
         layout.state_dir.mkdir(mode=0o755, parents=True, exist_ok=True)
         lock = os.open(layout.lock, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -52,6 +52,6 @@ def exclusive(layout: Layout) -> Iterator[None]:
         yield
     finally:
         os.close(lock)
-        if made and layout.state_dir.is_dir() and list(layout.state_dir.iterdir()) == [layout.lock]:
+        if is_new and layout.state_dir.is_dir() and list(layout.state_dir.iterdir()) == [layout.lock]:
             layout.lock.unlink()
             layout.state_dir.rmdir()

@@ -167,10 +167,10 @@ def _api(layout: Layout, settings: Settings) -> Client:
 async def remove(members: "Members | Planes", name: str, url: str = "") -> bool:
     """Remove the members called ``name`` or at ``url``, since a new one has no name yet. Returns whether there were
     any. Raises EtcdError."""
-    found = [each for each in await members.list() if each.name == name or url in each.peerURLs]
-    for member in found:
+    matches = [each for each in await members.list() if each.name == name or url in each.peerURLs]
+    for member in matches:
         await members.remove(member.ID)
-    return bool(found)
+    return bool(matches)
 
 
 async def settle_own(layout: Layout, settings: Settings, say: Callable[[str], None]) -> bool:

@@ -59,7 +59,7 @@ def _mirrors(layout: Layout, name: str) -> list[str]:
         body = tomllib.loads(decode_text(layout.registries.read_bytes()))
         # TOML reads a host name without quotes as nested tables.
         table = body.get(name) or reduce(lambda inner, part: inner.get(part, {}), name.split("."), body)
-        found = table.get("mirrors", [])
+        mirrors = table.get("mirrors", [])
     except (ValueError, AttributeError) as err:
         raise LabError(f"{layout.registries} is no registries file: {err}") from err
-    return [str(url).rstrip("/") for url in found] if isinstance(found, list) else []
+    return [str(url).rstrip("/") for url in mirrors] if isinstance(mirrors, list) else []

@@ -70,14 +70,14 @@ def machines(
 
     ``names``: what the members at these hosts are called. ``nodes`` is None if they could not be read.
     """
-    found, left = list[Machine](), dict(members)
+    everyone, left = list[Machine](), dict(members)
     for node in sorted(nodes or (), key=lambda node: (machine_of(node), node.metadata.name)):
         address = machine_of(node)
-        is_first = all(each.address != address for each in found)  # a machine may play several nodes
+        is_first = all(each.address != address for each in everyone)  # a machine may play several nodes
         role = is_first and (address in members or CONTROL_PLANE in node.metadata.labels)
-        found.append(Machine(address, node, role, left.pop(address, None)))
+        everyone.append(Machine(address, node, role, left.pop(address, None)))
     called = names or {}
-    return found + [
+    return everyone + [
         Machine(address, None, True, member, called.get(address, ""), nodes is None) for address, member in left.items()
     ]
 

@@ -69,9 +69,11 @@ def unseal(sealed: bytes, key: str) -> Parcel:
         text = AESGCM(bytes.fromhex(key)).decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], None)
     except InvalidTag:
         raise ValueError("it belongs to another token") from None
-    told: dict[str, Any] = json.loads(text)
-    files = {name: b64decode(content) for name, content in told["files"].items()}
-    return Parcel(files, told["members"], {name: value for name, value in told["settings"].items() if name in SHARED})
+    fields: dict[str, Any] = json.loads(text)
+    files = {name: b64decode(content) for name, content in fields["files"].items()}
+    return Parcel(
+        files, fields["members"], {name: value for name, value in fields["settings"].items() if name in SHARED}
+    )
 
 
 def path_of(token: jointokens.Token) -> str:

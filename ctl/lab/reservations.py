@@ -27,12 +27,12 @@ def is_reserved(bridge: str) -> bool:
 
 def offsets(but: Path | None = None) -> set[int]:
     """The port offsets of all clusters with a reservation, except the one whose settings are in ``but``."""
-    found = set()
+    offsets = set()
     for link in TABLE.glob("*"):
         with suppress(OSError, ValueError, TypeError):
             if but is None or link.readlink() != but.absolute():
-                found.add(int(json.loads(link.read_text()).get("port_offset", 0)))
-    return found
+                offsets.add(int(json.loads(link.read_text()).get("port_offset", 0)))
+    return offsets
 
 
 def release(settings: Path) -> None:

@@ -22,8 +22,8 @@ def check_ranges(layout: Layout, settings: Settings) -> None:
         return
     import asyncio
 
-    if told := overlap(nodes(settings), asyncio.run(_known(layout, settings))):
-        raise LabError(told)
+    if problem := overlap(nodes(settings), asyncio.run(_known(layout, settings))):
+        raise LabError(problem)
 
 
 async def _known(layout: Layout, settings: Settings) -> Sequence[Any]:

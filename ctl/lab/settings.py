@@ -239,8 +239,8 @@ def read_settings(layout: Layout) -> Settings:
     Settings that only a later version knows do not count.
     """
     try:
-        told = dict(json.loads(layout.settings.read_text()))
-        return Settings(**{each.name: told[each.name] for each in fields(Settings) if each.name in told})
+        saved = dict(json.loads(layout.settings.read_text()))
+        return Settings(**{each.name: saved[each.name] for each in fields(Settings) if each.name in saved})
     except FileNotFoundError:
         raise LabError(f"no cluster was ever up in {layout.state_dir}: start one with 'ctl up' as root") from None
     except (ValueError, TypeError) as err:

@@ -109,11 +109,16 @@ async def _member(layout: Layout, server: str) -> overview.Member | None:
 
     try:
         async with Client([f"https://{server}"], layout.admin_tls(), ANSWER_S) as store:
-            told = await store.status()
+            status = await store.status()
     except (errors.EtcdError, OSError):
         return None
     return overview.Member(
-        told.header.member_id, told.leader, told.raftTerm, told.raftAppliedIndex, told.isLearner, tuple(told.errors)
+        status.header.member_id,
+        status.leader,
+        status.raftTerm,
+        status.raftAppliedIndex,
+        status.isLearner,
+        tuple(status.errors),
     )
 
 

@@ -194,7 +194,7 @@ def keep(layout: Layout, settings: Settings, wanted: Sequence[Component]) -> Non
         running = {"pid": process.pid, "started_ticks": process.started_ticks}
         parts.append({**part_of(component, layout, environment), "process": running})
     backup = [sys.executable, "-P", "-m", "ctl", f"--state-dir={layout.state_dir}", "backup", "create"]
-    told = {
+    request = {
         "do": "keep",
         "parts": parts,
         "restart": settings.restart,
@@ -205,7 +205,7 @@ def keep(layout: Layout, settings: Settings, wanted: Sequence[Component]) -> Non
     }
     if (connection := _connect(layout, ANSWER_S)) is None:
         raise LabError(f"the supervisor does not answer: see {layout.log(NAME)}")
-    connection.ask(told)
+    connection.ask(request)
     connection.close()
 
 
@@ -243,9 +243,9 @@ def history(layout: Layout) -> dict[str, dict[str, Any]]:
     """The restarts and last ends of each component since the supervisor started; empty without a supervisor."""
     if (connection := _connect(layout)) is None:
         return {}
-    found = connection.ask({"do": "status"})
+    response = connection.ask({"do": "status"})
     connection.close()
-    return found
+    return response
 
 
 class _Connection:

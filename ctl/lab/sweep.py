@@ -41,8 +41,8 @@ def remove_policies(settings: Settings) -> None:
 
 def _service_routes(ip: IPRoute, settings: Settings) -> list[tuple[str, Any]]:
     ours = {settings.service_cidr, settings.load_balancer_cidr}
-    found = ((f"{route.get_attr('RTA_DST')}/{route['dst_len']}", route) for route in ip.get_routes(table=LOCAL_TABLE))
-    return [(cidr, route) for cidr, route in found if cidr in ours]
+    routes = ((f"{route.get_attr('RTA_DST')}/{route['dst_len']}", route) for route in ip.get_routes(table=LOCAL_TABLE))
+    return [(cidr, route) for cidr, route in routes if cidr in ours]
 
 
 def remove_pod_cgroups(layout: Layout) -> None:

@@ -56,13 +56,13 @@ def steps(old: Sequence[Component], everyone: Sequence[Component], together: boo
     ``together``: the API server stops before its store does, so that clients go on at another one at once, or because
     it could not reach the new store. Otherwise it stays, and lets them wait for the store.
     """
-    found: list[list[Component]] = []
+    groups: list[list[Component]] = []
     for component in old:
         if component.name == "store" and together:
-            found.append([component, *(each for each in everyone if each.name == "apiserver")])
-        elif not any(component in step for step in found):
-            found.append([component])
-    return found
+            groups.append([component, *(each for each in everyone if each.name == "apiserver")])
+        elif not any(component in step for step in groups):
+            groups.append([component])
+    return groups
 
 
 async def renew(layout: Layout, settings: Settings, old: Sequence[Component], say: Say) -> None:

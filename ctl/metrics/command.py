@@ -26,13 +26,13 @@ def metrics(context: Context, component: str, prometheus: bool, grafana: bool) -
 
         return cli.echo(json.dumps(dashboard(), indent=2))
     layout = context.layout
-    found = [*targets(components(layout, read_settings(layout)))]
+    endpoints = [*targets(components(layout, read_settings(layout)))]
     if prometheus:
-        return cli.echo(scrape_config(found, layout.admin_tls(), store_tls(layout)), nl=False)
-    chosen = [each for each in found if component in ("", each.component)]
+        return cli.echo(scrape_config(endpoints, layout.admin_tls(), store_tls(layout)), nl=False)
+    chosen = [each for each in endpoints if component in ("", each.component)]
     if not chosen:
         raise CtlError(
-            f"no component {component!r} has metrics: use one of {', '.join({e.component: 0 for e in found})}"
+            f"no component {component!r} has metrics: use one of {', '.join({e.component: 0 for e in endpoints})}"
         )
     failed = False
     for each in chosen:

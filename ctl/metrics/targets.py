@@ -39,10 +39,10 @@ def targets(components: Iterable[Component]) -> Iterator[Target]:
             yield Target(each.name.replace(KUBELET, RUNTIME), RUNTIME, each.address, "/metrics/runtime", True)
 
 
-def scrape_config(found: Iterable[Target], tls: TLS, store_tls: TLS) -> str:
+def scrape_config(endpoints: Iterable[Target], tls: TLS, store_tls: TLS) -> str:
     """A configuration file for Prometheus. It logs in with ``store_tls`` at the store, and with ``tls`` elsewhere."""
     jobs: dict[tuple[str, str], Any] = {}
-    for each in found:
+    for each in endpoints:
         login = store_tls if each.job == "store" else tls
         files = {"ca_file": str(login.ca), "cert_file": str(login.cert), "key_file": str(login.key)}
         name = f"{each.job}-cadvisor" if each.path.endswith("cadvisor") else each.job

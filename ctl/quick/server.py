@@ -35,12 +35,12 @@ class Server:
         from knarr.rpc.calls import CallFailed
 
         try:
-            [found] = self.call(method, request, answer, TIMEOUT_S)
+            [response] = self.call(method, request, answer, TIMEOUT_S)
         except CallFailed:
             return None
-        for text in dict.fromkeys(found.warnings):
+        for text in dict.fromkeys(response.warnings):
             cli.echo(f"Warning: {text}", err=True)
-        return found
+        return response
 
     def stream(self, method: str, request: Any, answer: str) -> Iterator[Any]:
         """Yield the answers as they come. Raises NotDone if there is none and the server has changed nothing, and an

@@ -65,10 +65,10 @@ def status(context: Context, file: Path) -> None:
 
     try:
         with tempfile.TemporaryDirectory(dir=file.absolute().parent) as scratch:
-            found = look(file, Path(scratch))
+            summary = look(file, Path(scratch))
     except (StorageError, OSError) as err:
         raise CtlError(str(err)) from err
-    row = (f"{found.hash:08x}", str(found.revision), str(found.keys), f"{found.size_bytes / (1 << 20):.1f}Mi")
+    row = (f"{summary.hash:08x}", str(summary.revision), str(summary.keys), f"{summary.size_bytes / (1 << 20):.1f}Mi")
     cli.echo(render(("HASH", "REVISION", "VERSIONS", "SIZE"), [row]), nl=False)
 
 

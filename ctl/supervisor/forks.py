@@ -48,13 +48,13 @@ class ForkServer:
         """Start a component. Returns its pid; 0 if that is not possible here."""
         if not self.suits(part.argv, part.env):
             return 0
-        told = self._ask({"argv": part.argv, "log": writable(part.log)})
-        return int(told["pid"]) if told else 0
+        response = self._ask({"argv": part.argv, "log": writable(part.log)})
+        return int(response["pid"]) if response else 0
 
     def reap(self, pid: int) -> int | None:
         """The wait status of a component that has ended; None when it is unknown."""
-        told = self._ask({"reap": pid}) if self.is_ready else None
-        return int(told["status"]) if told else None
+        response = self._ask({"reap": pid}) if self.is_ready else None
+        return int(response["status"]) if response else None
 
     def close(self) -> None:
         """End it. What it has started continues."""

@@ -62,9 +62,9 @@ def _last_line(log: int, size: int) -> tuple[int, int]:
     """Where to cut the file: the last boundary of blocks after which a line ends, and where that line ends."""
     last = at = (size - 1) // BLOCK_BYTES * BLOCK_BYTES
     while at >= BLOCK_BYTES and at > last - LINE_BYTES_MAX:
-        found = os.pread(log, BLOCK_BYTES + 1, at - 1).find(b"\n")
-        if found >= 0:
-            return at, at + found
+        newline = os.pread(log, BLOCK_BYTES + 1, at - 1).find(b"\n")
+        if newline >= 0:
+            return at, at + newline
         at -= BLOCK_BYTES
     return last, last
 

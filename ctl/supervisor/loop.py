@@ -366,9 +366,9 @@ class Supervisor:
             return
         if data:
             try:
-                told = json.loads(request.received)
+                message = json.loads(request.received)
                 request.received = b""
-                if getattr(self, f"do_{told['do']}")(request, told):
+                if getattr(self, f"do_{message['do']}")(request, message):
                     return
             except (ValueError, KeyError, TypeError, AttributeError) as err:
                 request.answer({"error": f"the supervisor does not understand this: {err!r}"})
@@ -380,10 +380,10 @@ class Supervisor:
                 if not child.pid:
                     self.plan(child)
 
-    def do_warm(self, request: Request, told: dict[str, Any]) -> bool:
+    def do_warm(self, request: Request, message: dict[str, Any]) -> bool:
         """Start a fork server with this command line and environment, unless it runs. Answer when it is ready, or has
         ended."""
-        argv, env = told["argv"], told["env"]
+        argv, env = message["argv"], message["env"]
         if self.forks is not None:
             if self.forks.argv == argv and self.forks.suits(argv, env):
                 request.answer({})
@@ -401,9 +401,9 @@ class Supervisor:
         self.on(forks.connection.fileno(), heard)
         return True
 
-    def do_start(self, request: Request, told: dict[str, Any]) -> bool:
+    def do_start(self, request: Request, message: dict[str, Any]) -> bool:
         """Start a component now, unless it runs, and report its end."""
-        part = Part(told["part"])
+        part = Part(message["part"])
         child = self.children.setdefault(part.name, Child(part))
         if not child.pid:
             child.part = part
@@ -416,12 +416,16 @@ class Supervisor:
         request.answer({"pid": child.pid, "started_ticks": children.started_ticks(child.pid)})
         return True
 
-    def do_keep(self, request: Request, told: dict[str, Any]) -> bool:
+    def do_keep(self, request: Request, message: dict[str, Any]) -> bool:
         """Keep these components running, and no others."""
-        self.restart, self.log_bytes_max, self.log_files = told["restart"], told["log_bytes_max"], told["log_files"]
-        self.news_argv = told["news"]
-        self.backups, self.backup_argv, self.backup_env = told.get("backups", ("", [], {}))
-        parts = {each["name"]: each for each in told["parts"]}
+        self.restart, self.log_bytes_max, self.log_files = (
+            message["restart"],
+            message["log_bytes_max"],
+            message["log_files"],
+        )
+        self.news_argv = message["news"]
+        self.backups, self.backup_argv, self.backup_env = message.get("backups", ("", [], {}))
+        parts = {each["name"]: each for each in message["parts"]}
         for name, child in list(self.children.items()):
             child.is_kept = name in parts
             child.is_dismissed = not child.is_kept
@@ -453,19 +457,19 @@ class Supervisor:
         child.part.env = children.environment(pid) or child.part.env
         child.log_size = children.size_of(child.part.log)
 
-    def do_expect(self, request: Request, told: dict[str, Any]) -> bool:
+    def do_expect(self, request: Request, message: dict[str, Any]) -> bool:
         """Follow changes of this address and this file from now on."""
-        self.follower.expect(told)
+        self.follower.expect(message)
         request.answer({})
         return False
 
-    def do_interrupt(self, request: Request, told: dict[str, Any]) -> bool:
+    def do_interrupt(self, request: Request, message: dict[str, Any]) -> bool:
         """Give way to a command."""
         self.follower.interrupt()
         request.answer({})
         return False
 
-    def do_status(self, request: Request, told: dict[str, Any]) -> bool:
+    def do_status(self, request: Request, message: dict[str, Any]) -> bool:
         """Report what happened to each component."""
         now = time.monotonic()
         request.answer(

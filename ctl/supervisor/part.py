@@ -19,19 +19,19 @@ class Part:
 
     __slots__ = ("address", "argv", "env", "log", "name", "needs", "pid_file", "probe", "tls")
 
-    def __init__(self, told: Mapping[str, Any]) -> None:
+    def __init__(self, fields: Mapping[str, Any]) -> None:
         """Raises KeyError when something is missing."""
-        self.name: str = told["name"]
-        self.argv: list[str] = told["argv"]
-        self.env: Mapping[str, str] = told["env"]
-        self.log: str = told["log"]
-        self.pid_file: str = told["pid_file"]
-        self.address: str = told["address"]
-        self.probe: str = told["probe"]
+        self.name: str = fields["name"]
+        self.argv: list[str] = fields["argv"]
+        self.env: Mapping[str, str] = fields["env"]
+        self.log: str = fields["log"]
+        self.pid_file: str = fields["pid_file"]
+        self.address: str = fields["address"]
+        self.probe: str = fields["probe"]
         """``grpc`` or ``http``."""
-        self.tls: Sequence[str] = told["tls"]
+        self.tls: Sequence[str] = fields["tls"]
         """Certificate, key and CA for the probe; none for plain text."""
-        self.needs: Sequence[str] = told["needs"]
+        self.needs: Sequence[str] = fields["needs"]
 
 
 ON_PURPOSE = (0, -signal.SIGKILL, -signal.SIGTERM, -signal.SIGINT)

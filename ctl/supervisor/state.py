@@ -58,7 +58,7 @@ class Request:
         self.connection = connection
         self.received = b""
 
-    def answer(self, told: object) -> None:
+    def answer(self, response: object) -> None:
         """Send an answer. If the client is gone, do nothing."""
         with suppress(OSError):
-            self.connection.sendall(json.dumps(told).encode() + b"\n")
+            self.connection.sendall(json.dumps(response).encode() + b"\n")

@@ -98,16 +98,16 @@ def summary(objects: Objects, states: dict[str, str]) -> str:
     silent = sum(not _is_ready(node) for node in objects.nodes)
     up = len(objects.nodes) - silent
     parts = [f"{counts['ready']} of {len(states)} pods are ready, on {up} machine{'s' if up != 1 else ''}."]
-    told = {"failing": "failing", "waiting": "waiting for a machine", "starting": "starting"}
-    parts += [f"{counts[state]} {words}." for state, words in told.items() if counts[state]]
+    wording = {"failing": "failing", "waiting": "waiting for a machine", "starting": "starting"}
+    parts += [f"{counts[state]} {words}." for state, words in wording.items() if counts[state]]
     return " ".join(parts + [f"Out of reach: {silent}."] * bool(silent))
 
 
 def why(pod: core.Pod) -> str:
     """Why a pod does not run, in Kubernetes' words."""
     if not pod.spec.nodeName:
-        told = (each.message for each in pod.status.conditions if each.type == "PodScheduled" and each.message)
-        return next(told, "the scheduler has not looked at it yet")
+        messages = (each.message for each in pod.status.conditions if each.type == "PodScheduled" and each.message)
+        return next(messages, "the scheduler has not looked at it yet")
     waiting = (each.state.waiting.message for each in pod.status.containerStatuses if each.state.HasField("waiting"))
     message = next(filter(None, waiting), pod.status.message)
     return f"{status_of(pod)}{f': {message}' if message else ''}"
@@ -115,10 +115,10 @@ def why(pod: core.Pod) -> str:
 
 def _groups(pods: Iterable[core.Pod], states: dict[str, str]) -> dict[str, list[str]]:
     """The states of the pods of each application."""
-    found = defaultdict(list)
+    groups = defaultdict(list)
     for pod in sorted(pods, key=lambda pod: (application(pod), pod.metadata.name)):
-        found[application(pod)].append(states[pod.metadata.uid])
-    return found
+        groups[application(pod)].append(states[pod.metadata.uid])
+    return groups
 
 
 def _wrapped(groups: Iterable[tuple[str, list[Any]]], width: int) -> list[list[tuple[str, list[Any]]]]:

@@ -54,7 +54,7 @@ async def api_resources(
     for each in await client.resources():
         preferred.setdefault((_group(each), each.plural), each)
     needed, members = {*verbs.split(",")} - {""}, {*categories.split(",")} - {""}
-    found = [
+    resources = [
         each
         for each in preferred.values()
         if (namespaced is None or each.namespaced == namespaced)
@@ -62,11 +62,11 @@ async def api_resources(
         and needed <= {*_verbs(each)}
         and members <= {*each.categories}
     ]
-    found.sort(key=lambda each: (_group(each), each.plural))
+    resources.sort(key=lambda each: (_group(each), each.plural))
     if order:
-        found.sort(key=lambda each: each.plural if order == "name" else each.type.kind)
+        resources.sort(key=lambda each: each.plural if order == "name" else each.type.kind)
     if output_format == "name":
-        for each in found:
+        for each in resources:
             cli.echo(f"{each.plural}.{_group(each)}" if _group(each) else each.plural)
         return
     wide = output_format == "wide"
@@ -79,7 +79,7 @@ async def api_resources(
             each.type.kind,
             *([",".join(_verbs(each)), ",".join(each.categories)] if wide else []),
         )
-        for each in found
+        for each in resources
     ]
     header = (*HEADER, "VERBS", "CATEGORIES") if wide else HEADER
     cli.echo(render(() if no_headers else header, rows), nl=False)

@@ -63,8 +63,8 @@ async def autoscale(
     namespace = context.current_namespace()
     await client.get_scale(kind.message, target, namespace)
     targets = {"cpu": cpu or (f"{cpu_percent}%" if cpu_percent is not None else ""), "memory": memory}
-    made = place(autoscaler(kind, target, name or target, least, most, targets), namespace, False)
+    scaler = place(autoscaler(kind, target, name or target, least, most, targets), namespace, False)
     if saves:
-        remember(made)
-    stored = made if dry_run == "client" else await client.create(made, dry_run=dry_run == "server")
+        remember(scaler)
+    stored = scaler if dry_run == "client" else await client.create(scaler, dry_run=dry_run == "server")
     cli.echo(echo_objects(parse_output(output_format), [stored], "autoscaled", dry_run_note(dry_run)), nl=False)

@@ -41,8 +41,8 @@ async def _decide(client: Client, names: Sequence[str], decision: str) -> None:
         if meta.condition_is(conditions, OPPOSITE[decision]):
             raise CtlError(f'certificate signing request "{name}" is already {OPPOSITE[decision]}')
         if not meta.condition_is(conditions, decision):
-            told = f"This request was {decision.lower()} with ctl certificate."
-            conditions.add(type=decision, status="True", reason=f"{decision}ByCtl", message=told)
+            message = f"This request was {decision.lower()} with ctl certificate."
+            conditions.add(type=decision, status="True", reason=f"{decision}ByCtl", message=message)
             await client.update_approval(request)
         cli.echo(f"certificatesigningrequest.certificates.k8s.io/{name} {decision.lower()}")
 

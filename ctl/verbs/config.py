@@ -46,10 +46,10 @@ def _contexts(config: dict[str, Any]) -> dict[str, dict[str, Any]]:
 
 
 def _require(config: dict[str, Any], name: str) -> dict[str, Any]:
-    found = _contexts(config).get(name)
-    if found is None:
+    entry = _contexts(config).get(name)
+    if entry is None:
         raise CtlError(f'no context exists with the name: "{name}"')
-    return found
+    return entry
 
 
 @cli.command()

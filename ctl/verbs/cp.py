@@ -104,12 +104,12 @@ async def _download(files: _Container, path: str, target: Path) -> None:
         await files.tar("cf", "-", "-C", str(place.parent), place.name or ".", sink=archive)
         archive.seek(0)
         _unpack(archive, directory)
-        found = Path(directory, place.name)
+        downloaded = Path(directory, place.name)
         try:
-            if found.is_dir() and not found.is_symlink():
-                shutil.copytree(found, target, symlinks=True, dirs_exist_ok=True)
+            if downloaded.is_dir() and not downloaded.is_symlink():
+                shutil.copytree(downloaded, target, symlinks=True, dirs_exist_ok=True)
             else:
-                shutil.copy2(found, target, follow_symlinks=False)
+                shutil.copy2(downloaded, target, follow_symlinks=False)
         except (OSError, shutil.Error) as err:
             raise CtlError(f"cannot write {target}: {err}") from err
 

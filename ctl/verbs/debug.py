@@ -61,7 +61,7 @@ async def debug(
         raise CtlError(
             "you must specify --image" + (" or command arguments" if copy_to else " when not using --copy-to")
         )
-    made = core.Container(
+    debugger = core.Container(
         name=container_name,
         image=image or None,
         command=arguments,
@@ -69,36 +69,36 @@ async def debug(
         imagePullPolicy=pull_policy,
     )
     if stdin:
-        made.stdin = True
+        debugger.stdin = True
     if tty:
-        made.tty = True
+        debugger.tty = True
     if kind.native == "Node":
-        pod = await _on_node(client, name, made, context.current_namespace(), profile)
+        pod = await _on_node(client, name, debugger, context.current_namespace(), profile)
     else:
         pod = await client.get(core.Pod, name, namespace=context.current_namespace())
         if target:
             cli.echo(f'Targeting container "{target}".')
-        if not made.name and image:
-            made.name = f"debugger-{''.join(random.choices(LETTERS, k=5))}"
-            cli.echo(f"Defaulting debug container name to {made.name}.")
+        if not debugger.name and image:
+            debugger.name = f"debugger-{''.join(random.choices(LETTERS, k=5))}"
+            cli.echo(f"Defaulting debug container name to {debugger.name}.")
         if copy_to:
-            made.name = made.name or container_of(pod, "")
-            pod = await client.create(copy_of(pod, copy_to, made, share_processes, profile))
+            debugger.name = debugger.name or container_of(pod, "")
+            pod = await client.create(copy_of(pod, copy_to, debugger, share_processes, profile))
         else:
-            patch = addition(pod, made, target, profile)
+            patch = addition(pod, debugger, target, profile)
             pod = await client.patch(
                 core.Pod, name, patch, pod.metadata.namespace, patch_type="strategic", subresource="ephemeralcontainers"
             )
     if stdin if attach is None else attach:
-        await wait_until_started(client, pod, made.name)
+        await wait_until_started(client, pod, debugger.name)
         if tty:
             cli.echo("If you don't see a command prompt, try pressing enter.", err=True)
-        await join(client, pod, made.name, stdin, tty)
+        await join(client, pod, debugger.name, stdin, tty)
 
 
-async def _on_node(client: Client, node: str, made: core.Container, namespace: str, profile: str) -> core.Pod:
+async def _on_node(client: Client, node: str, debugger: core.Container, namespace: str, profile: str) -> core.Pod:
     await client.get(core.Node, node)
-    made.name = made.name or "debugger"
-    pod = await client.create(on_node(node, made, profile), namespace=namespace)
-    cli.echo(f"Creating debugging pod {pod.metadata.name} with container {made.name} on node {node}.")
+    debugger.name = debugger.name or "debugger"
+    pod = await client.create(on_node(node, debugger, profile), namespace=namespace)
+    cli.echo(f"Creating debugging pod {pod.metadata.name} with container {debugger.name} on node {node}.")
     return pod

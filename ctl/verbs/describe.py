@@ -27,21 +27,21 @@ async def describe(
 ) -> None:
     """Do what ``ctl.quick.describe`` leaves to this function."""
     namespace = "" if all_namespaces else context.current_namespace()
-    found: list[tuple[Kind, Any]] = []
+    targets: list[tuple[Kind, Any]] = []
     failed = False
     for request in requests_of(context, resources, files, recursive):
         objects, missing = await _objects(client, request, namespace, selector, field_selector)
-        found += [(request.kind, obj) for obj in objects]
+        targets += [(request.kind, obj) for obj in objects]
         for err in missing:
             failed = True
             cli.echo(explain(err) or str(err), err=True)
-    with_events = len(found) == 1 if show_events is None else show_events
-    for number, (kind, obj) in enumerate(found):
+    with_events = len(targets) == 1 if show_events is None else show_events
+    for number, (kind, obj) in enumerate(targets):
         text = tabs.layout(await description_of(client, kind, obj, with_events))
         cli.echo(("\n\n" if number else "") + text, nl=False)
     if failed:
         raise Failure(1)
-    if not found:
+    if not targets:
         cli.echo("No resources found" + (f" in {namespace} namespace." if namespace else ""), err=True)
 
 

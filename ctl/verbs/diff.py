@@ -104,10 +104,10 @@ async def _past(context: Context, client: Client, words: Sequence[str], start: s
     async def state(text: str) -> tuple[dict[str, Any], str]:
         moment = await client.moment(parse_moment(text, now))
         try:
-            found = _data(await get_one(client, kind, ref.namespace, name, moment.resource_version))
+            data = _data(await get_one(client, kind, ref.namespace, name, moment.resource_version))
         except errors.NotFound:
-            found = {}
-        return found, f"{named(kind, name)}\t{local(moment.time, now)} (version {moment.resource_version})"
+            data = {}
+        return data, f"{named(kind, name)}\t{local(moment.time, now)} (version {moment.resource_version})"
 
     if not start:
         last = (await client.history(pb.HistoryRequest(object=ref, limit=1))).versions[0]

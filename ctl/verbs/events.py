@@ -47,14 +47,14 @@ async def events(
         selector = selector_for(kind.kind, name)
     wanted = {each.lower() for each in types.split(",") if each}
     page = await client.list(core.Event, namespace or None, field_selector=selector)
-    found = sorted((each for each in page.items if not wanted or each.type.lower() in wanted), key=happened)
+    matching = sorted((each for each in page.items if not wanted or each.type.lower() in wanted), key=happened)
     if output_format:
-        return cli.echo(format_objects(parse_output(output_format), found, as_list=True), nl=False, raw=True)
-    if not found and not watch:
+        return cli.echo(format_objects(parse_output(output_format), matching, as_list=True), nl=False, raw=True)
+    if not matching and not watch:
         where = "" if all_namespaces else f" in {namespace} namespace."
         cli.echo(f"No events found{where}", err=True)
         return
-    cli.echo(_table(found, all_namespaces, not no_headers), nl=False)
+    cli.echo(_table(matching, all_namespaces, not no_headers), nl=False)
     if watch:
         await _follow(client, namespace, selector, wanted, page.resource_version, all_namespaces)
 
@@ -74,7 +74,7 @@ async def _follow(
             version = (await client.list(core.Event, namespace or None, limit=1)).resource_version
 
 
-def _table(found: Sequence[Any], with_namespace: bool, headers: bool) -> str:
+def _table(items: Sequence[Any], with_namespace: bool, headers: bool) -> str:
     now = time.time()
     lead = ("NAMESPACE",) if with_namespace else ()
     rows = [
@@ -86,6 +86,6 @@ def _table(found: Sequence[Any], with_namespace: bool, headers: bool) -> str:
             f"{event.involvedObject.kind}/{event.involvedObject.name}",
             printable(event.message.strip()).replace("\n", "\\n"),  # the complete message in one line
         )
-        for event in found
+        for event in items
     ]
     return render((*lead, *HEADER) if headers else (), rows)

@@ -71,7 +71,7 @@ async def expose(
     else:
         kind, object_name = one_object(words)
         obj = await client.get(kind.message, object_name, namespace=namespace if kind.namespaced else "")
-    made = service(
+    new_service = service(
         obj,
         name or object_name,
         type_ or "",
@@ -84,14 +84,14 @@ async def expose(
     given = {"clusterIP": cluster_ip, "loadBalancerIP": load_balancer_ip, "sessionAffinity": session_affinity}
     for field, value in given.items():
         if value:
-            setattr(made.spec, field, value)
+            setattr(new_service.spec, field, value)
     if external_ip:
-        made.spec.externalIPs.append(external_ip)
+        new_service.spec.externalIPs.append(external_ip)
     if overrides:
-        made = patched(made, overrides, override_type)
+        new_service = patched(new_service, overrides, override_type)
     if dry_run != "client" or context.namespace is not None:
-        place(made, namespace, context.namespace is not None)
+        place(new_service, namespace, context.namespace is not None)
     if saves:
-        remember(made)
-    stored = made if dry_run == "client" else await client.create(made, dry_run=dry_run == "server")
+        remember(new_service)
+    stored = new_service if dry_run == "client" else await client.create(new_service, dry_run=dry_run == "server")
     cli.echo(echo_objects(parse_output(output_format), [stored], "exposed", dry_run_note(dry_run)), nl=False)

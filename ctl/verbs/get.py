@@ -111,17 +111,18 @@ async def _in_the_past(client: Client, text: str, options: Options) -> Options:
     now = datetime.now().astimezone()
     wanted = parse_moment(text, now)
     try:
-        found = await client.moment(wanted)
+        moment = await client.moment(wanted)
     except errors.NotImplementedYet:  # any Kubernetes cluster knows the versions of the last minutes
         if not wanted.resource_version:
             raise
         return replace(options, version=wanted.resource_version)
     if options.output.is_table:
         cli.echo(
-            f"as of {local(found.time, now)} ({age(found.time, now)} ago), version {found.resource_version}", err=True
+            f"as of {local(moment.time, now)} ({age(moment.time, now)} ago), version {moment.resource_version}",
+            err=True,
         )
-    then = datetime.fromisoformat(found.time.replace("Z", "+00:00")).timestamp()
-    return replace(options, version=found.resource_version, now=then)
+    then = datetime.fromisoformat(moment.time.replace("Z", "+00:00")).timestamp()
+    return replace(options, version=moment.resource_version, now=then)
 
 
 def _raw(context: Context, path: str, has_arguments: bool, output_format: str) -> None:
@@ -138,7 +139,7 @@ def _raw(context: Context, path: str, has_arguments: bool, output_format: str) -
 
 
 async def _get(client: Client, requests: Sequence[Request], options: Options, sort_by: str) -> None:
-    found: list[tuple[Kind, list[Any]]] = []
+    results: list[tuple[Kind, list[Any]]] = []
     failed = False
     for request in requests:
         objects, missing = await fetch(client, request, options)
@@ -147,29 +148,29 @@ async def _get(client: Client, requests: Sequence[Request], options: Options, so
             cli.echo(explain(err) or str(err), err=True)
         if sort_by:
             objects.sort(key=sort_key(sort_by))
-        found.append((request.kind, objects))
-    _print(requests, _merged(found), options, failed)
+        results.append((request.kind, objects))
+    _print(requests, _merged(results), options, failed)
     if failed:
         raise Failure(1)
 
 
 async def _get_scales(client: Client, requests: Sequence[Request], options: Options) -> None:
     """Print the wanted and the present number of replicas of workloads."""
-    found = [
+    scales = [
         await client.get_scale(request.kind.message, name, request.within(options.namespace))
         for request in requests
         for name in request.names
     ]
     if not options.output.is_table:
-        return cli.echo(format_objects(options.output, found, as_list=len(found) > 1), nl=False, raw=True)
-    rows = [(each.metadata.name, str(each.spec.replicas), str(each.status.replicas)) for each in found]
+        return cli.echo(format_objects(options.output, scales, as_list=len(scales) > 1), nl=False, raw=True)
+    rows = [(each.metadata.name, str(each.spec.replicas), str(each.status.replicas)) for each in scales]
     cli.echo(render(("NAME", "DESIRED", "AVAILABLE") if options.headers else (), rows), nl=False)
 
 
-def _merged(found: list[tuple[Kind, list[Any]]]) -> list[tuple[Kind, list[Any]]]:
+def _merged(results: list[tuple[Kind, list[Any]]]) -> list[tuple[Kind, list[Any]]]:
     """Merge requests of the same kind into one table (``get pod/a pod/b``)."""
     merged: dict[Kind, list[Any]] = {}
-    for kind, objects in found:
+    for kind, objects in results:
         merged.setdefault(kind, []).extend(objects)
     return list(merged.items())
 
@@ -196,21 +197,21 @@ async def get_one(client: Client, kind: Kind, namespace: str, name: str, version
     """An object, as it is or as it was at ``version``. Raises NotFound."""
     if not version:
         return await client.get(kind.message, name, namespace=namespace)
-    found = await list_all(client, kind, namespace, field_selector=f"metadata.name={name}", version=version)
-    if not found:
+    matches = await list_all(client, kind, namespace, field_selector=f"metadata.name={name}", version=version)
+    if not matches:
         raise errors.not_found(kind, name)
-    return found[0]
+    return matches[0]
 
 
-def _print(requests: Sequence[Request], found: list[tuple[Kind, list[Any]]], options: Options, failed: bool) -> None:
-    everything = [obj for _, objects in found for obj in objects]
+def _print(requests: Sequence[Request], results: list[tuple[Kind, list[Any]]], options: Options, failed: bool) -> None:
+    everything = [obj for _, objects in results for obj in objects]
     if not options.output.is_table:
         single = len(requests) == 1 and len(requests[0].names) == 1
         if everything or not single:
             text = format_objects(options.output, everything, as_list=not single, headers=options.headers)
             cli.echo(text, nl=False, raw=True)
         return
-    tables = [Table(kind, options).render(objects) for kind, objects in found if objects]
+    tables = [Table(kind, options).render(objects) for kind, objects in results if objects]
     cli.echo(("\n" if options.headers else "").join(tables), nl=False)
     if not tables and not failed and not options.ignore_not_found:
         cli.echo(_nothing(requests, options), err=True)

@@ -50,34 +50,34 @@ async def history(
     Without a name: the last changes by people, the newest first. 'ctl undo' takes them back. What 'ctl lab' did to
     machines is there, too. Only --all shows the status updates of controllers and kubelets.
     """
-    found: pb.HistoryResponse | pb.ChangesResponse
+    response: pb.HistoryResponse | pb.ChangesResponse
     if words:
         is_filtered = not with_components and not output_format
         request = pb.HistoryRequest(object=reference(context, words), limit=max(limit, is_filtered * SEARCHED))
-        found = await client.history(request)
-        kept = [each for each in found.versions if not is_filtered or not is_bookkeeping(each)]
-        if left_out := len(found.versions) - len(kept):
+        response = await client.history(request)
+        kept = [each for each in response.versions if not is_filtered or not is_bookkeeping(each)]
+        if left_out := len(response.versions) - len(kept):
             cli.echo(f"Status updates by the cluster itself: {left_out}; --all shows them.", err=True)
     else:
         namespace = "" if all_namespaces else context.current_namespace()
-        found = await client.changes(
+        response = await client.changes(
             pb.ChangesRequest(namespace=namespace, limit=limit, with_components=with_components)
         )
-        kept = list(found.versions)
+        kept = list(response.versions)
         if not output_format:
             await _add_changes(client, kept)
     if output_format:
         from google.protobuf.json_format import MessageToDict
 
-        return cli.echo(json_text(MessageToDict(found), indent=4), raw=True)
+        return cli.echo(json_text(MessageToDict(response), indent=4), raw=True)
     now = datetime.now().astimezone()
     versions = with_machines(kept, await _of_machines(context, client, words, all_namespaces), limit)
     rows = [_row(version, now, with_name=not words) for version in versions]
     if not rows:
         return cli.echo("Nobody has changed anything here, as far back as the history goes.", err=True)
     cli.echo(render(("VERSION", "TIME", "AGE", "WHO", "WHAT"), rows), nl=False)
-    if isinstance(found, pb.HistoryResponse) and found.is_cut and len(found.versions) < limit:
-        cli.echo(f"Older versions are gone: the history begins at {local(found.oldest_time, now)}.", err=True)
+    if isinstance(response, pb.HistoryResponse) and response.is_cut and len(response.versions) < limit:
+        cli.echo(f"Older versions are gone: the history begins at {local(response.oldest_time, now)}.", err=True)
 
 
 async def _add_changes(client: Client, versions: Sequence[pb.Version]) -> None:
@@ -128,8 +128,8 @@ def with_machines(versions: Iterable[pb.Version], events: "Iterable[core.Event]"
         for event in events
     ]
     # Events come with a delay, so their versions are not in the order of what happened.
-    found = sorted([*versions, *done], key=lambda version: version.time, reverse=True) if done else [*versions]
-    return found[:limit]
+    merged = sorted([*versions, *done], key=lambda version: version.time, reverse=True) if done else [*versions]
+    return merged[:limit]
 
 
 def reference(context: Context, words: Sequence[str]) -> pb.ObjectRef:

@@ -143,8 +143,8 @@ def _command(name: str, field: str, help_text: str) -> cli.Command:
         cli.argument("words", nargs=-1, metavar="TYPE NAME KEY=VALUE... KEY-..."),
     ):
         change = option(change)
-    made: cli.Command = cluster_command(name)(change)
-    return made
+    command: cli.Command = cluster_command(name)(change)
+    return command
 
 
 label = _command("label", "labels", "Set labels (KEY=VALUE) or remove them (KEY-): 'ctl label pod x app=web'.")

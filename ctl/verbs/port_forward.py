@@ -33,13 +33,13 @@ class Forward:
 
 def parse_forward(text: str) -> Forward:
     """Parse ``8080``, ``80:8080``, ``80:web`` or ``:8080``. Raises CtlError."""
-    found = re.fullmatch(r"(?:(\d*):)?([a-z0-9-]+)", text)
-    if not found:
+    match = re.fullmatch(r"(?:(\d*):)?([a-z0-9-]+)", text)
+    if not match:
         raise CtlError(f'"{text}" is not a port: write REMOTE, LOCAL:REMOTE or :REMOTE')
-    remote = check_port(int(found[2]), "the port") if found[2].isdecimal() else found[2]
-    if found[1] is None:
+    remote = check_port(int(match[2]), "the port") if match[2].isdecimal() else match[2]
+    if match[1] is None:
         return Forward(None, remote)
-    return Forward(check_port(int(found[1]), "the local port") if found[1] else 0, remote)
+    return Forward(check_port(int(match[1]), "the local port") if match[1] else 0, remote)
 
 
 @cluster_command(in_loop=True)

@@ -50,8 +50,8 @@ def _of_stateful_set(stateful: Any) -> tuple[str, bool]:
         return f"Waiting for {spec.replicas - status.readyReplicas} pods to be ready...", False
     wanted, updated = spec.replicas - spec.updateStrategy.rollingUpdate.partition, status.updatedReplicas
     if updated < wanted:
-        told = f"{updated} out of {wanted} new pods have been updated..."
-        return f"Waiting for partitioned roll out to finish: {told}", False
+        progress = f"{updated} out of {wanted} new pods have been updated..."
+        return f"Waiting for partitioned roll out to finish: {progress}", False
     return f"partitioned roll out complete: {updated} new pods have been updated...", True
 
 

@@ -50,15 +50,15 @@ def _login(context: Context) -> Login:
     """The address of the HTTP API, from kubectl's config, and our credentials. Raises CtlError."""
     path = context.config or context.layout.kubeconfig
     with suppress(OSError, ValueError):  # the cluster's own config has only the gRPC address
-        if found := _served(configured(context)):
-            return found
+        if login := _served(configured(context)):
+            return login
     try:
-        found = _served(read_target(path, context.context_name))
+        login = _served(read_target(path, context.context_name))
     except FileNotFoundError:
         raise CtlError("Kubernetes' HTTP API is not served: 'ctl down' and 'ctl up --rest' start it") from None
-    if found is None:
+    if login is None:
         raise CtlError(f"{path} is for gRPC: --raw needs the config of Kubernetes' HTTP API, the file kubeconfig")
-    return found
+    return login
 
 
 def _served(target: "Target") -> Login | None:

@@ -72,7 +72,7 @@ async def replace(
 
 def _scale_of(obj: Any) -> Scale:
     """The number of replicas that a workload's manifest wants."""
-    made = Scale()
-    made.metadata.name, made.metadata.namespace = obj.metadata.name, obj.metadata.namespace
-    made.spec.replicas = obj.spec.replicas
-    return made
+    scale = Scale()
+    scale.metadata.name, scale.metadata.namespace = obj.metadata.name, obj.metadata.namespace
+    scale.spec.replicas = obj.spec.replicas
+    return scale

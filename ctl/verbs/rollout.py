@@ -59,7 +59,7 @@ def _changing(function: Any) -> Any:
 
 async def _patch_each(
     client: Client,
-    found: Sequence[tuple[Kind, Any]],
+    targets: Sequence[tuple[Kind, Any]],
     patch_of: Callable[[Any], dict[str, Any]],
     done: str,
     dry_run: str,
@@ -75,7 +75,7 @@ async def _patch_each(
         name, namespace = obj.metadata.name, obj.metadata.namespace
         return await client.patch(kind.message, name, patch, namespace, dry_run=dry_run == "server"), done
 
-    await write_each(found, one, output_format, dry_run)
+    await write_each(targets, one, output_format, dry_run)
 
 
 # --- status --------------------------------------------------------------------------------------------------------
@@ -105,10 +105,10 @@ def status(
     async def follow() -> None:
         async with context.client() as client:
             named_ones = named_files(files, kustomization)
-            found = await _objects(context, client, words, TEMPLATED, files=named_ones, **which)
+            targets = await _objects(context, client, words, TEMPLATED, files=named_ones, **which)
             try:
                 async with asyncio.timeout(seconds or None):
-                    for _, obj in found:
+                    for _, obj in targets:
                         if revision and revision_of(obj) != revision:
                             now = f"the running revision ({revision_of(obj)})"
                             raise CtlError(f"desired revision ({revision}) is different from {now}")
@@ -161,8 +161,8 @@ async def restart(
             )
         return {"spec": {"template": {"metadata": {"annotations": {RESTARTED_AT: now}}}}}
 
-    found = await _objects(context, client, words, TEMPLATED, **which)
-    await _patch_each(client, found, patch_of, "restarted", dry_run, output_format)
+    targets = await _objects(context, client, words, TEMPLATED, **which)
+    await _patch_each(client, targets, patch_of, "restarted", dry_run, output_format)
 
 
 @cluster_command()
@@ -178,8 +178,8 @@ async def pause(
             raise CtlError(f'deployments.apps "{obj.metadata.name}" is already paused')
         return {"spec": {"paused": True}}
 
-    found = await _objects(context, client, words, ["Deployment"], **which)
-    await _patch_each(client, found, patch_of, "paused", dry_run, output_format)
+    targets = await _objects(context, client, words, ["Deployment"], **which)
+    await _patch_each(client, targets, patch_of, "paused", dry_run, output_format)
 
 
 @cluster_command()
@@ -195,8 +195,8 @@ async def resume(
             raise CtlError(f'deployments.apps "{obj.metadata.name}" is not paused')
         return {"spec": {"paused": None}}
 
-    found = await _objects(context, client, words, ["Deployment"], **which)
-    await _patch_each(client, found, patch_of, "resumed", dry_run, output_format)
+    targets = await _objects(context, client, words, ["Deployment"], **which)
+    await _patch_each(client, targets, patch_of, "resumed", dry_run, output_format)
 
 
 # --- the past ------------------------------------------------------------------------------------------------------
@@ -230,8 +230,8 @@ async def _revisions(client: Client, obj: Any) -> dict[int, Any]:
     """The objects that store the workload's templates, by revision: ReplicaSets for a Deployment, else
     ControllerRevisions."""
     keepers = by_name("replicasets" if obj.DESCRIPTOR.name == "Deployment" else "controllerrevisions")
-    found = await list_all(client, keepers, obj.metadata.namespace, selector_text(obj))
-    mine = [each for each in found if any(o.uid == obj.metadata.uid for o in each.metadata.ownerReferences)]
+    listed = await list_all(client, keepers, obj.metadata.namespace, selector_text(obj))
+    mine = [each for each in listed if any(o.uid == obj.metadata.uid for o in each.metadata.ownerReferences)]
     return {revision_of(each): each for each in mine if revision_of(each)}
 
 
@@ -246,21 +246,23 @@ async def history(
     """List a workload's revisions."""
     form = parse_output(output_format)
     for kind, obj in await _objects(context, client, words, TEMPLATED, **which):
-        found = await _revisions(client, obj)
-        if revision and revision not in found:
+        revisions = await _revisions(client, obj)
+        if revision and revision not in revisions:
             raise CtlError("unable to find the specified revision")
         if form.form:
-            for number in [revision] if revision else sorted(found):
-                cli.echo(format_objects(form, [found[number]], as_list=False), nl=False, raw=True)
+            for number in [revision] if revision else sorted(revisions):
+                cli.echo(format_objects(form, [revisions[number]], as_list=False), nl=False, raw=True)
         elif revision:
             cli.echo(f"{named(kind, obj.metadata.name)} with revision #{revision}")
-            cli.echo(tabs.layout(template(from_json(template_in(found[revision]), core.PodTemplateSpec))), nl=False)
+            cli.echo(tabs.layout(template(from_json(template_in(revisions[revision]), core.PodTemplateSpec))), nl=False)
         else:
-            _list(named(kind, obj.metadata.name), found)
+            _list(named(kind, obj.metadata.name), revisions)
 
 
-def _list(name: str, found: dict[int, Any]) -> None:
-    causes = {number: found[number].metadata.annotations.get(CHANGE_CAUSE, "<none>") for number in sorted(found)}
+def _list(name: str, revisions: dict[int, Any]) -> None:
+    causes = {
+        number: revisions[number].metadata.annotations.get(CHANGE_CAUSE, "<none>") for number in sorted(revisions)
+    }
     cli.echo(f"{name} ")
     if not causes:
         return cli.echo("No rollout history found.")
@@ -307,14 +309,14 @@ async def _undo(client: Client, kind: Kind, obj: Any, to_revision: int, dry_run:
     return await client.patch(kind.message, name, patch, namespace, "json", dry_run=is_dry), "rolled back"
 
 
-def _target(kind: Kind, found: dict[int, Any], wanted: int) -> Any:
+def _target(kind: Kind, revisions: dict[int, Any], wanted: int) -> Any:
     if wanted:
-        if wanted not in found:
+        if wanted not in revisions:
             raise CtlError(f"unable to find specified revision {wanted} in history")
-        return found[wanted]
-    if len(found) < 2:
+        return revisions[wanted]
+    if len(revisions) < 2:
         raise CtlError(f"no rollout history found for {kind.singular}")
-    return found[sorted(found)[-2]]
+    return revisions[sorted(revisions)[-2]]
 
 
 rollout = cli.Group(

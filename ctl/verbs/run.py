@@ -81,11 +81,11 @@ def run(
     attaches = interactive if attach is None else attach
     single = restart != "Always" or interactive or tty or attaches
     check_name(name, "pod" if single else "replicationcontroller")
-    made = container(
+    main_container = container(
         name, image, port, parse_pairs(env, "--env"), arguments, as_command, pull_policy or "", interactive, tty
     )
     if privileged:
-        made.securityContext.privileged = True
+        main_container.securityContext.privileged = True
     if exposes and port is None:
         raise CtlError("--port must be set when exposing a service")
     if remove and not attaches:
@@ -93,7 +93,11 @@ def run(
     marks = parse_pairs(labels, "--labels")
     if single and replicas != 1:
         raise CtlError("--replicas needs --restart=Always and no terminal: one pod is what those make")
-    obj: Any = pod(name, made, restart, marks) if single else replication_controller(name, made, replicas, marks)
+    obj: Any = (
+        pod(name, main_container, restart, marks)
+        if single
+        else replication_controller(name, main_container, replicas, marks)
+    )
     obj.metadata.annotations.update(parse_pairs(annotations, "--annotations"))
     if overrides:
         obj = patched(obj, overrides, override_type)

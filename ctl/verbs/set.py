@@ -43,10 +43,10 @@ def containers_of(obj: Any) -> Containers:
 
 def chosen(containers: Containers, name: str) -> Containers:
     """The containers named ``name``; ``*`` means all. Raises CtlError."""
-    found = [each for each in containers if name in ("*", each.name)]
-    if not found:
+    matches = [each for each in containers if name in ("*", each.name)]
+    if not matches:
         raise CtlError(f'unable to find container named "{name}"; there are: {", ".join(c.name for c in containers)}')
-    return found
+    return matches
 
 
 def targeted(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -147,7 +147,7 @@ async def _variables_from(context: Context, client: Client, source: str, keys: s
     if field is None:
         raise CtlError("unsupported resource specified in --from")
     holder = await client.get(kind.message, name, namespace=context.current_namespace())
-    wanted, made = keys.split(",") if keys else sorted(holder.data), []
+    wanted, variables = keys.split(",") if keys else sorted(holder.data), []
     for key in wanted:
         called = re.sub(r"\W", "_", key, flags=re.ASCII).upper()
         if called != key:
@@ -155,8 +155,8 @@ async def _variables_from(context: Context, client: Client, source: str, keys: s
         variable = core.EnvVar(name=prefix + called)
         reference = getattr(variable.valueFrom, field)
         reference.key, reference.localObjectReference.name = key, name
-        made.append(variable)
-    return made
+        variables.append(variable)
+    return variables
 
 
 async def _list_env(client: Client, targets: Sequence[Target], name: str, resolve: bool) -> None:

@@ -43,8 +43,8 @@ async def find_targets(
                 raise CtlError("name cannot be provided when a selector is specified")
             targets += [Target(request.kind, name, namespace) for name in request.names]
         elif selector or field_selector or everything:
-            found = await list_all(client, request.kind, namespace, selector, field_selector)
-            targets += [Target(request.kind, obj.metadata.name, obj.metadata.namespace) for obj in found]
+            listed = await list_all(client, request.kind, namespace, selector, field_selector)
+            targets += [Target(request.kind, obj.metadata.name, obj.metadata.namespace) for obj in listed]
         else:
             raise CtlError("resource(s) were provided, but no name was specified: name objects, or use -l or --all")
     return targets

@@ -117,9 +117,9 @@ async def _ensure(client: Client, wanted: Any) -> None:
 @cluster_command()
 async def list_(context: Context, client: Client) -> None:
     """List the tokens that are valid."""
-    found = await client.list(core.Secret, jointokens.NAMESPACE, field_selector=f"type={jointokens.TYPE}")
+    page = await client.list(core.Secret, jointokens.NAMESPACE, field_selector=f"type={jointokens.TYPE}")
     now, rows = time.time(), []
-    for secret in found.items:
+    for secret in page.items:
         if token := jointokens.token_of(secret, "authentication", now):
             end = jointokens.expires_at(secret)
             left = "forever" if end is None else human_duration(end - now)

@@ -81,14 +81,14 @@ async def pods(
     """Usage of pods."""
     namespace = "" if all_namespaces else context.current_namespace()
     if name:
-        found = [await client.get(PodMetrics, name, namespace=namespace)]
+        metrics = [await client.get(PodMetrics, name, namespace=namespace)]
     else:
-        found = await _listed(client.list(PodMetrics, namespace, label_selector=labels, field_selector=fields))
-    if not found:
+        metrics = await _listed(client.list(PodMetrics, namespace, label_selector=labels, field_selector=fields))
+    if not metrics:
         cli.echo("No resources found" + ("" if all_namespaces else f" in {namespace} namespace."), err=True)
         return
     first = 0 if all_namespaces else 1
-    rows = [row for pod in found for row in _rows(pod, containers)]
+    rows = [row for pod in metrics for row in _rows(pod, containers)]
     names = ("NAMESPACE", "POD" if containers else "NAME", *(["NAME"] if containers else []))[first:]
     cells = [(*key[first:], *used.cells()) for key, used in ordered(rows, sort_by)]
     if sums:
@@ -117,15 +117,15 @@ async def nodes(
 ) -> None:
     """Usage of nodes, also in percent of the resources that pods may use."""
     if name:
-        found = [await client.get(NodeMetrics, name)]
+        metrics = [await client.get(NodeMetrics, name)]
     else:
-        found = await _listed(client.list(NodeMetrics, label_selector=labels))
-    if not found:
+        metrics = await _listed(client.list(NodeMetrics, label_selector=labels))
+    if not metrics:
         raise CtlError("metrics not available yet")
     nodes = (await client.list(core.Node)).items
     sizes = {each.metadata.name: each.status.capacity if whole else each.status.allocatable for each in nodes}
     cells = []
-    for (node,), used in ordered([((each.metadata.name,), Usage.of(each.usage)) for each in found], sort_by):
+    for (node,), used in ordered([((each.metadata.name,), Usage.of(each.usage)) for each in metrics], sort_by):
         has = Usage.of(sizes[node])
         cpu, memory = used.cells()
         cells.append((node, cpu, f"{used.cpu * 100 // has.cpu}%", memory, f"{used.memory * 100 // has.memory}%"))

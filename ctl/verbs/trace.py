@@ -29,19 +29,19 @@ async def trace(context: Context, client: Client, words: Sequence[str], output_f
 
     Of a workload, it shows the newest pod. With $OTEL_EXPORTER_OTLP_ENDPOINT, the trace also goes to that collector.
     """
-    found = await client.trace(pb.TraceRequest(object=reference(context, words)))
+    response = await client.trace(pb.TraceRequest(object=reference(context, words)))
     if output_format == "json":
         from google.protobuf.json_format import MessageToDict
 
-        cli.echo(json_text(MessageToDict(found), indent=4), raw=True)
+        cli.echo(json_text(MessageToDict(response), indent=4), raw=True)
     elif output_format == "otlp":
-        cli.echo(json_text(request_of(found), indent=4), raw=True)
+        cli.echo(json_text(request_of(response), indent=4), raw=True)
     else:
-        cli.echo(render(("START", "TOOK", "", "SERVICE", "WHAT"), list(rows(found.spans))), nl=False)
-        for text in found.missing:
+        cli.echo(render(("START", "TOOK", "", "SERVICE", "WHAT"), list(rows(response.spans))), nl=False)
+        for text in response.missing:
             cli.echo(f"not asked: {text}", err=True)
     if endpoint := os.environ.get(ENDPOINT):
-        _send(endpoint, found)
+        _send(endpoint, response)
 
 
 def rows(spans: Sequence[pb.Span]) -> Iterator[tuple[str, ...]]:
@@ -67,7 +67,7 @@ def took(seconds: float) -> str:
     return f"{seconds * 1000:.0f}ms" if seconds < 1 else f"{seconds:.1f}s" if seconds < 120 else f"{seconds / 60:.0f}m"
 
 
-def _send(endpoint: str, found: pb.TraceResponse) -> None:
+def _send(endpoint: str, response: pb.TraceResponse) -> None:
     """Post the trace to a collector. Raises CtlError."""
     from urllib.error import URLError
     from urllib.request import Request
@@ -77,9 +77,9 @@ def _send(endpoint: str, found: pb.TraceResponse) -> None:
     if not endpoint.startswith(("http://", "https://")):
         raise CtlError(f"${ENDPOINT} is {endpoint!r}, and no URL such as http://localhost:4318")
     url = f"{endpoint.rstrip('/')}{PATH}"
-    body = json.dumps(request_of(found)).encode()
+    body = json.dumps(request_of(response)).encode()
     try:
         with open_url(Request(url, body, {"Content-Type": "application/json"}), POST_S):
-            cli.echo(f"sent to {url} as trace {found.trace_id}", err=True)
+            cli.echo(f"sent to {url} as trace {response.trace_id}", err=True)
     except (URLError, OSError) as err:
         raise CtlError(f"the collector of ${ENDPOINT} does not take the trace: {getattr(err, 'reason', err)}") from err

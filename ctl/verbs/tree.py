@@ -20,14 +20,14 @@ async def tree(context: Context, client: Client, words: Sequence[str], output_fo
     if client.is_http:
         from ctl import explaining
 
-        found = await explaining.tree(client, wanted)
+        response = await explaining.tree(client, wanted)
     else:
-        found = await client.tree(pb.TreeRequest(object=wanted))
+        response = await client.tree(pb.TreeRequest(object=wanted))
     if output_format:
         from google.protobuf.json_format import MessageToDict
 
-        return cli.echo(json_text(MessageToDict(found), indent=4), raw=True)
-    for line in render(found.root):
+        return cli.echo(json_text(MessageToDict(response), indent=4), raw=True)
+    for line in render(response.root):
         cli.echo(line)
 
 

@@ -96,22 +96,22 @@ async def _last_command(context: Context, client: Client) -> list[tuple[pb.Objec
     trace = next((version.trace_id for version in last if version.trace_id), "")
     if not trace:
         raise CtlError(f"{user} has changed nothing with a command, as far back as the history goes")
-    found: dict[str, tuple[pb.ObjectRef, set[str]]] = {}
+    by_object: dict[str, tuple[pb.ObjectRef, set[str]]] = {}
     for version in last:
         if version.trace_id == trace:
-            _, versions = found.setdefault(str(version.object), (version.object, set()))
+            _, versions = by_object.setdefault(str(version.object), (version.object, set()))
             versions.add(version.resource_version)
-    return list(found.values())
+    return list(by_object.values())
 
 
 async def _writes(context: Context, client: Client, request: pb.ChangesRequest) -> Sequence[pb.Version]:
     """The last writes, the newest first. Of several API servers each knows its own at once, and the others' later."""
-    found = [*(await client.changes(request)).versions]
+    versions = [*(await client.changes(request)).versions]
     for server in context.servers():
         with suppress(errors.ApiError):  # what one that is lost has noted is lost, too
             async with context.client(True, server, ANSWER_S) as other:
-                found += (await other.changes(request)).versions
-    once = {(str(version.object), version.resource_version): version for version in found}
+                versions += (await other.changes(request)).versions
+    once = {(str(version.object), version.resource_version): version for version in versions}
     return sorted(once.values(), key=lambda version: int(version.resource_version), reverse=True)
 
 

@@ -35,8 +35,8 @@ def parse_goal(text: str) -> Goal:
     if form == "condition" and rest:
         name, _, status = rest.partition("=")
         return lambda obj: obj is not None and _condition(obj, name, status or "true")
-    if form == "jsonpath" and (found := re.fullmatch(r"(\{.*?\})(?:=(.*))?", rest, re.DOTALL)):
-        path, value = found[1], found[2]
+    if form == "jsonpath" and (match := re.fullmatch(r"(\{.*?\})(?:=(.*))?", rest, re.DOTALL)):
+        path, value = match[1], match[2]
         return lambda obj: obj is not None and _field(obj, path, value)
     raise CtlError(
         f'unrecognized condition: "{text}"; use condition=NAME[=VALUE], jsonpath={{PATH}}[=VALUE], create or delete'
@@ -53,10 +53,10 @@ def _condition(obj: Any, name: str, status: str) -> bool:
 
 def _field(obj: Any, path: str, value: str | None) -> bool:
     try:
-        found = jsonpath.find(path, to_json(obj))
+        matches = jsonpath.find(path, to_json(obj))
     except jsonpath.JSONPathError:
         return False
-    return bool(found) and (value is None or jsonpath.show(found[0]) == value)
+    return bool(matches) and (value is None or jsonpath.show(matches[0]) == value)
 
 
 @cluster_command(in_loop=True)

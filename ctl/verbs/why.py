@@ -54,14 +54,14 @@ async def why(
     if client.is_http and not verb:
         from ctl import explaining
 
-        found = await explaining.why(client, wanted)
+        response = await explaining.why(client, wanted)
     else:
-        found = await client.why(pb.WhyRequest(object=wanted, verb=verb, subresource=subresource))
+        response = await client.why(pb.WhyRequest(object=wanted, verb=verb, subresource=subresource))
     if output_format:
         from google.protobuf.json_format import MessageToDict
 
-        return cli.echo(json_text(MessageToDict(found), indent=4), raw=True)
-    for line in render(found, min(get_terminal_size((WIDTH_MAX, 0)).columns, WIDTH_MAX), all_namespaces):
+        return cli.echo(json_text(MessageToDict(response), indent=4), raw=True)
+    for line in render(response, min(get_terminal_size((WIDTH_MAX, 0)).columns, WIDTH_MAX), all_namespaces):
         cli.echo(line)
 
 
@@ -86,28 +86,28 @@ async def _wanted(context: Context, client: Client, words: Sequence[str], verb: 
     return pb.ObjectRef(api_version=kind.api_version, kind=kind.kind, namespace=namespace if kind.namespaced else "")
 
 
-def render(found: pb.WhyResponse, width: int, with_namespaces: bool = False) -> Iterator[str]:
+def render(response: pb.WhyResponse, width: int, with_namespaces: bool = False) -> Iterator[str]:
     """The lines of an explanation. The summary stays one line, so that it has the cause for those who read no more."""
-    yield found.summary
+    yield response.summary
     names = [
         f"{each.object.kind.lower()}/{each.object.name}"
         + (f" -n {each.object.namespace}" if with_namespaces and each.object.namespace else "")
-        for each in found.problems
+        for each in response.problems
     ]
-    for name, each in zip(names, found.problems, strict=True):
+    for name, each in zip(names, response.problems, strict=True):
         text = each.summary.removeprefix(f"{each.object.kind} {each.object.name} ")
         log = f" Its last line: {each.last_line}" if each.last_line not in text else ""
         yield f"{name:{max(map(len, names))}}   {text}{log}"
-    if found.last_line not in found.summary:
-        yield from _lines(pb.Reason(text=f"The last line of its log: {found.last_line}"), 0, width)
-    for reason in found.reasons:
+    if response.last_line not in response.summary:
+        yield from _lines(pb.Reason(text=f"The last line of its log: {response.last_line}"), 0, width)
+    for reason in response.reasons:
         yield from _lines(reason, 0, width)
     if names:
         yield from ("", f"For reasons and next steps: ctl why {names[0]}")
-    if found.next:
+    if response.next:
         yield ""
         yield "Try next:"
-        for step in found.next:
+        for step in response.next:
             yield f"  {step.command}"
             yield from textwrap.wrap(step.purpose, width, initial_indent="      ", subsequent_indent="      ")
 

@@ -159,9 +159,11 @@ def contract(tables: Any) -> Any:
     messages: dict[str, Any] = {}
     for name, rows in tables.MESSAGES.items():
         fields = {number: Field(*row) for number, row in rows.items()}
-        made: Any = type(name, (Message,), {"fields": fields, "kinds": kinds, **tables.CONSTANTS.get(name, {})})
-        messages[name] = made
-        kinds[name] = Kind(made, made.SerializeToString, made.FromString)
+        message_class: Any = type(
+            name, (Message,), {"fields": fields, "kinds": kinds, **tables.CONSTANTS.get(name, {})}
+        )
+        messages[name] = message_class
+        kinds[name] = Kind(message_class, message_class.SerializeToString, message_class.FromString)
     services = {
         service: {name: Method(path, kinds[answer].read, streams) for name, (path, answer, streams) in methods.items()}
         for service, methods in tables.SERVICES.items()

@@ -29,13 +29,13 @@ class Context:
     """Wraps the client's connections."""
 
     def __init__(self, files: Files) -> None:
-        made: Any = _ssl._SSLContext(_ssl.PROTOCOL_TLS_CLIENT)
-        made.verify_mode, made.check_hostname = _ssl.CERT_REQUIRED, True
-        made.minimum_version = _ssl.PROTO_TLSv1_2
-        made.load_verify_locations(files.ca)
-        made.load_cert_chain(files.cert, files.key)
-        made._set_alpn_protocols(b"\x02h2")
-        self._context = made
+        context: Any = _ssl._SSLContext(_ssl.PROTOCOL_TLS_CLIENT)
+        context.verify_mode, context.check_hostname = _ssl.CERT_REQUIRED, True
+        context.minimum_version = _ssl.PROTO_TLSv1_2
+        context.load_verify_locations(files.ca)
+        context.load_cert_chain(files.cert, files.key)
+        context._set_alpn_protocols(b"\x02h2")
+        self._context = context
 
     def wrap_socket(self, plain: Any, server_hostname: bytes) -> Connection:
         """Do the handshake on a connected socket. Raises OSError if the server cannot be trusted."""

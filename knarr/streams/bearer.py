@@ -12,8 +12,8 @@ PREFIX = "base64url.bearer.authorization.k8s.io."
 def split(header: str) -> tuple[list[str], str | None]:
     """The protocols of a ``Sec-WebSocket-Protocol`` header, and the token: None without one, "" for a damaged one."""
     names = [name.strip() for name in header.split(",") if name.strip()]
-    found = [name.removeprefix(PREFIX) for name in names if name.startswith(PREFIX)]
-    return [name for name in names if not name.startswith(PREFIX)], _decoded(found[0]) if found else None
+    tokens = [name.removeprefix(PREFIX) for name in names if name.startswith(PREFIX)]
+    return [name for name in names if not name.startswith(PREFIX)], _decoded(tokens[0]) if tokens else None
 
 
 def _decoded(text: str) -> str:

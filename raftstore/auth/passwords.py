@@ -23,8 +23,8 @@ def matches(password: str, hashed: bytes) -> bool:
         name, log_n, r, p, salt, wanted = hashed.decode().split("$")
         if name != "scrypt":
             return False
-        found = _scrypt(password, base64.b64decode(salt), int(log_n), int(r), int(p))
-        return hmac.compare_digest(found, base64.b64decode(wanted))
+        actual = _scrypt(password, base64.b64decode(salt), int(log_n), int(r), int(p))
+        return hmac.compare_digest(actual, base64.b64decode(wanted))
     except ValueError:
         return False
 

@@ -85,12 +85,12 @@ class Backend:
 
     def record(self, rev: Rev) -> bytes:
         """The record of a revision, which must be in the index."""
-        found = self._new.get(rev) or self._writing.get(rev)
-        if found is None:
-            found = self._read.get(to_key(rev), db=self._db_records)
-        if found is None:
+        record = self._new.get(rev) or self._writing.get(rev)
+        if record is None:
+            record = self._read.get(to_key(rev), db=self._db_records)
+        if record is None:
             raise InvariantBroken(f"an indexed revision has a record ({to_key(rev).hex()})")
-        return found
+        return record
 
     def append(self, rev: Rev, record: bytes) -> None:
         """Add the record of a new revision, which must be higher than all others."""
@@ -125,13 +125,13 @@ class Backend:
     def stored_facts(self, prefix: bytes = b"") -> dict[bytes, bytes]:
         """The facts of the last finished checkpoint."""
         cursor = self._read.cursor(db=self._db_facts)
-        found: dict[bytes, bytes] = {}
+        facts: dict[bytes, bytes] = {}
         if cursor.set_range(prefix):
             for name, value in cursor:
                 if not name.startswith(prefix):
                     break
-                found[name] = value
-        return found
+                facts[name] = value
+        return facts
 
     # -- checkpoints ---------------------------------------------------------------------------------------------
 

@@ -62,20 +62,20 @@ class KeyIndex:
 
     def range(self, start: bytes, end: bytes | None, at: int | None = None) -> list[Rev]:
         """Visible revisions of the keys in ``[start, end)``, in key order; ``end`` None means no end."""
-        found = (_visible(self._revs[key], at) for key in self._sorted.range(start, end))
-        return [rev for rev in found if rev is not None]
+        revs = (_visible(self._revs[key], at) for key in self._sorted.range(start, end))
+        return [rev for rev in revs if rev is not None]
 
     def since(self, start: bytes, end: bytes | None, at: int, most: int) -> list[Rev] | None:
         """Revisions of the keys in ``[start, end)`` from main revision ``at`` on, in order; None if over ``most``."""
         first = pack(at)
-        found: list[Rev] = []
+        changes: list[Rev] = []
         for key in self._sorted.range(start, end):
             revs = self._revs[key]
             if revs[-1] >= first:
-                found += revs[bisect_left(revs, first) :]
-                if len(found) > most:
+                changes += revs[bisect_left(revs, first) :]
+                if len(changes) > most:
                     return None
-        return sorted(found)
+        return sorted(changes)
 
     def at_most(self, start: bytes, end: bytes | None) -> int:
         """An upper bound for the number of keys in ``[start, end)``, computed quickly."""
@@ -88,13 +88,13 @@ class KeyIndex:
         """
         revs = self._revs
         keys = list(islice(self._sorted.range(start, end), count))
-        later, found = pack(at + 1), []
+        later, visible = pack(at + 1), []
         for key in keys:
             newest = revs[key][-1]
             rev = newest if newest < later else _visible(revs[key], at)
             if rev is not None and not rev & 1:
-                found.append(rev)
-        return found, keys[-1] + b"\0" if len(keys) == count else None
+                visible.append(rev)
+        return visible, keys[-1] + b"\0" if len(keys) == count else None
 
     def aged(self) -> list[bytes]:
         """The keys of which a compaction may remove revisions."""

@@ -29,17 +29,17 @@ _SORT_KEYS: dict[int, Callable[[KeyValue], Any]] = {
 def read_range(store: Store, request: RangeRequest) -> RangeResponse:
     """Read a range in one step. Returns the response without its header. Raises Compacted or FutureRevision."""
     store.check_revision(request.revision)
-    found = store.find(request.key, request.range_end, request.revision)
+    revs = store.find(request.key, request.range_end, request.revision)
     if request.count_only:
-        return RangeResponse(count=len(found))
-    limit = request.limit if request.limit > 0 else len(found)
+        return RangeResponse(count=len(revs))
+    limit = request.limit if request.limit > 0 else len(revs)
     if in_key_order(request):
-        response = RangeResponse.FromString(b"".join(map(_encoded, map(store.backend.record, found[:limit]))))
-        response.more = len(found) > limit
+        response = RangeResponse.FromString(b"".join(map(_encoded, map(store.backend.record, revs[:limit]))))
+        response.more = len(revs) > limit
     else:
-        kvs = _sorted(request, filter(_revision_filter(request), map(store.load, found)))
+        kvs = _sorted(request, filter(_revision_filter(request), map(store.load, revs)))
         response = RangeResponse(kvs=kvs[:limit], more=len(kvs) > limit)
-    response.count = len(found)
+    response.count = len(revs)
     if request.keys_only:
         for kv in response.kvs:
             kv.ClearField("value")

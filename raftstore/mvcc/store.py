@@ -198,10 +198,10 @@ class Write:
 
     def delete_range(self, key: bytes, range_end: bytes) -> list[KeyValue]:
         """Delete the keys in a range. Returns their previous pairs, in key order."""
-        found = [self._store.load(rev) for rev in self._store.find(key, range_end)]
-        for prev in found:
+        records = [self._store.load(rev) for rev in self._store.find(key, range_end)]
+        for prev in records:
             self._delete(prev)
-        return found
+        return records
 
     def end(self) -> list[Event]:
         """Finish the write, which moves the store to the new revision if anything changed. Returns the events."""

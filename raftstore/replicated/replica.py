@@ -252,8 +252,8 @@ class Replica:
 
     def _receive(self, message: Message, data: bytes) -> None:
         if isinstance(message, MsgSnap):
-            found = message.snapshot
-            message.snapshot = _Full(found.index, found.term, found.conf_state, data)
+            received = message.snapshot
+            message.snapshot = _Full(received.index, received.term, received.conf_state, data)
         try:
             self._core.step(message)
         except InvariantBroken as err:  # this runs in a connection's task, so report the error to the node

@@ -31,11 +31,11 @@ class Election(rpc.ElectionServicer):
         """
         queue = Queue(self._member, context, request.name)
         lease = await queue.lease(request.lease)
-        key, found, response = await queue.enter(lease, request.value)
-        created = found.create_revision if found else response.header.revision
+        key, existing, response = await queue.enter(lease, request.value)
+        created = existing.create_revision if existing else response.header.revision
         leader = pb.LeaderKey(name=request.name, key=key, rev=created, lease=lease)
         try:
-            if found is not None and found.value != request.value:
+            if existing is not None and existing.value != request.value:
                 await _proclaim(queue, leader, request.value)
             await queue.wait_for_turn(key, created)
         except BaseException:

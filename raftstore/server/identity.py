@@ -25,8 +25,8 @@ def identify(member: Member, context: grpc.aio.ServicerContext) -> Identity:
 
 
 def _token(context: grpc.aio.ServicerContext) -> str:
-    found = {key: value for key, value in context.invocation_metadata() or () if key in ("token", "authorization")}
-    return str(found.get("token") or found.get("authorization") or "")
+    metadata = {key: value for key, value in context.invocation_metadata() or () if key in ("token", "authorization")}
+    return str(metadata.get("token") or metadata.get("authorization") or "")
 
 
 def _common_name(context: grpc.aio.ServicerContext) -> str:

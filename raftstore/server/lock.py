@@ -24,8 +24,8 @@ class Lock(rpc.LockServicer):
     async def Lock(self, request: pb.LockRequest, context: grpc.aio.ServicerContext) -> pb.LockResponse:
         """Wait until the caller holds the lock. If the call is cancelled, its key is deleted."""
         queue = Queue(self._member, context, request.name)
-        key, found, response = await queue.enter(await queue.lease(request.lease))
-        created = found.create_revision if found else response.header.revision
+        key, existing, response = await queue.enter(await queue.lease(request.lease))
+        created = existing.create_revision if existing else response.header.revision
         try:
             await queue.wait_for_turn(key, created)
         except BaseException:

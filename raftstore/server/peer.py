@@ -79,8 +79,8 @@ class Raft(rpc.RaftServicer):
         path = self._member.directory / f"incoming-{self._received}"
         try:
             await _receive(requests, path, head.size_bytes)
-            found = await asyncio.to_thread(snapshot.contents, path)
-            self._member.neighbours.receive_snapshot(head.message, found, path)
+            contents = await asyncio.to_thread(snapshot.contents, path)
+            self._member.neighbours.receive_snapshot(head.message, contents, path)
         except BaseException as err:
             path.unlink(missing_ok=True)
             if isinstance(err, OSError):

@@ -43,8 +43,8 @@ class Queue:
         put = pb.RequestOp(request_put=pb.PutRequest(key=key, value=value, lease=lease))
         get = pb.RequestOp(request_range=pb.RangeRequest(key=key))
         response = await self.propose(Kind.TXN, pb.TxnRequest(compare=[missing], success=[put], failure=[get]))
-        found = None if response.succeeded else response.responses[0].response_range.kvs[0]
-        return key, found, response
+        existing = None if response.succeeded else response.responses[0].response_range.kvs[0]
+        return key, existing, response
 
     async def lease(self, id: int) -> int:
         """Return the caller's lease ``id``, or grant a new lease if it is 0."""
@@ -67,8 +67,8 @@ class Queue:
         return oldest[0] if oldest else None
 
     def _last_before(self, create_revision: int) -> KeyValue | None:
-        found = self._range(sort_order=pb.RangeRequest.DESCEND, max_create_revision=create_revision - 1)
-        return found[0] if found else None
+        request = self._range(sort_order=pb.RangeRequest.DESCEND, max_create_revision=create_revision - 1)
+        return request[0] if request else None
 
     def _range(self, **options: Any) -> list[KeyValue]:
         request = pb.RangeRequest(

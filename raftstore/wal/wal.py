@@ -193,14 +193,14 @@ class Wal:
         return Recovered(self._state, entries)
 
     def _list_segments(self) -> list[_Segment]:
-        found = []
+        segments = []
         for name in self._fs.list(self._directory):
             if name.endswith(_TEMPORARY):
                 self._fs.remove(self._directory / name)
             elif name.endswith(_SUFFIX):
                 sequence, first = name.removesuffix(_SUFFIX).split("-")
-                found.append(_Segment(self._directory / name, int(sequence, 16), int(first, 16)))
-        return found
+                segments.append(_Segment(self._directory / name, int(sequence, 16), int(first, 16)))
+        return segments
 
     def _read_segments(self) -> list[Entry]:
         entries: list[Entry] = []

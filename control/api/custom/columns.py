@@ -31,17 +31,17 @@ def cells_of(kind: Kind, obj: Any, now_s: float) -> list[JSON]:
 
 def _cell(column: Column, data: JSON, now_s: float) -> JSON:
     try:
-        found = jsonpath.find(column.jsonPath, data)
+        matches = jsonpath.find(column.jsonPath, data)
     except jsonpath.JSONPathError:
         return None
-    if not found or found[0] is None:
+    if not matches or matches[0] is None:
         return None
     if column.type == "string":
-        return jsonpath.show(found[0])
+        return jsonpath.show(matches[0])
     if column.type == "date":
-        return _age(found[0], now_s)
-    fits = isinstance(found[0], TYPES[column.type]) and isinstance(found[0], bool) is (column.type == "boolean")
-    return (int(found[0]) if column.type == "integer" else found[0]) if fits else None
+        return _age(matches[0], now_s)
+    fits = isinstance(matches[0], TYPES[column.type]) and isinstance(matches[0], bool) is (column.type == "boolean")
+    return (int(matches[0]) if column.type == "integer" else matches[0]) if fits else None
 
 
 def _age(value: JSON, now_s: float) -> str:

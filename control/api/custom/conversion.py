@@ -54,22 +54,22 @@ def converted(review: Mapping[str, Any], answer: Mapping[str, Any]) -> list[dict
     if len(objects) != len(request["objects"]):
         raise ValueError(f"the webhook returned {len(objects)} objects, expected {len(request['objects'])}")
     return [
-        _checked(index, given, found, request["desiredAPIVersion"])
-        for index, (given, found) in enumerate(zip(request["objects"], objects, strict=True))
+        _checked(index, given, answered, request["desiredAPIVersion"])
+        for index, (given, answered) in enumerate(zip(request["objects"], objects, strict=True))
     ]
 
 
-def _checked(index: int, given: dict[str, Any], found: Any, wanted: str) -> dict[str, Any]:
+def _checked(index: int, given: dict[str, Any], answered: Any, wanted: str) -> dict[str, Any]:
     """A converted object with the metadata that it had. Raises ValueError."""
     about = f"the webhook returned an invalid object at index {index}"
-    metadata = found.get("metadata") if isinstance(found, dict) else None
+    metadata = answered.get("metadata") if isinstance(answered, dict) else None
     if not isinstance(metadata, dict):
         raise ValueError(f"{about}: it has no metadata")
     for name, value in (("apiVersion", wanted), ("kind", given["kind"])):
-        if found.get(name) != value:
-            raise ValueError(f"{about}: {name} must be {value}, got {found.get(name)!r}")
+        if answered.get(name) != value:
+            raise ValueError(f"{about}: {name} must be {value}, got {answered.get(name)!r}")
     before = given["metadata"]
     for name in ("name", "namespace", "uid"):
         if (metadata.get(name) or "") != (before.get(name) or ""):
             raise ValueError(f"{about}: metadata.{name} must not change, got {metadata.get(name)!r}")
-    return {**found, "metadata": {**before, **{name: metadata.get(name) for name in CHANGEABLE}}}
+    return {**answered, "metadata": {**before, **{name: metadata.get(name) for name in CHANGEABLE}}}

@@ -122,7 +122,7 @@ def is_named(definition: CustomResourceDefinition, name: str) -> bool:
 
 def priority(version: str) -> tuple[int, int, int, str]:
     """A sort key: v10, v2, v1, v11beta2, v10beta3, v3beta1, v12alpha1, then all others alphabetically."""
-    found = re.fullmatch(r"v([1-9][0-9]*)(?:(alpha|beta)([1-9][0-9]*))?", version)
-    if found is None:
+    match = re.fullmatch(r"v([1-9][0-9]*)(?:(alpha|beta)([1-9][0-9]*))?", version)
+    if match is None:
         return (0, 0, 0, version)
-    return (-STABILITY[found[2] or ""], -int(found[1]), -int(found[3] or 0), "")
+    return (-STABILITY[match[2] or ""], -int(match[1]), -int(match[3] or 0), "")

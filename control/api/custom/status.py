@@ -25,13 +25,13 @@ def tell_unread_rules(definition: CustomResourceDefinition) -> None:
         return
     from control.api.cel.rules import unread
 
-    found: list[str] = []
+    rules: list[str] = []
     for version in definition.spec.versions:
-        found += (f"{version.name}{rule}" for rule in unread(encode(version.schema.openAPIV3Schema)))
-    if found:
-        more = f", and {len(found) - SHOWN} more" if len(found) > SHOWN else ""
-        told = f"x-kubernetes-validations that this server does not evaluate: {', '.join(found[:SHOWN])}{more}"
-        set_condition(conditions, UNREAD, "False", "NotEvaluated", told)
+        rules += (f"{version.name}{rule}" for rule in unread(encode(version.schema.openAPIV3Schema)))
+    if rules:
+        more = f", and {len(rules) - SHOWN} more" if len(rules) > SHOWN else ""
+        message = f"x-kubernetes-validations that this server does not evaluate: {', '.join(rules[:SHOWN])}{more}"
+        set_condition(conditions, UNREAD, "False", "NotEvaluated", message)
     else:
         set_condition(conditions, UNREAD, "True", "Evaluated", "")
 
@@ -73,8 +73,8 @@ def accept_names(definition: CustomResourceDefinition, others: Iterable[CustomRe
     if reason:
         set_condition(conditions, "Established", "False", "NotAccepted", "not all names are accepted")
     else:
-        told = "the initial names have been accepted"
-        set_condition(conditions, "Established", "True", "InitialNamesAccepted", told)
+        accepted_text = "the initial names have been accepted"
+        set_condition(conditions, "Established", "True", "InitialNamesAccepted", accepted_text)
 
 
 def _names_in_use(group: str, definitions: Iterable[CustomResourceDefinition]) -> tuple[set[str], set[str]]:

@@ -60,10 +60,10 @@ def _backend(backend: Any, behind: Behind) -> str:
         resource = backend.resource
         return f"APIGroup: {resource.apiGroup}, Kind: {resource.kind}, Name: {resource.name}"
     name, wanted = backend.service.name, backend.service.port
-    found = behind[name]
-    if found is None:
+    endpoints = behind[name]
+    if endpoints is None:
         return f'{name}:{wanted.name or wanted.number} (<error: services "{name}" not found>)'
-    service, slices = found
+    service, slices = endpoints
     ports = (port for port in service.spec.ports if wanted.name == port.name or wanted.number == port.port)
     addresses = [address for port in ports for address in ready_addresses(port.name, slices)]
     return f"{name}:{wanted.name or wanted.number} ({first_of(addresses) if addresses else NONE})"

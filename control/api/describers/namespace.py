@@ -27,8 +27,13 @@ def _quotas(quotas: Sequence[Any]) -> Lines:
         return ["No resource quota."]
     lines = ["Resource Quotas"]
     for quota in quotas:
-        told = [f"Name:\t{quota.metadata.name}", *scopes(quota, ""), "Resource\tUsed\tHard", "--------\t---\t---"]
-        lines += indented(1, [*told, *amounts(quota)])
+        quota_lines = [
+            f"Name:\t{quota.metadata.name}",
+            *scopes(quota, ""),
+            "Resource\tUsed\tHard",
+            "--------\t---\t---",
+        ]
+        lines += indented(1, [*quota_lines, *amounts(quota)])
     return lines
 
 

@@ -36,10 +36,10 @@ def _side(name: str, peers: str, end: str, rules: Sequence[Any], is_on: bool) ->
         if number:
             yield f"  {RULE}"
         yield from indented(1, [*map(_port, rule.ports)] or ["To Port: <any> (traffic allowed to all ports)"])
-        found = getattr(rule, peers.lower())
-        if not found:
+        selected_peers = getattr(rule, peers.lower())
+        if not selected_peers:
             yield f"  {peers}: <any> (traffic not restricted by {end})"
-        for peer in found:
+        for peer in selected_peers:
             yield f"  {peers}:"
             yield from indented(2, _peer(peer))
 

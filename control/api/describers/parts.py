@@ -63,14 +63,14 @@ def timestamp(instant: Any) -> str:
     return local(instant.seconds, "%a, %d %b %Y %H:%M:%S %z")
 
 
-def events(found: Sequence[Any] | None, now_s: float) -> Lines:
-    """The Events section; nothing if ``found`` is None, which means that events are not shown."""
-    if found is None:
+def events(items: Sequence[Any] | None, now_s: float) -> Lines:
+    """The Events section; nothing if ``items`` is None, which means that events are not shown."""
+    if items is None:
         return []
-    if not found:
+    if not items:
         return [f"Events:\t{NONE}"]
     rows = [("Type", "Reason", "Age", "From", "Message"), ("----", "------", "----", "----", "-------")]
-    rows += [(e.type, e.reason, _when(e, now_s), _from(e), _message(e)) for e in found]
+    rows += [(e.type, e.reason, _when(e, now_s), _from(e), _message(e)) for e in items]
     return ["Events:", *("  " + "\t".join(row) for row in rows)]
 
 

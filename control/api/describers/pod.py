@@ -193,9 +193,9 @@ def _conditions(pod: Any) -> Lines:
     return ["Conditions:", "  Type\tStatus", *(f"  {each.type} \t{each.status} " for each in pod.status.conditions)]
 
 
-def tolerations(found: Sequence[Any], title: str = "Tolerations") -> Lines:
+def tolerations(tolerated: Sequence[Any], title: str = "Tolerations") -> Lines:
     """Tolerations such as ``key=value:Effect op=Exists for 300s``, one per line."""
-    items = [_toleration(each) for each in sorted(found, key=lambda each: each.key)] or [NONE]
+    items = [_toleration(each) for each in sorted(tolerated, key=lambda each: each.key)] or [NONE]
     return [f"{title}:\t{items[0]}", *(f"\t{item}" for item in items[1:])]
 
 

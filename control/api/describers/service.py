@@ -67,7 +67,7 @@ def describe_endpoints(endpoints: Any, found_events: Sequence[Any] | None, now_s
     """The addresses behind a service, ready and not."""
     lines = [*head(endpoints), "Subsets:"]
     for subset in endpoints.subsets:
-        ready, waiting = ([each.ip for each in found] for found in (subset.addresses, subset.notReadyAddresses))
+        ready, waiting = ([each.ip for each in addresses] for addresses in (subset.addresses, subset.notReadyAddresses))
         lines += [f"  Addresses:\t{joined(ready)}", f"  NotReadyAddresses:\t{joined(waiting)}"]
         if subset.ports:
             ports = [(port.name or UNSET, str(port.port), port.protocol) for port in subset.ports]

@@ -7,12 +7,12 @@ from control.api.describers.parts import Lines
 from control.api.printers.parts import NONE, UNSET
 
 
-def volumes(found: Sequence[Any], gap: str = "") -> Lines:
+def volumes(pod_volumes: Sequence[Any], gap: str = "") -> Lines:
     """The Volumes section, with the source of each volume."""
-    if not found:
+    if not pod_volumes:
         return [f"{gap}Volumes:\t{NONE}"]
     lines = [f"{gap}Volumes:"]
-    for volume in found:
+    for volume in pod_volumes:
         lines += [f"{gap}  {volume.name}:", *(f"{gap}    {line}" for line in volume_source(volume.volumeSource))]
     return lines
 
@@ -30,9 +30,9 @@ TYPES = {
 """kubectl's names of the volume types."""
 
 
-def volume_source(found: Any) -> Lines:
+def volume_source(volume: Any) -> Lines:
     """The type of a volume, and where its files are."""
-    fields = found.ListFields()
+    fields = volume.ListFields()
     if not fields:
         return ["<unknown>"]
     name, source = fields[0][0].name, fields[0][1]
@@ -62,14 +62,14 @@ def _told(item: Any) -> str:
     return str(item.fieldRef.fieldPath or item.resourceFieldRef.resource)
 
 
-def _projection(found: Any) -> Lines:
+def _projection(projection: Any) -> Lines:
     for name, title in (("secret", "SecretName"), ("configMap", "ConfigMapName")):
-        if found.HasField(name):
-            source = getattr(found, name)
+        if projection.HasField(name):
+            source = getattr(projection, name)
             return [f"{title}:\t{source.localObjectReference.name}", f"Optional:\t{_bool(source.optional)}"]
-    if found.HasField("downwardAPI"):
+    if projection.HasField("downwardAPI"):
         return ["DownwardAPI:\ttrue"]
-    return [f"TokenExpirationSeconds:\t{found.serviceAccountToken.expirationSeconds}"]
+    return [f"TokenExpirationSeconds:\t{projection.serviceAccountToken.expirationSeconds}"]
 
 
 def _bool(value: bool) -> str:

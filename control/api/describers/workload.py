@@ -129,12 +129,12 @@ def pods_status(pods: Sequence[Any]) -> str:
     )
 
 
-def template(found: Any) -> Lines:
+def template(pod_template: Any) -> Lines:
     """The Pod Template section."""
-    spec, annotations = found.spec, found.metadata.annotations
+    spec, annotations = pod_template.spec, pod_template.metadata.annotations
     return [
         "Pod Template:",
-        *(f"  {line}" for line in mapping("Labels", found.metadata.labels)),
+        *(f"  {line}" for line in mapping("Labels", pod_template.metadata.labels)),
         *(f"  {line}" for line in mapping("Annotations", annotations) if annotations),
         *([f"  Service Account:\t{spec.serviceAccountName}"] if spec.serviceAccountName else []),
         *(f"  {line}" for line in containers("Init Containers", spec.initContainers, gap=" ")),
@@ -152,7 +152,10 @@ def _template_containers(spec: Any) -> Lines:
 
 
 def _conditions(obj: Any) -> Lines:
-    found = obj.status.conditions
-    if not found:
+    conditions = obj.status.conditions
+    if not conditions:
         return []
-    return ["Conditions:", *table([("Type", "Status", "Reason"), *((f"{c.type} ", c.status, c.reason) for c in found)])]
+    return [
+        "Conditions:",
+        *table([("Type", "Status", "Reason"), *((f"{c.type} ", c.status, c.reason) for c in conditions)]),
+    ]

@@ -38,8 +38,8 @@ def endpoints_cells(endpoints: Any, now_s: float) -> dict[str, str]:
 
 def endpoint_addresses(endpoints: Any, port_name: str | None = None) -> str:
     """``ip:port`` of the first three ready endpoints, and how many more there are. ``port_name`` selects one port."""
-    found = list(_each_address(endpoints, port_name))
-    return first_of(found)
+    addresses = list(_each_address(endpoints, port_name))
+    return first_of(addresses)
 
 
 def _each_address(endpoints: Any, port_name: str | None) -> Iterator[str]:

@@ -44,9 +44,9 @@ def validate_update(new: Any, old: Any, kind: Kind | None = None) -> list[Cause]
     validate_meta_update(new.metadata, old.metadata, faults)
     kind = kind or by_message(new)
     if kind.custom is None:
-        found = validate(new, kind)
-        known = validate(old, kind) if found else []
-        faults.causes += [cause for cause in found if cause not in known]
+        all_faults = validate(new, kind)
+        known = validate(old, kind) if all_faults else []
+        faults.causes += [cause for cause in all_faults if cause not in known]
         load(kind.update_validation)(new, old, faults)
         return faults.causes
     validate_meta(new.metadata, kind, faults)
@@ -87,11 +87,11 @@ def _check_custom(custom: Custom, new: Any, old: Any | None, faults: Faults) -> 
     Errors that ``old`` has too are allowed, because ``old`` may have been stored when the schema was another.
     """
     data, before = to_json(new), None if old is None else to_json(old)
-    found, known = Faults(), Faults()
-    check(data, custom.schema, "", found)
-    if found.causes and before is not None:
+    new_faults, known = Faults(), Faults()
+    check(data, custom.schema, "", new_faults)
+    if new_faults.causes and before is not None:
         check(before, custom.schema, "", known)
-    left = [cause for cause in found.causes if cause not in known.causes]
+    left = [cause for cause in new_faults.causes if cause not in known.causes]
     faults.causes += left
     if not left and custom.has_rules:
         from control.api.cel.rules import check_rules

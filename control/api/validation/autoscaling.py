@@ -109,8 +109,8 @@ def _validate_choice(name: str, target: autoscaling.MetricTarget, path: str, fau
     if name == "pods" and not average:
         faults.required(f"{path}.averageValue", "must specify a positive target averageValue")
     if name in ("object", "external") and not value and not average:
-        told = "value or averageValue" if name == "object" else "value for metric or a per-pod target"
-        faults.required(f"{path}.averageValue", f"must set either a target {told}")
+        choices = "value or averageValue" if name == "object" else "value for metric or a per-pod target"
+        faults.required(f"{path}.averageValue", f"must set either a target {choices}")
     if name == "external" and value and average:
         faults.forbidden(f"{path}.value", "may not set both a target value for metric and a per-pod target")
     if name in ("resource", "containerResource"):
@@ -132,8 +132,8 @@ def _validate_scaling(rules: autoscaling.HPAScalingRules, path: str, faults: Fau
     if window_s < 0:
         faults.invalid(f"{path}.stabilizationWindowSeconds", window_s, "must be greater than or equal to zero")
     if window_s > WINDOW_S_MAX:
-        told = f"must be less than or equal to {WINDOW_S_MAX}"
-        faults.invalid(f"{path}.stabilizationWindowSeconds", window_s, told)
+        message = f"must be less than or equal to {WINDOW_S_MAX}"
+        faults.invalid(f"{path}.stabilizationWindowSeconds", window_s, message)
     if rules.selectPolicy not in ("Disabled", "Max", "Min"):
         faults.not_supported(f"{path}.selectPolicy", rules.selectPolicy, ("Disabled", "Max", "Min"))
     if not rules.policies:

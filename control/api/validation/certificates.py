@@ -34,8 +34,8 @@ def validate_request(request: CertificateSigningRequest, faults: Faults) -> None
     else:
         faults.each_invalid("spec.signerName", spec.signerName, names.domain_path(spec.signerName))
     if spec.HasField("expirationSeconds") and spec.expirationSeconds < LIFE_S_MIN:
-        told = f"may not specify a duration less than {LIFE_S_MIN} seconds (10 minutes)"
-        faults.invalid("spec.expirationSeconds", spec.expirationSeconds, told)
+        message = f"may not specify a duration less than {LIFE_S_MIN} seconds (10 minutes)"
+        faults.invalid("spec.expirationSeconds", spec.expirationSeconds, message)
     _validate_conditions(request, faults)
     if request.status.certificate and not _is_certificate(request.status.certificate):
         faults.invalid("status.certificate", None, "must contain one or more PEM blocks, all of type CERTIFICATE")

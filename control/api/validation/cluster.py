@@ -39,12 +39,12 @@ def validate_node(node: core.Node, faults: Faults) -> None:
 
 def validate_node_update(new: core.Node, old: core.Node, faults: Faults) -> None:
     """Provider ID and pod address ranges cannot change once they are set. Pods have addresses from these ranges."""
-    told = 'node updates may not change {} except from "" to valid'
+    message = 'node updates may not change {} except from "" to valid'
     before = [*old.spec.podCIDRs] or [old.spec.podCIDR]
     if any(before) and ([*new.spec.podCIDRs] or [new.spec.podCIDR]) != before:
-        faults.forbidden("spec.podCIDRs", told.format("podCIDR"))
+        faults.forbidden("spec.podCIDRs", message.format("podCIDR"))
     if old.spec.providerID and new.spec.providerID != old.spec.providerID:
-        faults.forbidden("spec.providerID", told.format("providerID"))
+        faults.forbidden("spec.providerID", message.format("providerID"))
 
 
 def validate_namespace(namespace: core.Namespace, faults: Faults) -> None:

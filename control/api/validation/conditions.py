@@ -39,8 +39,8 @@ def _validate_condition(condition: Condition, path: str, faults: Faults) -> None
     if condition.status not in STATUSES:
         faults.not_supported(f"{path}.status", condition.status, STATUSES)
     if condition.observedGeneration < 0:
-        told = "must be greater than or equal to zero"
-        faults.invalid(f"{path}.observedGeneration", condition.observedGeneration, told)
+        message = "must be greater than or equal to zero"
+        faults.invalid(f"{path}.observedGeneration", condition.observedGeneration, message)
     if not condition.HasField("lastTransitionTime"):
         faults.required(f"{path}.lastTransitionTime")
     if not condition.reason:

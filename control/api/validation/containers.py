@@ -95,8 +95,8 @@ def _validate_init(pod: Pod, path: str, seen: set[str], faults: Faults) -> None:
                 faults.forbidden(f"{at}.{name}", ONLY_SIDECARS)
         for number, policy in enumerate(container.resizePolicy):
             if policy.restartPolicy == "RestartContainer":
-                told = "must not be set to 'RestartContainer' for non-sidecar initContainers"
-                faults.invalid(f"{at}.resizePolicy[{number}].restartPolicy", policy.restartPolicy, told)
+                message = "must not be set to 'RestartContainer' for non-sidecar initContainers"
+                faults.invalid(f"{at}.resizePolicy[{number}].restartPolicy", policy.restartPolicy, message)
 
 
 def _validate_ephemeral(pod: Pod, path: str, faults: Faults) -> None:
@@ -128,8 +128,8 @@ def _validate_container(container: core.Container, path: str, pod: Pod, faults: 
         faults.each_invalid(f"{path}.name", container.name, names.dns_label(container.name))
     if not container.image:
         faults.required(f"{path}.image")
-    told = container.terminationMessagePolicy
-    faults.one_of(f"{path}.terminationMessagePolicy", told, TERMINATION_POLICIES, in_order=True)
+    policy = container.terminationMessagePolicy
+    faults.one_of(f"{path}.terminationMessagePolicy", policy, TERMINATION_POLICIES, in_order=True)
     _validate_ports(container.ports, f"{path}.ports", faults)
     _validate_env(container, path, faults)
     validate_mounts(container, f"{path}.volumeMounts", pod.volumes, faults)

@@ -29,8 +29,8 @@ def validate_driver(driver: storage.CSIDriver, faults: Faults) -> None:
             faults.duplicate(f"{path}.audience", request.audience)
         audiences.add(request.audience)
         if request.HasField("expirationSeconds") and not TOKEN_S_MIN <= request.expirationSeconds <= TOKEN_S_MAX:
-            told = "may not specify a duration less than 10 minutes or larger than 2^32 seconds"
-            faults.invalid(f"{path}.expirationSeconds", request.expirationSeconds, told)
+            message = "may not specify a duration less than 10 minutes or larger than 2^32 seconds"
+            faults.invalid(f"{path}.expirationSeconds", request.expirationSeconds, message)
 
 
 def validate_driver_update(new: storage.CSIDriver, old: storage.CSIDriver, faults: Faults) -> None:

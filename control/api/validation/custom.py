@@ -51,11 +51,11 @@ def _type_of(value: JSON) -> str:
 
 def _check_type(value: JSON, schema: dict[str, Any], path: str, faults: Faults) -> bool:
     wanted = ["integer", "string"] if schema.get(INT_OR_STRING) else [schema["type"]] if schema.get("type") else []
-    found = _type_of(value)
-    good = not wanted or found in wanted or (found == "integer" and "number" in wanted)
+    actual = _type_of(value)
+    good = not wanted or actual in wanted or (actual == "integer" and "number" in wanted)
     if not good and not (value is None and schema.get("nullable")):
-        told = f'{path} in body must be of type {",".join(wanted)}: "{found}"'
-        faults.invalid_type(path, found, told)
+        message = f'{path} in body must be of type {",".join(wanted)}: "{actual}"'
+        faults.invalid_type(path, actual, message)
         return False
     return True
 
@@ -104,8 +104,8 @@ def _plain(number: float) -> float:
 
 def _check_object(value: dict[str, JSON], schema: dict[str, Any], path: str, faults: Faults) -> None:
     if len(value) < schema.get("minProperties", 0):
-        told = f"{path} in body should have at least {schema['minProperties']} properties"
-        faults.invalid(path, len(value), told)
+        message = f"{path} in body should have at least {schema['minProperties']} properties"
+        faults.invalid(path, len(value), message)
     if len(value) > schema.get("maxProperties", len(value)):
         faults.too_many(path, len(value), schema["maxProperties"])
     properties, others = schema.get("properties", {}), schema.get("additionalProperties")
@@ -153,7 +153,7 @@ def _check_logic(value: JSON, schema: dict[str, Any], path: str, faults: Faults)
     """Check allOf, anyOf, oneOf and not."""
     for each in schema.get("allOf", ()):
         check(value, each, path, faults)
-    for name, told in (("anyOf", "at least one schema (anyOf)"), ("oneOf", "one and only one schema (oneOf). ")):
+    for name, message in (("anyOf", "at least one schema (anyOf)"), ("oneOf", "one and only one schema (oneOf). ")):
         if name not in schema:
             continue
         results = [_faults_of(value, each, path) for each in schema[name]]
@@ -161,8 +161,8 @@ def _check_logic(value: JSON, schema: dict[str, Any], path: str, faults: Faults)
         if good == 1 or (good and name == "anyOf"):
             continue
         if name == "oneOf":
-            told += f"Found {good} valid alternatives" if good else "Found none valid"
-        faults.invalid(path, "", f'"{path}" must validate {told}')
+            message += f"Found {good} valid alternatives" if good else "Found none valid"
+        faults.invalid(path, "", f'"{path}" must validate {message}')
         if not good:
             faults.causes += min(results, key=lambda result: len(result.causes)).causes
     if "not" in schema and not _faults_of(value, schema["not"], path).causes:

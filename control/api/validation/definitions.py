@@ -48,8 +48,10 @@ def validate_definition(definition: pb.CustomResourceDefinition, faults: Faults)
     _validate_names(spec.names, faults)
     _validate_versions(definition, faults)
     if spec.preserveUnknownFields:
-        told = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead"
-        faults.invalid("spec.preserveUnknownFields", True, told)
+        message = (
+            "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead"
+        )
+        faults.invalid("spec.preserveUnknownFields", True, message)
     _validate_conversion(spec.conversion, faults)
 
 
@@ -69,8 +71,8 @@ def _validate_conversion(conversion: pb.CustomResourceConversion, faults: Faults
     if not versions:
         faults.required(f"{path}.conversionReviewVersions")
     elif not set(versions) & set(REVIEWS):
-        told = f"must include at least one of {', '.join(REVIEWS)}"
-        faults.invalid(f"{path}.conversionReviewVersions", list(versions), told)
+        message = f"must include at least one of {', '.join(REVIEWS)}"
+        faults.invalid(f"{path}.conversionReviewVersions", list(versions), message)
 
 
 def _validate_names(given: pb.CustomResourceDefinitionNames, faults: Faults) -> None:
@@ -108,8 +110,8 @@ def _validate_versions(definition: pb.CustomResourceDefinition, faults: Faults) 
 def _validate_version(version: pb.CustomResourceDefinitionVersion, path: str, faults: Faults) -> None:
     faults.each_invalid(f"{path}.name", version.name, names.dns_1035(version.name))
     if version.HasField("deprecationWarning") and not version.deprecated:
-        told = "can only be set for deprecated versions"
-        faults.invalid(f"{path}.deprecationWarning", version.deprecationWarning, told)
+        message = "can only be set for deprecated versions"
+        faults.invalid(f"{path}.deprecationWarning", version.deprecationWarning, message)
     if not version.schema.HasField("openAPIV3Schema"):
         faults.required(f"{path}.schema.openAPIV3Schema")
 
@@ -186,8 +188,8 @@ def _validate_scale(scale: pb.CustomResourceSubresourceScale, path: str, faults:
         if _validate_path(value, f"{path}.{name}", faults) and not value.startswith(f"{part}."):
             faults.invalid(f"{path}.{name}", value, f"should be a json path under {part}")
     if scale.labelSelectorPath and not scale.labelSelectorPath.startswith((".spec.", ".status.")):
-        told = "should be a json path under either .spec or .status"
-        faults.invalid(f"{path}.labelSelectorPath", scale.labelSelectorPath, told)
+        message = "should be a json path under either .spec or .status"
+        faults.invalid(f"{path}.labelSelectorPath", scale.labelSelectorPath, message)
 
 
 def _validate_column(column: pb.CustomResourceColumnDefinition, path: str, faults: Faults) -> None:

@@ -72,8 +72,8 @@ def _validate_claimed(claim: resource.DeviceClaim, path: str, faults: Faults) ->
     for index, constraint in enumerate(claim.constraints):
         _validate_known(constraint.requests, claim, f"{path}.constraints[{index}].requests", faults)
         if constraint.HasField("matchAttribute") == constraint.HasField("distinctAttribute"):
-            told = "exactly one of matchAttribute and distinctAttribute is required"
-            faults.required(f"{path}.constraints[{index}]", told)
+            message = "exactly one of matchAttribute and distinctAttribute is required"
+            faults.required(f"{path}.constraints[{index}]", message)
     _validate_configs(claim.config, f"{path}.config", faults)
     for index, config in enumerate(claim.config):
         _validate_known(config.requests, claim, f"{path}.config[{index}].requests", faults)

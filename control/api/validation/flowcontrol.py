@@ -106,5 +106,5 @@ def _validate_response(response: flowcontrol.LimitResponse, path: str, faults: F
     if queuing.queues > QUEUES_MAX:
         faults.invalid(f"{path}.queuing.queues", queuing.queues, f"must not be greater than {QUEUES_MAX}")
     if queuing.handSize > queuing.queues:
-        told = f"should not be greater than queues ({queuing.queues})"
-        faults.invalid(f"{path}.queuing.handSize", queuing.handSize, told)
+        message = f"should not be greater than queues ({queuing.queues})"
+        faults.invalid(f"{path}.queuing.handSize", queuing.handSize, message)

@@ -72,8 +72,8 @@ def _validate_match(spec: batch.JobSpec, faults: Faults) -> None:
     except selectors.SelectorError:
         return
     if not matches:
-        told = "`selector` does not match template `labels`"
-        faults.invalid("spec.template.metadata.labels", dict(sorted(labels.items())) or NULL, told)
+        message = "`selector` does not match template `labels`"
+        faults.invalid("spec.template.metadata.labels", dict(sorted(labels.items())) or NULL, message)
 
 
 def _validate_job_spec(spec: batch.JobSpec, path: str, faults: Faults) -> None:
@@ -119,8 +119,8 @@ def _validate_indexed(spec: batch.JobSpec, path: str, faults: Faults) -> None:
     if not spec.HasField("completions"):
         faults.required(f"{path}.completions", "when completion mode is Indexed")
     if spec.parallelism > PARALLELISM_MAX:
-        told = f"{most} {PARALLELISM_MAX} when completion mode is Indexed"
-        faults.invalid(f"{path}.parallelism", spec.parallelism, told)
+        message = f"{most} {PARALLELISM_MAX} when completion mode is Indexed"
+        faults.invalid(f"{path}.parallelism", spec.parallelism, message)
     if spec.HasField("completions") and failed > spec.completions:
         faults.invalid(at, failed, f"{most} completions")
     if failed > MAX_FAILED_INDEXES_MAX:
@@ -172,8 +172,8 @@ def _validate_success_rule(spec: batch.JobSpec, rule: batch.SuccessPolicyRule, p
         try:
             chosen = indexes.count(indexes.parse(rule.succeededIndexes, spec.completions))
         except indexes.IndexesError as err:
-            told = f"error parsing succeededIndexes: {err}"
-            faults.invalid(f"{path}.succeededIndexes", rule.succeededIndexes, told)
+            message = f"error parsing succeededIndexes: {err}"
+            faults.invalid(f"{path}.succeededIndexes", rule.succeededIndexes, message)
     if not rule.HasField("succeededCount"):
         return
     at, count, most = f"{path}.succeededCount", rule.succeededCount, "must be less than or equal to"
@@ -181,8 +181,8 @@ def _validate_success_rule(spec: batch.JobSpec, rule: batch.SuccessPolicyRule, p
     if count > spec.completions:
         faults.invalid(at, count, f"{most} {spec.completions} (the number of specified completions)")
     if rule.HasField("succeededIndexes") and count > chosen:
-        told = f"{most} {chosen} (the number of indexes in the specified succeededIndexes field)"
-        faults.invalid(at, count, told)
+        message = f"{most} {chosen} (the number of indexes in the specified succeededIndexes field)"
+        faults.invalid(at, count, message)
 
 
 def _valid_values(values: Sequence[str]) -> str:

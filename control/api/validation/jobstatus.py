@@ -76,19 +76,19 @@ def _validate_ends(job: batch.Job, changes: _Changes, faults: Faults) -> None:
             faults.invalid("status.conditions", None, BOTH.format("Complete", other))
     if changes("Complete", "completionTime"):
         if status.HasField("completionTime") and not is_complete:
-            told = "cannot set completionTime when there is no Complete=True condition"
-            faults.invalid("status.completionTime", status.completionTime, told)
+            message = "cannot set completionTime when there is no Complete=True condition"
+            faults.invalid("status.completionTime", status.completionTime, message)
         if not status.HasField("completionTime") and is_complete:
             faults.required("status.completionTime", "completionTime is required for Complete jobs")
     has_both = status.HasField("startTime") and status.HasField("completionTime")
     if changes("startTime", "completionTime") and has_both and status.completionTime.seconds < status.startTime.seconds:
         faults.invalid("status.completionTime", status.completionTime, "must be equal to or after `startTime`")
     if changes("Failed", "failedIndexes") and _is(job, "Failed") and not _is(job, "FailureTarget"):
-        told = "cannot set Failed=True condition without the FailureTarget=true condition"
-        faults.invalid("status.conditions", None, told)
+        message = "cannot set Failed=True condition without the FailureTarget=true condition"
+        faults.invalid("status.conditions", None, message)
     if changes("Complete", "SuccessCriteriaMet") and is_complete and not _is(job, "SuccessCriteriaMet"):
-        told = "cannot set Complete=True condition without the SuccessCriteriaMet=true condition"
-        faults.invalid("status.conditions", None, told)
+        message = "cannot set Complete=True condition without the SuccessCriteriaMet=true condition"
+        faults.invalid("status.conditions", None, message)
 
 
 def _validate_finished(job: batch.Job, changes: _Changes, faults: Faults) -> None:
@@ -120,15 +120,15 @@ def _validate_indexes(job: batch.Job, changes: _Changes, faults: Faults) -> None
             if changes(name) and is_used:
                 faults.invalid(f"status.{name}", getattr(status, name), f"error parsing {name}: {err}")
     if changes("completedIndexes") and status.completedIndexes and spec.completionMode != "Indexed":
-        told = "cannot set non-empty completedIndexes when non-indexed completion mode"
-        faults.invalid("status.completedIndexes", status.completedIndexes, told)
+        message = "cannot set non-empty completedIndexes when non-indexed completion mode"
+        faults.invalid("status.completedIndexes", status.completedIndexes, message)
     if changes("failedIndexes") and status.HasField("failedIndexes") and not spec.HasField("backoffLimitPerIndex"):
-        told = "cannot set non-null failedIndexes when backoffLimitPerIndex is null"
-        faults.invalid("status.failedIndexes", status.failedIndexes, told)
+        message = "cannot set non-null failedIndexes when backoffLimitPerIndex is null"
+        faults.invalid("status.failedIndexes", status.failedIndexes, message)
     both = indexes.first_common(*sets) if len(sets) == 2 else None
     if both is not None:
-        told = f"failedIndexes and completedIndexes overlap at index: {both}"
-        faults.invalid("status.failedIndexes", status.failedIndexes, told)
+        message = f"failedIndexes and completedIndexes overlap at index: {both}"
+        faults.invalid("status.failedIndexes", status.failedIndexes, message)
 
 
 def _validate_success(job: batch.Job, faults: Faults) -> None:
@@ -137,8 +137,8 @@ def _validate_success(job: batch.Job, faults: Faults) -> None:
         if is_met and _is(job, other):
             faults.invalid("status.conditions", None, BOTH.format("SuccessCriteriaMet", other))
     if job.spec.HasField("successPolicy") and not is_met and _is(job, "Complete"):
-        told = "cannot set Complete=True for Job with SuccessPolicy unless SuccessCriteriaMet=True"
-        faults.invalid("status.conditions", None, told)
+        message = "cannot set Complete=True for Job with SuccessPolicy unless SuccessCriteriaMet=True"
+        faults.invalid("status.conditions", None, message)
 
 
 def _validate_progress(new: batch.Job, old: batch.Job, faults: Faults) -> None:
@@ -157,10 +157,10 @@ def _validate_progress(new: batch.Job, old: batch.Job, faults: Faults) -> None:
     is_resumed = condition_is(before.conditions, "Suspended") and condition_is(status.conditions, "Suspended", "False")
     if before.HasField("startTime") and not spec.suspend and not is_resumed:
         started = status.startTime if status.HasField("startTime") else NULL
-        told = "field is immutable for unsuspended job once set"
-        faults.immutable("status.startTime", started, before.startTime, told)
+        message = "field is immutable for unsuspended job once set"
+        faults.immutable("status.startTime", started, before.startTime, message)
     if _is(old, "SuccessCriteriaMet") and not _is(new, "SuccessCriteriaMet"):
         faults.invalid("status.conditions", None, "cannot disable the SuccessCriteriaMet=True condition")
     if _is(old, "Complete") and not _is(old, "SuccessCriteriaMet") and _is(new, "SuccessCriteriaMet"):
-        told = "cannot set SuccessCriteriaMet=True for Job already has Complete=true conditions"
-        faults.invalid("status.conditions", None, told)
+        message = "cannot set SuccessCriteriaMet=True for Job already has Complete=true conditions"
+        faults.invalid("status.conditions", None, message)

@@ -25,10 +25,10 @@ URL_PATH = re.compile(r"[A-Za-z0-9/\-._~%!$&'()*+,;=:]+")
 PROTOCOLS = ("TCP", "UDP", "SCTP")
 
 
-def sentence(told: str, pattern: str, *examples: str) -> str:
+def sentence(rule: str, pattern: str, *examples: str) -> str:
     """The message for text that does not match a pattern, with examples and the regular expression."""
     shown = " or ".join(f"'{example}', " for example in examples)
-    return f"{told} ({f'e.g. {shown}' if shown else ''}regex used for validation is '{pattern}')"
+    return f"{rule} ({f'e.g. {shown}' if shown else ''}regex used for validation is '{pattern}')"
 
 
 NOT_LABEL = sentence(
@@ -100,9 +100,9 @@ def too_long(limit: int, unit: str = "characters") -> str:
     return f"must be no more than {limit} {unit}"
 
 
-def _checked(text: str, pattern: re.Pattern[str], limit: int, told: str, unit: str = "characters") -> list[str]:
+def _checked(text: str, pattern: re.Pattern[str], limit: int, message: str, unit: str = "characters") -> list[str]:
     problems = [too_long(limit, unit)] if len(text) > limit else []
-    return problems if len(text) > MATCHED_MAX or pattern.fullmatch(text) else [*problems, told]
+    return problems if len(text) > MATCHED_MAX or pattern.fullmatch(text) else [*problems, message]
 
 
 def dns_label(text: str) -> list[str]:
@@ -178,8 +178,8 @@ def env_name(text: str) -> list[str]:
     """The name of an environment variable: printable ASCII without '='."""
     if not text:
         return ["environment variable name must be non-empty"]
-    told = "a valid environment variable name must consist only of printable ASCII characters other than '='"
-    return [] if ENV_NAME.fullmatch(text) else [told]
+    message = "a valid environment variable name must consist only of printable ASCII characters other than '='"
+    return [] if ENV_NAME.fullmatch(text) else [message]
 
 
 def config_key(text: str) -> list[str]:

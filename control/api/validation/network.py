@@ -119,8 +119,8 @@ def validate_new_ingress(ingress: networking.Ingress, faults: Faults) -> None:
     """The old way to name the class must agree with the new one."""
     name = ingress.metadata.annotations.get(CLASS_ANNOTATION)
     if name is not None and ingress.spec.HasField("ingressClassName") and name != ingress.spec.ingressClassName:
-        told = "must match `ingressClassName` when both are specified"
-        faults.invalid(f"annotations.{CLASS_ANNOTATION}", name, told)
+        message = "must match `ingressClassName` when both are specified"
+        faults.invalid(f"annotations.{CLASS_ANNOTATION}", name, message)
 
 
 def _validate_host(host: str, path: str, faults: Faults) -> None:

@@ -69,8 +69,8 @@ def _validate_owners(meta: ObjectMeta, faults: Faults) -> None:
             faults.invalid(path, owner, "/v1, Kind=Event is disallowed from being an owner")
         if owner.controller and controller:
             both = f"{controller} and {owner.kind}/{owner.name}"
-            told = f'Only one reference can have Controller set to true. Found "true" in references for {both}'
-            faults.invalid(path, meta.ownerReferences, told)
+            message = f'Only one reference can have Controller set to true. Found "true" in references for {both}'
+            faults.invalid(path, meta.ownerReferences, message)
         elif owner.controller:
             controller = f"{owner.kind}/{owner.name}"
 
@@ -80,8 +80,8 @@ def _validate_finalizers(finalizers: Sequence[str], kind: Kind, faults: Faults) 
     for finalizer in finalizers:
         faults.each_invalid(path, finalizer, names.qualified(finalizer))
     if {"orphan", "foregroundDeletion"} <= set(finalizers):
-        told = "finalizer orphan and foregroundDeletion cannot be both set"
-        faults.invalid(path, list(finalizers), told)
+        message = "finalizer orphan and foregroundDeletion cannot be both set"
+        faults.invalid(path, list(finalizers), message)
     for index, finalizer in enumerate(() if kind.custom else finalizers):  # old operators use bare names
         validate_finalizer_domain(finalizer, f"{path}[{index}]", faults)
 
@@ -139,7 +139,7 @@ def validate_meta_update(new: ObjectMeta, old: ObjectMeta, faults: Faults) -> No
         added = sorted({*new.finalizers} - {*old.finalizers})
         if added:
             shown = "[]string{" + ", ".join(f'"{item}"' for item in added) + "}"
-            told = f"no new finalizers can be added if the object is being deleted, found new finalizers {shown}"
-            faults.forbidden("metadata.finalizers", told)
+            message = f"no new finalizers can be added if the object is being deleted, found new finalizers {shown}"
+            faults.forbidden("metadata.finalizers", message)
     for name in ("name", "namespace", "uid", "creationTimestamp"):
         faults.immutable(f"metadata.{name}", getattr(new, name), getattr(old, name))

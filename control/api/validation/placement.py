@@ -56,8 +56,8 @@ def validate_spread(constraints: Sequence[core.TopologySpreadConstraint], path: 
         if constraint.whenUnsatisfiable not in ACTIONS:
             faults.not_supported(f"{at}.whenUnsatisfiable", constraint.whenUnsatisfiable, ACTIONS)
         if pairs[index] in pairs[index + 1 :]:
-            told = f"{{{constraint.topologyKey}, {constraint.whenUnsatisfiable}}}"
-            faults.duplicate(f"{at}.{{topologyKey, whenUnsatisfiable}}", told)
+            pair = f"{{{constraint.topologyKey}, {constraint.whenUnsatisfiable}}}"
+            faults.duplicate(f"{at}.{{topologyKey, whenUnsatisfiable}}", pair)
         _validate_domains(constraint, f"{at}.minDomains", faults)
         for name in ("nodeAffinityPolicy", "nodeTaintsPolicy"):
             if constraint.HasField(name) and getattr(constraint, name) not in ("Honor", "Ignore"):
@@ -98,8 +98,8 @@ def _validate_selected_twice(keys: Sequence[str], selector: LabelSelector, path:
     seen = {*selector.matchLabels}
     for condition in selector.matchExpressions:
         if condition.key in keys and condition.key in seen:
-            told = "exists in both matchLabelKeys and labelSelector"
-            faults.invalid(f"{path}[{[*keys].index(condition.key)}]", condition.key, told)
+            message = "exists in both matchLabelKeys and labelSelector"
+            faults.invalid(f"{path}[{[*keys].index(condition.key)}]", condition.key, message)
         seen.add(condition.key)
 
 
@@ -131,8 +131,8 @@ def _validate_node_term(term: core.NodeSelectorTerm, path: str, faults: Faults, 
         if condition.operator not in ("In", "NotIn"):
             faults.invalid(f"{at}.operator", condition.operator, "not a valid selector operator")
         elif len(condition.values) != 1:
-            told = "must be only one value when `operator` is 'In' or 'NotIn' for node field selector"
-            faults.required(f"{at}.values", told)
+            message = "must be only one value when `operator` is 'In' or 'NotIn' for node field selector"
+            faults.required(f"{at}.values", message)
         if condition.key != "metadata.name":
             faults.invalid(f"{at}.key", condition.key, "not a valid field selector key")
             continue

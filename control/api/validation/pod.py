@@ -71,8 +71,8 @@ def validate_template(template: core.PodTemplateSpec, path: str, faults: Faults)
 
 def _validate_annotations(annotations: Mapping[str, str], spec: core.PodSpec, path: str, faults: Faults) -> None:
     if MIRROR in annotations and not spec.nodeName:
-        told = "must set spec.nodeName if mirror pod annotation is set"
-        faults.invalid(f"{path}[{MIRROR}]", annotations[MIRROR], told)
+        message = "must set spec.nodeName if mirror pod annotation is set"
+        faults.invalid(f"{path}[{MIRROR}]", annotations[MIRROR], message)
     cost = annotations.get(DELETION_COST, "0")
     if not re.fullmatch("0|-?[1-9][0-9]{0,9}", cost) or not -(2**31) <= int(cost) < 2**31:
         faults.invalid(f"{path}[{DELETION_COST}]", cost, "must be a 32bit integer")
@@ -111,8 +111,8 @@ def _validate_claims(spec: core.PodSpec, path: str, faults: Faults) -> None:
         faults.unique_name(f"{at}.name", claim.name, names.dns_label, seen)
         sources = [name for name in ("resourceClaimName", "resourceClaimTemplateName") if claim.HasField(name)]
         if len(sources) > 1:
-            told = "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified"
-            faults.invalid(at, go_form(claim), told)
+            message = "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified"
+            faults.invalid(at, go_form(claim), message)
         if not sources:
             faults.invalid(at, go_form(claim), "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`")
         for name in sources:
@@ -129,8 +129,8 @@ def _validate_resources(spec: core.PodSpec, path: str, faults: Faults) -> None:
     for name, amount in sorted(spec.resources.requests.items()):
         asked = sum(quantity.resource_value(each.resources.requests, name) for each in spec.containers)
         if asked > quantity.parse(amount.string or "0"):
-            told = f"must be greater than or equal to aggregate container requests of {quantity.format_value(asked)}"
-            faults.invalid(f"{path}.requests[{name}]", amount.string, told)
+            message = f"must be greater than or equal to aggregate container requests of {quantity.format_value(asked)}"
+            faults.invalid(f"{path}.requests[{name}]", amount.string, message)
 
 
 def _validate_dns(spec: core.PodSpec, path: str, faults: Faults) -> None:

@@ -41,8 +41,8 @@ def _validate_conditions(status: core.PodStatus, faults: Faults) -> None:
     for index, condition in enumerate(status.conditions):
         path = f"status.conditions[{index}]"
         if condition.observedGeneration < 0:
-            told = "must be a non-negative integer"
-            faults.invalid(f"{path}.observedGeneration", condition.observedGeneration, told)
+            message = "must be a non-negative integer"
+            faults.invalid(f"{path}.observedGeneration", condition.observedGeneration, message)
         if condition.type not in SYSTEM_CONDITIONS:
             faults.each_invalid(f"{path}.Type", condition.type, names.qualified(condition.type))
 
@@ -110,8 +110,8 @@ def _validate_allocated(name: str, spec: core.Container, path: str, faults: Faul
     if name.startswith("claim:"):
         claims = {f"claim:{each.name}{'/' * bool(each.request)}{each.request}" for each in spec.resources.claims}
         if name not in claims:
-            told = "'claim:<claimName>/<request>' or 'claim:<claimName>' if request is empty"
-            faults.invalid(path, name, f"must match one of the container's resource claims in a format {told}")
+            forms = "'claim:<claimName>/<request>' or 'claim:<claimName>' if request is empty"
+            faults.invalid(path, name, f"must match one of the container's resource claims in a format {forms}")
     elif name not in spec.resources.requests:
         faults.invalid(path, name, "must match one of the container's resource requests")
 

@@ -33,8 +33,8 @@ def validate_pod_update(new: core.Pod, old: core.Pod, faults: Faults) -> None:
     known = {gate.name for gate in old.spec.schedulingGates}
     for index, gate in enumerate(new.spec.schedulingGates):
         if gate.name not in known:
-            told = f"only deletion is allowed, but found new scheduling gate '{gate.name}'"
-            faults.forbidden(f"spec.schedulingGates[{index}].name", told)
+            message = f"only deletion is allowed, but found new scheduling gate '{gate.name}'"
+            faults.forbidden(f"spec.schedulingGates[{index}].name", message)
     after, before = _fixed(new.spec), _fixed(old.spec)
     if old.spec.schedulingGates:
         _validate_directives(after, before, faults)
@@ -63,8 +63,8 @@ def _tolerates_alike(one: core.Toleration, other: core.Toleration) -> bool:
 def _validate_directives(new: core.PodSpec, old: core.PodSpec, faults: Faults) -> None:
     """While a pod waits at a gate, the choice of its node can become narrower. ``new`` loses what may be new."""
     if not dict(old.nodeSelector).items() <= dict(new.nodeSelector).items():
-        told = "only additions to spec.nodeSelector are allowed (no mutations or deletions)"
-        faults.invalid("spec.nodeSelector", dict(sorted(new.nodeSelector.items())) or NULL, told)
+        message = "only additions to spec.nodeSelector are allowed (no mutations or deletions)"
+        faults.invalid("spec.nodeSelector", dict(sorted(new.nodeSelector.items())) or NULL, message)
     new.ClearField("nodeSelector")
     old.ClearField("nodeSelector")
     terms, before = (
@@ -73,8 +73,8 @@ def _validate_directives(new: core.PodSpec, old: core.PodSpec, faults: Faults) -
     )
     path = f"spec.affinity.nodeAffinity.{REQUIRED}.nodeSelectorTerms"
     if before and len(terms) != len(before):
-        told = "no additions/deletions to non-empty NodeSelectorTerms list are allowed"
-        faults.invalid(path, None, told)
+        message = "no additions/deletions to non-empty NodeSelectorTerms list are allowed"
+        faults.invalid(path, None, message)
     elif before:
         for index, (one, other) in enumerate(zip(terms, before, strict=True)):
             if not _only_adds(one, other):

@@ -53,8 +53,8 @@ def _validate_action(name: str, action: Any, path: str, grace_s: int, faults: Fa
     elif name == "grpc":
         faults.each_invalid(f"{path}.port", action.port, names.port(action.port))
     elif name == "sleep" and not 0 <= action.seconds <= grace_s:
-        told = f"must be non-negative and less than terminationGracePeriodSeconds ({grace_s})"
-        faults.invalid(path, action.seconds, told)
+        message = f"must be non-negative and less than terminationGracePeriodSeconds ({grace_s})"
+        faults.invalid(path, action.seconds, message)
 
 
 def validate_target(target: IntOrString, path: str, faults: Faults) -> None:

@@ -156,12 +156,12 @@ def _validate_item(item: core.LimitRangeItem, path: str, faults: Faults) -> None
 
 
 def _validate_order(item: core.LimitRangeItem, amounts: Mapping[str, Amounts], path: str, faults: Faults) -> None:
-    for lower, upper, field, told in ORDER:
+    for lower, upper, field, message in ORDER:
         low, high = amounts.get(lower, {}), amounts.get(upper, {})
         for name in sorted(low.keys() & high.keys()):
             if low[name] > high[name]:
                 texts = getattr(item, lower)[name].string, getattr(item, upper)[name].string
-                faults.invalid(f"{path}.{field}[{name}]", getattr(item, field)[name].string, told.format(*texts))
+                faults.invalid(f"{path}.{field}[{name}]", getattr(item, field)[name].string, message.format(*texts))
     limits, requests = amounts.get("default", {}), amounts.get("defaultRequest", {})
     for name in sorted(limits.keys() & requests.keys()):
         if limits[name] != requests[name] and not can_be_overcommitted(name):

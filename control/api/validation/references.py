@@ -94,8 +94,8 @@ def validate_field_ref(ref: core.ObjectFieldSelector, path: str, known: Sequence
     one = SUBSCRIPT.fullmatch(ref.fieldPath)
     field = one[1] if one else ref.fieldPath
     if field not in CONVERTIBLE or (one and field not in ("metadata.annotations", "metadata.labels")):
-        told = "field label does not support subscript" if one else "field label not supported"
-        faults.invalid(f"{path}.fieldPath", ref.fieldPath, f"error converting fieldPath: {told}: {ref.fieldPath}")
+        message = "field label does not support subscript" if one else "field label not supported"
+        faults.invalid(f"{path}.fieldPath", ref.fieldPath, f"error converting fieldPath: {message}: {ref.fieldPath}")
     elif one:
         key = one[2].lower() if field == "metadata.annotations" else one[2]
         faults.each_invalid(path, key, names.qualified(key))
@@ -117,5 +117,5 @@ def validate_resource_ref(
         faults.not_supported(f"{path}.resource", ref.resource, AMOUNTS)
     units = DIVISORS.get("hugepages" if is_pages else resource)
     if units and quantity.parse(ref.divisor.string or "0") and ref.divisor.string not in units[0]:
-        told = f"only divisor's {units[1]} are supported with the {units[2]} resource"
-        faults.invalid(f"{path}.divisor", ref.resource, told)
+        message = f"only divisor's {units[1]} are supported with the {units[2]} resource"
+        faults.invalid(f"{path}.divisor", ref.resource, message)

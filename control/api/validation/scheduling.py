@@ -15,8 +15,8 @@ def validate_priority_class(priority_class: PriorityClass, faults: Faults) -> No
         if known is not None:
             problem = f"value of {name} PriorityClass must be {known}" if value != known else ""
         if problem:
-            told = "priority class names with 'system-' prefix are reserved for system use only"
-            faults.forbidden("metadata.name", f"{told}. error: {problem}")
+            message = "priority class names with 'system-' prefix are reserved for system use only"
+            faults.forbidden("metadata.name", f"{message}. error: {problem}")
     elif value > priorities.USER_MAX:
         detail = f"maximum allowed value of a user defined priority is {priorities.USER_MAX}"
         faults.forbidden("value", detail)

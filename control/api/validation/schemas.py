@@ -23,7 +23,7 @@ UNSET = {
     **dict.fromkeys(("additionalProperties", "default", LIST_TYPE, MAP_TYPE), "undefined"),
     **dict.fromkeys(("nullable", PRESERVE, EMBEDDED, INT_OR_STRING), "false"),
 }
-"""The type that such a keyword must be, if not empty."""
+"""The state that such a keyword must be in, for the message; the default is "empty"."""
 REASONS = ("FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired")
 """The reasons that a CEL rule can give for an object that breaks it."""
 INT_OR_STRING_TYPES = [{"type": "integer"}, {"type": "string"}]
@@ -86,8 +86,8 @@ def _check_type(schema: Schema, path: str, where: str, faults: Faults) -> None:
     elif not type_ and not schema.get(INT_OR_STRING) and not schema.get(PRESERVE):
         faults.required(f"{path}.type", f"must not be empty {where}")
     if schema.get(EMBEDDED) and not schema.get(PRESERVE) and not schema.get("properties"):
-        told = f"must not be empty if {EMBEDDED} is true without {PRESERVE}"
-        faults.required(f"{path}.properties", told)
+        message = f"must not be empty if {EMBEDDED} is true without {PRESERVE}"
+        faults.required(f"{path}.properties", message)
     if type_ == "array" and "items" not in schema:
         faults.required(f"{path}.items", "must be specified")
     if isinstance(schema.get("items"), list):
@@ -106,14 +106,14 @@ def _check_words(schema: Schema, path: str, faults: Faults) -> None:
         if name in schema:
             faults.forbidden(f"{path}.{name}", f"{name} is not supported")
     if schema.get("uniqueItems"):
-        told = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic"
-        faults.forbidden(f"{path}.uniqueItems", told)
+        message = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic"
+        faults.forbidden(f"{path}.uniqueItems", message)
     try:
         if "pattern" in schema:
             regex(schema["pattern"])
     except PatternError as err:
-        told = f"must be a valid regular expression, but isn't: {err}"
-        faults.invalid(f"{path}.pattern", schema["pattern"], told)
+        message = f"must be a valid regular expression, but isn't: {err}"
+        faults.invalid(f"{path}.pattern", schema["pattern"], message)
 
 
 def _check_rules(rules: Iterable[Schema], path: str, faults: Faults) -> None:
@@ -150,19 +150,21 @@ def _check_list_type(schema: Schema, path: str, faults: Faults) -> None:
         else:
             faults.required(f"{path}.{LIST_KEYS}", "must not be empty if x-kubernetes-list-type is map")
     if schema.get(LIST_TYPE) == "map" and items.get("type") != "object":
-        told = "must be object if parent array's x-kubernetes-list-type is map"
-        faults.invalid(f"{path}.items.type", items.get("type", ""), told)
+        message = "must be object if parent array's x-kubernetes-list-type is map"
+        faults.invalid(f"{path}.items.type", items.get("type", ""), message)
         return
     if schema.get(LIST_TYPE) == "set" and items.get("type") == "object" and items.get(MAP_TYPE) != "atomic":
-        told = "must be atomic as item of a list with x-kubernetes-list-type=set"
-        faults.invalid(f"{path}.items.{MAP_TYPE}", NULL, told)
+        message = "must be atomic as item of a list with x-kubernetes-list-type=set"
+        faults.invalid(f"{path}.items.{MAP_TYPE}", NULL, message)
     for key in keys if schema.get(LIST_TYPE) == "map" else ():
         property_ = items.get("properties", {}).get(key)
         if property_ is None:
             faults.invalid(f"{path}.{LIST_KEYS}", keys, "entries must all be names of item properties")
         elif key not in items.get("required", ()) and "default" not in property_:
-            told = "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required property"
-            faults.required(f"{path}.items.properties[{key}].default", told)
+            message = (
+                "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required property"
+            )
+            faults.required(f"{path}.items.properties[{key}].default", message)
 
 
 def _check_default(schema: Schema, path: str, faults: Faults) -> None:

@@ -28,8 +28,8 @@ def validate_pod_security(spec: core.PodSpec, path: str, faults: Faults) -> None
     for index, group in enumerate(security.supplementalGroups):
         _validate_id(group, f"{at}.supplementalGroups[{index}]", faults)
     if spec.shareProcessNamespace and spec.hostPID:
-        told = "ShareProcessNamespace and HostPID cannot both be enabled"
-        faults.invalid(f"{at}.shareProcessNamespace", True, told)
+        message = "ShareProcessNamespace and HostPID cannot both be enabled"
+        faults.invalid(f"{at}.shareProcessNamespace", True, message)
     _validate_sysctls(spec, f"{at}.sysctls", faults)
     if security.HasField("fsGroupChangePolicy") and security.fsGroupChangePolicy not in ("Always", "OnRootMismatch"):
         faults.not_supported(f"{at}.fsGroupChangePolicy", security.fsGroupChangePolicy, ("Always", "OnRootMismatch"))
@@ -53,11 +53,11 @@ def validate_container_security(security: core.SecurityContext, path: str, host_
             faults.invalid(f"{path}.procMount", "Unmasked", "`hostUsers` must be false to use `Unmasked`")
     _validate_seccomp(security, f"{path}.seccompProfile", faults)
     if security.HasField("allowPrivilegeEscalation") and not security.allowPrivilegeEscalation:
-        told = "cannot set `allowPrivilegeEscalation` to false and "
+        message = "cannot set `allowPrivilegeEscalation` to false and "
         if security.privileged:
-            faults.invalid(path, go_form(security), f"{told}`privileged` to true")
+            faults.invalid(path, go_form(security), f"{message}`privileged` to true")
         if "CAP_SYS_ADMIN" in security.capabilities.add:
-            faults.invalid(path, go_form(security), f"{told}`capabilities.Add` CAP_SYS_ADMIN")
+            faults.invalid(path, go_form(security), f"{message}`capabilities.Add` CAP_SYS_ADMIN")
     _validate_apparmor(security, f"{path}.appArmorProfile", faults)
 
 
@@ -114,8 +114,8 @@ def _validate_sysctls(spec: core.PodSpec, path: str, faults: Faults) -> None:
         if not name:
             faults.required(at)
         elif len(name) > SYSCTL_MAX or not SYSCTL.fullmatch(name):
-            told = f"must have at most {SYSCTL_MAX} characters and match regex ^{SYSCTL.pattern}$"
-            faults.invalid(at, name, told)
+            message = f"must have at most {SYSCTL_MAX} characters and match regex ^{SYSCTL.pattern}$"
+            faults.invalid(at, name, message)
         elif name in seen:
             faults.duplicate(at, name)
         seen.add(name)

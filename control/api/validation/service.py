@@ -82,12 +82,12 @@ def _validate_addresses(spec: core.ServiceSpec, faults: Faults) -> None:
     if spec.clusterIP and not addresses:
         faults.required(path)
     elif spec.clusterIP != (addresses or [""])[0]:
-        told = (
+        message = (
             "first value must match `clusterIP`"
             if spec.clusterIP
             else "must be empty when `clusterIP` is not specified"
         )
-        faults.invalid(path, addresses, told)
+        faults.invalid(path, addresses, message)
     for index, family in enumerate(spec.ipFamilies):
         if family not in FAMILIES:
             faults.not_supported(f"spec.ipFamilies[{index}]", family, FAMILIES)
@@ -113,8 +113,8 @@ def _validate_families(addresses: Sequence[str], families: Sequence[str], path: 
         faults.invalid(path, [*addresses], "may specify no more than one IP for each IP family")
     for index, (address, version, family) in enumerate(zip(addresses, versions, families, strict=False)):
         if family in FAMILIES and family != version:
-            told = f"expected an {family} value as indicated by `ipFamilies[{index}]`"
-            faults.invalid(f"{path}[{index}]", address, told)
+            message = f"expected an {family} value as indicated by `ipFamilies[{index}]`"
+            faults.invalid(f"{path}[{index}]", address, message)
 
 
 def _validate_numbers(spec: core.ServiceSpec, faults: Faults) -> None:
@@ -128,8 +128,8 @@ def _validate_numbers(spec: core.ServiceSpec, faults: Faults) -> None:
             faults.duplicate(f"spec.ports[{index}].nodePort", port.nodePort)
     for index, port in enumerate(spec.ports):
         if any((port.protocol, port.port) == (each.protocol, each.port) for each in spec.ports[:index]):
-            told = f'{{"Name":"","Protocol":"{port.protocol}","AppProtocol":null,"Port":{port.port},"TargetPort":0'
-            faults.duplicate(f"spec.ports[{index}]", Shown(f'{told},"NodePort":0}}'))
+            port_json = f'{{"Name":"","Protocol":"{port.protocol}","AppProtocol":null,"Port":{port.port},"TargetPort":0'
+            faults.duplicate(f"spec.ports[{index}]", Shown(f'{port_json},"NodePort":0}}'))
 
 
 def _validate_load_balancer(spec: core.ServiceSpec, faults: Faults) -> None:

@@ -95,12 +95,12 @@ def _check_nfs(source: core.NFSVolumeSource, path: str, faults: Faults) -> None:
 
 
 def _check_iscsi(source: Any, path: str, faults: Faults) -> None:
-    for field, told in (("iqn", "iqn"), ("initiatorName", "initiatorname")):
+    for field, shown in (("iqn", "iqn"), ("initiatorName", "initiatorname")):
         name = getattr(source, field)
         if name and name[:3] not in ISCSI_NAMES:
-            faults.invalid(f"{path}.{told}", name, "must be valid format starting with iqn, eui, or naa")
+            faults.invalid(f"{path}.{shown}", name, "must be valid format starting with iqn, eui, or naa")
         elif name and not re.fullmatch(ISCSI_NAMES[name[:3]], name):
-            faults.invalid(f"{path}.{told}", name, "must be valid format")
+            faults.invalid(f"{path}.{shown}", name, "must be valid format")
         if field == "iqn":
             faults.each_invalid(f"{path}.lun", source.lun, names.in_range(source.lun, 0, 255))
             if (source.chapAuthDiscovery or source.chapAuthSession) and not source.HasField("secretRef"):
@@ -129,11 +129,11 @@ def _check_flocker(source: core.FlockerVolumeSource, path: str, faults: Faults) 
 
 
 def _check_quobyte(source: core.QuobyteVolumeSource, path: str, faults: Faults) -> None:
-    told = "must be a host:port pair or multiple pairs separated by commas"
+    message = "must be a host:port pair or multiple pairs separated by commas"
     if not source.registry:
-        faults.required(f"{path}.registry", told)
+        faults.required(f"{path}.registry", message)
     elif any(pair.count(":") != 1 for pair in source.registry.split(",")):
-        faults.invalid(f"{path}.registry", source.registry, told)
+        faults.invalid(f"{path}.registry", source.registry, message)
     if not source.volume:
         faults.required(f"{path}.volume")
 

@@ -143,8 +143,8 @@ def validate_service_status(new: core.Service, old: core.Service, faults: Faults
     """Only services of type LoadBalancer have addresses of one."""
     given = new.status.loadBalancer.ingress
     if new.spec.type != "LoadBalancer" and given:
-        told = "may only be used when `spec.type` is 'LoadBalancer'"
-        faults.forbidden("status.loadBalancer.ingress", told)
+        message = "may only be used when `spec.type` is 'LoadBalancer'"
+        faults.forbidden("status.loadBalancer.ingress", message)
         return
     before = [each.ip for each in old.status.loadBalancer.ingress]
     for index, entry in enumerate(given):
@@ -186,8 +186,8 @@ def validate_namespace_status(new: core.Namespace, old: core.Namespace, faults: 
     is_deleting = new.metadata.HasField("deletionTimestamp")
     wanted = "Terminating" if is_deleting else "Active"
     if new.status.phase != wanted:
-        told = f"may only be '{wanted}' if `deletionTimestamp` is {'not ' * is_deleting}empty"
-        faults.invalid("status.Phase", new.status.phase, told)
+        message = f"may only be '{wanted}' if `deletionTimestamp` is {'not ' * is_deleting}empty"
+        faults.invalid("status.Phase", new.status.phase, message)
 
 
 def validate_policy_status(new: Any, old: Any, faults: Faults) -> None:

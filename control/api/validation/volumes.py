@@ -63,14 +63,16 @@ def validate_volumes(
         validate_sources(source, ORDER, at, faults, CHECKS)
         if source.HasField("ephemeral") and pod_name and volume.name:
             claim = f"{pod_name}-{volume.name}"
-            told = [f'PVC name "{claim}": {problem}' for problem in names.dns_subdomain(claim)]
-            faults.each_invalid(f"{at}.name", volume.name, told)
+            messages = [f'PVC name "{claim}": {problem}' for problem in names.dns_subdomain(claim)]
+            faults.each_invalid(f"{at}.name", volume.name, messages)
         faults.unique_name(f"{at}.name", volume.name, names.dns_label, {*good})
         if len(faults.causes) == before:
             good[volume.name] = source
         if pod_name and source.persistentVolumeClaim.claimName in created:
-            told = ["must not reference a PVC that gets created for an ephemeral volume"]
-            faults.each_invalid(f"{at}.persistentVolumeClaim.claimName", source.persistentVolumeClaim.claimName, told)
+            messages = ["must not reference a PVC that gets created for an ephemeral volume"]
+            faults.each_invalid(
+                f"{at}.persistentVolumeClaim.claimName", source.persistentVolumeClaim.claimName, messages
+            )
     return good
 
 
@@ -142,8 +144,8 @@ def _validate_path(text: str, path: str, faults: Faults) -> None:
 
 def _validate_mode(source: Any, name: str, path: str, faults: Faults) -> None:
     if source.HasField(name) and not 0 <= getattr(source, name) <= MODE_MAX:
-        told = "must be a number between 0 and 0777 (octal), both inclusive"
-        faults.invalid(f"{path}.{name}", getattr(source, name), told)
+        message = "must be a number between 0 and 0777 (octal), both inclusive"
+        faults.invalid(f"{path}.{name}", getattr(source, name), message)
 
 
 def _validate_downward(file: core.DownwardAPIVolumeFile, path: str, faults: Faults) -> None:
@@ -192,10 +194,10 @@ def _validate_projection(
         faults.forbidden(path, "may not specify more than 1 volume type per source")
 
 
-def _take(path: str, told: str, volume: str, paths: set[str], faults: Faults) -> None:
+def _take(path: str, shown: str, volume: str, paths: set[str], faults: Faults) -> None:
     """Note the path of a file, of which there may be only one."""
     if path and path in paths:
-        faults.invalid(volume, told, "conflicting duplicate paths")
+        faults.invalid(volume, shown, "conflicting duplicate paths")
     paths.add(path)
 
 

@@ -91,8 +91,8 @@ def validate_client(client: Any, path: str, faults: Faults) -> None:
                 faults.required(f"{path}.service.{name}")
         port = client.service.port
         if not 1 <= port <= 65535:
-            told = "port is not valid: must be between 1 and 65535, inclusive"
-            faults.invalid(f"{path}.service.port", port, told)
+            message = "port is not valid: must be between 1 and 65535, inclusive"
+            faults.invalid(f"{path}.service.port", port, message)
         faults.each_invalid(f"{path}.service.path", client.service.path, _wrong_in_path(client.service.path))
 
 
@@ -108,13 +108,13 @@ def _validate_url(url: str, path: str, faults: Faults) -> None:
     user, _, host = parts.netloc.rpartition("@")
     if not host:
         faults.invalid(path, host, f"host must be specified{form}")
-    for value, told in (
+    for value, message in (
         (user, "user information is not permitted in the URL"),
         (parts.fragment, "fragments are not permitted in the URL"),
         (parts.query, "query parameters are not permitted in the URL"),
     ):
         if value:
-            faults.invalid(path, value, told)
+            faults.invalid(path, value, message)
 
 
 def _wrong_in_path(path: str) -> Iterator[str]:
@@ -146,11 +146,11 @@ def validate_rules(rules: Iterable[RuleWithOperations], path: str, faults: Fault
                 if not value:
                     faults.required(f"{at}.{name}[{number}]")
         if "*/*" in rule.resources and len(rule.resources) > 1:
-            told = "if '*/*' is present, must not specify other resources"
-            faults.invalid(f"{at}.resources", [*rule.resources], told)
+            message = "if '*/*' is present, must not specify other resources"
+            faults.invalid(f"{at}.resources", [*rule.resources], message)
         if "*" in rule.resources and any(value and "/" not in value and value != "*" for value in rule.resources):
-            told = "if '*' is present, must not specify other resources without subresources"
-            faults.invalid(f"{at}.resources", [*rule.resources], told)
+            message = "if '*' is present, must not specify other resources without subresources"
+            faults.invalid(f"{at}.resources", [*rule.resources], message)
         if rule.HasField("scope") and rule.scope not in SCOPES:
             faults.not_supported(f"{at}.scope", rule.scope, SCOPES)
 

@@ -113,8 +113,8 @@ def validate_stateful_set(stateful: apps.StatefulSet, faults: Faults) -> None:
     """Check the policies for pods and claims, the update strategy, the claims, the selector and the template."""
     spec = stateful.spec
     if spec.podManagementPolicy not in ("OrderedReady", "Parallel"):
-        told = "must be 'OrderedReady' or 'Parallel'"
-        faults.invalid("spec.podManagementPolicy", spec.podManagementPolicy, told)
+        message = "must be 'OrderedReady' or 'Parallel'"
+        faults.invalid("spec.podManagementPolicy", spec.podManagementPolicy, message)
     _validate_ordered_update(spec.updateStrategy, "spec.updateStrategy", faults)
     for name in ("whenDeleted", "whenScaled"):
         retention = getattr(spec.persistentVolumeClaimRetentionPolicy, name)
@@ -166,17 +166,17 @@ def with_claims(stateful: apps.StatefulSet) -> apps.StatefulSet:
 # -- selectors and templates -------------------------------------------------------------------------------------
 
 
-def _validate_selection(spec: Any, told: str, kind: str, faults: Faults) -> None:
-    """Check the selector and the template of a workload. ``told`` and ``kind`` are its names in errors."""
+def _validate_selection(spec: Any, kind_name: str, kind: str, faults: Faults) -> None:
+    """Check the selector and the template of a workload. ``kind_name`` and ``kind`` are its names in errors."""
     if not spec.HasField("selector"):
         faults.required("spec.selector")
     wrong = Faults()
     validate_selector(spec.selector, "spec.selector", wrong)
     faults.causes += wrong.causes
     if spec.HasField("selector") and _is_empty(spec.selector):
-        faults.invalid("spec.selector", spec.selector, f"empty selector is invalid for {told}")
+        faults.invalid("spec.selector", spec.selector, f"empty selector is invalid for {kind_name}")
     if wrong.causes:
-        faults.invalid("spec.selector", spec.selector, "" if told == "statefulset" else "invalid label selector")
+        faults.invalid("spec.selector", spec.selector, "" if kind_name == "statefulset" else "invalid label selector")
         return
     _validate_match(selectors.from_message(spec.selector) if spec.HasField("selector") else None, spec.template, faults)
     _validate_template(spec.template, kind, faults)
@@ -190,8 +190,8 @@ def _validate_match(selector: selectors.Selector | None, template: core.PodTempl
     """The selector, of which None matches nothing, must match the labels of the template."""
     labels: Mapping[str, str] = template.metadata.labels
     if selector is None or not selector.matches(labels):
-        told = "`selector` does not match template `labels`"
-        faults.invalid(f"{TEMPLATE}.metadata.labels", dict(sorted(labels.items())) or NULL, told)
+        message = "`selector` does not match template `labels`"
+        faults.invalid(f"{TEMPLATE}.metadata.labels", dict(sorted(labels.items())) or NULL, message)
 
 
 def _validate_template(template: core.PodTemplateSpec, kind: str, faults: Faults) -> None:
@@ -200,8 +200,8 @@ def _validate_template(template: core.PodTemplateSpec, kind: str, faults: Faults
     if template.spec.restartPolicy != "Always":
         faults.not_supported(f"{TEMPLATE}.spec.restartPolicy", template.spec.restartPolicy, ["Always"])
     if template.spec.HasField("activeDeadlineSeconds"):
-        told = f"activeDeadlineSeconds in {kind} is not Supported"
-        faults.forbidden(f"{TEMPLATE}.spec.activeDeadlineSeconds", told)
+        message = f"activeDeadlineSeconds in {kind} is not Supported"
+        faults.forbidden(f"{TEMPLATE}.spec.activeDeadlineSeconds", message)
 
 
 # -- shares ------------------------------------------------------------------------------------------------------

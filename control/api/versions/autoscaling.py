@@ -25,13 +25,15 @@ def to_stored(scaler: v1.HorizontalPodAutoscaler) -> v2.HorizontalPodAutoscaler:
     """The autoscaler of autoscaling/v2. Raises DecodeError for an annotation that cannot be read."""
     new = v2.HorizontalPodAutoscaler(metadata=scaler.metadata)
     _copy(scaler, new)
-    told = {name: _pop(new.metadata.annotations, name) for name in (METRICS, CURRENT, CONDITIONS, BEHAVIOR)}
-    new.spec.metrics.extend(_read(_nested(each, "target"), v2.MetricSpec) for each in told[METRICS] or ())
-    new.status.currentMetrics.extend(_read(_nested(each, "current"), v2.MetricStatus) for each in told[CURRENT] or ())
-    conditions = told[CONDITIONS] or ()
+    annotated = {name: _pop(new.metadata.annotations, name) for name in (METRICS, CURRENT, CONDITIONS, BEHAVIOR)}
+    new.spec.metrics.extend(_read(_nested(each, "target"), v2.MetricSpec) for each in annotated[METRICS] or ())
+    new.status.currentMetrics.extend(
+        _read(_nested(each, "current"), v2.MetricStatus) for each in annotated[CURRENT] or ()
+    )
+    conditions = annotated[CONDITIONS] or ()
     new.status.conditions.extend(_read(each, v2.HorizontalPodAutoscalerCondition) for each in conditions)
-    if told[BEHAVIOR]:
-        new.spec.behavior.CopyFrom(_read(told[BEHAVIOR], v2.HorizontalPodAutoscalerBehavior))
+    if annotated[BEHAVIOR]:
+        new.spec.behavior.CopyFrom(_read(annotated[BEHAVIOR], v2.HorizontalPodAutoscalerBehavior))
     if scaler.spec.HasField("targetCPUUtilizationPercentage"):
         target = {"type": "Utilization", "averageUtilization": scaler.spec.targetCPUUtilizationPercentage}
         new.spec.metrics.add(type="Resource", resource={"name": "cpu", "target": target})
@@ -52,13 +54,13 @@ def from_stored(scaler: v2.HorizontalPodAutoscaler) -> v1.HorizontalPodAutoscale
     if used := next((each for each in current if _is_use_of_cpu(each.resource, "current")), None):
         current.remove(used)
         new.status.currentCPUUtilizationPercentage = used.resource.current.averageUtilization
-    told = {
+    annotated = {
         METRICS: [_flat(encode(each), "target") for each in metrics],
         CURRENT: [_flat(encode(each), "current") for each in current],
         CONDITIONS: [encode(each) for each in scaler.status.conditions],
         BEHAVIOR: encode(scaler.spec.behavior) if scaler.spec.HasField("behavior") else None,
     }
-    for name, value in told.items():
+    for name, value in annotated.items():
         if value:
             new.metadata.annotations[name] = json.dumps(value, separators=(",", ":"))
         elif name in new.metadata.annotations:  # somebody has written it to the stored version, where it means nothing

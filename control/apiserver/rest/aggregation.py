@@ -77,8 +77,8 @@ class Aggregator:
         if parts[0] != "apis" or len(parts) < 3:
             return None
         cache = self._registry.feed.cache(API_SERVICES)
-        found: APIService | None = cache.get(key_of(API_SERVICES, "", f"{parts[2]}.{parts[1]}"))
-        return found if found is not None and found.spec.HasField("service") else None
+        service: APIService | None = cache.get(key_of(API_SERVICES, "", f"{parts[2]}.{parts[1]}"))
+        return service if service is not None and service.spec.HasField("service") else None
 
     async def serve(self, request: web.Request, service: APIService, user: User) -> web.StreamResponse:
         """Answer a request with what the other server answers. Raises Forbidden, Unavailable.
@@ -213,17 +213,17 @@ class Aggregator:
         name, why = service.metadata.name, ""
         path = f"/apis/{service.spec.group}/{service.spec.version}"
         try:
-            found = await self._read(service, path)
-            if found.get("kind") != "APIResourceList":
+            resource_list = await self._read(service, path)
+            if resource_list.get("kind") != "APIResourceList":
                 raise ValueError(f"it answers {path} with no APIResourceList")
-            self._resources[name] = found["resources"]
+            self._resources[name] = resource_list["resources"]
             await self._find_document(service, path)
         except (errors.ApiError, aiohttp.ClientError, OSError, TimeoutError, ValueError, KeyError) as err:
             why = err.message if isinstance(err, errors.ApiError) else str(err) or "it does not answer"
             self._resources.pop(name, None)
         changed: APIService = meta.copy_of(service)
-        reason, told = ("FailedDiscoveryCheck", why) if why else ("Passed", "all checks passed")
-        if meta.set_condition(changed.status.conditions, "Available", str(not why), reason, told):
+        reason, message = ("FailedDiscoveryCheck", why) if why else ("Passed", "all checks passed")
+        if meta.set_condition(changed.status.conditions, "Available", str(not why), reason, message):
             try:
                 await self._registry.update(changed, "status")
             except errors.ApiError as err:
@@ -236,20 +236,20 @@ class Aggregator:
         async with asyncio.timeout(ANSWER_S), self._call(service, method, path, headers) as answer:
             if answer.status != 200:
                 raise ValueError(f"it answers {path} with {answer.status} {answer.reason}")
-            found: dict[str, Any] = await answer.json(content_type=None)
-            return found
+            document: dict[str, Any] = await answer.json(content_type=None)
+            return document
 
     async def _find_document(self, service: APIService, path: str) -> None:
         """Note where the other server describes the API service. Old servers do so in no form that we pass on."""
         try:
-            found = (await self._read(service, DOCUMENTS))["paths"][path.strip("/")]
-            self._documents[service.metadata.name] = found
+            entry = (await self._read(service, DOCUMENTS))["paths"][path.strip("/")]
+            self._documents[service.metadata.name] = entry
         except (ValueError, KeyError):
             self._documents.pop(service.metadata.name, None)
 
-    def extend(self, found: dict[str, Any]) -> dict[str, Any]:
+    def extend(self, document: dict[str, Any]) -> dict[str, Any]:
         """Add what other servers serve to an APIGroupList or an APIGroupDiscoveryList."""
-        return others.extended(found, self._resources)
+        return others.extended(document, self._resources)
 
     def api_group(self, group: str) -> dict[str, Any] | None:
         """GET /apis/GROUP for a group that only other servers serve; None for any other."""

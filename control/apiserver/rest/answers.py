@@ -103,32 +103,32 @@ def _object(kind: Kind, obj: Any, form: Form, include: str) -> dict[str, Any]:
     return partial(obj) if form.transform else to_json(obj)
 
 
-async def listing(kind: Kind, found: Listing, form: Form, include: str, texts: Texts = STORED) -> web.Response:
+async def listing(kind: Kind, page: Listing, form: Form, include: str, texts: Texts = STORED) -> web.Response:
     """A list of objects. If they are not as they are stored, ``texts`` must be new.
 
     It is made in steps, so that other requests need not wait for a long list.
     """
-    metadata: dict[str, Any] = {"resourceVersion": str(found.revision)}
-    if found.continue_token:
-        metadata["continue"] = found.continue_token
-    if found.remaining:
-        metadata["remainingItemCount"] = found.remaining
+    metadata: dict[str, Any] = {"resourceVersion": str(page.revision)}
+    if page.continue_token:
+        metadata["continue"] = page.continue_token
+    if page.remaining:
+        metadata["remainingItemCount"] = page.remaining
     if form.encoding == PROTOBUF:
-        return web.Response(body=await _list_envelope(kind, found, metadata), content_type=PROTOBUF)
+        return web.Response(body=await _list_envelope(kind, page, metadata), content_type=PROTOBUF)
     if form.transform == "Table":
         now = time.time()
         head = table(kind, [], now, include, metadata)
-        rows = await _stepwise(found.items, lambda obj: _row(kind, obj, now, include, texts))
+        rows = await _stepwise(page.items, lambda obj: _row(kind, obj, now, include, texts))
         return _written(_with_parts(head, "rows", rows))
     if form.transform:
         named = {"kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1"}
-        parts = await _stepwise(found.items, lambda obj: dumps(partial(obj)))
+        parts = await _stepwise(page.items, lambda obj: dumps(partial(obj)))
         return _written(_with_parts({**named, "metadata": metadata}, "items", parts))
     named = {"kind": kind.custom.list_kind if kind.custom else f"{kind.kind}List", "apiVersion": kind.api_version}
     if form.encoding == YAML:
-        data = {**named, "metadata": metadata, "items": await _stepwise(found.items, encode)}
+        data = {**named, "metadata": metadata, "items": await _stepwise(page.items, encode)}
         return web.Response(body=(await compute(to_yaml, data)).encode(), content_type=YAML)
-    parts = await _stepwise(found.items, texts.of)
+    parts = await _stepwise(page.items, texts.of)
     return _written(_with_parts({**named, "metadata": metadata}, "items", parts))
 
 
@@ -155,10 +155,10 @@ def _with_parts(head: dict[str, Any], name: str, parts: Sequence[bytes]) -> byte
     return b'%b,"%b":[%b]}' % (dumps(head)[:-1], name.encode(), b",".join(parts))
 
 
-async def _list_envelope(kind: Kind, found: Listing, metadata: dict[str, Any]) -> bytes:
+async def _list_envelope(kind: Kind, page: Listing, metadata: dict[str, Any]) -> bytes:
     """The list as stored bytes. Each item is encoded by itself: messages that are joined as bytes are merged."""
     head = kind.list_message()
     for name, value in metadata.items():
         setattr(head.metadata, name, value)
-    parts = _stepwise(found.items, lambda obj: kind.list_message(items=[obj]).SerializeToString(deterministic=True))
+    parts = _stepwise(page.items, lambda obj: kind.list_message(items=[obj]).SerializeToString(deterministic=True))
     return to_envelope(head, b"".join(await parts))

@@ -107,17 +107,17 @@ def decode_patch(data: bytes, content_type: str, is_strict: bool) -> tuple[str, 
     type_ = media_type(content_type)
     if type_ not in PATCH_TYPES:
         raise errors.unknown_format(tuple(PATCH_TYPES))
-    found: list[str] = []
+    duplicates: list[str] = []
     try:
-        body = plain(data, type_ if type_.endswith("yaml") else "", found)
+        body = plain(data, type_ if type_.endswith("yaml") else "", duplicates)
     except DecodeError as err:
         if type_.endswith("yaml"):
             raise errors.BadRequest(f"error decoding YAML: {err}") from err
         before = "" if PATCH_TYPES[type_] == "strategic" else "error decoding patch: "
         raise errors.BadRequest(before + syntax(data)) from err
-    if found and is_strict:
-        raise errors.BadRequest(f"the patch cannot be read: strict decoding error: {', '.join(found)}")
-    return PATCH_TYPES[type_], body, found
+    if duplicates and is_strict:
+        raise errors.BadRequest(f"the patch cannot be read: strict decoding error: {', '.join(duplicates)}")
+    return PATCH_TYPES[type_], body, duplicates
 
 
 def warnings_of(unknown: Sequence[tuple[str, str]]) -> list[str]:
@@ -129,24 +129,24 @@ def _unrecognized(kind: Kind, data: bytes) -> errors.BadRequest:
     """The error of a body that is not JSON."""
     begin = data[:SHOWN_BYTES].decode("utf-8", "replace") if data[:1] == b"{" else data[:SHOWN_BYTES].hex()
     shown = f"{begin}{' ...' * (len(data) > SHOWN_BYTES)}" if data else "<empty>"
-    told = f"couldn't get version/kind; json parse error: {syntax(data)}"
-    return errors.BadRequest(f"the object provided is unrecognized (must be of type {kind.kind}): {told} ({shown})")
+    message = f"couldn't get version/kind; json parse error: {syntax(data)}"
+    return errors.BadRequest(f"the object provided is unrecognized (must be of type {kind.kind}): {message} ({shown})")
 
 
 def _unreadable(kind: Kind, faults: list[tuple[str, str]], content: JSON, message: type[Any]) -> errors.BadRequest:
     """The error of an object that is none of the kind."""
     path, text = faults[0]
-    told = misfit(content, message, path) if path and content is not None else text
+    detail = misfit(content, message, path) if path and content is not None else text
     name, version = kind.kind, kind.version
     if path in TYPE and isinstance(content, dict):
         name, given = str(content.get("kind") or name), str(content.get("apiVersion") or kind.api_version)
         version = given.rpartition("/")[2]
-        told = f'no kind "{name}" is registered for version "{given}"'
+        detail = f'no kind "{name}" is registered for version "{given}"'
         with suppress(UnknownKind):
             by_kind(given, name)
-            told = f"converting ({version}.{name}) to ({kind.group or 'core'}.{kind.kind}): unknown conversion"
+            detail = f"converting ({version}.{name}) to ({kind.group or 'core'}.{kind.kind}): unknown conversion"
     return errors.BadRequest(
-        f'{name} in version "{version}" cannot be handled as a {kind.kind}: {told}',
+        f'{name} in version "{version}" cannot be handled as a {kind.kind}: {detail}',
         errors.about(kind, causes=_causes(faults)),
     )
 

@@ -32,11 +32,11 @@ SUBRESOURCES: dict[str, tuple[tuple[str, str, str] | None, list[str]]] = {
 
 def groups(kinds: Kinds) -> dict[str, list[str]]:
     """The versions of every group but the core one, in table order; the preferred one first."""
-    found: dict[str, list[str]] = {}
+    by_group: dict[str, list[str]] = {}
     for kind in kinds.served():
-        if kind.group and kind.version not in found.setdefault(kind.group, []):
-            found[kind.group].append(kind.version)
-    return {group: sorted(versions, key=priority) for group, versions in found.items()}
+        if kind.group and kind.version not in by_group.setdefault(kind.group, []):
+            by_group[kind.group].append(kind.version)
+    return {group: sorted(versions, key=priority) for group, versions in by_group.items()}
 
 
 def kinds_in(kinds: Kinds, group: str, version: str) -> list[Kind]:
@@ -82,11 +82,11 @@ def _group(group: str, versions: Sequence[str]) -> dict[str, Any]:
 
 def api_resource_list(kinds: Kinds, group: str, version: str) -> dict[str, Any] | None:
     """GET /api/v1 and /apis/GROUP/VERSION; None when nothing is served there."""
-    found = kinds_in(kinds, group, version)
-    if not found:
+    served = kinds_in(kinds, group, version)
+    if not served:
         return None
     group_version = f"{group}/{version}" if group else version
-    resources = [entry for kind in found for entry in _resources(kind)]
+    resources = [entry for kind in served for entry in _resources(kind)]
     return {"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": group_version, "resources": resources}
 
 

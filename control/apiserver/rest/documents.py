@@ -35,14 +35,14 @@ class Documents:
         if path.startswith("/openapi/v3/"):
             return _openapi(self._kinds, path.removeprefix("/openapi/v3/"), request)
         parts = path.strip("/").split("/")
-        found: dict[str, Any] | None = None
+        document: dict[str, Any] | None = None
         if parts[0] == "api" and len(parts) == 2:
-            found = discovery.api_resource_list(self._kinds, "", parts[1])
+            document = discovery.api_resource_list(self._kinds, "", parts[1])
         elif parts[0] == "apis" and len(parts) == 2:
-            found = discovery.api_group(self._kinds, parts[1]) or self._others.api_group(parts[1])
+            document = discovery.api_group(self._kinds, parts[1]) or self._others.api_group(parts[1])
         elif parts[0] == "apis" and len(parts) == 3:
-            found = discovery.api_resource_list(self._kinds, parts[1], parts[2])
-        return answers.document(found) if found else None
+            document = discovery.api_resource_list(self._kinds, parts[1], parts[2])
+        return answers.document(document) if document else None
 
     def _issuer(self, path: str) -> web.Response | None:
         """The documents with which others verify the tokens of service accounts; None if there are no tokens."""
@@ -110,8 +110,8 @@ def _swagger(kinds: Kinds, request: web.Request) -> web.Response:
     form = swagger.form_of(request.headers.get("Accept", ""))
     if not form:
         raise NotAcceptable(f"only the following media types are accepted: {JSON}, {swagger.PROTOBUF}")
-    found = swagger.document(kinds)
-    return _cached(request, found.json if form == JSON else found.protobuf, form, found.digest)
+    document = swagger.document(kinds)
+    return _cached(request, document.json if form == JSON else document.protobuf, form, document.digest)
 
 
 def _cached(request: web.Request, body: bytes, type_: str, digest: str) -> web.Response:

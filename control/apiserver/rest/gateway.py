@@ -290,14 +290,14 @@ class Gateway:
         if watching and not target.subresource:
             return "watch", self._watch
         level = target.subresource if target.subresource else "object" if target.name else "collection"
-        found = ROUTES.get((request.method, level))
+        route = ROUTES.get((request.method, level))
         known = target.subresource in ("", *target.kind.subresources)
         if not known:
             raise errors.NotFound("the server could not find the requested resource")
         everywhere = level == "collection" and target.kind.namespaced and not target.namespace
-        if found is None or (everywhere and request.method != "GET") or (found[0], target.kind.native) in NOT_SERVED:
+        if route is None or (everywhere and request.method != "GET") or (route[0], target.kind.native) in NOT_SERVED:
             raise _no_method()
-        return found[0], getattr(self, found[1])
+        return route[0], getattr(self, route[1])
 
     async def _get(self, request: web.Request, target: Target, user: User) -> web.Response:
         obj = await self._registry.get(target.kind, target.namespace, target.name)
@@ -307,9 +307,9 @@ class Gateway:
     async def _list(self, request: web.Request, target: Target, user: User) -> web.Response:
         options = list_options(request.query, watching=False)
         chosen = await selection(request, target)
-        found = await self._registry.list(chosen, options.limit, options.token, options.version, options.match)
+        page = await self._registry.list(chosen, options.limit, options.token, options.version, options.match)
         include = request.query.get("includeObject", "")
-        return await answers.listing(target.kind, found, _form(request, target.kind), include)
+        return await answers.listing(target.kind, page, _form(request, target.kind), include)
 
     async def _watch(self, request: web.Request, target: Target, user: User) -> web.StreamResponse:
         options = list_options(request.query, watching=True)
@@ -357,9 +357,9 @@ class Gateway:
 
     async def _delete_collection(self, request: web.Request, target: Target, user: User) -> web.Response:
         options = await read_delete_options(request, target.kind)
-        found = await self._registry.delete_collection(await selection(request, target), options, user)
+        deleted = await self._registry.delete_collection(await selection(request, target), options, user)
         include = request.query.get("includeObject", "")
-        return await answers.listing(target.kind, found, _form(request, target.kind), include, Texts())
+        return await answers.listing(target.kind, deleted, _form(request, target.kind), include, Texts())
 
     async def _get_scale(self, request: web.Request, target: Target, user: User) -> web.Response:
         scale = await self._registry.get_scale(target.kind, target.namespace, target.name)
@@ -389,8 +389,8 @@ class Gateway:
 
     async def _create_token(self, request: web.Request, target: Target, user: User) -> web.Response:
         asked = (await read_body(request, target.kind, TokenRequest)).obj
-        made = await accounts.create_token(self._registry, target.namespace, target.name, asked, user)
-        return await _one(request, target.kind, made, 201)
+        token = await accounts.create_token(self._registry, target.namespace, target.name, asked, user)
+        return await _one(request, target.kind, token, 201)
 
     async def _exec(self, request: web.Request, target: Target, user: User) -> web.StreamResponse:
         container = container_ref(request, target)
@@ -477,6 +477,6 @@ def _form(request: web.Request, kind: Kind) -> Form:
 async def _one(
     request: web.Request, kind: Kind, obj: Any, code: int = 200, warnings: list[str] | None = None
 ) -> web.Response:
-    told = [*(warnings or ()), *(warnings_of(obj) if kind is DEFINITIONS and request.method != "GET" else ())]
+    all_warnings = [*(warnings or ()), *(warnings_of(obj) if kind is DEFINITIONS and request.method != "GET" else ())]
     form, include = _form(request, kind), request.query.get("includeObject", "")
-    return await compute(answers.one, kind, obj, form, include, code, told)
+    return await compute(answers.one, kind, obj, form, include, code, all_warnings)

@@ -41,8 +41,8 @@ async def answer(registry: Registry, user: User, request: web.Request, name: str
     if request.method not in ("GET", "HEAD"):
         raise errors.MethodNotAllowed(f"{ROOT}{name} can only be read")
     message, function = ROUTES[name]
-    found = await function(registry, user, _read(request, message))
-    return answers.document(_plain(registry, found))
+    response = await function(registry, user, _read(request, message))
+    return answers.document(_plain(registry, response))
 
 
 def _read(request: web.Request, message: type[Message]) -> Message:
@@ -77,8 +77,8 @@ def _plain(registry: Registry, message: Message) -> dict[str, Any]:
             version.ClearField("content")
         else:
             contents.append(None)
-    found: dict[str, Any] = MessageToDict(message, always_print_fields_with_no_presence=True)
-    for version, content in zip(found.get("versions", ()), contents, strict=False):
+    document: dict[str, Any] = MessageToDict(message, always_print_fields_with_no_presence=True)
+    for version, content in zip(document.get("versions", ()), contents, strict=False):
         if content is not None:
             version["content"] = content
-    return found
+    return document

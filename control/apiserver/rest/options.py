@@ -22,11 +22,11 @@ AT = "resourceVersionMatch"
 def whole_number(query: Mapping[str, str], name: str) -> int:
     """A number in the query; 0 if it is missing. Raises BadRequest."""
     text = query.get(name) or "0"
-    found = number(text)
-    if found is None:
+    parsed = number(text)
+    if parsed is None:
         why = "value out of range" if text.lstrip("+-").isdecimal() else "invalid syntax"
         raise errors.BadRequest(f'strconv.ParseInt: parsing "{text[:40]}": {why}')
-    return found
+    return parsed
 
 
 def flag(query: Mapping[str, str], name: str) -> bool:
@@ -39,8 +39,8 @@ def check_timeout(query: Mapping[str, str]) -> None:
     try:
         times.parse_duration(query.get("timeout") or "0")
     except times.TimeError as err:
-        told = f'time: invalid duration "{query["timeout"][:40]}"'
-        raise errors.BadRequest(f"invalid timeout specified in the request URL - {told}") from err
+        message = f'time: invalid duration "{query["timeout"][:40]}"'
+        raise errors.BadRequest(f"invalid timeout specified in the request URL - {message}") from err
 
 
 def _refuse(options: str, faults: Faults) -> None:
@@ -66,7 +66,7 @@ class ListOptions:
 
 def list_options(query: Mapping[str, str], watching: bool) -> ListOptions:
     """The options of a list or watch. Raises BadRequest, Invalid."""
-    found = ListOptions(
+    options = ListOptions(
         max(whole_number(query, "limit"), 0),
         query.get("continue", ""),
         query.get("resourceVersion", ""),
@@ -76,11 +76,11 @@ def list_options(query: Mapping[str, str], watching: bool) -> ListOptions:
         flag(query, "sendInitialEvents"),
     )
     faults = Faults()
-    (_check_watch if watching else _check_list)(found, "sendInitialEvents" in query, faults)
+    (_check_watch if watching else _check_list)(options, "sendInitialEvents" in query, faults)
     _refuse("ListOptions", faults)
-    if found.token and found.version not in ("", "0"):
+    if options.token and options.version not in ("", "0"):
         raise errors.BadRequest("specifying resource version is not allowed when using continue")
-    return found
+    return options
 
 
 def _check_list(options: ListOptions, says_initial: bool, faults: Faults) -> None:
@@ -123,8 +123,8 @@ def is_dry_run(query: MultiMapping[str], options: str, patch_type: str = "") -> 
         faults.too_long("fieldManager", PROGRAM_BYTES_MAX)
     for index, char in enumerate(program):
         if not char.isprintable():
-            told = f"invalid character U+{ord(char):04X} (at position {len(program[:index].encode())})"
-            faults.invalid("fieldManager", program, told)
+            message = f"invalid character U+{ord(char):04X} (at position {len(program[:index].encode())})"
+            faults.invalid("fieldManager", program, message)
     dry_run = query.getall("dryRun", [])
     _check_dry_run(dry_run, faults)
     if query.get("fieldValidation", "") not in VALIDATIONS:
@@ -158,8 +158,8 @@ def delete_options(message: DeleteOptionsMessage) -> DeleteOptions:
     faults, propagation = Faults(), message.propagationPolicy
     if message.HasField("orphanDependents"):
         if message.HasField("propagationPolicy"):
-            told = "orphanDependents and deletionPropagation cannot be both set"
-            faults.invalid("propagationPolicy", propagation, told)
+            conflict = "orphanDependents and deletionPropagation cannot be both set"
+            faults.invalid("propagationPolicy", propagation, conflict)
         propagation = "Orphan" if message.orphanDependents else "Background"
     if message.HasField("propagationPolicy") and message.propagationPolicy not in PROPAGATIONS[:-1]:
         faults.not_supported("propagationPolicy", message.propagationPolicy, PROPAGATIONS, in_order=True)

@@ -11,10 +11,10 @@ from control.api.custom.definitions import priority
 Resources = Sequence[dict[str, Any]]
 
 
-def extended(found: dict[str, Any], served: Mapping[str, Resources]) -> dict[str, Any]:
+def extended(document: dict[str, Any], served: Mapping[str, Resources]) -> dict[str, Any]:
     """Add what ``served`` has to an APIGroupList or an APIGroupDiscoveryList."""
-    is_list = found["kind"] == "APIGroupList"
-    items: list[dict[str, Any]] = found["groups" if is_list else "items"]
+    is_list = document["kind"] == "APIGroupList"
+    items: list[dict[str, Any]] = document["groups" if is_list else "items"]
     known = {item["name"] if is_list else item["metadata"].get("name"): item for item in items}
     for name, resources in _in_order(served):
         version, _, group = name.partition(".")
@@ -27,13 +27,13 @@ def extended(found: dict[str, Any], served: Mapping[str, Resources]) -> dict[str
             items.append(known[group])
         versions = [each for each in known[group]["versions"] if each["version"] != version]
         known[group]["versions"] = [*versions, entry]
-    return found
+    return document
 
 
 def api_group(group: str, served: Mapping[str, Resources]) -> dict[str, Any] | None:
     """GET /apis/GROUP for a group that only other servers serve; None for any other."""
-    found = extended({"kind": "APIGroupList", "groups": []}, served)["groups"]
-    return next(({"kind": "APIGroup", "apiVersion": "v1", **each} for each in found if each["name"] == group), None)
+    groups = extended({"kind": "APIGroupList", "groups": []}, served)["groups"]
+    return next(({"kind": "APIGroup", "apiVersion": "v1", **each} for each in groups if each["name"] == group), None)
 
 
 def collections(resources: Resources) -> list[str]:
@@ -51,16 +51,16 @@ def _in_order(served: Mapping[str, Resources]) -> list[tuple[str, Resources]]:
 
 def _entries(resources: Resources, group: str, version: str) -> list[dict[str, Any]]:
     """The resources of an APIResourceList as an APIGroupDiscoveryList has them: subresources below their parents."""
-    found: dict[str, dict[str, Any]] = {}
+    entries: dict[str, dict[str, Any]] = {}
     for each in sorted(resources, key=lambda each: each["name"]):
         plural, _, subresource = each["name"].partition("/")
         kind = {"group": each.get("group") or group, "version": each.get("version") or version, "kind": each["kind"]}
         entry = {"responseKind": kind, "verbs": each.get("verbs") or []}
         if subresource:
-            found.setdefault(plural, {"resource": plural, "verbs": [], "subresources": []})
-            found[plural]["subresources"].append({"subresource": subresource, **entry})
+            entries.setdefault(plural, {"resource": plural, "verbs": [], "subresources": []})
+            entries[plural]["subresources"].append({"subresource": subresource, **entry})
             continue
-        found[plural] = {
+        entries[plural] = {
             "resource": plural,
             "scope": "Namespaced" if each.get("namespaced") else "Cluster",
             "singularResource": each.get("singularName", ""),
@@ -68,4 +68,4 @@ def _entries(resources: Resources, group: str, version: str) -> list[dict[str, A
             "subresources": [],
             **entry,
         }
-    return list(found.values())
+    return list(entries.values())

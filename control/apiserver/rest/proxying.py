@@ -71,19 +71,19 @@ async def find(registry: Registry, relay: NodeRelay, target: Target) -> Backend:
     scheme, name, port = split_name(target.name)
     tls = None
     if target.kind is SERVICES:
-        found = ready_endpoint(registry.feed, target.namespace, name, port)
+        endpoint = ready_endpoint(registry.feed, target.namespace, name, port)
     elif target.kind is PODS:
-        found = _of_pod(await registry.get(PODS, target.namespace, name), port)
+        endpoint = _of_pod(await registry.get(PODS, target.namespace, name), port)
     else:
         node = await registry.get(NODES, "", name)
-        found = _of_node(node, port)
-        if found[1] == node.status.daemonEndpoints.kubeletEndpoint.Port:
+        endpoint = _of_node(node, port)
+        if endpoint[1] == node.status.daemonEndpoints.kubeletEndpoint.Port:
             url, tls = relay.http_of(node)
             scheme = url.partition(":")[0]
-    address = ipaddress.ip_address(found[0])
+    address = ipaddress.ip_address(endpoint[0])
     if address.is_loopback or address.is_link_local or address.is_multicast or address.is_unspecified:
         raise errors.BadRequest(f"address not allowed: {address} belongs to the apiserver's own machine")
-    return Backend(*found, scheme, tls)
+    return Backend(*endpoint, scheme, tls)
 
 
 def _of_pod(pod: core.Pod, port: str) -> tuple[str, int]:
@@ -99,12 +99,12 @@ def _of_pod(pod: core.Pod, port: str) -> tuple[str, int]:
 
 def _of_node(node: core.Node, port: str) -> tuple[str, int]:
     addresses = {each.type: each.address for each in node.status.addresses}
-    found = next((addresses[type_] for type_ in ADDRESS_TYPES if type_ in addresses), "")
-    if not found:
+    address = next((addresses[type_] for type_ in ADDRESS_TYPES if type_ in addresses), "")
+    if not address:
         raise errors.Unavailable(f"node {node.metadata.name} has not told its address: is its kubelet running?")
     if port and not port.isdigit():
         raise errors.BadRequest(f"the port of a node is a number, not {port!r}")
-    return found, int(port or node.status.daemonEndpoints.kubeletEndpoint.Port)
+    return address, int(port or node.status.daemonEndpoints.kubeletEndpoint.Port)
 
 
 class Proxy:

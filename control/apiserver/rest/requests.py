@@ -50,8 +50,8 @@ async def read_body(request: web.Request, kind: Kind, message: type[Any]) -> bod
 def check_name(target: Target, obj: Any) -> None:
     """An object has the name in the path. Raises BadRequest."""
     if not obj.metadata.name:
-        told = "was undeterminable: name must be provided"
-        raise errors.BadRequest(f"the name of the object ({target.name} based on URL) {told}")
+        message = "was undeterminable: name must be provided"
+        raise errors.BadRequest(f"the name of the object ({target.name} based on URL) {message}")
     if obj.metadata.name != target.name:
         raise errors.BadRequest(
             f"the name of the object ({obj.metadata.name}) does not match the name on the URL ({target.name})"

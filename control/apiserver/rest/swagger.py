@@ -209,4 +209,4 @@ def _add_extensions(message: Any, data: Mapping[str, Any]) -> None:
 
 def _snake(name: str) -> str:
     """``uniqueItems`` as ``unique_items``."""
-    return re.sub("[A-Z]", lambda found: f"_{found[0].lower()}", name)
+    return re.sub("[A-Z]", lambda match: f"_{match[0].lower()}", name)

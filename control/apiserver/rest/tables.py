@@ -52,8 +52,10 @@ def _columns(kind: Kind) -> list[dict[str, Any]]:
 
 
 def _custom_column(column: CustomResourceColumnDefinition) -> dict[str, Any]:
-    told = column.description or f"Custom resource definition column (in JSONPath format): {column.jsonPath}"
-    return {name: getattr(column, name) for name in ("name", "type", "format", "priority")} | {"description": told}
+    description = column.description or f"Custom resource definition column (in JSONPath format): {column.jsonPath}"
+    return {name: getattr(column, name) for name in ("name", "type", "format", "priority")} | {
+        "description": description
+    }
 
 
 def row_of(kind: Kind, obj: Any, now_s: float, include: str) -> dict[str, Any]:

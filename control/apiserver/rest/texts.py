@@ -33,14 +33,14 @@ class Texts:
         known, text = self._texts.get(key, ("", b""))
         if known and known == version:
             return text
-        made = dumps(encode(getattr(obj, part) if part else obj))
+        encoded = dumps(encode(getattr(obj, part) if part else obj))
         if version and obj.metadata.uid:
-            self._bytes += len(made) - len(text)
-            self._texts[key] = version, made
+            self._bytes += len(encoded) - len(text)
+            self._texts[key] = version, encoded
         if self._bytes > self._bytes_max:
             self._texts.clear()
             self._bytes = 0
-        return made
+        return encoded
 
     def whole(self, obj: Any) -> bytes:
         """The object with apiVersion and kind."""

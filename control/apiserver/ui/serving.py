@@ -191,8 +191,8 @@ class Page:
             raise errors.Unauthorized("this address was used before, or is older than a minute: run 'ctl ui' again")
         if invitation is not None:
             await self._save(port)
-        told = {"token": token, "ticket": ticket, "user": self._user(token).name, "seconds": SESSION_S}
-        return web.json_response(told, headers={"Cache-Control": "no-store"})
+        session = {"token": token, "ticket": ticket, "user": self._user(token).name, "seconds": SESSION_S}
+        return web.json_response(session, headers={"Cache-Control": "no-store"})
 
 
 def _owner(request: "web.Request") -> int | None:

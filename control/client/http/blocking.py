@@ -27,9 +27,9 @@ class Blocking:
             raise lost(self.server, err) from err
         finally:
             connection.close()
-        told = answer.headers
-        warnings, again = told.get_all("Warning", []), told.get("Retry-After", "")
-        return Reply(answer.status, told.get("Content-Type", ""), body, warnings, again)
+        headers = answer.headers
+        warnings, again = headers.get_all("Warning", []), headers.get("Retry-After", "")
+        return Reply(answer.status, headers.get("Content-Type", ""), body, warnings, again)
 
     async def pause(self, time_s: float) -> None:
         """Let time pass."""

@@ -249,12 +249,12 @@ class HttpCluster:
         self, request: pb.ResourcesRequest, timeout: float | None = None, metadata: Metadata = ()
     ) -> pb.ResourcesResponse:
         """List the kinds that the server has."""
-        found: list[pb.Resource] = []
+        resources: list[pb.Resource] = []
         for path in ("/api", "/apis"):
             accept = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json"
             reply = await self._ask(Call("GET", path, accept=accept, metadata=metadata), timeout)
-            found += resources_in(reply.json())
-        return pb.ResourcesResponse(resources=found)
+            resources += resources_in(reply.json())
+        return pb.ResourcesResponse(resources=resources)
 
     async def Definitions(
         self, request: pb.DefinitionsRequest, timeout: float | None = None, metadata: Metadata = ()
@@ -262,12 +262,12 @@ class HttpCluster:
         """List the definitions of custom kinds, and make some for the kinds of the servers behind API services."""
         call = Call("GET", collection(DEFINITIONS), accept=_accepted(DEFINITIONS), metadata=metadata)
         listed = (await self._ask(call, timeout)).message(DEFINITIONS.list_message).items
-        found = [each for each in listed if not request.name or is_named(each, request.name)]
-        if not (request.name and found):
+        definitions = [each for each in listed if not request.name or is_named(each, request.name)]
+        if not (request.name and definitions):
             served = (await self.Resources(pb.ResourcesRequest(), timeout, metadata)).resources
             others = undefined(served, [each.metadata.name for each in listed])
-            found += [each for each in others if not request.name or is_named(each, request.name)]
-        return pb.DefinitionsResponse(definitions=[pack(each) for each in found])
+            definitions += [each for each in others if not request.name or is_named(each, request.name)]
+        return pb.DefinitionsResponse(definitions=[pack(each) for each in definitions])
 
     async def ReadElsewhere(
         self, request: pb.ReadElsewhereRequest, timeout: float | None = None, metadata: Metadata = ()
@@ -280,9 +280,9 @@ class HttpCluster:
         self, request: pb.VersionRequest, timeout: float | None = None, metadata: Metadata = ()
     ) -> pb.VersionResponse:
         """The server's version."""
-        told = (await self._ask(Call("GET", "/version", metadata=metadata), timeout)).json()
-        number = f"v{told.get('major')}.{str(told.get('minor')).rstrip('+')}"
-        return pb.VersionResponse(version=str(told.get("gitVersion")), kubernetes=number)
+        version = (await self._ask(Call("GET", "/version", metadata=metadata), timeout)).json()
+        number = f"v{version.get('major')}.{str(version.get('minor')).rstrip('+')}"
+        return pb.VersionResponse(version=str(version.get("gitVersion")), kubernetes=number)
 
     async def OpenPage(
         self, request: pb.OpenPageRequest, timeout: float | None = None, metadata: Metadata = ()
@@ -373,12 +373,12 @@ def _list(reply: Reply, kind: Kind) -> pb.ListResponse:
         data = reply.json()
         metadata = data.get("metadata") or {}
         items = [from_json(item, kind.message, unknown=[]) for item in data.get("items") or ()]
-        told = (metadata.get("resourceVersion"), metadata.get("continue"), metadata.get("remainingItemCount"))
+        paging = (metadata.get("resourceVersion"), metadata.get("continue"), metadata.get("remainingItemCount"))
     else:
-        found = reply.message(kind.list_message)
-        items, metadata = found.items, found.metadata
-        told = (metadata.resourceVersion, getattr(metadata, "continue"), metadata.remainingItemCount)
-    version, token, remaining = told
+        page = reply.message(kind.list_message)
+        items, metadata = page.items, page.metadata
+        paging = (metadata.resourceVersion, getattr(metadata, "continue"), metadata.remainingItemCount)
+    version, token, remaining = paging
     return pb.ListResponse(
         items=[pack(item) for item in items],
         resource_version=version or "",

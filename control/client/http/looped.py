@@ -41,9 +41,9 @@ class Looped:
             raise lost(self.server, err) from err
         finally:
             answer.release()
-        told = answer.headers
-        warnings, again = told.getall("Warning", []), told.get("Retry-After", "")
-        return Reply(answer.status, told.get("Content-Type", ""), body, warnings, again)
+        headers = answer.headers
+        warnings, again = headers.getall("Warning", []), headers.get("Retry-After", "")
+        return Reply(answer.status, headers.get("Content-Type", ""), body, warnings, again)
 
     async def pause(self, time_s: float) -> None:
         """Let time pass."""

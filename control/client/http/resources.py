@@ -19,20 +19,20 @@ def resources_in(document: dict[str, Any]) -> Iterator[pb.Resource]:
                 yield _resource(api_version, each)
 
 
-def _resource(api_version: str, told: dict[str, Any]) -> pb.Resource:
-    kind = (told.get("responseKind") or {}).get("kind") or ""
+def _resource(api_version: str, entry: dict[str, Any]) -> pb.Resource:
+    kind = (entry.get("responseKind") or {}).get("kind") or ""
     try:
         message = KNOWN.message_type(api_version, kind).DESCRIPTOR.full_name
     except UnknownKind:
         message = ""
     return pb.Resource(
         type=pb.TypeRef(api_version=api_version, kind=kind),
-        plural=told["resource"],
-        singular=told.get("singularResource") or "",
-        short_names=told.get("shortNames") or (),
-        namespaced=told.get("scope") == "Namespaced",
-        subresources=[each["subresource"] for each in told.get("subresources") or ()],
-        categories=told.get("categories") or (),
+        plural=entry["resource"],
+        singular=entry.get("singularResource") or "",
+        short_names=entry.get("shortNames") or (),
+        namespaced=entry.get("scope") == "Namespaced",
+        subresources=[each["subresource"] for each in entry.get("subresources") or ()],
+        categories=entry.get("categories") or (),
         message=message,
     )
 

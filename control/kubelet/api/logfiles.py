@@ -20,18 +20,18 @@ def open_log(path: str, root: Path = ROOT) -> BinaryIO | str:
     top = os.open(root, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         # Without O_NONBLOCK, opening a pipe would wait for its writer.
-        found = openat2(top, path.lstrip("/") or ".", os.O_RDONLY | os.O_NONBLOCK)
+        fd = openat2(top, path.lstrip("/") or ".", os.O_RDONLY | os.O_NONBLOCK)
     finally:
         os.close(top)
-    mode = os.fstat(found).st_mode
+    mode = os.fstat(fd).st_mode
     if stat.S_ISREG(mode):
-        return os.fdopen(found, "rb")
+        return os.fdopen(fd, "rb")
     try:
         if not stat.S_ISDIR(mode):
             raise FileNotFoundError(f"{path} is neither a file nor a directory")
-        return listing(entry.name + ("/" if entry.is_dir() else "") for entry in os.scandir(found))
+        return listing(entry.name + ("/" if entry.is_dir() else "") for entry in os.scandir(fd))
     finally:
-        os.close(found)
+        os.close(fd)
 
 
 def listing(names: Iterable[str]) -> str:

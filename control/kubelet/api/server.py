@@ -107,10 +107,10 @@ class NodeApi:
         wanted = log_request(request.query, stream.ContainerRef(namespace=namespace, pod=pod, container=container))
         worker = self._worker(namespace, pod, container)
         try:
-            found = targets.instance(worker, container, wanted.previous)
+            instance = targets.instance(worker, container, wanted.previous)
         except NotHere as err:  # Kubernetes calls a missing previous instance a bad request
             raise NotNow(str(err)) from err
-        Path(found.log_path).stat()
+        Path(instance.log_path).stat()
         response = web.StreamResponse(headers={"Content-Type": "text/plain"})
         await response.prepare(request)  # at once: a followed log may be silent for long
         async with aclosing(targets.read(worker, wanted)) as chunks:
@@ -176,15 +176,15 @@ class NodeApi:
         return _listed([pod for pod in pods if pod is not None])
 
     async def _running_pods(self, request: web.BaseRequest, rest: list[str]) -> web.StreamResponse:
-        found = []
+        pods = []
         for worker in self._kubelet.workers.values():
             runtime = worker.subject.runtime
             live = [each for each in runtime.containers if each.running] if runtime is not None else []
             if runtime is not None and live:
                 pod = core.Pod(metadata={"name": runtime.name, "namespace": runtime.namespace, "uid": worker.uid})
                 pod.spec.containers.extend(core.Container(name=each.name, image=each.image) for each in live)
-                found.append(pod)
-        return _listed(found)
+                pods.append(pod)
+        return _listed(pods)
 
     async def _stats(self, request: web.BaseRequest, rest: list[str]) -> web.StreamResponse:
         if rest != ["summary"]:
@@ -222,14 +222,14 @@ class NodeApi:
     async def _logs(self, request: web.BaseRequest, rest: list[str]) -> web.StreamResponse:
         if not request.path.endswith("/") and not rest:
             return web.Response(status=301, headers={"Location": "/logs/"})
-        found = logfiles.open_log("/".join(rest))
-        if isinstance(found, str):
-            return web.Response(text=found, content_type="text/html")
+        opened = logfiles.open_log("/".join(rest))
+        if isinstance(opened, str):
+            return web.Response(text=opened, content_type="text/html")
         headers = {"Content-Type": "text/plain; charset=utf-8", "X-Content-Type-Options": "nosniff"}
         response = web.StreamResponse(headers=headers)
-        response.content_length = left = os.fstat(found.fileno()).st_size
+        response.content_length = left = os.fstat(opened.fileno()).st_size
         await response.prepare(request)
-        async with aclosing(logfiles.chunks(found)) as chunks:
+        async with aclosing(logfiles.chunks(opened)) as chunks:
             async for data in chunks:
                 await response.write(data[:left])  # the file may grow meanwhile
                 left -= min(left, len(data))

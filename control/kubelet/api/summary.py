@@ -84,20 +84,20 @@ class Summaries:
         )  # fmt: skip
 
     def _started(self) -> dict[str, float]:
-        found: dict[str, float] = {}
+        started: dict[str, float] = {}
         for uid, worker in self._kubelet.workers.items():
             if worker.subject.pod is not None:
-                found[uid] = float(worker.subject.pod.status.startTime.seconds)
+                started[uid] = float(worker.subject.pod.status.startTime.seconds)
             if worker.subject.runtime is not None:
-                found |= {each.id: each.started_s for each in worker.subject.runtime.containers}
-        return found
+                started |= {each.id: each.started_s for each in worker.subject.runtime.containers}
+        return started
 
 
 def samples_of(measured: Measured) -> dict[str, Sample]:
     """The processor time of the node and of each container, by id."""
     stats = {each.attributes.id: each.cpu for each in measured.containers}
-    found = {key: Sample(cpu.usage_core_nano_seconds.value, cpu.timestamp) for key, cpu in stats.items()}
-    return {**found, NODE: Sample(measured.machine.cpu_ns, measured.machine.at_ns)}
+    samples = {key: Sample(cpu.usage_core_nano_seconds.value, cpu.timestamp) for key, cpu in stats.items()}
+    return {**samples, NODE: Sample(measured.machine.cpu_ns, measured.machine.at_ns)}
 
 
 def build(measured: Measured, rates: Mapping[str, int]) -> Fields:

@@ -14,16 +14,16 @@ async def secret_of(client: Client, reference: tuple[str, str] | None) -> dict[s
         return {}
     namespace, name = reference
     try:
-        found = await client.get(core.Secret, name, namespace=namespace)
+        secret = await client.get(core.Secret, name, namespace=namespace)
     except errors.NotFound as err:
         raise ConfigError(f"secret {namespace}/{name} for a storage driver not found") from err
-    return {key: value.decode() for key, value in found.data.items()}
+    return {key: value.decode() for key, value in secret.data.items()}
 
 
 async def tokens_of(client: Client, pod: core.Pod, driver: CSIDriver) -> dict[str, str]:
     """The tokens that the driver asks for (``tokenRequests``), as it gets them. Raises ConfigError."""
-    made = {
+    tokens = {
         wish.audience: (await request_token(client, pod, wish.audience, wish.expirationSeconds)).status
         for wish in driver.spec.tokenRequests
     }
-    return token_text(made)
+    return token_text(tokens)

@@ -97,10 +97,10 @@ class Mounter:
                 f"volume {wanted.name}: driver name {wanted.driver} not found in the list of registered CSI drivers"
             )
         place.mkdir(parents=True, exist_ok=True)
-        told = await self._about(wanted.driver)
-        is_attached = needs_attachment(told) and not wanted.is_ephemeral
+        csi_driver = await self._about(wanted.driver)
+        is_attached = needs_attachment(csi_driver) and not wanted.is_ephemeral
         known = {"driverName": wanted.driver, "volumeHandle": wanted.handle, "nodeName": self._node}
-        known |= {"attached": is_attached, "republish": told.spec.requiresRepublish}
+        known |= {"attached": is_attached, "republish": csi_driver.spec.requiresRepublish}
         write_record(record, known)
         if is_attached:
             await self.in_use.tell()  # before the mount: from now on, the volume must not be detached
@@ -120,10 +120,10 @@ class Mounter:
                         ),
                         timeout=CALL_S,
                     )  # fmt: skip
-                await self._publish(stub, pod, wanted, driver, told, target, attached)
+                await self._publish(stub, pod, wanted, driver, csi_driver, target, attached)
         except DriverFailed as err:
             raise ConfigError(f"volume {wanted.name}: {err}") from err
-        if group is not None and not driver.sets_group and is_ours(told, wanted):
+        if group is not None and not driver.sets_group and is_ours(csi_driver, wanted):
             only_if_needed = pod.spec.securityContext.fsGroupChangePolicy == "OnRootMismatch"
             await asyncio.to_thread(give, target, group, only_if_needed)
         known["mounted"] = True
@@ -132,13 +132,16 @@ class Mounter:
         return target
 
     async def _publish(
-        self, stub: NodeStub, pod: core.Pod, wanted: Wanted, driver: Driver, told: CSIDriver, target: Path,
+        self, stub: NodeStub, pod: core.Pod, wanted: Wanted, driver: Driver, csi_driver: CSIDriver, target: Path,
         attached: Mapping[str, str],
     ) -> None:  # fmt: skip
         """Have the driver mount the volume for the pod. Raises ConfigError, AioRpcError."""
         staged = self._stage_of(wanted.driver, wanted.handle) if driver.stages and not wanted.is_ephemeral else ""
-        tokens, about = await tokens_of(self._client, pod, told), told.spec.podInfoOnMount or wanted.is_ephemeral
-        is_secret = told.spec.serviceAccountTokenInSecrets
+        tokens, about = (
+            await tokens_of(self._client, pod, csi_driver),
+            csi_driver.spec.podInfoOnMount or wanted.is_ephemeral,
+        )
+        is_secret = csi_driver.spec.serviceAccountTokenInSecrets
         await stub.NodePublishVolume(
             csi.NodePublishVolumeRequest(
                 volume_id=wanted.handle, staging_target_path=str(staged), target_path=str(target),
@@ -155,10 +158,10 @@ class Mounter:
     ) -> None:
         """Give a driver that asks for it (``requiresRepublish``) news of the volume, such as fresh tokens."""
         try:
-            told = await self._about(wanted.driver)
+            csi_driver = await self._about(wanted.driver)
             attached = await self._attached(wanted) if known["attached"] else {}
             async with _calling(driver) as stub:
-                await self._publish(stub, pod, wanted, driver, told, target, attached)
+                await self._publish(stub, pod, wanted, driver, csi_driver, target, attached)
         except (DriverFailed, ConfigError, errors.ApiError) as err:
             log.warning("cannot publish a volume again, will retry", extra={"volume": wanted.handle, "cause": str(err)})
 
@@ -234,13 +237,13 @@ class Mounter:
         name, until = attachment_name(wanted.driver, wanted.handle, self._node), time.monotonic() + ATTACH_S
         while True:
             try:
-                found = await self._client.get(VolumeAttachment, name)
+                attachment = await self._client.get(VolumeAttachment, name)
             except errors.NotFound:
-                found = VolumeAttachment()
-            if found.status.attached:
-                return dict(found.status.attachmentMetadata)
+                attachment = VolumeAttachment()
+            if attachment.status.attached:
+                return dict(attachment.status.attachmentMetadata)
             if time.monotonic() > until:
-                why = found.status.attachError.message or (
+                why = attachment.status.attachError.message or (
                     f"if driver {wanted.driver} attaches no volumes, create its CSIDriver with attachRequired: false"
                 )
                 raise ConfigError(f"volume {wanted.name} is not attached to node {self._node}: {why}")

@@ -68,10 +68,10 @@ class Plugins:
         """Register and forget drivers until cancelled."""
         self._place.mkdir(parents=True, exist_ok=True)
         while True:
-            found = {path: path.stat().st_ino for path in self._place.rglob("*") if path.is_socket()}
-            for path in [path for path, (inode, _) in self._known.items() if found.get(path) != inode]:
+            sockets = {path: path.stat().st_ino for path in self._place.rglob("*") if path.is_socket()}
+            for path in [path for path, (inode, _) in self._known.items() if sockets.get(path) != inode]:
                 await self._forget(path)
-            for path, inode in found.items():
+            for path, inode in sockets.items():
                 if path not in self._known:
                     await self._register(path, inode)
             if time.monotonic() >= self._tidy_at:
@@ -150,26 +150,26 @@ class Plugins:
             await self._client.patch(core.Node, self._node, body, patch_type="strategic")
         wanted = csi_node(node, self.drivers.values())
         try:
-            found = await self._client.get(CSINode, self._node)
+            existing = await self._client.get(CSINode, self._node)
         except errors.NotFound:
             await self._client.create(wanted)
             return
-        changed: CSINode = meta.copy_of(found)
+        changed: CSINode = meta.copy_of(existing)
         changed.spec.CopyFrom(wanted.spec)
-        if changed != found:
+        if changed != existing:
             await self._client.update(changed)
 
 
 def csi_node(node: core.Node, drivers: Iterable[Driver]) -> CSINode:
     """The object that tells the drivers of a node. Pure."""
-    made = CSINode(metadata={"name": node.metadata.name})
-    made.metadata.ownerReferences.add(apiVersion="v1", kind="Node", name=node.metadata.name, uid=node.metadata.uid)
+    result = CSINode(metadata={"name": node.metadata.name})
+    result.metadata.ownerReferences.add(apiVersion="v1", kind="Node", name=node.metadata.name, uid=node.metadata.uid)
     for driver in drivers:
         entry = CSINodeDriver(name=driver.name, nodeID=driver.node_id, topologyKeys=sorted(driver.topology))
         if driver.volumes_max:
             entry.allocatable.count = driver.volumes_max
-        made.spec.drivers.append(entry)
-    return made
+        result.spec.drivers.append(entry)
+    return result
 
 
 async def describe(name: str, endpoint: str) -> Driver:

@@ -52,16 +52,16 @@ class Wanted:
 
 def wanted_volumes(pod: core.Pod, claimed: Mapping[str, core.PersistentVolume | None]) -> list[Wanted]:
     """The volumes of ``pod`` that drivers mount. ``claimed``: the volumes of its claims, by claim name."""
-    found = []
+    volumes = []
     for volume in pod.spec.volumes:
         source = volume.volumeSource
         if source.HasField("csi"):
-            found.append(_inline(pod, volume.name, source.csi))
+            volumes.append(_inline(pod, volume.name, source.csi))
         claim = source.persistentVolumeClaim
         persistent = claimed.get(claim.claimName) if source.HasField("persistentVolumeClaim") else None
         if persistent is not None and persistent.spec.persistentVolumeSource.HasField("csi"):
-            found.append(_persistent(volume.name, persistent, claim.readOnly))
-    return found
+            volumes.append(_persistent(volume.name, persistent, claim.readOnly))
+    return volumes
 
 
 def _inline(pod: core.Pod, name: str, source: core.CSIVolumeSource) -> Wanted:
@@ -115,11 +115,14 @@ def token_text(tokens: Mapping[str, TokenRequestStatus]) -> dict[str, str]:
     """The tokens of the pod's service account, by audience, as the driver gets them."""
     if not tokens:
         return {}
-    told = {
-        audience: {"token": made.token, "expirationTimestamp": times.format_seconds(made.expirationTimestamp.seconds)}
-        for audience, made in tokens.items()
+    by_audience = {
+        audience: {
+            "token": status.token,
+            "expirationTimestamp": times.format_seconds(status.expirationTimestamp.seconds),
+        }
+        for audience, status in tokens.items()
     }
-    return {f"{POD}serviceAccount.tokens": json.dumps(told, separators=(",", ":"))}
+    return {f"{POD}serviceAccount.tokens": json.dumps(by_audience, separators=(",", ":"))}
 
 
 def grown_claim(claim: core.PersistentVolumeClaim, capacity: str) -> core.PersistentVolumeClaim | None:

@@ -47,11 +47,11 @@ def candidates(
     return sorted(old, key=lambda image: (records[image.id].last_used, records[image.id].first_seen, image.id))
 
 
-def outdated(records: Records, found: Iterable[Stored], policy: ImagePolicy, now: float, began: float) -> list[Stored]:
+def outdated(records: Records, images: Iterable[Stored], policy: ImagePolicy, now: float, began: float) -> list[Stored]:
     """The candidates that were unused for the maximum age; none until the kubelet has run for that long."""
     if not policy.age_max_s or now - began <= policy.age_max_s:
         return []
-    return [image for image in found if now - records[image.id].last_used > policy.age_max_s]
+    return [image for image in images if now - records[image.id].last_used > policy.age_max_s]
 
 
 def used_percent(level: Level) -> int:

@@ -52,14 +52,14 @@ class Collector:
         """Remove images that were unused for too long, then more if the disk is too full. Raises RuntimeFailed."""
         async with self._working:
             await self._gauge.find_images()
-            found = await self._candidates()
-            for image in outdated(self._records, found, self._policy, self._now(), self._began):
+            unused = await self._candidates()
+            for image in outdated(self._records, unused, self._policy, self._now(), self._began):
                 await self._remove(image, "nobody used it for too long")
-                found.remove(image)
+                unused.remove(image)
             level = self._gauge.images
             if level is None or not (wanted := free_wanted(self._policy, level)):
                 return
-            freed = await self._free(found, wanted)
+            freed = await self._free(unused, wanted)
             after = self._gauge.images
             if after is not None and after.available < wanted:
                 self._warn("FreeDiskSpaceFailed", shortage_message(level, freed))
@@ -85,10 +85,10 @@ class Collector:
         self._records = look(self._records, stored, used, now)
         return candidates(self._records, stored, used, self._policy, now)
 
-    async def _free(self, found: list[Stored], wanted: int) -> int:
+    async def _free(self, candidates: list[Stored], wanted: int) -> int:
         """Remove images one by one until ``wanted`` bytes are free; returns how many bytes were freed."""
         before = level.available if (level := self._gauge.images) is not None else 0
-        for image in found:
+        for image in candidates:
             if (level := self._gauge.images) is None or level.available >= wanted:
                 break
             await self._remove(image, "the disk is too full")

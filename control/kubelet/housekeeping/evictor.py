@@ -77,14 +77,14 @@ class Evictor:
         """Check once and relieve the most urgent shortage; returns the pod that was evicted. Raises RuntimeFailed."""
         await self._gauge.find_images()
         levels = await asyncio.to_thread(self._gauge.read)
-        found = judge(self._policy, levels, self._state, time.time())
-        self._state = found.state
-        if found.conditions != self.pressures:
-            self.pressures = found.conditions
-            self._changed(found.conditions)
-        if not found.due:
+        verdict = judge(self._policy, levels, self._state, time.time())
+        self._state = verdict.state
+        if verdict.conditions != self.pressures:
+            self.pressures = verdict.conditions
+            self._changed(verdict.conditions)
+        if not verdict.due:
             return None
-        threshold = found.due[0]
+        threshold = verdict.due[0]
         resource = SIGNALS[threshold.signal].resource
         log.warning(
             "eviction threshold met",

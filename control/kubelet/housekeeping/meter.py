@@ -32,12 +32,12 @@ class Meter:
 
     async def measure(self, subjects: Iterable[Subject], alone: bool = False) -> dict[str, PodUsage]:
         """The usage of each of these pods, by uid. ``alone``: ask the runtime pod by pod instead of for all pods."""
-        found = [subject for subject in subjects if subject.pod is not None]
-        selectors = [{POD_UID: subject.uid} for subject in found] if alone else [{}]
+        known = [subject for subject in subjects if subject.pod is not None]
+        selectors = [{POD_UID: subject.uid} for subject in known] if alone else [{}]
         stats = [row for selector in selectors for row in await self._stats(selector)]
-        places = {place for subject in found for place in self._places(subject).values()}
+        places = {place for subject in known for place in self._places(subject).values()}
         sizes = await asyncio.to_thread(disk_usage, places)
-        return {subject.uid: self._usage(subject, stats, sizes) for subject in found}
+        return {subject.uid: self._usage(subject, stats, sizes) for subject in known}
 
     async def _stats(self, labels: dict[str, str]) -> list[Any]:
         request = cri.ListContainerStatsRequest(filter=cri.ContainerStatsFilter(label_selector=labels))

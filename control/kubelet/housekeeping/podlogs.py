@@ -35,8 +35,8 @@ def link_log(logs: Path, name: str, log: str) -> None:
 def remove_logs(logs: Iterable[Path], uid: str) -> None:
     """Remove all logs of a pod, and the links to them, from each of the directories ``logs``."""
     for directory in logs:
-        for found in _directories(directory, uid):
-            remove_tree(found)
+        for pod_directory in _directories(directory, uid):
+            remove_tree(pod_directory)
         _remove_links(links_beside(directory), f"_{uid}/")
 
 
@@ -44,15 +44,15 @@ def remove_log(logs: Path, log: str) -> None:
     """Remove the log of one container with its rotated files, and the link to it."""
     path = Path(log)
     with contextlib.suppress(OSError):
-        for found in path.parent.iterdir():
-            if found.name == path.name or found.name.startswith(f"{path.name}."):
-                found.unlink(missing_ok=True)
+        for entry in path.parent.iterdir():
+            if entry.name == path.name or entry.name.startswith(f"{path.name}."):
+                entry.unlink(missing_ok=True)
     _remove_links(links_beside(logs), log)
 
 
 def _directories(logs: Path, uid: str) -> Iterator[Path]:
     with contextlib.suppress(FileNotFoundError):
-        yield from [found for found in logs.iterdir() if found.name.endswith(f"_{uid}")]
+        yield from [entry for entry in logs.iterdir() if entry.name.endswith(f"_{uid}")]
 
 
 def _remove_links(links: Path, part: str) -> None:

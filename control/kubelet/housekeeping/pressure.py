@@ -47,9 +47,9 @@ class Judgement:
 
 def judge(policy: EvictionPolicy, levels: Levels, state: State, now: float) -> Judgement:
     """Evaluate ``levels`` at time ``now``."""
-    found = dict.fromkeys([*met(policy.thresholds, levels), *met(state.acting, levels, relieved=True)])
-    since = {threshold: state.since.get(threshold, now) for threshold in found}
-    seen = {**state.seen, **{SIGNALS[threshold.signal].condition: now for threshold in found}}
+    crossed = dict.fromkeys([*met(policy.thresholds, levels), *met(state.acting, levels, relieved=True)])
+    since = {threshold: state.since.get(threshold, now) for threshold in crossed}
+    seen = {**state.seen, **{SIGNALS[threshold.signal].condition: now for threshold in crossed}}
     seen = {condition: at for condition, at in seen.items() if at == now or now - at < policy.transition_s}
     due = [threshold for threshold, at in since.items() if now - at >= threshold.grace_s]
     urgent = sorted(due, key=lambda threshold: list(SIGNALS).index(threshold.signal))

@@ -67,7 +67,7 @@ class Rotator:
         """Rename the log, if it exists, and make the runtime open a new one. False if the rotation has to wait."""
         aside: Path | None = None
         if path.exists():
-            names = [found.name for found in path.parent.iterdir()]
+            names = [entry.name for entry in path.parent.iterdir()]
             plan = plan_rotation(path.name, names, self._policy.files_max, self._now())
             if plan is None:
                 return False

@@ -128,7 +128,7 @@ def _pairs(separator: str) -> Callable[[Any], dict[str, str]]:
         if isinstance(value, Mapping):
             return {str(key): str(item) for key, item in value.items()}
         words = [word.partition(separator) for word in str(value or "").split(",") if word.strip()]
-        if not all(found for _, found, _ in words):
+        if not all(sign for _, sign, _ in words):
             raise ValueError(f"SIGNAL{separator}VALUE is expected, comma-separated")
         return {key.strip(): item.strip() for key, _, item in words}
 
@@ -319,12 +319,12 @@ def parse_configuration(text: str, name: str = "the configuration") -> dict[str,
         raise SettingError(f"{name}: {err}") from err
     if not documents:
         return {}
-    found = documents[0]
-    if len(documents) > 1 or not isinstance(found, dict) or found.get("kind") != KIND:
+    document = documents[0]
+    if len(documents) > 1 or not isinstance(document, dict) or document.get("kind") != KIND:
         raise SettingError(f"{name}: one document of kind {KIND} is expected")
-    if found.get("apiVersion") != API_VERSION:
-        raise SettingError(f"{name}: apiVersion {found.get('apiVersion')!r} is not known: write {API_VERSION}")
-    return {key: value for key, value in found.items() if key not in ("kind", "apiVersion") and value is not None}
+    if document.get("apiVersion") != API_VERSION:
+        raise SettingError(f"{name}: apiVersion {document.get('apiVersion')!r} is not known: write {API_VERSION}")
+    return {key: value for key, value in document.items() if key not in ("kind", "apiVersion") and value is not None}
 
 
 def settings_of(given: Mapping[str, Any], flags: Mapping[str, str], is_shared: bool = False) -> Settings:

@@ -78,10 +78,10 @@ def parse_thresholds(
     periods = {signal: _grace(signal, text) for signal, text in graces.items()}
     if missing := [signal for signal in soft if signal not in periods]:
         raise SettingError(f"evictionSoft: {missing[0]} has no grace period: add it to evictionSoftGracePeriod")
-    found = [*_statements("evictionHard", hard)]
-    found += [replace(each, grace_s=periods[each.signal]) for each in _statements("evictionSoft", soft)]
+    thresholds = [*_statements("evictionHard", hard)]
+    thresholds += [replace(each, grace_s=periods[each.signal]) for each in _statements("evictionSoft", soft)]
     minimum = {signal: _amount("evictionMinimumReclaim", signal, text) for signal, text in reclaims.items()}
-    return tuple(replace(each, reclaim=minimum.get(each.signal)) for each in found)
+    return tuple(replace(each, reclaim=minimum.get(each.signal)) for each in thresholds)
 
 
 def _statements(setting: str, texts: Mapping[str, str]) -> list[Threshold]:

@@ -42,18 +42,18 @@ class DeviceBinder:
     async def claimed(self, pod: core.Pod, tasks: asyncio.TaskGroup) -> Claimed:
         """The claims of a pod that has some."""
         await self._late.ready(tasks)
-        found = {}
+        claims = {}
         for name in filter(None, devices.claim_names(pod).values()):
             claim = self.claims.get(f"{pod.metadata.namespace}/{name}")
             if claim is None:  # it was just made from its template, and the informer does not have it yet
                 with contextlib.suppress(errors.NotFound):
                     claim = await self.client.get(ResourceClaim, name, pod.metadata.namespace)
-            found[name] = self._known(claim) if claim is not None else None
+            claims[name] = self._known(claim) if claim is not None else None
         if self._inventory is None:
             self._inventory = inventory_of(self.slices.list())
         known = [claim.status.allocation for claim in self.claims.list()]
         taken = taken_by([*known, *(allocation for _, allocation in self._assumed.values())])
-        return claimed_of(pod, found.get, self._inventory, self.classes.get, taken)
+        return claimed_of(pod, claims.get, self._inventory, self.classes.get, taken)
 
     def _known(self, claim: ResourceClaim) -> ResourceClaim:
         """The claim with the allocation that is being written for another pod."""

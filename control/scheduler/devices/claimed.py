@@ -62,7 +62,7 @@ def claimed_of(
     taken: Collection[Key],
 ) -> Claimed:
     """The claims of a pod. ``claim_of`` finds one by its name."""
-    found = []
+    claims = []
     for name in devices.claim_names(pod).values():
         claim = claim_of(name) if name else None
         if claim is None:
@@ -72,9 +72,9 @@ def claimed_of(
             return Claimed(f'resourceclaim "{name}" is being deleted')
         if why := devices.misplaced(claim, pod):
             return Claimed(why)
-        found.append(claim)
-    had = [each for each in found if each.status.HasField("allocation")]
-    return Claimed("", had, [each for each in found if each not in had], inventory, classes, taken)
+        claims.append(claim)
+    had = [each for each in claims if each.status.HasField("allocation")]
+    return Claimed("", had, [each for each in claims if each not in had], inventory, classes, taken)
 
 
 def taken_by(allocations: Iterable[resource.AllocationResult]) -> frozenset[Key]:
@@ -88,28 +88,28 @@ def allocation_of(
 ) -> resource.AllocationResult:
     """The allocation in a claim's status. It describes the devices: which they are, their settings, and the nodes that
     reach them."""
-    made = resource.AllocationResult()
+    allocation = resource.AllocationResult()
     for choice in choices:
         driver, pool, device = choice.offered.key
-        result = made.devices.results.add(request=choice.request, driver=driver, pool=pool, device=device)
+        result = allocation.devices.results.add(request=choice.request, driver=driver, pool=pool, device=device)
         if choice.is_admin:
             result.adminAccess = True
     for name in dict.fromkeys(choice.request for choice in choices):
         class_ = classes(_class_of(claim, name))
         for setting in class_.spec.config if class_ is not None else ():
-            made.devices.config.add(
+            allocation.devices.config.add(
                 source="FromClass", requests=[name], deviceConfiguration=setting.deviceConfiguration
             )
     chosen = {choice.request for choice in choices}
     for own in claim.spec.devices.config:
         if any(concerns(own.requests, name) for name in chosen):
-            made.devices.config.add(
+            allocation.devices.config.add(
                 source="FromClaim", requests=own.requests, deviceConfiguration=own.deviceConfiguration
             )
     if (selector := _reach(choices, node)) is not None:
-        made.nodeSelector.CopyFrom(selector)
-    made.allocationTimestamp.CopyFrom(times.now())
-    return made
+        allocation.nodeSelector.CopyFrom(selector)
+    allocation.allocationTimestamp.CopyFrom(times.now())
+    return allocation
 
 
 def _class_of(claim: resource.ResourceClaim, name: str) -> str:

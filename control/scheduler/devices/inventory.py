@@ -68,26 +68,26 @@ def inventory_of(slices: Iterable[resource.ResourceSlice]) -> Inventory:
     pools: defaultdict[tuple[str, str], list[resource.ResourceSlice]] = defaultdict(list)
     for each in slices:
         pools[each.spec.driver, each.spec.pool.name].append(each)
-    found = Inventory()
+    inventory = Inventory()
     for (driver, pool), every in sorted(pools.items()):
         newest = max(each.spec.pool.generation for each in every)
         current = [each for each in every if each.spec.pool.generation == newest]
         if len(current) < current[0].spec.pool.resourceSliceCount:
-            found.incomplete.append((driver, pool, current[0]))
+            inventory.incomplete.append((driver, pool, current[0]))
             continue
         for each in sorted(current, key=lambda each: each.metadata.name):
-            _add(found, each, driver, pool)
-    return found
+            _add(inventory, each, driver, pool)
+    return inventory
 
 
-def _add(found: Inventory, slice_: resource.ResourceSlice, driver: str, pool: str) -> None:
+def _add(inventory: Inventory, slice_: resource.ResourceSlice, driver: str, pool: str) -> None:
     for counters in slice_.spec.sharedCounters:
         for name, counter in counters.counters.items():
-            found.counters[driver, pool, counters.name, name] = float(quantity.parse(counter.value.string))
+            inventory.counters[driver, pool, counters.name, name] = float(quantity.parse(counter.value.string))
     for device in slice_.spec.devices:
         if device.bindingConditions:  # such a device is ready only after its driver has prepared it for a node
             continue
         place = device if slice_.spec.perDeviceNodeSelection else slice_.spec
         selector = place.nodeSelector if place.HasField("nodeSelector") else None
         offered = Offered((driver, pool, device.name), device, place.nodeName, selector)
-        (found.by_node.setdefault(offered.node, []) if offered.node else found.shared).append(offered)
+        (inventory.by_node.setdefault(offered.node, []) if offered.node else inventory.shared).append(offered)

@@ -76,8 +76,8 @@ class Libraries:
         return None
 
     def _fits(self, path: str, wanted: Elf) -> bool:
-        found = self.elf(path)
-        return found is not None and (found.bits, found.machine) == (wanted.bits, wanted.machine)
+        candidate = self.elf(path)
+        return candidate is not None and (candidate.bits, candidate.machine) == (wanted.bits, wanted.machine)
 
 
 class _Search:
@@ -103,20 +103,20 @@ class _Search:
 
     def _want(self, name: str, path: str, elf: Elf, directories: tuple[str, ...], rpath: tuple[str, ...]) -> None:
         if "/" in name:
-            found: tuple[str, bool] | None = (name, False) if self._libraries.elf(name) else None
+            library: tuple[str, bool] | None = (name, False) if self._libraries.elf(name) else None
         else:
-            found = self._libraries.find(name, elf, directories)
-        if found is None:
+            library = self._libraries.find(name, elf, directories)
+        if library is None:
             self.missing.append((name, path))
             return
-        self.used_cache |= found[1]
-        self.load(os.path.realpath(found[0]), found[0], rpath)
+        self.used_cache |= library[1]
+        self.load(os.path.realpath(library[0]), library[0], rpath)
 
     def want_optional(self, name: str) -> None:
         """Add a library if the host has it."""
-        found = self._libraries.find(name, self._first, ()) if self._first else None
-        if found is not None:
-            self.load(os.path.realpath(found[0]), found[0], ())
+        library = self._libraries.find(name, self._first, ()) if self._first else None
+        if library is not None:
+            self.load(os.path.realpath(library[0]), library[0], ())
 
 
 def default_directories(elf: Elf) -> tuple[str, ...]:
@@ -139,13 +139,13 @@ def _read_cache(path: Path) -> dict[str, list[str]]:
     except OSError:
         return {}
     start = data.find(_CACHE_MAGIC)  # a table in the old format may precede it
-    found: dict[str, list[str]] = {}
+    paths: dict[str, list[str]] = {}
     try:
         for name, target in _cache_entries(data[start:]) if start >= 0 else ():
-            found.setdefault(name, []).append(target)
+            paths.setdefault(name, []).append(target)
     except (struct.error, UnicodeDecodeError):
         return {}
-    return found
+    return paths
 
 
 def _cache_entries(data: bytes) -> Iterator[tuple[str, str]]:

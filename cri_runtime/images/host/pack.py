@@ -63,18 +63,18 @@ def plan_image(programs: Sequence[str], include: Sequence[str] = (), search: str
     """
     if not programs and not include:
         raise HostProgramError("name a program to pack, for instance python3")
-    found = [find_program(name, search) for name in programs]
+    paths = [find_program(name, search) for name in programs]
     packer = _Packer(search)
-    for program in found:
+    for program in paths:
         packer.add_program(program)
     packer.add_objects([path for path in _COMPANIONS if os.path.exists(path)])  # noqa: PTH110
     for path in include:
         packer.include(path)
-    for program in found:
+    for program in paths:
         if program.name == "busybox":
             packer.add_applets(program)
     packer.finish()
-    return Plan(packer.layout, tuple(found))
+    return Plan(packer.layout, tuple(paths))
 
 
 class _Packer:

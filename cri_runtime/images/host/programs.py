@@ -45,11 +45,11 @@ def find_program(name: str, search: str) -> Program:
     """Find ``name`` on the search path; an absolute path is used directly. Raises HostProgramError."""
     if "/" in name and not name.startswith("/"):
         raise HostProgramError(f'"{name}": give a name to search for, or an absolute path')
-    found = shutil.which(name, path=search or DEFAULT_PATH)
-    if found is None or not Path(found).is_file():
+    path = shutil.which(name, path=search or DEFAULT_PATH)
+    if path is None or not Path(path).is_file():
         where = "" if name.startswith("/") else f" in {search or DEFAULT_PATH}"
         raise HostProgramError(f'no program "{name}"{where}; is it installed?')
-    return Program(os.path.basename(name), os.path.abspath(found))  # noqa: PTH100, PTH119
+    return Program(os.path.basename(name), os.path.abspath(path))  # noqa: PTH100, PTH119
 
 
 def is_python(program: Program) -> bool:

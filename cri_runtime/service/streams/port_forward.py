@@ -16,9 +16,9 @@ async def carry(dial: Dialer, port: int, take: Take, give: Give) -> None:
 
     Raises OSError.
     """
-    made = await dial(port)
-    made.setblocking(False)
-    reader, writer = await asyncio.open_connection(sock=made)
+    connection = await dial(port)
+    connection.setblocking(False)
+    reader, writer = await asyncio.open_connection(sock=connection)
     inward = asyncio.create_task(_inward(writer, take), name="forward-inward")
     try:
         while chunk := await reader.read(READ_BYTES):

@@ -68,12 +68,12 @@ class Cluster(Program):
             names = sorted(name for name in os.listdir(self.layout.pki) if name.endswith(".crt"))  # noqa: PTH208
         except FileNotFoundError:
             return []
-        found = []
+        certificates = []
         for name in names:
-            made = x509.load_pem_x509_certificate((self.layout.pki / name).read_bytes())
-            span = (made.not_valid_before_utc.timestamp(), made.not_valid_after_utc.timestamp())
-            found.append(Certificate(name.removesuffix(".crt"), *span))
-        return found
+            certificate = x509.load_pem_x509_certificate((self.layout.pki / name).read_bytes())
+            span = (certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp())
+            certificates.append(Certificate(name.removesuffix(".crt"), *span))
+        return certificates
 
     @cached_property
     def exposed_keys(self) -> list[Path]:

@@ -62,13 +62,13 @@ class Kernel(Program):
     @cached_property
     def modules_on_disk(self) -> frozenset[str]:
         """The modules that the running kernel can load or has built in."""
-        found: list[str] = []
+        modules: list[str] = []
         for name in ("modules.dep", "modules.builtin"):
             with suppress(FileNotFoundError):
-                found += re.findall(
+                modules += re.findall(
                     r"^(?:.*?/)?([^/:\n]+)\.ko", Path("/lib/modules", self.release, name).read_text(), re.MULTILINE
                 )
-        return frozenset(name.replace("-", "_") for name in found)
+        return frozenset(name.replace("-", "_") for name in modules)
 
     @cached_property
     def kernel_config(self) -> dict[str, str]:

@@ -84,8 +84,8 @@ class Limits(Program):
     @cached_property
     def programs(self) -> frozenset[str]:
         """The names of all processes. The kernel keeps 15 characters of each."""
-        found = set()
+        names = set()
         for pid in self._pids:
             with suppress(OSError):
-                found.add((pid / "comm").read_text().strip())
-        return frozenset(found)
+                names.add((pid / "comm").read_text().strip())
+        return frozenset(names)

@@ -28,13 +28,13 @@ class Network(Program):
         """The addresses that other programs have, and that stopped components need."""
         from ctl.lab.converge import missing
 
-        found = []
+        errors = []
         for component in missing(self.layout, components(self.layout, self.settings)):
             try:
                 ports.check_ports([component])
             except AddressTaken as err:
-                found.append(err)
-        return found
+                errors.append(err)
+        return errors
 
     @cached_property
     def to_shift_ports(self) -> str:

@@ -19,13 +19,13 @@ class Mount(NamedTuple):
 
 def parse_mounts(mountinfo: str) -> list[Mount]:
     """All mounts. A mount that covers another one comes later. Source: proc(5), mountinfo."""
-    found = []
+    mounts = []
     for line in mountinfo.splitlines():
         before, _, after = line.partition(" - ")
         target, options = before.split()[4:6]
         filesystem, _, of_all = after.split(" ")[:3]
-        found.append(Mount(_unescaped(target), filesystem, frozenset((*options.split(","), *of_all.split(",")))))
-    return found
+        mounts.append(Mount(_unescaped(target), filesystem, frozenset((*options.split(","), *of_all.split(",")))))
+    return mounts
 
 
 def mount_of(path: str, mounts: Iterable[Mount]) -> Mount:
@@ -38,7 +38,7 @@ def mount_of(path: str, mounts: Iterable[Mount]) -> Mount:
 
 
 def _unescaped(text: str) -> str:
-    return re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), text)
+    return re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), text)
 
 
 def parse_config(text: str) -> dict[str, str]:

@@ -71,11 +71,11 @@ class Program:
             needed = [each for each in metadata.requires("knarr") or () if ";" not in each]
         except metadata.PackageNotFoundError as err:
             raise Unseen("knarr runs without being installed") from err
-        found = dict.fromkeys(needed, "")
+        versions = dict.fromkeys(needed, "")
         for each in needed:
             with suppress(metadata.PackageNotFoundError):
-                found[each] = metadata.version(re.split(r"[^\w.-]", each, maxsplit=1)[0])
-        return found
+                versions[each] = metadata.version(re.split(r"[^\w.-]", each, maxsplit=1)[0])
+        return versions
 
     @cached_property
     def foreign_packages(self) -> dict[str, str]:

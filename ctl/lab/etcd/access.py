@@ -32,30 +32,30 @@ def client(layout: Layout, settings: Settings, timeout_s: float = ANSWER_S) -> C
 async def answers(layout: Layout, settings: Settings) -> dict[str, pb.StatusResponse | LabError]:
     """The status of each member of etcd, or its error. Raises LabError if none can be used, or one never will."""
     urls, tls = store_of(layout, settings)
-    told = dict(zip(urls, await asyncio.gather(*(_status(url, tls) for url in urls)), strict=True))
-    failed = [each for each in told.values() if isinstance(each, LabError)]
+    statuses = dict(zip(urls, await asyncio.gather(*(_status(url, tls) for url in urls)), strict=True))
+    failed = [each for each in statuses.values() if isinstance(each, LabError)]
     for each in failed:
         if len(failed) == len(urls) or not isinstance(each, NoAnswer):
             raise each
-    for url, status in told.items():
+    for url, status in statuses.items():
         if isinstance(status, pb.StatusResponse) and version_of(status.version) < OLDEST:
             oldest = ".".join(map(str, OLDEST))
             raise LabError(f"{url} is etcd {status.version}, and knarr needs {oldest} or later: upgrade it first")
-    return told
+    return statuses
 
 
 async def health(layout: Layout, settings: Settings) -> tuple[bool, str]:
     """Whether etcd can be used, and what there is to say about it."""
     try:
-        told = await answers(layout, settings)
+        statuses = await answers(layout, settings)
         async with client(layout, settings) as etcd:
             await etcd.range(b"health")  # as etcdctl asks: only a cluster with a leader answers
     except LabError as err:
         return False, str(err)
     except errors.EtcdError as err:
         return False, str(unusable(settings, err))
-    versions = sorted({each.version for each in told.values() if isinstance(each, pb.StatusResponse)})
-    silent = [url for url, each in told.items() if isinstance(each, LabError)]
+    versions = sorted({each.version for each in statuses.values() if isinstance(each, pb.StatusResponse)})
+    silent = [url for url, each in statuses.items() if isinstance(each, LabError)]
     return True, f"etcd {' and '.join(versions)}{', no answer from ' if silent else ''}{' and '.join(silent)}"
 
 

@@ -23,18 +23,18 @@ def is_copied(pair: Any) -> bool:
 
 async def read_objects(layout: Layout, settings: Settings) -> list[tuple[bytes, bytes]]:
     """All objects at one revision, as keys and values. Raises LabError."""
-    found: list[tuple[bytes, bytes]] = []
+    pairs: list[tuple[bytes, bytes]] = []
     start, revision, more = ROOT, 0, True
     async with client(layout, settings) as etcd:
         try:
             while more:
                 page = await etcd.range(start, prefix_end(ROOT), revision=revision, limit=PAGE)
-                found += [(pair.key, pair.value) for pair in page.kvs if is_copied(pair)]
+                pairs += [(pair.key, pair.value) for pair in page.kvs if is_copied(pair)]
                 revision, more = revision or page.header.revision, page.more
                 start = page.kvs[-1].key + b"\0" if page.kvs else start
         except errors.EtcdError as err:
             raise unusable(settings, err) from err
-    return found
+    return pairs
 
 
 async def write_objects(layout: Layout, settings: Settings, objects: Sequence[tuple[bytes, bytes]]) -> None:

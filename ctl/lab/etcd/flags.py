@@ -19,16 +19,16 @@ KUBERNETES = "/registry/"
 
 def endpoints(text: str) -> str:
     """Client URLs of one etcd cluster, comma-separated, with their ports. Raises ValueError."""
-    found = []
+    urls = []
     for word in filter(None, (word.strip() for word in text.split(","))):
         url = urlsplit(word)
         if url.scheme not in ("http", "https") or not url.hostname or url.path not in ("", "/"):
             raise ValueError(f"{word!r} is no URL of an etcd member, such as https://198.18.0.10:{PORT}")
         host = f"[{url.hostname}]" if ":" in url.hostname else url.hostname
-        found.append(f"{url.scheme}://{host}:{url.port or PORT}")
-    if len({url.partition(":")[0] for url in found}) != 1:
+        urls.append(f"{url.scheme}://{host}:{url.port or PORT}")
+    if len({url.partition(":")[0] for url in urls}) != 1:
         raise ValueError("name one URL or more, all with https:// or all with http://")
-    return ",".join(dict.fromkeys(found))
+    return ",".join(dict.fromkeys(urls))
 
 
 def key_prefix(text: str) -> str:

@@ -119,6 +119,6 @@ async def _claim(etcd: Client, settings: Settings, own: str, was_up: bool) -> No
         mark = f"{own} {settings.node_name}".encode()
         if (await etcd.txn([nobody], [op_put(MARK, mark)], [op_range(MARK)])).succeeded:
             return
-    found = await etcd.range(MARK)
+    response = await etcd.range(MARK)
     count = (await etcd.range(ROOT, prefix_end(ROOT), count_only=True)).count
-    _refuse(settings, found.kvs[0].value.decode() if found.kvs else "", count, own, was_up)
+    _refuse(settings, response.kvs[0].value.decode() if response.kvs else "", count, own, was_up)

@@ -41,11 +41,11 @@ class Planes:
 
     async def list(self) -> Sequence[Member]:
         """All control planes, sorted by name."""
-        found = (await self._etcd.range(NOTES, prefix_end(NOTES))).kvs
-        names = [pair.key.removeprefix(NOTES).decode() for pair in found]
+        kvs = (await self._etcd.range(NOTES, prefix_end(NOTES))).kvs
+        names = [pair.key.removeprefix(NOTES).decode() for pair in kvs]
         return [
             Member(ID=id_of(name), name=name, peerURLs=[pair.value.decode()])
-            for name, pair in zip(names, found, strict=True)
+            for name, pair in zip(names, kvs, strict=True)
         ]
 
     async def reports(self) -> Sequence[Report]:

@@ -165,10 +165,10 @@ def ui(context: Context, name: str) -> None:
 
 async def _show(machine: Machine, address: str) -> None:
     port = urlsplit(address).port or 0
-    async with await forward(machine, port) as door:
-        cli.echo(address.replace(f":{port}/", f":{door.sockets[0].getsockname()[1]}/"))
+    async with await forward(machine, port) as server:
+        cli.echo(address.replace(f":{port}/", f":{server.sockets[0].getsockname()[1]}/"))
         cli.echo("Open it within a minute. It works once. Ctrl-C ends it.")
-        await door.serve_forever()
+        await server.serve_forever()
 
 
 lab = cli.Group(

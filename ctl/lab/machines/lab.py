@@ -314,10 +314,10 @@ class Lab:
         self._check([name, *others])
         if name in others:
             raise LabError(f"{name} cannot be cut off from itself: name two machines")
-        found = tuple(others) or tuple(each for each in self.machines() if each != name)
-        if not found:
+        names = tuple(others) or tuple(each for each in self.machines() if each != name)
+        if not names:
             raise LabError("the lab has one machine only: 'ctl lab up --machines 3' adds others")
-        return found
+        return names
 
     def _check(self, names: Sequence[str]) -> None:
         known = list(self.machines())

@@ -164,11 +164,11 @@ def boot(name: str, address: str, directory: Path) -> Machine:
         )
     assert launcher.stdout is not None
     with launcher.stdout as output:
-        told = {output.readline().strip(), output.readline().strip()}
+        lines = {output.readline().strip(), output.readline().strip()}
     launcher.wait()
-    if b"started" not in told:
+    if b"started" not in lines:
         raise LabError(f"machine {name} does not start: {log.read_text().strip() or 'see ' + str(log)}")
-    (parent,) = (int(each) for each in told if each != b"started")
+    (parent,) = (int(each) for each in lines if each != b"started")
     (child,) = Path(f"/proc/{parent}/task/{parent}/children").read_text().split()
     process = identify(int(child))
     assert process is not None, "it has just said that it runs"

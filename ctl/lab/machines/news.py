@@ -53,11 +53,11 @@ async def tell(directory: Path, state_dir: Path) -> None:
     from control.client import errors
     from ctl.context import Context
 
-    told = directory / "told"
+    marker = directory / "told"
     end = time.monotonic() + DEADLINE_S
     async with Context(state_dir=state_dir).client() as client:
         while time.monotonic() < end:
-            count = int(told.read_text()) if told.exists() else 0
+            count = int(marker.read_text()) if marker.exists() else 0
             entries = timeline.read(directory)
             if count >= len(entries):
                 return
@@ -67,7 +67,7 @@ async def tell(directory: Path, state_dir: Path) -> None:
             except errors.ApiError:
                 await asyncio.sleep(RETRY_S)
             else:
-                told.write_text(str(count + 1))
+                marker.write_text(str(count + 1))
 
 
 def event_of(entry: Entry) -> "core.Event":

@@ -89,8 +89,8 @@ def _connect(here: int, there: int, port: str, device: str, address: IPv4Interfa
 
 
 def _index(kernel: Netlink, device: str) -> int:
-    (found,) = kernel.request(links.get_link(device))
-    return links.parse_link(found).index
+    (link,) = kernel.request(links.get_link(device))
+    return links.parse_link(link).index
 
 
 def _hardware_address(address: IPv4Interface, kind: int) -> bytes:

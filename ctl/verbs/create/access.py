@@ -85,12 +85,12 @@ def cluster_role(
     name: str, verbs: Sequence[str], resources: Sequence[str], names: Sequence[str], urls: Sequence[str]
 ) -> rbac.ClusterRole:
     """Create a role for all namespaces, and for what has none."""
-    made = rbac.ClusterRole(metadata={"name": name})
+    role = rbac.ClusterRole(metadata={"name": name})
     if resources or not urls:
-        made.rules.extend(_rules(verbs, resources, names))
+        role.rules.extend(_rules(verbs, resources, names))
     if urls:
-        made.rules.add(verbs=_words(verbs), nonResourceURLs=_words(urls))
-    return made
+        role.rules.add(verbs=_words(verbs), nonResourceURLs=_words(urls))
+    return role
 
 
 SUBJECTS = (
@@ -107,27 +107,27 @@ SUBJECTS = (
 
 
 def _bind(
-    made: Any, roles: dict[str, str], users: Sequence[str], groups: Sequence[str], accounts: Sequence[str]
+    binding: Any, roles: dict[str, str], users: Sequence[str], groups: Sequence[str], accounts: Sequence[str]
 ) -> Any:
     """Fill in a binding. ``roles`` has the given name for each kind of role; exactly one must be set."""
     given = [(kind, name) for kind, name in roles.items() if name]
     if len(given) != 1:
         raise CtlError(f"exactly one of {' and '.join('--' + kind.lower() for kind in roles)} must be specified")
-    made.roleRef.apiGroup, (made.roleRef.kind, made.roleRef.name) = GROUP, given[0]
-    made.subjects.extend(subjects_of(users, groups, accounts))
-    return made
+    binding.roleRef.apiGroup, (binding.roleRef.kind, binding.roleRef.name) = GROUP, given[0]
+    binding.subjects.extend(subjects_of(users, groups, accounts))
+    return binding
 
 
 def subjects_of(users: Sequence[str], groups: Sequence[str], accounts: Sequence[str]) -> list[rbac.Subject]:
     """The subjects that the options name. Raises CtlError."""
-    made = [rbac.Subject(apiGroup=GROUP, kind="User", name=name) for name in users]
-    made += [rbac.Subject(apiGroup=GROUP, kind="Group", name=name) for name in groups]
+    subjects = [rbac.Subject(apiGroup=GROUP, kind="User", name=name) for name in users]
+    subjects += [rbac.Subject(apiGroup=GROUP, kind="Group", name=name) for name in groups]
     for account in accounts:
         namespace, colon, name = account.partition(":")
         if not (colon and namespace and name):
             raise CtlError(f'--serviceaccount "{account}" is not of the form NAMESPACE:NAME')
-        made.append(rbac.Subject(kind="ServiceAccount", namespace=namespace, name=name))
-    return made
+        subjects.append(rbac.Subject(kind="ServiceAccount", namespace=namespace, name=name))
+    return subjects
 
 
 @generator("rolebinding")
@@ -160,5 +160,5 @@ def cluster_role_binding(
     name: str, cluster_role_name: str, users: Sequence[str], groups: Sequence[str], accounts: Sequence[str]
 ) -> rbac.ClusterRoleBinding:
     """Give somebody a role everywhere."""
-    made = rbac.ClusterRoleBinding(metadata={"name": name})
-    return _bind(made, {"ClusterRole": cluster_role_name}, users, groups, accounts)
+    binding = rbac.ClusterRoleBinding(metadata={"name": name})
+    return _bind(binding, {"ClusterRole": cluster_role_name}, users, groups, accounts)

@@ -49,25 +49,25 @@ def service_account(name: str) -> core.ServiceAccount:
 @ENV_FILE
 def config_map(name: str, literals: Sequence[str], files: Sequence[str], env_files: Sequence[str]) -> core.ConfigMap:
     """Create a config map: 'ctl create configmap app --from-literal=level=debug --from-file=app.conf'."""
-    made = core.ConfigMap(metadata={"name": name})
+    obj = core.ConfigMap(metadata={"name": name})
     for key, value in entries(literals, files, env_files).items():
         try:
-            made.data[key] = value.decode()
+            obj.data[key] = value.decode()
         except UnicodeDecodeError:
-            made.binaryData[key] = value
-    return made
+            obj.binaryData[key] = value
+    return obj
 
 
 def entries(literals: Sequence[str], files: Sequence[str], env_files: Sequence[str]) -> dict[str, bytes]:
     """The entries that the flags describe, by key. Raises CtlError if a file cannot be read or a key occurs twice."""
     if env_files and (literals or files):
         raise CtlError("--from-env-file cannot be combined with --from-file or --from-literal")
-    found: dict[str, bytes] = {}
+    data: dict[str, bytes] = {}
     for key, value in (*_literals(literals), *_files(files), *_lines(env_files)):
-        if key in found:
+        if key in data:
             raise CtlError(f'cannot add key "{key}", another key by that name already exists')
-        found[key] = value
-    return found
+        data[key] = value
+    return data
 
 
 def _literals(texts: Sequence[str]) -> Iterable[tuple[str, bytes]]:

@@ -36,28 +36,28 @@ def ingress(
         raise CtlError(
             "not enough information provided: every ingress has to either specify a default-backend or a rule"
         )
-    made = networking.Ingress(metadata={"name": name})
-    made.metadata.annotations.update(parse_pairs(annotations, "--annotation"))
+    obj = networking.Ingress(metadata={"name": name})
+    obj.metadata.annotations.update(parse_pairs(annotations, "--annotation"))
     if class_name:
-        made.spec.ingressClassName = class_name
+        obj.spec.ingressClassName = class_name
     if default:
-        _backend(made.spec.defaultBackend, *default.partition(":")[::2])
+        _backend(obj.spec.defaultBackend, *default.partition(":")[::2])
     for text in rules:
-        _add(made.spec, text)
-    return made
+        _add(obj.spec, text)
+    return obj
 
 
 def _add(spec: networking.IngressSpec, text: str) -> None:
-    found = RULE.fullmatch(text)
-    if found is None:
+    match = RULE.fullmatch(text)
+    if match is None:
         raise CtlError(f'rule "{text}" is not of the form HOST/PATH=SERVICE:PORT[,tls[=SECRET]]')
-    host, path = found["host"], found["path"] or ""
+    host, path = match["host"], match["path"] or ""
     rule = next((each for each in spec.rules if each.host == host), None) or spec.rules.add(host=host)
     kind = "Prefix" if path.endswith("*") else "Exact"
-    made = rule.ingressRuleValue.http.paths.add(path=path.removesuffix("*"), pathType=kind)
-    _backend(made.backend, found["service"], found["port"])
-    if found["tls"]:
-        secret = found["secret"] or ""
+    entry = rule.ingressRuleValue.http.paths.add(path=path.removesuffix("*"), pathType=kind)
+    _backend(entry.backend, match["service"], match["port"])
+    if match["tls"]:
+        secret = match["secret"] or ""
         tls = next((each for each in spec.tls if each.secretName == secret), None) or spec.tls.add(secretName=secret)
         if host and host not in tls.hosts:
             tls.hosts.append(host)

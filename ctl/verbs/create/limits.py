@@ -22,11 +22,11 @@ from protos.k8s.resource_pb2 import Quantity
 @cli.option("--scopes", default="", metavar="SCOPE,...", help="Scopes of the quota, such as BestEffort.")
 def quota(name: str, hard: str, scopes: str) -> core.ResourceQuota:
     """Create a resource quota: 'ctl create quota team --hard=pods=10,requests.cpu=4'."""
-    made = core.ResourceQuota(metadata={"name": name})
+    obj = core.ResourceQuota(metadata={"name": name})
     for resource, amount in parse_pairs([hard], "--hard").items():
-        made.spec.hard[resource].CopyFrom(Quantity(string=amount))
-    made.spec.scopes.extend(filter(None, scopes.split(",")))
-    return made
+        obj.spec.hard[resource].CopyFrom(Quantity(string=amount))
+    obj.spec.scopes.extend(filter(None, scopes.split(",")))
+    return obj
 
 
 @generator("priorityclass")
@@ -39,9 +39,9 @@ def priority_class(
     name: str, value: int, global_default: bool, description: str, preemption_policy: str
 ) -> scheduling.PriorityClass:
     """Create a priority class: 'ctl create priorityclass high --value=1000'."""
-    made = scheduling.PriorityClass(metadata={"name": name}, value=value, description=description)
-    made.globalDefault, made.preemptionPolicy = global_default, preemption_policy
-    return made
+    obj = scheduling.PriorityClass(metadata={"name": name}, value=value, description=description)
+    obj.globalDefault, obj.preemptionPolicy = global_default, preemption_policy
+    return obj
 
 
 @generator("poddisruptionbudget")
@@ -60,13 +60,13 @@ def disruption_budget(name: str, selector: str, min_available: str, max_unavaila
     """Create a disruption budget: 'ctl create pdb web --selector=app=web --min-available=1'."""
     if bool(min_available) == bool(max_unavailable):
         raise CtlError("one of --min-available and --max-unavailable must be specified")
-    made = policy.PodDisruptionBudget(metadata={"name": name})
-    made.spec.selector.matchLabels.update(parse_pairs([selector], "--selector"))
+    budget = policy.PodDisruptionBudget(metadata={"name": name})
+    budget.spec.selector.matchLabels.update(parse_pairs([selector], "--selector"))
     if min_available:
-        made.spec.minAvailable.CopyFrom(_amount(min_available, "--min-available"))
+        budget.spec.minAvailable.CopyFrom(_amount(min_available, "--min-available"))
     else:
-        made.spec.maxUnavailable.CopyFrom(_amount(max_unavailable, "--max-unavailable"))
-    return made
+        budget.spec.maxUnavailable.CopyFrom(_amount(max_unavailable, "--max-unavailable"))
+    return budget
 
 
 def _amount(text: str, flag: str) -> IntOrString:

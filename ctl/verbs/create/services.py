@@ -12,18 +12,18 @@ PORTS = cli.option("--tcp", "ports", multiple=True, metavar="PORT[:TARGET]", hel
 
 
 def _service(name: str, type_: str, ports: Sequence[str]) -> core.Service:
-    made = core.Service(metadata={"name": check_name(name, "service", RFC1035_LABEL), "labels": {"app": name}})
-    made.spec.type = type_
-    made.spec.selector["app"] = name
+    obj = core.Service(metadata={"name": check_name(name, "service", RFC1035_LABEL), "labels": {"app": name}})
+    obj.spec.type = type_
+    obj.spec.selector["app"] = name
     for text in (part for each in ports for part in each.split(",")):
         port, _, target = text.partition(":")
         if not port.isdigit():
             raise CtlError(f'--tcp "{text}" is not of the form PORT[:TARGET]')
         number = check_port(int(port), "--tcp")
-        made.spec.ports.add(
+        obj.spec.ports.add(
             name=text.replace(":", "-"), protocol="TCP", port=number, targetPort=target_port(target or port, "--tcp")
         )
-    return made
+    return obj
 
 
 @generator("clusterip")
@@ -32,12 +32,12 @@ def _service(name: str, type_: str, ports: Sequence[str]) -> core.Service:
 @cli.option("--clusterip", "cluster_ip", default="", metavar="IP", help="Cluster IP; None for a headless service.")
 def clusterip(name: str, ports: Sequence[str], cluster_ip: str) -> core.Service:
     """Create a service with an address inside the cluster."""
-    made = _service(name, "ClusterIP", ports)
+    obj = _service(name, "ClusterIP", ports)
     if not ports and cluster_ip != "None":
         raise CtlError("at least one --tcp port must be specified")
     if cluster_ip:
-        made.spec.clusterIP = cluster_ip
-    return made
+        obj.spec.clusterIP = cluster_ip
+    return obj
 
 
 @generator("nodeport")
@@ -46,13 +46,13 @@ def clusterip(name: str, ports: Sequence[str], cluster_ip: str) -> core.Service:
 @cli.option("--node-port", type=int, metavar="N", help="Port on all nodes; default a free one.")
 def nodeport(name: str, ports: Sequence[str], node_port: int | None) -> core.Service:
     """Create a service with a port on every node."""
-    made = _service(name, "NodePort", ports)
+    obj = _service(name, "NodePort", ports)
     if not ports:
         raise CtlError("at least one --tcp port must be specified")
     if node_port is not None:
-        for port in made.spec.ports:
+        for port in obj.spec.ports:
             port.nodePort = check_port(node_port, "--node-port")
-    return made
+    return obj
 
 
 @generator("loadbalancer")
@@ -71,9 +71,9 @@ def loadbalancer(name: str, ports: Sequence[str]) -> core.Service:
 @cli.option("--external-name", required=True, metavar="HOST", help="DNS name that the service refers to.")
 def externalname(name: str, ports: Sequence[str], external_name: str) -> core.Service:
     """Create a service that is another name of a host."""
-    made = _service(name, "ExternalName", ports)
-    made.spec.externalName = external_name
-    return made
+    obj = _service(name, "ExternalName", ports)
+    obj.spec.externalName = external_name
+    return obj
 
 
 service = cli.Group(

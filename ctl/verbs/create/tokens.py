@@ -50,7 +50,7 @@ def token(
 
 async def _print(context: Context, name: str, request: TokenRequest, output_format: str) -> None:
     async with context.client(blocking=True) as client:
-        made = await client.create_token(context.current_namespace(), name, request)
+        issued = await client.create_token(context.current_namespace(), name, request)
         if output_format:
-            return cli.echo(format_objects(parse_output(output_format), [made], as_list=False), nl=False, raw=True)
-        cli.echo(made.status.token)
+            return cli.echo(format_objects(parse_output(output_format), [issued], as_list=False), nl=False, raw=True)
+        cli.echo(issued.status.token)

@@ -39,16 +39,16 @@ def deployment(
         raise CtlError("cannot specify multiple --image options and command")
     if replicas < 0:
         raise CtlError(f"--replicas {replicas} is out of range: it cannot be negative")
-    made = apps.Deployment(metadata={"name": check_name(name, "deployment"), "labels": {"app": name}})
-    made.spec.replicas = replicas
-    made.spec.selector.matchLabels["app"] = name
-    made.spec.template.metadata.labels["app"] = name
-    containers = made.spec.template.spec.containers
+    obj = apps.Deployment(metadata={"name": check_name(name, "deployment"), "labels": {"app": name}})
+    obj.spec.replicas = replicas
+    obj.spec.selector.matchLabels["app"] = name
+    obj.spec.template.metadata.labels["app"] = name
+    containers = obj.spec.template.spec.containers
     containers.extend(core.Container(name=_name_of(image), image=image) for image in images)
     containers[0].command.extend(command)
     if port is not None:
         containers[0].ports.add(containerPort=check_port(port, "--port"))
-    return made
+    return obj
 
 
 def _name_of(image: str) -> str:
@@ -57,9 +57,9 @@ def _name_of(image: str) -> str:
     return re.sub(r"[^-a-z0-9]", "-", last.lower()).strip("-") or "container"
 
 
-def _template(made: core.PodTemplateSpec, name: str, image: str, command: Sequence[str], restart: str) -> None:
-    made.spec.containers.add(name=check_name(name, "job"), image=image, command=command)
-    made.spec.restartPolicy = restart
+def _template(template: core.PodTemplateSpec, name: str, image: str, command: Sequence[str], restart: str) -> None:
+    template.spec.containers.add(name=check_name(name, "job"), image=image, command=command)
+    template.spec.restartPolicy = restart
 
 
 @cli.command("job")
@@ -87,28 +87,28 @@ def job(
         raise CtlError("either --image or --from must be specified")
     if source and command:
         raise CtlError("cannot specify --from and command")
-    made = batch.Job(metadata={"name": check_name(name, "job")})
+    obj = batch.Job(metadata={"name": check_name(name, "job")})
     if source:
-        calls.finish(_instantiate(context, source, made))
+        calls.finish(_instantiate(context, source, obj))
     else:
-        _template(made.spec.template, name, image, command, "Never")
-    create_objects(context, [made], dry_run, output_format, saves)
+        _template(obj.spec.template, name, image, command, "Never")
+    create_objects(context, [obj], dry_run, output_format, saves)
 
 
-async def _instantiate(context: Context, source: str, made: Any) -> None:
-    """Fill in ``made`` from the template of the CronJob ``source``. Raises CtlError, ApiError."""
+async def _instantiate(context: Context, source: str, target: Any) -> None:
+    """Fill in ``target`` from the template of the CronJob ``source``. Raises CtlError, ApiError."""
     kind, name = one_object([source])
     if kind.kind != "CronJob":
         raise CtlError(f"--from must be an existing cronjob, not {source}")
     async with context.client(blocking=True) as client:
         owner = await client.get(batch.CronJob, name, namespace=context.current_namespace())
     template = owner.spec.jobTemplate
-    made.metadata.labels.update(template.metadata.labels)
-    made.metadata.annotations.update({**MANUAL, **template.metadata.annotations})
-    made.metadata.ownerReferences.append(
+    target.metadata.labels.update(template.metadata.labels)
+    target.metadata.annotations.update({**MANUAL, **template.metadata.annotations})
+    target.metadata.ownerReferences.append(
         OwnerReference(apiVersion="batch/v1", kind="CronJob", name=name, uid=owner.metadata.uid)
     )
-    made.spec.CopyFrom(template.spec)
+    target.spec.CopyFrom(template.spec)
 
 
 @generator("cronjob")
@@ -119,8 +119,8 @@ async def _instantiate(context: Context, source: str, made: Any) -> None:
 @cli.option("--restart", type=cli.choice("OnFailure", "Never"), default="OnFailure", show_default=True)
 def cron_job(name: str, command: Sequence[str], image: str, schedule: str, restart: str) -> batch.CronJob:
     """Create a cron job: 'ctl create cronjob tick --image=busybox --schedule="*/1 * * * *" -- date'."""
-    made = batch.CronJob(metadata={"name": check_name(name, "cronjob")})
-    made.spec.schedule = schedule
-    made.spec.jobTemplate.metadata.name = name
-    _template(made.spec.jobTemplate.spec.template, name, image, command, restart)
-    return made
+    obj = batch.CronJob(metadata={"name": check_name(name, "cronjob")})
+    obj.spec.schedule = schedule
+    obj.spec.jobTemplate.metadata.name = name
+    _template(obj.spec.jobTemplate.spec.template, name, image, command, restart)
+    return obj

@@ -229,5 +229,5 @@ async def connect(target: str, tls: ssl.SSLContext | None, *options: Any) -> Cal
     host, _, port = target.rpartition(":")
     host = host.strip("[]")
     name = host if tls is not None else None
-    made = loop.create_connection(lambda: Caller(*options), host, int(port), ssl=tls, server_hostname=name)
-    return (await made)[1]
+    connecting = loop.create_connection(lambda: Caller(*options), host, int(port), ssl=tls, server_hostname=name)
+    return (await connecting)[1]

@@ -109,16 +109,16 @@ class Channel:
         """The encoded headers of a call. The server's limit is in whole seconds: so the same headers come again."""
         limit_s = 0 if timeout_s is None else max(1, math.ceil(timeout_s))
         key = method, limit_s, *(metadata or ())
-        found = self._heads.get(key)
-        if found is None:
+        block = self._heads.get(key)
+        if block is None:
             authority = "localhost" if self._target.startswith("unix:") else self._target
-            found = headers.request(authority, method, self._tls is not None) + headers.literal(b"user-agent", b"knarr")
-            found += headers.literal(b"grpc-timeout", b"%dS" % limit_s) if limit_s else b""
-            found += headers.metadata(metadata or ())
+            block = headers.request(authority, method, self._tls is not None) + headers.literal(b"user-agent", b"knarr")
+            block += headers.literal(b"grpc-timeout", b"%dS" % limit_s) if limit_s else b""
+            block += headers.metadata(metadata or ())
             if len(self._heads) >= HEADS_MAX:
                 self._heads.clear()
-            self._heads[key] = found
-        return found
+            self._heads[key] = block
+        return block
 
     async def start(
         self, head: bytes, message: bytes | None, timeout_s: float | None, waits: bool

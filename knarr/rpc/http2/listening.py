@@ -32,8 +32,10 @@ def listeners(address: str) -> list[Listener]:
     if address.startswith("unix:"):
         return [_unix(Path(address.removeprefix("unix:").removeprefix("//")))]
     host, _, port = address.rpartition(":")
-    found = socket.getaddrinfo(host.strip("[]") or None, int(port), type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-    return [_tcp(family, name) for family, _, _, _, name in dict.fromkeys(found)]
+    addresses = socket.getaddrinfo(
+        host.strip("[]") or None, int(port), type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+    )
+    return [_tcp(family, name) for family, _, _, _, name in dict.fromkeys(addresses)]
 
 
 def _tcp(family: socket.AddressFamily, name: Any) -> Listener:

@@ -95,10 +95,10 @@ class Server:
     def find(self, head: Head) -> Any:
         """Return the handler of a method, or None."""
         details = _Details(head.path, head.metadata)
-        found = next((each for generic in self._generic if (each := generic.service(details))), None)
-        if found is not None:
-            self.found[head.path] = found
-        return found
+        handler = next((each for generic in self._generic if (each := generic.service(details))), None)
+        if handler is not None:
+            self.found[head.path] = handler
+        return handler
 
     def note_closed(self, connection: Connection) -> None:
         """Account for a connection that has closed."""
@@ -132,10 +132,10 @@ class Server:
 
     def _bind(self, address: str, context: ssl.SSLContext | None) -> int:
         try:
-            found = listeners(address)
+            sockets = listeners(address)
         except (OSError, ValueError) as err:
             raise RuntimeError(f"cannot bind {address}: {err}") from err
         if context is not None:
             context.set_alpn_protocols(list(self.application_protocols))
-        self._bound += [(each, context) for each in found]
-        return found[0].port
+        self._bound += [(each, context) for each in sockets]
+        return sockets[0].port
