@@ -96,7 +96,7 @@ test-lessons: $(VENV)/tests
 # Chromium takes longer to install than make test may take more.
 test-browser: $(VENV)/tests
 	command -v chromium >/dev/null || { apt-get update -qq && apt-get install -y -qq --no-install-recommends chromium >/dev/null; }
-	$(BIN)/python -m pytest -v tests/e2e/cluster/test_page.py
+	KNARR_TEST_BROWSER=1 $(BIN)/python -m pytest -v tests/e2e/cluster/test_page.py
 
 # Each answer has to name the cause in its first line, and its first step is run. The steps wait for back-offs: minutes.
 test-why: $(VENV)/tests

@@ -1,6 +1,7 @@
 """Chromium without a window, driven by its DevTools protocol."""
 
 import asyncio
+import base64
 import json
 import shutil
 from pathlib import Path
@@ -14,6 +15,7 @@ FLAGS = (
     *("--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking"),
     *("--disable-component-update", "--disable-sync", "--no-sandbox", "--remote-debugging-port=0"),
 )
+KEY_CODES = {"Tab": 9, "Enter": 13, "Escape": 27, " ": 32}
 
 
 class Browser:
@@ -35,8 +37,8 @@ class Browser:
                 await asyncio.sleep(0.05)
         self._http = aiohttp.ClientSession()
         async with self._http.get(f"http://127.0.0.1:{file.read_text().split()[0]}/json") as answer:
-            [page] = [each for each in await answer.json() if each["type"] == "page"]
-        self._socket = await self._http.ws_connect(page["webSocketDebuggerUrl"], max_msg_size=0)
+            [self._page] = [each for each in await answer.json() if each["type"] == "page"]
+        self._socket = await self._http.ws_connect(self._page["webSocketDebuggerUrl"], max_msg_size=0)
         self._reader = asyncio.create_task(self._read())
         for domain in ("Page", "Runtime", "Log"):
             await self.call(f"{domain}.enable")
@@ -86,8 +88,41 @@ class Browser:
         """Press keys, given by their names or characters."""
         for key in keys:
             text = {"Enter": "\r"}.get(key, key if len(key) == 1 else "")
-            await self.call("Input.dispatchKeyEvent", type="keyDown", key=key, text=text)
-            await self.call("Input.dispatchKeyEvent", type="keyUp", key=key)
+            named = {"key": key, "windowsVirtualKeyCode": KEY_CODES.get(key, 0)}
+            await self.call("Input.dispatchKeyEvent", type="keyDown", text=text, **named)
+            await self.call("Input.dispatchKeyEvent", type="keyUp", **named)
+
+    async def choose(self, text: str, key: str = "Enter") -> None:
+        """Press Tab until the element with this text or label has the focus, and then ``key``."""
+        script = "(e => e.ariaLabel ?? e.labels?.[0]?.innerText ?? e.innerText)(document.activeElement).trim()"
+        for _ in range(200):
+            if await self.run(f"document.activeElement !== document.body && {script}") == text:
+                return await self.press(key)
+            await self.press("Tab")
+        pytest.fail(f"the keyboard does not reach {text!r}")
+
+    async def tab(self, address: str) -> str:
+        """Open another tab as a middle click does, and return who is signed in there."""
+        target = (await self.call("Target.createTarget", url=address, background=True))["targetId"]
+        url = self._page["webSocketDebuggerUrl"].rpartition("/")[0] + f"/{target}"
+        script = {"expression": "document.getElementById('leave')?.title ?? ''", "returnByValue": True}
+        async with asyncio.timeout(60), self._http.ws_connect(url) as socket:
+            while True:
+                await socket.send_json({"id": 1, "method": "Runtime.evaluate", "params": script})
+                if title := (await socket.receive_json()).get("result", {}).get("result", {}).get("value"):
+                    await self.call("Target.closeTarget", targetId=target)
+                    return str(title)
+                await asyncio.sleep(0.1)
+
+    async def photograph(self, path: Path, width: int = 1440, height: int = 900, is_dark: bool = False) -> None:
+        """Save a screenshot of a window of this size."""
+        await self.call(
+            "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=False
+        )
+        scheme = {"name": "prefers-color-scheme", "value": "dark" if is_dark else "light"}
+        await self.call("Emulation.setEmulatedMedia", features=[scheme])
+        await asyncio.sleep(1)  # for the transitions
+        path.write_bytes(base64.b64decode((await self.call("Page.captureScreenshot"))["data"]))
 
 
 def _is_error(told: dict[str, Any]) -> bool:
