@@ -77,12 +77,17 @@ def op_delete(key: bytes, range_end: bytes = b"", prev_kv: bool = False) -> pb.R
     return pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key, range_end=range_end, prev_kv=prev_kv))
 
 
+_ONE_MEMBER = (*ONE_OF_SEVERAL, ("grpc.http2.max_pings_without_data", 2))
+"""Options of a channel to one of several members. etcd closes a connection on which it has sent nothing during four
+quick pings, so an idle channel stops after two. The next call starts them again, and notices a silent member."""
+
+
 class _Endpoint:
     """One member: its channel and stubs."""
 
     def __init__(self, address: str, tls: TLS | None, is_alone: bool) -> None:
         self.address = address
-        self.channel: Any = Channel(address, tls) if is_alone else open_channel(address, tls, ONE_OF_SEVERAL)
+        self.channel: Any = Channel(address, tls) if is_alone else open_channel(address, tls, _ONE_MEMBER)
         self.kv = rpc.KVStub(self.channel)
         self.watch = rpc.WatchStub(self.channel)
         self.lease = rpc.LeaseStub(self.channel)
@@ -288,6 +293,7 @@ class Client:
         )
         announced = False
         while True:
+            endpoint = self._endpoint
             try:
                 async with aclosing(self._watch_once(create)) as responses:
                     async for response in responses:
@@ -298,7 +304,7 @@ class Client:
             except grpc.aio.AioRpcError as err:
                 if err.code() not in _WATCH_RETRIED:
                     raise from_wire(err.code(), err.details() or "") from err
-                self._rotate()
+                self._leave(endpoint)
             await asyncio.sleep(RETRY_DELAY_S)
 
     async def history(self, key: bytes, start_revision: int) -> list[Event]:
@@ -352,8 +358,10 @@ class Client:
     def _inward(self, answer: Any) -> Any:
         return answer if self._namespace is None else self._namespace.inward(answer)
 
-    def _rotate(self) -> None:
-        self._current = (self._current + 1) % len(self._endpoints)
+    def _leave(self, failed: _Endpoint) -> None:
+        """Go to the next endpoint, unless another call has done so: two steps could lead back to the failed one."""
+        if failed is self._endpoint:
+            self._current = (self._current + 1) % len(self._endpoints)
 
     async def _read(self, method: Callable[[_Endpoint], Callable[..., Awaitable[Any]]], request: Any) -> Any:
         return await self._call(method, request, lambda err: True)
@@ -372,13 +380,13 @@ class Client:
         deadline = loop.time() + self._timeout_s
         cause: grpc.aio.AioRpcError | None = None
         while True:
-            remaining_s = deadline - loop.time()
+            remaining_s, endpoint = deadline - loop.time(), self._endpoint
             try:
-                return self._inward(await method(self._endpoint)(request, timeout=remaining_s))
+                return self._inward(await method(endpoint)(request, timeout=remaining_s))
             except grpc.aio.AioRpcError as err:
                 unavailable = err.code() is grpc.StatusCode.UNAVAILABLE
                 if unavailable:
-                    self._rotate()  # the next attempt, by this call or its caller, uses another endpoint
+                    self._leave(endpoint)  # the next attempt, by this call or its caller, uses another endpoint
                 if not (unavailable and repeatable(err)) or remaining_s <= RETRY_DELAY_S:
                     is_late = err.code() is grpc.StatusCode.DEADLINE_EXCEEDED and repeatable(err)
                     told = cause if cause and is_late else err  # the cause of the retries says more than the timeout

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import aclosing
+from contextlib import aclosing, asynccontextmanager
 from typing import Any
 
 import grpc
@@ -142,6 +142,15 @@ async def test_the_next_endpoint_is_tried(any_server: Any) -> None:
             assert (await anext(responses)).created
 
 
+async def test_etcd_does_not_end_a_quiet_watch_for_too_many_pings(etcd_server: Any) -> None:
+    async with Client([etcd_server.url] * 2) as client, aclosing(client.watch(b"quiet")) as responses:
+        await anext(responses)
+        first = client._endpoint
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(anext(responses), 5)  # etcd would end it after 4 pings, one per second
+        assert client._endpoint is first
+
+
 class _Stopping(rpc.KVServicer):
     """A member that is about to stop: whether it still did what it was asked is not known."""
 
@@ -149,16 +158,28 @@ class _Stopping(rpc.KVServicer):
         await context.abort(grpc.StatusCode.UNAVAILABLE, "etcdserver: server stopped")
 
 
-async def test_who_repeats_a_write_asks_the_next_endpoint(any_server: Any) -> None:
-    stopping = grpc.aio.server()
-    rpc.add_KVServicer_to_server(_Stopping(), stopping)
-    port = stopping.add_insecure_port("127.0.0.1:0")
-    await stopping.start()
-    async with Client([f"http://127.0.0.1:{port}", any_server.url]) as client:
+@asynccontextmanager
+async def stopping() -> AsyncIterator[str]:
+    server = grpc.aio.server()
+    rpc.add_KVServicer_to_server(_Stopping(), server)
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    yield f"http://127.0.0.1:{port}"
+    await server.stop(0)
+
+
+async def test_a_repeated_write_goes_to_the_next_endpoint(any_server: Any) -> None:
+    async with stopping() as url, Client([url, any_server.url]) as client:
         with pytest.raises(errors.Stopped):
             await client.put(b"a", b"1")
         await client.put(b"a", b"1")
-    await stopping.stop(0)
+
+
+async def test_two_writes_that_fail_together_move_on_by_one_endpoint(any_server: Any) -> None:
+    async with stopping() as url, Client([url, any_server.url]) as client:
+        failures = await asyncio.gather(client.put(b"a", b"1"), client.put(b"b", b"1"), return_exceptions=True)
+        assert [type(each) for each in failures] == [errors.Stopped] * 2
+        await client.put(b"a", b"1")
 
 
 async def test_an_absent_store_is_unavailable() -> None:
