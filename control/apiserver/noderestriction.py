@@ -81,7 +81,8 @@ def is_reserved(label: str) -> bool:
 
 
 def _pod(node: str, request: Request, feed: Feed) -> Iterator[str]:
-    new, old = request.obj, request.old
+    new: Any = request.obj
+    old = request.old
     if (old or new).spec.nodeName != node:
         yield "may write only pods that run on it"
     if old is None:

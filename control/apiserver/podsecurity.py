@@ -44,7 +44,7 @@ def check_security(request: Request, feed: Feed) -> None:
 def _check_namespace(request: Request, feed: Feed) -> None:
     """Refuse unknown levels. Warn of pods that break a new level, since they go on running."""
     faults = Faults()
-    new, old = (each.metadata.labels if each is not None else {} for each in (request.obj, request.old))
+    new, old = (dict(each.metadata.labels if each is not None else ()) for each in (request.obj, request.old))
     validate_labels(new, old, faults)
     if faults.causes:
         raise invalid(NAMESPACES, request.name, faults.causes)

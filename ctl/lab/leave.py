@@ -94,7 +94,7 @@ async def _volumes(context: Context, settings: Settings) -> dict[str, str]:
 
     The disk decides which there are, since the cluster may not answer.
     """
-    volumes = {}
+    volumes: dict[str, str] = {}
     for node in nodes(settings):
         files = node.files(context.layout)
         volumes |= {str(path): f"volume {path.name} of 'ctl container'" for path in files.volumes.glob("*/")}
