@@ -205,13 +205,13 @@ class _Warnings:
     """Prints the server's warnings on stderr, each text once, like kubectl."""
 
     def __init__(self) -> None:
-        self._told: set[str] = set()
+        self._warned: set[str] = set()
 
     def tell(self, text: str) -> None:
         from ctl import cli
 
-        if text not in self._told:
-            self._told.add(text)
+        if text not in self._warned:
+            self._warned.add(text)
             cli.echo(f"Warning: {text}", err=True)
 
 

@@ -43,7 +43,7 @@ def become(command: Sequence[str]) -> None:
 @cli.option("--name-only", is_flag=True, help="Print names without directories.")
 def list_(context: Context, name_only: bool) -> None:
     """List the plugins in $PATH."""
-    plugins = [*_found()]
+    plugins = [*_executables()]
     if not plugins:
         raise CtlError("unable to find any kubectl plugins in your PATH")
     cli.echo("The following compatible plugins are available:\n")
@@ -51,7 +51,7 @@ def list_(context: Context, name_only: bool) -> None:
         cli.echo(path.name if name_only else str(path))
 
 
-def _found() -> Iterator[Path]:
+def _executables() -> Iterator[Path]:
     from pathlib import Path
 
     for directory in dict.fromkeys(os.environ.get("PATH", "").split(os.pathsep)):

@@ -102,7 +102,7 @@ class Applier:
         )
         self._neighbours.use_members()
         if self._id in membership.removed:
-            self._neighbours.told_removed()
+            self._neighbours.on_removed()
         return self._proposals.take(proposer_of(change.context)), membership.list()
 
 

@@ -316,7 +316,7 @@ class Client:
         last = now.kvs[0].mod_revision if now.kvs else 0
         if last < start_revision:
             last = 0  # there are no changes to wait for
-        found: list[Event] = []
+        events: list[Event] = []
         call = self._endpoint.watch.Watch(metadata=HAS_LEADER, timeout=self._timeout_s)
         try:
             create = pb.WatchCreateRequest(key=key, start_revision=start_revision)
@@ -325,8 +325,8 @@ class Client:
             silence_s = None
             while (response := await _heard(call, silence_s)) is not None:
                 _raise_if_canceled(response)
-                found += self._inward(response).events
-                if last and found and found[-1].kv.mod_revision >= last:
+                events += self._inward(response).events
+                if last and events and events[-1].kv.mod_revision >= last:
                     break
                 if response.watch_id == PROGRESS_ID and not last:
                     silence_s = SILENCE_S
@@ -334,7 +334,7 @@ class Client:
             raise from_wire(err.code(), err.details() or "") from err
         finally:
             call.cancel()
-        return found
+        return events
 
     async def _watch_once(self, create: pb.WatchCreateRequest) -> AsyncGenerator[pb.WatchResponse, None]:
         call = self._endpoint.watch.Watch(metadata=HAS_LEADER, wait_for_ready=len(self._endpoints) == 1)
@@ -389,8 +389,10 @@ class Client:
                     self._leave(endpoint)  # the next attempt, by this call or its caller, uses another endpoint
                 if not (unavailable and repeatable(err)) or remaining_s <= RETRY_DELAY_S:
                     is_late = err.code() is grpc.StatusCode.DEADLINE_EXCEEDED and repeatable(err)
-                    told = cause if cause and is_late else err  # the cause of the retries says more than the timeout
-                    raise from_wire(told.code(), told.details() or "") from err
+                    reported = (
+                        cause if cause and is_late else err
+                    )  # the cause of the retries says more than the timeout
+                    raise from_wire(reported.code(), reported.details() or "") from err
                 cause = err
             await asyncio.sleep(RETRY_DELAY_S)
 

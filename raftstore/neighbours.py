@@ -41,7 +41,7 @@ class Neighbours:
         self._log = log
         self._stir = stir
         self._fail = fail
-        around = Surroundings(config, identity, self._unreachable, self.told_removed, self.reported, copy)
+        around = Surroundings(config, identity, self._unreachable, self.on_removed, self.reported, copy)
         self.peers = Peers(around)
         self._met: dict[MemberId, pb.Member] = {}
         """Members that have contacted this one from peer URLs that its applied membership does not have yet."""
@@ -110,7 +110,7 @@ class Neighbours:
         self._node.report_snapshot(id, arrived)
         self._stir()
 
-    def told_removed(self) -> None:
+    def on_removed(self) -> None:
         """Stop this member, which was removed, after a delay.
 
         By then callers here that wait for the removal are answered, and the other members know of it.

@@ -52,26 +52,26 @@ class Browser:
 
     async def _read(self) -> None:
         async for message in self._socket:
-            told = json.loads(message.data)
-            if "id" in told:
-                self._answers.pop(told["id"]).set_result(told)
-            elif told["method"] == "Runtime.exceptionThrown" or _is_error(told):
-                self.problems.append(json.dumps(told["params"]))
+            document = json.loads(message.data)
+            if "id" in document:
+                self._answers.pop(document["id"]).set_result(document)
+            elif document["method"] == "Runtime.exceptionThrown" or _is_error(document):
+                self.problems.append(json.dumps(document["params"]))
 
     async def call(self, method: str, **parameters: Any) -> Any:
         """Call a method of the protocol."""
         self._calls += 1
         answer = self._answers[self._calls] = asyncio.get_running_loop().create_future()
         await self._socket.send_json({"id": self._calls, "method": method, "params": parameters})
-        told = await answer
-        assert "error" not in told, told
-        return told["result"]
+        response = await answer
+        assert "error" not in response, response
+        return response["result"]
 
     async def run(self, script: str) -> Any:
         """The value of a JavaScript expression."""
-        told = await self.call("Runtime.evaluate", expression=script, returnByValue=True, awaitPromise=True)
-        assert "exceptionDetails" not in told, told
-        return told["result"].get("value")
+        response = await self.call("Runtime.evaluate", expression=script, returnByValue=True, awaitPromise=True)
+        assert "exceptionDetails" not in response, response
+        return response["result"].get("value")
 
     async def sees(self, text: str, selector: str = "body", timeout_s: float = 60) -> None:
         """Wait until the element shows a text."""
@@ -125,5 +125,5 @@ class Browser:
         path.write_bytes(base64.b64decode((await self.call("Page.captureScreenshot"))["data"]))
 
 
-def _is_error(told: dict[str, Any]) -> bool:
-    return told["method"] == "Log.entryAdded" and told["params"]["entry"]["level"] == "error"
+def _is_error(event: dict[str, Any]) -> bool:
+    return event["method"] == "Log.entryAdded" and event["params"]["entry"]["level"] == "error"

@@ -67,9 +67,9 @@ def tests_of(file: Path) -> list[Path]:
     imports = re.compile(
         rf"^\s*(from {module} import |import {module}\b|from {above or '-'} import [^\n]*\b{name}\b)", re.MULTILINE
     )
-    found = [test for test in (UNIT / room).rglob("test_*.py") if imports.search(test.read_text())]
+    test_files = [test for test in (UNIT / room).rglob("test_*.py") if imports.search(test.read_text())]
     folder = next(folder for folder in (UNIT / each for each in file.parents) if folder.is_dir())
-    return found or [*folder.glob("test_*.py")]
+    return test_files or [*folder.glob("test_*.py")]
 
 
 if __name__ == "__main__":

@@ -16,8 +16,8 @@ async def pods(client: Client) -> list[core.Pod]:
 
 
 async def exactly(client: Client, number: int) -> list[core.Pod] | None:
-    found = await pods(client)
-    return found if len(found) == number else None
+    listed = await pods(client)
+    return listed if len(listed) == number else None
 
 
 async def write_status(client: Client, obj: Any) -> Any:

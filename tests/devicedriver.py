@@ -17,11 +17,11 @@ NAME = "gpu.test"
 
 
 class Gpus(DRAPluginServicer, RegistrationServicer):
-    """``specs`` is the runtime's directory of specs (CDI). ``told`` lists the calls, with the names of claims."""
+    """``specs`` is the runtime's directory of specs (CDI). ``received`` lists the calls, with the names of claims."""
 
     def __init__(self, client: Any, specs: Path, socket: Path) -> None:
         self.client, self.specs, self.socket = client, specs, socket
-        self.told: list[tuple[str, list[str]]] = []
+        self.received: list[tuple[str, list[str]]] = []
         self.server = grpc.aio.server()
         add_DRAPluginServicer_to_server(self, self.server)
         add_RegistrationServicer_to_server(self, self.server)
@@ -46,11 +46,11 @@ class Gpus(DRAPluginServicer, RegistrationServicer):
         return registration.PluginInfo(type="DRAPlugin", name=NAME, supported_versions=["v1.DRAPlugin"])
 
     async def NotifyRegistrationStatus(self, request: Any, context: Any) -> registration.RegistrationStatusResponse:
-        self.told.append(("registered", [request.error]))
+        self.received.append(("registered", [request.error]))
         return registration.RegistrationStatusResponse()
 
     async def NodePrepareResources(self, request: Any, context: Any) -> dra.NodePrepareResourcesResponse:
-        self.told.append(("prepare", [each.name for each in request.claims]))
+        self.received.append(("prepare", [each.name for each in request.claims]))
         answer = dra.NodePrepareResourcesResponse()
         for each in request.claims:
             claim = await self.client.get(ResourceClaim, each.name, each.namespace)
@@ -62,7 +62,7 @@ class Gpus(DRAPluginServicer, RegistrationServicer):
         return answer
 
     async def NodeUnprepareResources(self, request: Any, context: Any) -> dra.NodeUnprepareResourcesResponse:
-        self.told.append(("unprepare", [each.name for each in request.claims]))
+        self.received.append(("unprepare", [each.name for each in request.claims]))
         return dra.NodeUnprepareResourcesResponse(
             claims={each.uid: dra.NodeUnprepareResourceResponse() for each in request.claims}
         )

@@ -18,7 +18,7 @@ async def pods_in_runtime(plane: Any) -> list[str]:
 
     runtime = Runtime(plane.runtime.endpoint)
     try:
-        return sorted(found.name for found in (await runtime.pods()).values())
+        return sorted(pod.name for pod in (await runtime.pods()).values())
     finally:
         await runtime.aclose()
 
@@ -34,8 +34,8 @@ async def pod_in_phase(plane: Any, name: str, phase: str) -> core.Pod | None:
 
 async def waiting_pod(plane: Any, name: str, reason: str) -> core.Pod | None:
     pod = await plane.pod(name)
-    found = [status.state.waiting.reason for status in pod.status.containerStatuses]
-    return pod if reason in found else None
+    reasons = [status.state.waiting.reason for status in pod.status.containerStatuses]
+    return pod if reason in reasons else None
 
 
 async def log_of(plane: Any, name: str, previous: bool = False) -> str:

@@ -27,11 +27,11 @@ ZONE = "test/zone"
 
 
 class HostPath(NodeServicer, RegistrationServicer):
-    """``data`` has a directory for each volume. ``told`` lists the calls."""
+    """``data`` has a directory for each volume. ``received`` lists the calls."""
 
     def __init__(self, data: Path, socket: Path) -> None:
         self.data, self.socket = data, socket
-        self.told: list[tuple[str, Any]] = []
+        self.received: list[tuple[str, Any]] = []
         self.server = grpc.aio.server()
         add_NodeServicer_to_server(self, self.server)
         add_RegistrationServicer_to_server(self, self.server)
@@ -42,13 +42,13 @@ class HostPath(NodeServicer, RegistrationServicer):
         await self.server.start()
 
     def calls(self) -> list[str]:
-        return [name for name, _ in self.told]
+        return [name for name, _ in self.received]
 
     async def GetInfo(self, request: Any, context: Any) -> registration.PluginInfo:
         return registration.PluginInfo(type="CSIPlugin", name=NAME, supported_versions=["1.0.0"])
 
     async def NotifyRegistrationStatus(self, request: Any, context: Any) -> registration.RegistrationStatusResponse:
-        self.told.append(("registered", request.plugin_registered))
+        self.received.append(("registered", request.plugin_registered))
         return registration.RegistrationStatusResponse()
 
     async def NodeGetInfo(self, request: Any, context: Any) -> csi.NodeGetInfoResponse:
@@ -63,17 +63,17 @@ class HostPath(NodeServicer, RegistrationServicer):
         return answer
 
     async def NodeExpandVolume(self, request: Any, context: Any) -> csi.NodeExpandVolumeResponse:
-        self.told.append(("expand", request))
+        self.received.append(("expand", request))
         return csi.NodeExpandVolumeResponse(capacity_bytes=request.capacity_range.required_bytes)
 
     async def NodeStageVolume(self, request: Any, context: Any) -> csi.NodeStageVolumeResponse:
-        self.told.append(("stage", request))
+        self.received.append(("stage", request))
         if not (self.data / request.volume_id).is_dir():
             await context.abort(grpc.StatusCode.NOT_FOUND, f"no volume {request.volume_id}")
         return csi.NodeStageVolumeResponse()
 
     async def NodePublishVolume(self, request: Any, context: Any) -> csi.NodePublishVolumeResponse:
-        self.told.append(("publish", request))
+        self.received.append(("publish", request))
         source, target = self.data / request.volume_id, Path(request.target_path)
         if request.volume_context.get("csi.storage.k8s.io/ephemeral") == "true":
             source.mkdir()
@@ -82,7 +82,7 @@ class HostPath(NodeServicer, RegistrationServicer):
         return csi.NodePublishVolumeResponse()
 
     async def NodeUnpublishVolume(self, request: Any, context: Any) -> csi.NodeUnpublishVolumeResponse:
-        self.told.append(("unpublish", request))
+        self.received.append(("unpublish", request))
         unmount(Path(request.target_path))
         Path(request.target_path).rmdir()
         if request.volume_id.startswith("csi-"):
@@ -90,7 +90,7 @@ class HostPath(NodeServicer, RegistrationServicer):
         return csi.NodeUnpublishVolumeResponse()
 
     async def NodeUnstageVolume(self, request: Any, context: Any) -> csi.NodeUnstageVolumeResponse:
-        self.told.append(("unstage", request))
+        self.received.append(("unstage", request))
         return csi.NodeUnstageVolumeResponse()
 
 

@@ -181,15 +181,15 @@ class Kinds:
 
     def message_type(self, api_version: str, kind: str) -> type[Any]:
         """The protobuf class of an apiVersion and kind, lists and transient types included. Raises UnknownKind."""
-        found = self._message_type(api_version, kind)
-        if found is None and self.ask is not None:
+        resolved = self._message_type(api_version, kind)
+        if resolved is None and self.ask is not None:
             self.ask(f"{kind}.{api_version.partition('/')[0]}")
-            found = self._message_type(api_version, kind)
-        if found is None and kind in EVERYWHERE:
-            found = message_class(f"{META}.{kind}")
-        if found is None:
+            resolved = self._message_type(api_version, kind)
+        if resolved is None and kind in EVERYWHERE:
+            resolved = message_class(f"{META}.{kind}")
+        if resolved is None:
             raise UnknownKind(self._unknown_type(api_version, kind))
-        return found
+        return resolved
 
     def _message_type(self, api_version: str, kind: str) -> type[Any] | None:
         if full_name := _TYPES.get((api_version, kind)):

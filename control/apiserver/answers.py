@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 MOST = 200
 """This process formats at most so many objects, since other requests wait meanwhile."""
 
-Found = list[tuple[Kind, Any]]
+KindsAndObjects = list[tuple[Kind, Any]]
 
 
 class Answers(ClusterServicer):
@@ -130,7 +130,7 @@ class _Warnings:
 
     def __init__(self) -> None:
         self.all: list[str] = []
-        self._told = 0
+        self._sent = 0
 
     def add(self, text: str) -> None:
         """Take the warning of a call."""
@@ -139,7 +139,7 @@ class _Warnings:
 
     def new(self) -> str:
         """The lines that the command prints for those since the last time."""
-        start, self._told = self._told, len(self.all)
+        start, self._sent = self._sent, len(self.all)
         return "".join(f"Warning: {text}\n" for text in self.all[start:])
 
 
@@ -152,7 +152,7 @@ def _client(service: Answers, context: Call, warnings: _Warnings) -> "Client":
 
 async def _read(
     registry: Registry, client: "Client", request: pb.DocumentsRequest | pb.DescribeRequest, limit: int = MOST
-) -> tuple[Found, bool]:
+) -> tuple[KindsAndObjects, bool]:
     """The objects that a request wants, by kind, and whether it names just one. Raises the ApiError of the first that
     cannot be read, and BadRequest if there are too many."""
     by_kind: dict[Kind, list[Any]] = {}
@@ -176,7 +176,7 @@ async def _read(
     return [(kind, obj) for kind, objects in by_kind.items() for obj in objects], is_single
 
 
-def _text(objects: Found, form: str, with_owners: bool, is_single: bool) -> str:
+def _text(objects: KindsAndObjects, form: str, with_owners: bool, is_single: bool) -> str:
     """The objects in one of the forms of DocumentsRequest. Raises BadRequest for any other."""
     if form == "name":
         return "".join(f"{named(kind, obj.metadata.name)}\n" for kind, obj in objects)
@@ -189,7 +189,7 @@ def _text(objects: Found, form: str, with_owners: bool, is_single: bool) -> str:
     return json_text(document, 4) + "\n" if form == "json" else json_text(document)
 
 
-def _manifest(request: pb.ApplyRequest | pb.RemoveRequest) -> Found:
+def _manifest(request: pb.ApplyRequest | pb.RemoveRequest) -> KindsAndObjects:
     """The objects in manifests, each in its namespace. Raises BadRequest, also for kinds with which ctl does more."""
     from control.api.codec import DecodeError, from_yaml_documents
 

@@ -99,7 +99,7 @@ class Cache:
         self._first = self._next = 0
         self._wake = asyncio.Event()
         self._bells: dict[str, Bell] = {}
-        self._told = 0
+        self._announced = 0
         """The next change that bells have yet to tell."""
         self._tallies: dict[str, dict[Measure, Counter[Any]]] = {}
         self.floor = self.revision = 0
@@ -171,10 +171,10 @@ class Cache:
             for topic in [*self._bells]:
                 self._wake_topic(topic, 0)
         elif self._bells:
-            for at in range(max(self._told, self._first), self._next):
+            for at in range(max(self._announced, self._first), self._next):
                 for topic in topics_of(self._at(at)) & self._bells.keys():
                     self._wake_topic(topic, at)
-        self._told = self._next
+        self._announced = self._next
 
     def _wake_topic(self, topic: str, first: int) -> None:
         bell = self._bells.pop(topic)
@@ -189,7 +189,7 @@ class Cache:
             with suppress(TimeoutError):
                 async with asyncio.timeout(timeout_s):
                     await bell.wait()
-            return bell.first if bell.is_set() else self._told
+            return bell.first if bell.is_set() else self._announced
         finally:
             bell.waiting -= 1
             if not bell.waiting and self._bells.get(topic) is bell:

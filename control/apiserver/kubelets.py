@@ -74,7 +74,7 @@ class GrpcKubelet:
 
     def log(self, request: stream.LogRequest) -> AsyncIterator[stream.LogChunk]:
         """See Kubelet."""
-        return _told(self.stub.Log(request))
+        return _responses(self.stub.Log(request))
 
     def exec(self, first: Any, rest: AsyncIterator[Any]) -> AsyncIterator[Any]:
         """See Kubelet."""
@@ -110,7 +110,7 @@ async def _both(call: Any, first: Any, rest: AsyncIterator[Any]) -> AsyncIterato
     """Send ``first`` and ``rest`` while yielding the answers; the node ends the stream."""
     sending = asyncio.create_task(_send(call, first, rest), name="relay-input")
     try:
-        async for message in _told(call):
+        async for message in _responses(call):
             yield message
     finally:
         sending.cancel()
@@ -127,7 +127,7 @@ async def _send(call: Any, first: Any, rest: AsyncIterator[Any]) -> None:
         return  # the reading side reports the cause
 
 
-async def _told(call: Any) -> AsyncIterator[Any]:
+async def _responses(call: Any) -> AsyncIterator[Any]:
     """The answers of a kubelet."""
     try:
         async for message in call:

@@ -93,7 +93,7 @@ def misfit(data: JSON, message: type[Any], path: str) -> str:
             place = place._replace(type=_type_of(inner, field, whole=False))
         inner = _message_of(inner, field) or inner
     special = fields_of(inner).special if field is not None and field.message else ""
-    return _told(place._replace(special=special), value)
+    return _value_message(place._replace(special=special), value)
 
 
 def _item(value: JSON, key: str) -> JSON:
@@ -122,7 +122,7 @@ def _go_type(descriptor: Descriptor) -> str:
     return f"{descriptor.full_name.split('.')[-2]}.{descriptor.name}"
 
 
-def _told(place: Place, value: JSON) -> str:
+def _value_message(place: Place, value: JSON) -> str:
     if place.special == "quantity" and isinstance(value, str | int | float) and not isinstance(value, bool):
         return QUANTITY
     if place.special in ("time", "microtime") and isinstance(value, str):

@@ -268,7 +268,7 @@ def _refuse_conflicts(others: Owners, changed: Tree, times: Mapping[Owner, Time]
     if not conflicts:
         return
     causes = tuple(errors.Cause("FieldManagerConflict", f"conflict with {who}", path) for who, path in conflicts)
-    raise errors.Conflict(_told(paths_by_owner, conflicts), errors.Details(causes=causes))
+    raise errors.Conflict(_conflict_message(paths_by_owner, conflicts), errors.Details(causes=causes))
 
 
 def _said_of(owner: Owner, time: Time | None) -> str:
@@ -282,7 +282,7 @@ def _said_of(owner: Owner, time: Time | None) -> str:
     )
 
 
-def _told(paths_by_owner: Mapping[str, Iterable[str]], conflicts: list[tuple[str, str]]) -> str:
+def _conflict_message(paths_by_owner: Mapping[str, Iterable[str]], conflicts: list[tuple[str, str]]) -> str:
     if len(conflicts) == 1:
         who, path = conflicts[0]
         return f"Apply failed with 1 conflict: conflict with {who}: {path}"

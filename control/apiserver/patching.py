@@ -47,7 +47,7 @@ def apply_patch(kind: Kind, obj: Any, type_: str, body: JSON, unknown: Unknown |
     if unknown is not None:
         unknown[:] = unknown_fields
     elif unknown_fields:
-        message = strict_told(unknown_fields)
+        message = strict_message(unknown_fields)
         raise _unfit(kind, name, message, [("patch", f"Invalid value: {message}")])
     _check_identity(kind, obj.metadata, new.metadata)
     if new.metadata.uid not in ("", obj.metadata.uid):
@@ -83,14 +83,14 @@ def strict_error(kind: Kind, unknown: Unknown, duplicates: Sequence[str] = ()) -
     """
     causes = [*(Cause("FieldValueInvalid", text, path) for path, text in unknown)]
     causes += [Cause("FieldValueInvalid", text) for text in duplicates]
-    message = strict_told(unknown, duplicates)
+    message = strict_message(unknown, duplicates)
     return BadRequest(
         f'{kind.kind} in version "{kind.version}" cannot be handled as a {kind.kind}: {message}',
         about(kind, causes=tuple(causes)),
     )
 
 
-def strict_told(unknown: Unknown, duplicates: Sequence[str] = ()) -> str:
+def strict_message(unknown: Unknown, duplicates: Sequence[str] = ()) -> str:
     """``strict decoding error: unknown field "spec.replicsa"``."""
     faults = [f'unknown field "{path}"' for path, _ in unknown]
     return f"strict decoding error: {', '.join([*faults, *duplicates])}"

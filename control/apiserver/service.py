@@ -41,7 +41,7 @@ from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 from protos.k8s.authentication_v1_pb2 import TokenRequest
 from protos.k8s.autoscaling_v1_pb2 import Scale
 from protos.knarr import cluster_pb2 as pb
-from protos.knarr import insight_pb2 as told
+from protos.knarr import insight_pb2 as insight_pb
 from protos.knarr import stream_pb2 as stream
 from protos.knarr.tables_pb2 import Table, TablesRequest, TablesResponse
 
@@ -274,32 +274,38 @@ class Cluster(Answers):
             yield message
 
     @answering
-    async def Moment(self, request: told.MomentRequest, context: grpc.aio.ServicerContext) -> told.Moment:
+    async def Moment(self, request: insight_pb.MomentRequest, context: grpc.aio.ServicerContext) -> insight_pb.Moment:
         """The version that the store had at a moment."""
         return await insight.moment(self._registry, self._caller(context), request)
 
     @answering
-    async def History(self, request: told.HistoryRequest, context: grpc.aio.ServicerContext) -> told.HistoryResponse:
+    async def History(
+        self, request: insight_pb.HistoryRequest, context: grpc.aio.ServicerContext
+    ) -> insight_pb.HistoryResponse:
         """The versions of one object."""
         return await insight.versions(self._registry, self._caller(context), request)
 
     @answering
-    async def Changes(self, request: told.ChangesRequest, context: grpc.aio.ServicerContext) -> told.ChangesResponse:
+    async def Changes(
+        self, request: insight_pb.ChangesRequest, context: grpc.aio.ServicerContext
+    ) -> insight_pb.ChangesResponse:
         """The last writes of all objects."""
         return await insight.writes(self._registry, self._caller(context), request)
 
     @answering
-    async def Why(self, request: told.WhyRequest, context: grpc.aio.ServicerContext) -> told.WhyResponse:
+    async def Why(self, request: insight_pb.WhyRequest, context: grpc.aio.ServicerContext) -> insight_pb.WhyResponse:
         """Why an object is as it is, or why a user may not do something."""
         return await insight.why(self._registry, self._caller(context), request)
 
     @answering
-    async def Tree(self, request: told.TreeRequest, context: grpc.aio.ServicerContext) -> told.TreeResponse:
+    async def Tree(self, request: insight_pb.TreeRequest, context: grpc.aio.ServicerContext) -> insight_pb.TreeResponse:
         """The objects that an object owns or leads to."""
         return await insight.tree(self._registry, self._caller(context), request)
 
     @answering
-    async def Trace(self, request: told.TraceRequest, context: grpc.aio.ServicerContext) -> told.TraceResponse:
+    async def Trace(
+        self, request: insight_pb.TraceRequest, context: grpc.aio.ServicerContext
+    ) -> insight_pb.TraceResponse:
         """The spans of all services for a pod, in time."""
         return await insight.trace(self._registry, self._caller(context), request)
 

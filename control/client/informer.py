@@ -53,7 +53,7 @@ class Informer(Generic[T]):
         self._store: Store[T] = Store()
         self._handlers: list[Handler] = []
         self._synced = asyncio.Event()
-        self._told = ""
+        self._logged_failure = ""
         """The failure that was last logged. Its repetitions are only for debugging."""
         self.resource_version = ""
 
@@ -105,7 +105,7 @@ class Informer(Generic[T]):
                 self.resource_version = ""
             except errors.ApiError as err:
                 if loop.time() - began > BACKOFF_S_MAX:  # it worked for a while: this is a new failure
-                    backoff_s, self._told = BACKOFF_S, ""
+                    backoff_s, self._logged_failure = BACKOFF_S, ""
                 self._log(err, backoff_s)
                 await asyncio.sleep(backoff_s * random.uniform(0.5, 1.0))
                 backoff_s = min(backoff_s * 2, BACKOFF_S_MAX)
@@ -120,9 +120,9 @@ class Informer(Generic[T]):
         _, kind = type_name(self._cls) or ("", self._cls.__name__)
         facts = {"kind": kind, "cause": err.message, "retry_s": backoff_s}
         level = logging.INFO if isinstance(err, errors.Unavailable | errors.Timeout) else logging.WARNING
-        if err.message == self._told:  # such as a missing permission, which may never come
+        if err.message == self._logged_failure:  # such as a missing permission, which may never come
             level = logging.DEBUG
-        self._told = err.message
+        self._logged_failure = err.message
         log.log(level, "informer failed, will retry", extra=facts)
 
     async def _list(self) -> None:

@@ -71,21 +71,21 @@ class HollowReporter(NodeReporter):
 
     async def run(self) -> None:
         """Report until cancelled."""
-        clock, told_at = asyncio.get_running_loop().time, -STATUS_EVERY_S
+        clock, reported_at = asyncio.get_running_loop().time, -STATUS_EVERY_S
         while True:
             wait_s = self._turns.every_s * random.uniform(
                 0.8, 1.0
             )  # else all nodes would report at once, again and again
             try:
                 async with self._turns.slots:
-                    if self._changed.is_set() or clock() - told_at >= STATUS_EVERY_S:
+                    if self._changed.is_set() or clock() - reported_at >= STATUS_EVERY_S:
                         self._changed.clear()
                         await self._report()
-                        told_at = clock()
+                        reported_at = clock()
                     await self._renew()
             except errors.ApiError as err:
                 log.info("cannot report node", extra={"node": self.identity.name, "cause": err.message})
-                self.node, told_at, wait_s = None, -STATUS_EVERY_S, RETRY_S
+                self.node, reported_at, wait_s = None, -STATUS_EVERY_S, RETRY_S
             with suppress(TimeoutError):
                 async with asyncio.timeout(wait_s):
                     await self._changed.wait()

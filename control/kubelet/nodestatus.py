@@ -217,7 +217,7 @@ class NodeReporter:
         self._reported_at = 0.0
         self._lease: Lease | None = None
         self._last_health = RuntimeHealth()
-        self._told = self._range_problem = ""
+        self._runtime_cidr = self._range_problem = ""
         self._registered_at = 0.0
         self._heard_at = -RUNTIME_GRACE_S
         self._changed = asyncio.Event()
@@ -237,7 +237,7 @@ class NodeReporter:
             wait_s = HEARTBEAT_S
             try:
                 await self._report()
-                if not self._told and self.now() - self._registered_at < HEARTBEAT_S:
+                if not self._runtime_cidr and self.now() - self._registered_at < HEARTBEAT_S:
                     wait_s = RETRY_S  # the control plane is about to give the new node its range
             except errors.ApiError as err:
                 log.info("cannot report node status", extra={"node": self.identity.name, "cause": err.message})
@@ -304,16 +304,16 @@ class NodeReporter:
 
         A node whose runtime refuses it is not ready: its pods would get addresses that belong to another node.
         """
-        if pod_cidr and pod_cidr != self._told:
+        if pod_cidr and pod_cidr != self._runtime_cidr:
             network = cri.NetworkConfig(pod_cidr=pod_cidr)
             request = cri.UpdateRuntimeConfigRequest(runtime_config=cri.RuntimeConfig(network_config=network))
             try:
                 await self.runtime.call("UpdateRuntimeConfig", request)
                 if self._network is not None:
                     await self._network.provide(pod_cidr)
-                self._told, self._range_problem = pod_cidr, ""
+                self._runtime_cidr, self._range_problem = pod_cidr, ""
             except RuntimeSilent:  # the runtime gets its addresses elsewhere
-                self._told = pod_cidr
+                self._runtime_cidr = pod_cidr
             except (RuntimeFailed, OSError) as err:
                 if not (isinstance(err, RuntimeFailed) and err.unavailable):
                     self._range_problem = f"the runtime refuses the range of pod addresses {pod_cidr}: {err}"

@@ -57,7 +57,7 @@ def _failed(call: str, err: grpc.aio.AioRpcError) -> RuntimeFailed:
 
 
 @dataclass(frozen=True)
-class Found:
+class PodIdentity:
     """The identity of a pod in the runtime, from its sandbox's metadata."""
 
     uid: str
@@ -137,11 +137,11 @@ class Runtime:
             return False
         return answer.HasField("linux") and answer.linux.cgroup_driver == cri.SYSTEMD
 
-    async def pods(self) -> dict[str, Found]:
+    async def pods(self) -> dict[str, PodIdentity]:
         """Every pod with a sandbox, by uid."""
         answer = await self.call("ListPodSandbox", cri.ListPodSandboxRequest())
         metadata = (item.metadata for item in answer.items if item.metadata.uid)
-        return {meta.uid: Found(meta.uid, meta.name, meta.namespace) for meta in metadata}
+        return {meta.uid: PodIdentity(meta.uid, meta.name, meta.namespace) for meta in metadata}
 
     async def fingerprint(self) -> dict[str, int]:
         """A hash per pod uid of the states of its sandboxes and containers: a cheap way to find changed pods."""

@@ -76,7 +76,7 @@ class PodWorker:
         self._tried: dict[Action, tuple[int, float]] = {}
         self._failures: dict[str, Failure] = {}
         self._delays: dict[str, float] = {}
-        self._told_backoff: set[tuple[str, str, int]] = set()
+        self._reported_backoffs: set[tuple[str, str, int]] = set()
         self._prober = Prober(services.runtime, services.http, self.poke, self._tell_probe, self._warn_probe)
         self._eviction: Eviction | None = None
         self.is_refused = False
@@ -383,8 +383,8 @@ class PodWorker:
         for container in (*status.initContainerStatuses, *status.containerStatuses):
             reason = container.state.waiting.reason
             key = (container.name, reason, container.restartCount)
-            if reason in ("CrashLoopBackOff", "ImagePullBackOff") and key not in self._told_backoff:
-                self._told_backoff.add(key)
+            if reason in ("CrashLoopBackOff", "ImagePullBackOff") and key not in self._reported_backoffs:
+                self._reported_backoffs.add(key)
                 self.subject.event("Warning", "BackOff", _backoff_text(pod, container), container.name)
 
     def _tell_probe(self, spec: core.Container, kind: str, message: str) -> None:

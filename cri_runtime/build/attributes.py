@@ -55,7 +55,7 @@ class Asked(NamedTuple):
 class Part(Enum):
     """The role of an entry in the instruction that adds it."""
 
-    MADE = "a missing parent directory of the target"
+    NEW_PARENT = "a missing parent directory of the target"
     TARGET = "the target directory, if the contents of a directory are copied into it"
     COPIED = "a copied file, or anything below a copied directory"
     LED = "a directory in the path of a source, kept by --parents"
@@ -75,7 +75,7 @@ class Existing(Enum):
 class Rule:
     """How a new entry gets its attributes, and what happens to a directory that exists already."""
 
-    made: bool
+    from_scratch: bool
     """Start with owner root and mode 0755, not with the attributes of the source."""
     chown: bool
     """Whether ``--chown`` applies."""
@@ -88,14 +88,14 @@ class Rule:
 
 TABLE: Mapping[Part, Rule] = {
     #                  made   chown  chmod  now    a directory that exists already
-    Part.MADE: Rule(True, True, True, True, Existing.STAYS),
+    Part.NEW_PARENT: Rule(True, True, True, True, Existing.STAYS),
     Part.TARGET: Rule(True, True, True, False, Existing.STAYS),
     Part.COPIED: Rule(False, True, True, False, Existing.TAKES_ALL),
     Part.LED: Rule(False, True, True, False, Existing.TAKES_MODE),
     Part.ARCHIVED: Rule(False, True, False, False, Existing.TAKES_ALL),
     Part.IMPLIED: Rule(True, False, False, True, Existing.STAYS),
 }
-_MADE_MODE = 0o755
+_SCRATCH_MODE = 0o755
 
 
 def attributes(part: Part, asked: Asked, source: Attributes, there: Attributes | None, is_dir: bool) -> Attributes:
@@ -106,12 +106,12 @@ def attributes(part: Part, asked: Asked, source: Attributes, there: Attributes |
     rule = TABLE[part]
     if there is not None and rule.existing is not Existing.TAKES_ALL:
         return there if rule.existing is Existing.STAYS else there._replace(mode=source.mode)
-    uid, gid = (0, 0) if rule.made else source[:2]
+    uid, gid = (0, 0) if rule.from_scratch else source[:2]
     if rule.chown and asked.owner is not None:
         uid, gid = asked.owner
-    mode = _MADE_MODE if rule.made else source.mode
+    mode = _SCRATCH_MODE if rule.from_scratch else source.mode
     if rule.chmod and asked.mode is not None:
-        if not rule.made:
+        if not rule.from_scratch:
             mode = change_mode(asked.mode, mode, is_dir)
         elif (octal := octal_mode(asked.mode)) is not None:
             mode = octal & 0o777

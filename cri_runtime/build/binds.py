@@ -43,14 +43,14 @@ def _source(bound: Bound, on_disk: Path, place: Path) -> Path:
     if bound.host is not None:
         return bound.host
     if bound.content is not None and not bound.mode & 0o111:
-        return _file(bound, _made(place) / "file")
-    (_made(place) / "merged").mkdir()
+        return _file(bound, _private_directory(place) / "file")
+    (_private_directory(place) / "merged").mkdir()
     merged = str(place / "merged")
     if bound.content is not None:
         mount("tmpfs", merged, "tmpfs", MS_NOSUID | MS_NODEV, "mode=700")
         return _file(bound, place / "merged" / "file")
     if bound.tmpfs_bytes is None:
-        written = bound.kept or _made(on_disk)
+        written = bound.kept or _private_directory(on_disk)
         upper, work = written / "upper", written / "work"
         upper.mkdir(mode=0o755, exist_ok=True)
         if work.exists():  # the kernel refuses the work directory of an earlier volatile overlay
@@ -63,7 +63,7 @@ def _source(bound: Bound, on_disk: Path, place: Path) -> Path:
     return place / "merged" / bound.inside
 
 
-def _made(place: Path) -> Path:
+def _private_directory(place: Path) -> Path:
     """Create a directory that only its owner may enter."""
     place.mkdir(parents=True, mode=0o700)
     return place

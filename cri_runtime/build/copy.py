@@ -69,19 +69,19 @@ def plan_archive(contents: Stack, stage: Stack, target: Rel, asked: Asked) -> It
                 continue
             there = stage.lookup(place)
             if there is None or not there.is_dir:
-                part = Part.MADE if len(place) <= len(target) else Part.IMPLIED
+                part = Part.NEW_PARENT if len(place) <= len(target) else Part.IMPLIED
                 yield Item(place, *attributes(part, asked, _NOTHING, None, is_dir=True))
 
-    return Items([stream], stage, lambda parents: Item(parents, *_made(asked)))
+    return Items([stream], stage, lambda parents: Item(parents, *_parent_attributes(asked)))
 
 
 _NOTHING = Attributes(0, 0, 0, 0)
 _OWN = Source(Stack(()), "", keeps_owner=True)
 
 
-def _made(asked: Asked) -> Attributes:
+def _parent_attributes(asked: Asked) -> Attributes:
     """The attributes of a parent directory that must be created."""
-    return attributes(Part.MADE, asked, _NOTHING, None, is_dir=True)
+    return attributes(Part.NEW_PARENT, asked, _NOTHING, None, is_dir=True)
 
 
 @dataclass(frozen=True)
@@ -93,7 +93,7 @@ class _Match:
     """Its path as written or found by the glob, without following links."""
     place: Rel
     """Its canonical path."""
-    found: Found
+    entry: Found
     pivot: int
     """How many components of ``named`` are before ``/./``."""
 
@@ -111,23 +111,23 @@ class _Planner:
         self._asked = asked
         self._is_plain = asked.owner is None and asked.mode is None
         self._base = stage.resolve(split(action.target), follow_last=True)
-        self._found = [match for text in action.sources for match in self._matches(text)]
+        self._matched = [match for text in action.sources for match in self._matches(text)]
         if not action.parents:
             self._check_target()
 
     def items(self, without: Collection[Rel]) -> Items:
         """Everything that is copied, with a stream for each match."""
-        matches = [match for match in self._found if match.place not in without]
+        matches = [match for match in self._matched if match.place not in without]
         streams: list[Stream] = [partial(self._stream, number, match) for number, match in enumerate(matches)]
         streams += [partial(self._document, document) for document in self._action.documents]
         if self._action.parents and not streams:  # the target is created even if no file matches
             streams = [self._target]
-        return Items(streams, self._stage, lambda target: Item(target, *_made(self._asked)))
+        return Items(streams, self._stage, lambda target: Item(target, *_parent_attributes(self._asked)))
 
     def named_files(self) -> dict[Rel, Item]:
         """See the function :func:`named_files`."""
-        files = [match for match in self._found if not match.found.is_dir]
-        return {match.place: self._item(Part.COPIED, self._base, match.place, match.found) for match in files}
+        files = [match for match in self._matched if not match.entry.is_dir]
+        return {match.place: self._item(Part.COPIED, self._base, match.place, match.entry) for match in files}
 
     def _stream(self, number: int, match: "_Match") -> Iterator[Item]:
         """The items of a match. ``number`` is their group: files of different matches are not hard-linked."""
@@ -137,13 +137,13 @@ class _Planner:
     def _items_of(self, match: "_Match") -> Iterator[Item]:
         if self._action.parents:
             return self._with_parents(match)
-        if match.found.is_dir:
+        if match.entry.is_dir:
             return self._directory(match, self._base, Part.TARGET)
-        return self._placed(Part.COPIED, self._file_target(match.name), match.place, match.found)
+        return self._placed(Part.COPIED, self._file_target(match.name), match.place, match.entry)
 
     def _target(self) -> Iterator[Item]:
         if self._base and self._stage.lookup(self._base) is None:
-            yield Item(self._base, *_made(self._asked))
+            yield Item(self._base, *_parent_attributes(self._asked))
 
     def _document(self, document: Heredoc) -> Iterator[Item]:
         target = self._file_target(document.name)
@@ -175,7 +175,7 @@ class _Planner:
 
     def _is_left_out(self, match: "_Match") -> bool:
         path = self._excludable(match)
-        if not path and not match.found.is_dir:
+        if not path and not match.entry.is_dir:
             path = (match.name,)
         return excluded(path, self._action.exclude)
 
@@ -215,7 +215,7 @@ class _Planner:
         Several sources need a target that ends in ``/``. For several files of one glob, an existing directory will do.
         """
         named = len(self._action.sources) + len(self._action.documents)
-        files = sum(not match.found.is_dir for match in self._found)
+        files = sum(not match.entry.is_dir for match in self._matched)
         if self._is_directory_target() or (named < 2 and (files < 2 or self._is_there())):
             return
         raise self._fail(f"several files go to {self._action.target}: a target that is a directory ends in /")
@@ -241,15 +241,15 @@ class _Planner:
             if entry is not None and entry.is_dir:
                 yield from self._placed(Part.LED, (*self._base, *kept[:depth]), above, entry)
         target = (*self._base, *kept)
-        if match.found.is_dir:
+        if match.entry.is_dir:
             yield from self._directory(match, target, Part.COPIED if kept else Part.TARGET)
         else:
-            yield from self._placed(Part.COPIED, target, match.place, match.found)
+            yield from self._placed(Part.COPIED, target, match.place, match.entry)
 
     def _directory(self, match: "_Match", base: Rel, part: Part) -> Iterator[Item]:
         """Copy the contents of a directory to ``base``."""
         place = match.place
-        yield from self._placed(part, base, place, match.found)
+        yield from self._placed(part, base, place, match.entry)
         new: Rel | None = base if base and self._stage.lookup(base) is None else None
         above = self._excludable(match)
         for rel, entry, fd in walk(self._source.stack, place):
@@ -303,7 +303,7 @@ def plan_directory(target: str, stage: Stack, asked: Asked) -> list[Item]:
     for depth in range(1, len(place) + 1):
         there = stage.lookup(place[:depth])
         if there is None:
-            items.append(Item(place[:depth], *_made(asked)))
+            items.append(Item(place[:depth], *_parent_attributes(asked)))
         elif not there.is_dir:
             raise UnsafeLayer(f'"/{"/".join(place[:depth])}" is no directory in the image')
     return items

@@ -72,7 +72,7 @@ class _Differ:
     def __init__(self, upper: Tree, lower: Stack, mounted: Iterable[Rel]) -> None:
         self._upper = upper
         self._lower = lower
-        self._made = {rel[:depth] for rel in mounted for depth in range(1, len(rel) + 1)}
+        self._mount_paths = {rel[:depth] for rel in mounted for depth in range(1, len(rel) + 1)}
         self._mount_points = MOUNT_POINTS | set(mounted)
         self._links: dict[tuple[int, int], str] = {}
 
@@ -104,7 +104,7 @@ class _Differ:
             )
         opaque = self._upper.is_opaque(rel)
         below = list(self.changes(rel))
-        if not opaque and not below and (self._is_as_before(rel, st) or self._was_made(rel)):
+        if not opaque and not below and (self._is_as_before(rel, st) or self._is_new_mount_path(rel)):
             return
         entry = directory_entry("/".join(rel), *_attributes(st))
         with self._upper.directory(rel) as fd:
@@ -114,9 +114,9 @@ class _Differ:
             yield Change(file_entry("/".join((*rel, OPAQUE_MARKER)), 0))
         yield from below
 
-    def _was_made(self, rel: Rel) -> bool:
+    def _is_new_mount_path(self, rel: Rel) -> bool:
         """Whether an empty directory was created only as a parent of a mount point."""
-        return rel in self._made and self._lower.lookup(rel) is None
+        return rel in self._mount_paths and self._lower.lookup(rel) is None
 
     def _is_as_before(self, rel: Rel, st: os.stat_result) -> bool:
         before = self._lower.lookup(rel)

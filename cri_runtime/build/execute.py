@@ -63,7 +63,7 @@ class Builder:
                 return await self._store.add_config(*built, names)
             manifests = []
             for platform in dict.fromkeys(platforms):
-                progress = partial(_told_of, platform, report)
+                progress = partial(_report_for_platform, platform, report)
                 built = await self._built(request, dockerfile, context, hold, progress, platform)
                 manifests.append(replace(await self._store.put_config(*built), platform=platform))
             return await self._add_index(manifests, names)
@@ -183,7 +183,7 @@ def _dockerfile_text(request: BuildRequest, context: Tree) -> bytes:
     raise BuildError(0, f'there is no "{request.dockerfile_path}" in the build context; name it with -f')
 
 
-def _told_of(platform: Platform, report: Report, step: str, status: str, text: str) -> None:
+def _report_for_platform(platform: Platform, report: Report, step: str, status: str, text: str) -> None:
     """Report a step of a build for one of several platforms."""
     report(f"{platform} {step}" if step else "", status, text)
 

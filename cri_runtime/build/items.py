@@ -82,7 +82,7 @@ class Items:
         """``new_directory`` returns the item for a parent directory that ``stage`` lacks."""
         self._streams = streams
         self._stage = stage
-        self._made = new_directory
+        self._new_directory = new_directory
 
     def __iter__(self) -> Iterator[Item]:
         one = len(self._streams) == 1
@@ -95,7 +95,7 @@ class Items:
                 above = parent[: len(above) + 1]
                 there = self._stage.lookup(above)
                 if there is None:
-                    yield self._made(above)
+                    yield self._new_directory(above)
                 elif not there.is_dir:
                     raise UnsafeLayer(f'"/{"/".join(above)}" is no directory in the image')
             yield item
@@ -122,7 +122,7 @@ class Items:
 
     def and_then(self, later: "Items") -> "Items":
         """These items, followed by those of ``later``, which win."""
-        return Items([*self._streams, *later._streams], self._stage, self._made)
+        return Items([*self._streams, *later._streams], self._stage, self._new_directory)
 
     def changed(self, change: Callable[[Item], Item]) -> "Items":
         """These items, each changed by ``change``, except parent directories that are created automatically."""
@@ -130,7 +130,7 @@ class Items:
         def wrapped(stream: Stream) -> Stream:
             return lambda: map(change, stream())
 
-        return Items([wrapped(stream) for stream in self._streams], self._stage, self._made)
+        return Items([wrapped(stream) for stream in self._streams], self._stage, self._new_directory)
 
 
 def these(items: Sequence[Item], stage: Stack) -> Items:

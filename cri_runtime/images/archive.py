@@ -245,10 +245,10 @@ def _ingest_file(store: ImageStore, tar: tarfile.TarFile, entry: tarfile.TarInfo
         return writer.commit()
 
 
-_Found = tuple[Descriptor, list[str]]
+_NamedImage = tuple[Descriptor, list[str]]
 
 
-def _images(store: ImageStore, files: _Files) -> list[_Found]:
+def _images(store: ImageStore, files: _Files) -> list[_NamedImage]:
     """The images that the archive's OCI index lists, or without one docker's manifest.json."""
     index, manifest = files.find("index.json"), files.find("manifest.json")
     if index is not None and files.find("oci-layout") is not None:
@@ -271,9 +271,9 @@ def _json(store: ImageStore, digest: Digest, name: str) -> Any:
         raise InvalidArchive(f"the archive's {name} is not JSON") from err
 
 
-def _layout_images(store: ImageStore, index: Any) -> Iterator[_Found]:
+def _layout_images(store: ImageStore, index: Any) -> Iterator[_NamedImage]:
     entries = index.get("manifests") if isinstance(index, dict) else None
-    by_digest: dict[Digest, _Found] = {}
+    by_digest: dict[Digest, _NamedImage] = {}
     for entry in entries if isinstance(entries, list) else ():
         given = parse_descriptor(entry)
         if given.annotations.get(_REF_NAME, "").startswith(_STAND_INS):
@@ -304,7 +304,7 @@ def _annotated_names(annotations: Mapping[str, str]) -> list[str]:
     return [str(normalize(name))]
 
 
-def _docker_images(store: ImageStore, files: _Files, body: Any) -> Iterator[_Found]:
+def _docker_images(store: ImageStore, files: _Files, body: Any) -> Iterator[_NamedImage]:
     for entry in body if isinstance(body, list) else ():
         if not isinstance(entry, dict):
             raise InvalidArchive("the archive's manifest.json holds something else than objects")

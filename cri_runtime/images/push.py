@@ -222,10 +222,10 @@ class Pusher:
             actions=_PUSH,
             headers=headers,
             data=lambda: self._stream(blob, report),
-            accept_status=(*_MADE, *_TOO_LARGE),
+            accept_status=(*_ACCEPTED, *_TOO_LARGE),
             attempts=1,
         ) as response:
-            if response.status in _MADE:
+            if response.status in _ACCEPTED:
                 return
         await self._upload_in_pieces(remote, blob, report)
 
@@ -248,7 +248,7 @@ class Pusher:
                 location = self._location(remote, response, location)
             report(Progress(blob.digest, "pushing", start + len(piece), blob.size))
         url = _with_digest(location, blob.digest)
-        async with remote.request("PUT", url, blob.digest, actions=_PUSH, accept_status=_MADE):
+        async with remote.request("PUT", url, blob.digest, actions=_PUSH, accept_status=_ACCEPTED):
             pass
 
     def _piece(self, blob: Descriptor, start: int, size: int) -> bytes:
@@ -274,7 +274,7 @@ class Pusher:
             actions=_PUSH,
             headers=headers,
             data=data,
-            accept_status=_MADE,
+            accept_status=_ACCEPTED,
         ) as response:
             knows_subject = "OCI-Subject" in response.headers
         parsed = parse_document(data, document.media_type)
@@ -284,7 +284,7 @@ class Pusher:
 
 
 _PUSH = "pull,push"
-_MADE = (200, 201, 202, 204)
+_ACCEPTED = (200, 201, 202, 204)
 """Status codes for success. The specification says 201, but registries differ."""
 _TOO_LARGE = (400, 404, 405, 411, 413, 415, 416, 501)
 """Status codes of registries that refuse a blob in one request. If the cause is another one, the pieces fail too."""

@@ -31,7 +31,7 @@ _BACKOFF_S = 0.25
 _BACKOFF_S_MAX = 8.0
 _WAIT_S_MAX = 30.0
 """The longest wait that a registry may ask for. If it asks for more, the request fails at once and says so."""
-_WAIT_S_TOLD = 1.0
+_REPORTED_WAIT_S_MIN = 1.0
 _PROBE_TIMEOUT_S = 10.0
 _ERROR_BODY_BYTES_MAX = 8 << 10
 
@@ -119,7 +119,7 @@ class Remote:
             await self._wait(max(backoff_s(attempt), wait_s or 0.0))
 
     async def _wait(self, wait_s: float) -> None:
-        if self._tell is not None and wait_s >= _WAIT_S_TOLD:
+        if self._tell is not None and wait_s >= _REPORTED_WAIT_S_MIN:
             self._tell(f"registry {self.host} is busy: trying again in {duration(wait_s)}")
         await asyncio.sleep(wait_s)
 

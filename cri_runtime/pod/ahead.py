@@ -86,9 +86,9 @@ class Ahead:
             return
         making = asyncio.create_task(self._attempt(self._kind))
         self._waiting.append(making)
-        making.add_done_callback(self._made)
+        making.add_done_callback(self._on_done)
 
-    def _made(self, making: Making) -> None:
+    def _on_done(self, making: Making) -> None:
         if not making.cancelled() and making.result() is not None:
             self._make_next()
 

@@ -16,7 +16,7 @@ from ctl.container.group import container_command
 from ctl.container.node import Node
 
 OPAQUE = "trusted.overlay.opaque"
-MADE_BY_US = ("/dev", "/proc", "/sys")
+RUNTIME_MOUNTS = ("/dev", "/proc", "/sys")
 """The runtime makes these mount points when the image has none; docker has them in a layer of its own."""
 
 
@@ -54,7 +54,7 @@ def visible(differences: list[tuple[str, str]], hidden: set[str]) -> list[tuple[
 
 def mount_points(spec: dict[str, Any]) -> set[str]:
     """Pure: the paths with a mount on them: what is seen there is not in the layer."""
-    return {*MADE_BY_US, "/dev/console", *(f"/{mount['target'].strip('/')}" for mount in spec.get("mounts", []))}
+    return {*RUNTIME_MOUNTS, "/dev/console", *(f"/{mount['target'].strip('/')}" for mount in spec.get("mounts", []))}
 
 
 def changes(upper: Path, lowers: Sequence[Path]) -> Iterator[tuple[str, str]]:

@@ -87,8 +87,8 @@ async def commit(
         _write_layout(Path(place), document, manifest, reference)
         pieces = tar_directory(Path(place), Ignore())
         loaded = await node.images.Load(images_pb.Chunk(data=data) for data in joined(pieces))
-    made_image = await node.images.Inspect(images_pb.InspectRequest(image=loaded.images[0]))
-    cli.echo(made_image.image.id)
+    inspected = await node.images.Inspect(images_pb.InspectRequest(image=loaded.images[0]))
+    cli.echo(inspected.image.id)
 
 
 def _full_name(reference: str) -> str:

@@ -32,7 +32,7 @@ async def events(node: Node, filters: tuple[str, ...], form: str) -> None:
     wanted = parse_filters(filters)
     story = Story(await node.containers(), lambda spec: marks.spec_now(node.folder(spec.id), spec))
     async for event in node.cri.GetContainerEvents(pb.GetEventsRequest()):
-        entry = story.told(event)
+        entry = story.translate(event)
         if entry and matches(entry, wanted):
             cli.echo(shown(entry, form))
 
@@ -46,7 +46,7 @@ class Story:
         self._now = now
         self._specs = {container.sandbox_id: container.spec for container in containers}
 
-    def told(self, event: Any) -> dict[str, Any] | None:
+    def translate(self, event: Any) -> dict[str, Any] | None:
         """The event in docker's form; None if docker has none for it."""
         from protos.cri import runtime_pb2 as pb
 

@@ -11,9 +11,11 @@ SET_IT = "timedatectl set-ntp true"
 
 def time(facts: Facts) -> Iterator[Finding]:
     """Whether the clock is behind. Then new certificates are not valid yet, and leases last too long."""
-    made_s = max((each.not_before_s for each in facts.certificates), default=0.0)
-    if facts.now_s < made_s:
-        what = f"the clock is {_span(made_s - facts.now_s)} behind the cluster's certificates, which are not valid yet"
+    issued_s = max((each.not_before_s for each in facts.certificates), default=0.0)
+    if facts.now_s < issued_s:
+        what = (
+            f"the clock is {_span(issued_s - facts.now_s)} behind the cluster's certificates, which are not valid yet"
+        )
         yield error(what, f"set it: {SET_IT}")
     elif facts.now_s < facts.store_written_s - TOLERANCE_S:
         what = f"the clock is {_span(facts.store_written_s - facts.now_s)} behind the last write of the cluster's store"

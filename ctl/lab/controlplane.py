@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from control.api import jointokens
 from ctl.lab import members, parcel
-from ctl.lab.discovery import Found, Refused
+from ctl.lab.discovery import Discovered, Refused
 from ctl.lab.errors import LabError, NotWritable
 from ctl.lab.layout import Layout
 from ctl.lab.parcel import Parcel
@@ -22,12 +22,12 @@ CALL_S = 25.0
 HOW = "run 'ctl token create --control-plane' on a control plane, and copy the whole command that it prints"
 
 
-def fetch(cluster: Found, token: jointokens.Token, key: str | None) -> Parcel:
+def fetch(cluster: Discovered, token: jointokens.Token, key: str | None) -> Parcel:
     """The keys that wait for the holder of ``token``. Raises LabError."""
     if key is None:
         raise LabError(f"--control-plane needs --certificate-key: {HOW}")
     try:
-        data = cluster.door.call("GET", parcel.path_of(token))["data"][parcel.DATA]
+        data = cluster.api.call("GET", parcel.path_of(token))["data"][parcel.DATA]
     except Refused as err:
         raise LabError(f"the token {token.id} is not for control planes: {HOW}") from err
     try:

@@ -40,7 +40,7 @@ class Refused(LabError):
 
 
 @dataclass(frozen=True)
-class Door:
+class ClusterApi:
     """The HTTP API of a cluster, as somebody sees it who has a token, a certificate or neither."""
 
     host: str
@@ -92,22 +92,22 @@ def _check_clock(date: str) -> None:
 
 
 @dataclass(frozen=True)
-class Found:
+class Discovered:
     """A cluster: its API with the token's rights, its CA in PEM, and the URL at which machines should use it."""
 
-    door: Door
+    api: ClusterApi
     ca: bytes
     server: str = ""
 
 
-def find(address: str, token: jointokens.Token, ca_hash: str) -> Found:
+def find(address: str, token: jointokens.Token, ca_hash: str) -> Discovered:
     """The cluster at ``address``, if it knows the token and its CA has the hash. Raises LabError."""
     host, port = split_address(address)
     blind = default_context()
     blind.check_hostname, blind.verify_mode = False, ssl.CERT_NONE  # what it answers is signed by the token
     path = f"/api/v1/namespaces/{jointokens.INFO_NAMESPACE}/configmaps/{jointokens.INFO}"
     try:
-        data = Door(host, port, blind).call("GET", path)["data"]
+        data = ClusterApi(host, port, blind).call("GET", path)["data"]
     except (Refused, KeyError) as err:
         raise LabError(f"{address} takes no other machines yet: run {REMEDY} there ({err})") from err
     text, signature = data.get(jointokens.KUBECONFIG, ""), data.get(jointokens.SIGNATURE + token.id)
@@ -121,7 +121,7 @@ def find(address: str, token: jointokens.Token, ca_hash: str) -> Found:
     if (actual := jointokens.hash_of_ca(ca)) != ca_hash:
         raise LabError(f"the cluster's CA has the hash {actual}, not {ca_hash}: do not join, or copy the hash again")
     trusting = default_context(cadata=ca.decode())
-    return Found(Door(host, port, trusting, str(token)), ca, str(cluster.get("server") or ""))
+    return Discovered(ClusterApi(host, port, trusting, str(token)), ca, str(cluster.get("server") or ""))
 
 
 def split_address(address: str, usual: int = 6443) -> tuple[str, int]:
@@ -135,7 +135,9 @@ def split_address(address: str, usual: int = 6443) -> tuple[str, int]:
 
 
 @waiting_for("the controllers to sign a certificate for this node")
-def certificate(api: Door, signer: str, key: ec.EllipticCurvePrivateKey, node: str, hosts: Sequence[str] = ()) -> bytes:
+def certificate(
+    api: ClusterApi, signer: str, key: ec.EllipticCurvePrivateKey, node: str, hosts: Sequence[str] = ()
+) -> bytes:
     """A certificate for a node's key, in PEM. Waits until it is signed. Raises LabError."""
     request = nodecertificates.request_for(node, signer, key, hosts)
     api.call("POST", REQUESTS, to_json(request))

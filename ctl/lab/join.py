@@ -14,7 +14,7 @@ from ctl.context import Context
 from ctl.lab import controlplane, discovery, foreign, kubeadm, kubectl, supervision
 from ctl.lab.addresses import card_of, reachable, source_for
 from ctl.lab.components import SERVING, components
-from ctl.lab.discovery import Found, Refused
+from ctl.lab.discovery import Discovered, Refused
 from ctl.lab.down import bring_down, purge_state
 from ctl.lab.errors import LabError, NotRoot, NotWritable
 from ctl.lab.filters import warned_of
@@ -99,13 +99,13 @@ def join(
         raise LabError(f"{token!r} is no token: copy the whole of what 'ctl token create' prints")
     name = node_name or node_name_of(os.uname().nodename)
     cluster = discovery.find(address, parsed, ca_hash)
-    machine = Settings(node_name=name, node_ip=node_ip or _address_for(cluster.door.host), port_offset=port_offset)
+    machine = Settings(node_name=name, node_ip=node_ip or _address_for(cluster.api.host), port_offset=port_offset)
     machine = replace(machine, card=card_of(machine.node_ip))
-    published: kubeadm.Told | None = None
+    published: kubeadm.Published | None = None
     if shared := _shared(cluster):
         settings = check(_with(machine, shared))
     else:
-        published = kubeadm.ask(cluster.door)
+        published = kubeadm.ask(cluster.api)
         settings = check(kubeadm.settings_of(machine, cluster.server, published))
     if control_plane and published:
         raise LabError("a cluster that is not one of knarr takes this machine as a node only: omit --control-plane")
@@ -188,11 +188,11 @@ def _forget_cluster(layout: Layout) -> None:
         raise NotWritable(layout.state_dir, err) from err
 
 
-def _shared(cluster: Found) -> Shared | None:
+def _shared(cluster: Discovered) -> Shared | None:
     """The settings that the cluster's machines share. None if it is not a cluster of knarr. Raises LabError."""
     path = f"/api/v1/namespaces/{SETTINGS_NAMESPACE}/configmaps/{SETTINGS}"
     try:
-        return read_shared(cluster.door.call("GET", path)["data"])
+        return read_shared(cluster.api.call("GET", path)["data"])
     except Refused as err:
         if err.code in (403, 404):  # Kubernetes tells nobody without a role whether there is such an object
             return None
@@ -212,10 +212,10 @@ def _with(machine: Settings, shared: Shared) -> Settings:
     )
 
 
-def _refuse_taken(cluster: Found, settings: Settings) -> None:
+def _refuse_taken(cluster: Discovered, settings: Settings) -> None:
     """Raise LabError if the cluster has a node of this name."""
     try:
-        cluster.door.call("GET", f"/api/v1/nodes/{settings.node_name}")
+        cluster.api.call("GET", f"/api/v1/nodes/{settings.node_name}")
     except Refused as err:
         if err.code == 404:
             return
@@ -227,11 +227,13 @@ def _refuse_taken(cluster: Found, settings: Settings) -> None:
     )
 
 
-def _get_certificates(layout: Layout, settings: Settings, cluster: Found, published: kubeadm.Told | None) -> None:
+def _get_certificates(
+    layout: Layout, settings: Settings, cluster: Discovered, published: kubeadm.Published | None
+) -> None:
     """Get the certificates of this node. Raises LabError, NotWritable."""
     node = nodes(settings)[0]
     keys = {node.kubelet: nodecertificates.make_key(), SERVING: nodecertificates.make_key()}
-    mine = discovery.certificate(cluster.door, nodecertificates.CLIENT, keys[node.kubelet], node.name)
+    mine = discovery.certificate(cluster.api, nodecertificates.CLIENT, keys[node.kubelet], node.name)
     try:
         layout.pki.mkdir(mode=0o700, parents=True, exist_ok=True)
         _write(layout, "ca.crt", cluster.ca)
@@ -240,7 +242,7 @@ def _get_certificates(layout: Layout, settings: Settings, cluster: Found, publis
             (layout.pki / f"admin.{suffix}").symlink_to(f"{node.kubelet}.{suffix}")
         tls = default_context(cadata=cluster.ca.decode())
         tls.load_cert_chain(layout.tls(node.kubelet).cert, layout.tls(node.kubelet).key)
-        api = discovery.Door(cluster.door.host, cluster.door.port, tls)
+        api = discovery.ClusterApi(cluster.api.host, cluster.api.port, tls)
         if published is not None:
             if settings.proxy:
                 kubeadm.check_rights(api)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from control.api import nodecertificates
 from control.api.codec import yaml_documents
 from ctl.lab.components import SERVING
-from ctl.lab.discovery import Door, Refused
+from ctl.lab.discovery import ClusterApi, Refused
 from ctl.lab.errors import LabError
 from ctl.lab.layout import Layout
 from ctl.lab.pki import write_private
@@ -38,7 +38,7 @@ REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
 
 
 @dataclass(frozen=True)
-class Told:
+class Published:
     """The ranges of pods and services, the address of the cluster's DNS, whether the cluster runs a proxy of its own on
     each node, and whether an administrator approves the certificates with which kubelets answer."""
 
@@ -49,7 +49,7 @@ class Told:
     approves: bool = False
 
 
-def ask(api: Door) -> Told:
+def ask(api: ClusterApi) -> Published:
     """Fetch the settings that the cluster shows to the holder of a token. Raises LabError."""
     config_maps: dict[str, Mapping[str, str]] = {}
     for name in (CLUSTER, KUBELET, PROXY):
@@ -64,14 +64,14 @@ def ask(api: Door) -> Told:
     return read(config_maps)
 
 
-def read(config_maps: Mapping[str, Mapping[str, str]]) -> Told:
+def read(config_maps: Mapping[str, Mapping[str, str]]) -> Published:
     """The same from the data of the ConfigMaps, by their names. Raises LabError."""
     try:
         cluster, kubelet = (
             _document(config_maps[name][key]) for name, key in ((CLUSTER, "ClusterConfiguration"), (KUBELET, "kubelet"))
         )
         network = cluster.get("networking") or {}
-        return Told(
+        return Published(
             pods=_first(network.get("podSubnet")),
             services=_first(network.get("serviceSubnet")) or "10.96.0.0/12",
             dns=next((str(each) for each in kubelet.get("clusterDNS") or () if ":" not in str(each)), ""),
@@ -82,7 +82,7 @@ def read(config_maps: Mapping[str, Mapping[str, str]]) -> Told:
         raise LabError(f"the cluster's settings of kubeadm cannot be read: {err!r}") from err
 
 
-def check_rights(api: Door) -> None:
+def check_rights(api: ClusterApi) -> None:
     """Raise LabError if the node that uses ``api`` may not read what knarr's proxy needs."""
     for each in READ:
         resource, _, group = each.partition(".")
@@ -95,7 +95,7 @@ def check_rights(api: Door) -> None:
             )
 
 
-def settings_of(machine: Settings, server: str, published: Told) -> Settings:
+def settings_of(machine: Settings, server: str, published: Published) -> Settings:
     """The settings of a machine that joins the cluster at the URL ``server``."""
     return replace(
         machine,
@@ -108,7 +108,7 @@ def settings_of(machine: Settings, server: str, published: Told) -> Settings:
     )
 
 
-def serving_certificate(settings: Settings, key: "ec.EllipticCurvePrivateKey", published: Told) -> bytes:
+def serving_certificate(settings: Settings, key: "ec.EllipticCurvePrivateKey", published: Published) -> bytes:
     """The certificate with which the kubelet answers, signed by itself, as kubeadm has it.
 
     If an administrator approves the certificates of kubelets, it is old enough for the kubelet to renew it at once.
@@ -140,7 +140,7 @@ def _self_signed(settings: Settings, key: "ec.EllipticCurvePrivateKey", approves
     return nodecertificates.self_signed(settings.node_name, key, hosts, begin, end)
 
 
-def advice(published: Told) -> Iterator[str]:
+def advice(published: Published) -> Iterator[str]:
     """The steps that the administrator of the cluster may have to do next."""
     if published.approves:
         yield (

@@ -163,7 +163,7 @@ def tell(
             others = _others(file)
             before = str(config.get("current-context") or others["current-context"])
             mine = add(config, others, layout, said, record.is_current and layout.is_default)
-            messages.append(_told(merge([(Path(), config), (Path(), others)]), before, mine, file.path))
+            messages.append(_context_message(merge([(Path(), config), (Path(), others)]), before, mine, file.path))
 
         said = _said(layout, settings, layout.admin_tls())
         try:
@@ -181,7 +181,7 @@ def tell(
     _write(layout, record)
 
 
-def _told(config: Config, before: str, mine: str, path: str) -> str:
+def _context_message(config: Config, before: str, mine: str, path: str) -> str:
     if (now := config["current-context"]) != mine:
         state_dir = mark_of(entries(config, "contexts").get(now, {})).get("state-dir")
         whose = f", the cluster in {state_dir}" if state_dir else ""

@@ -193,7 +193,7 @@ async def settle_own(layout: Layout, settings: Settings, say: Callable[[str], No
 
 async def _with_leader(members: Members, settings: Settings, say: Callable[[str], None]) -> "Member":
     """This machine's member, as soon as the store has a leader. Raises LabError."""
-    end, is_told = asyncio.get_running_loop().time() + LEADER_S, False
+    end, has_reported = asyncio.get_running_loop().time() + LEADER_S, False
     with waiting_for("a leader of the store"):
         while True:
             reports = await _reports(members)
@@ -205,9 +205,9 @@ async def _with_leader(members: Members, settings: Settings, say: Callable[[str]
             silent = " and ".join(each.member.name for each in reports if not each.url)
             if asyncio.get_running_loop().time() >= end:
                 raise LabError(f"the store has no leader: there is no answer from {silent or 'its members'}")
-            if silent and not is_told:
+            if silent and not has_reported:
                 say(f"waiting for the store's other members: run 'ctl up' on {silent}, too{IF_MOVED}")
-                is_told = True
+                has_reported = True
             await members.introduce(reports)
             await asyncio.sleep(RETRY_S)
 

@@ -114,7 +114,7 @@ async def tell_nodes(layout: Layout, settings: Settings) -> list[str]:
         now=settings.at(settings.node_ip, "apiserver"),
     )
 
-    async def is_told(node: Any) -> bool:
+    async def notify(node: Any) -> bool:
         try:
             async with open_channel(kubelet_of(node), layout.admin_tls()) as channel:
                 await NodeStub(channel).Moved(request, timeout=ANSWER_S)
@@ -123,7 +123,7 @@ async def tell_nodes(layout: Layout, settings: Settings) -> list[str]:
         return True
 
     others = await other_nodes(layout, settings)
-    answers = await asyncio.gather(*map(is_told, others))
+    answers = await asyncio.gather(*map(notify, others))
     return [node.metadata.name for node, has_answered in zip(others, answers, strict=True) if not has_answered]
 
 

@@ -72,11 +72,11 @@ async def logs(
         run_in_loop(context, lambda client: _follow(client, requests, prefix, ignore_errors))
         return
     for request in requests:
-        with _Told(ignore_errors):
+        with _PrintedErrors(ignore_errors):
             await print_whole(client, request, prefix)
 
 
-class _Told:
+class _PrintedErrors:
     """Context manager that prints errors of the server instead of raising them, if that is ``wanted``."""
 
     def __init__(self, wanted: bool) -> None:
@@ -86,10 +86,10 @@ class _Told:
         pass
 
     def __exit__(self, kind: type[BaseException] | None, err: BaseException | None, trace: object) -> bool:
-        is_told = self._wanted and isinstance(err, errors.ApiError)
-        if is_told and err is not None:
+        is_printed = self._wanted and isinstance(err, errors.ApiError)
+        if is_printed and err is not None:
             cli.echo(explain(err) or str(err), err=True)
-        return is_told
+        return is_printed
 
 
 async def _pods(client: Client, words: Sequence[str], selector: str, namespace: str, every: bool) -> list[core.Pod]:
@@ -141,7 +141,7 @@ async def _follow(client: Client, requests: Sequence[stream.LogRequest], prefix:
 
 async def _copy(client: Client, request: stream.LogRequest, prefix: bool, ignores: bool) -> None:
     at_line_start = True
-    with _Told(ignores):
+    with _PrintedErrors(ignores):
         async for chunk in client.log(request):
             write_all(STDOUT, _prefixed(chunk.data, request, at_line_start) if prefix else chunk.data)
             at_line_start = chunk.data.endswith(b"\n")

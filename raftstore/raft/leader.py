@@ -47,7 +47,7 @@ class Leader(Acting):
         self._match: dict[MemberId, Index] = {}
         self._broadcast_due = False
         self._notice_due = False
-        self._told_commit: Index = core.log.committed
+        self._sent_commit: Index = core.log.committed
         """The commit index when entries or a notice of it were last sent to all followers."""
         self._ticks = 0
         self._quorum_ticks = 0
@@ -148,7 +148,7 @@ class Leader(Acting):
     def before_ready(self) -> None:
         if self._broadcast_due:
             self._broadcast_due = False
-            self._told_commit = self.core.log.committed
+            self._sent_commit = self.core.log.committed
             for id, progress in self.progress.items():
                 self._send_appends(id, progress, even_empty=progress.state is ProgressState.PROBE)
         if self._notice_due:
@@ -267,12 +267,12 @@ class Leader(Acting):
     @property
     def owes_commit(self) -> bool:
         """See ``Node.owes_commit``."""
-        return bool(self.progress) and self._told_commit < self.core.log.committed
+        return bool(self.progress) and self._sent_commit < self.core.log.committed
 
     def tell_commit(self, index: Index) -> None:
         """See ``Node.tell_commit``."""
-        if self._told_commit < index:
-            self._told_commit = index
+        if self._sent_commit < index:
+            self._sent_commit = index
             self._let_all_hear(index)
             self._notice_due = bool(self.progress)
 

@@ -16,14 +16,14 @@ class Callbacks:
     def __init__(self, settings: Configuration, address: str) -> None:
         self._settings = settings
         self._address = address
-        self._told: bool | None = None
+        self._reported: bool | None = None
         self._tasks: set[asyncio.Task[Any]] = set()
 
     def announce(self, leads: bool, known: bool) -> None:
         """Report whether this node leads. ``known`` says whether any leader is known."""
-        if leads == self._told or (not known and not self._told):
+        if leads == self._reported or (not known and not self._reported):
             return
-        self._told = leads
+        self._reported = leads
         log.info("became leader" if leads else "became follower", extra={"node": self._address})
         callback = self._settings.on_leader if leads else self._settings.on_follower
         asyncio.get_running_loop().call_soon(self._call, callback)

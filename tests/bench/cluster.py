@@ -38,12 +38,12 @@ def cluster(*flags: str) -> Iterator[Cluster]:
     """A cluster for the length of the block, ``flags`` go to ``ctl up``. Raises Skip when it does not come up."""
     need_root()
     with folder() as path:
-        made = Cluster(path / "state")
+        instance = Cluster(path / "state")
         try:
-            made.ctl("up", "--port-offset", str(PORT_OFFSET), "--node-name", "bench", "--no-kubeconfig", *flags)
-            yield made
+            instance.ctl("up", "--port-offset", str(PORT_OFFSET), "--node-name", "bench", "--no-kubeconfig", *flags)
+            yield instance
         finally:
-            subprocess.run(made.command("down"), capture_output=True)
+            subprocess.run(instance.command("down"), capture_output=True)
 
 
 def pods_manifest(count: int) -> str:

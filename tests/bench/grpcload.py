@@ -276,23 +276,23 @@ def fan_out(
     for fd in by_fd:
         epoll.register(fd, select.EPOLLIN)
 
-    def until_told() -> None:
+    def until_received() -> None:
         missing = watchers
         while missing > 0:
             for fd, _ in epoll.poll(30) or [(-1, 0)]:
                 if fd == -1:
                     raise CallFailed("an event did not come within 30 s")
-                told = by_fd[fd].receive()
-                missing -= told if by_fd[fd] is not putting else 0
+                count = by_fd[fd].receive()
+                missing -= count if by_fd[fd] is not putting else 0
 
-    until_told()  # every watch is created
+    until_received()  # every watch is created
     start = time.perf_counter()
     for number in range(1 << 62):
         sent = time.perf_counter()
         if sent - start >= seconds:
             break
         putting.call("/etcdserverpb.KV/Put", put(number))
-        until_told()
+        until_received()
         result.calls += watchers
         result.latencies.append(time.perf_counter() - sent)
     result.seconds = time.perf_counter() - start

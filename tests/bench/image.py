@@ -59,15 +59,15 @@ def unpack(image: Path, root: Path) -> None:
 
 def _files() -> dict[str, Path]:
     """Path in the image to file of the host."""
-    found: dict[str, Path] = {}
+    files: dict[str, Path] = {}
     for program in PROGRAMS:
         source = shutil.which(program)
         assert source is not None, program
-        found[f"bin/{program}"] = Path(source)
+        files[f"bin/{program}"] = Path(source)
         listed = subprocess.run(["ldd", source], capture_output=True, text=True, check=True).stdout
         for library in re.findall(r"(/\S+)\s+\(0x", listed):
-            found[library.lstrip("/")] = Path(library)
-    return found
+            files[library.lstrip("/")] = Path(library)
+    return files
 
 
 def _machine() -> str:

@@ -22,9 +22,9 @@ def write_large(path: Path, layers: int, bytes_total: int) -> tuple[int, int]:
     """An image of ``layers`` gzip layers, unpacked ``bytes_total`` or little more. Returns its entries and its
     compressed bytes. Raises OSError."""
     files = _files()
-    made = [_layer(files, bytes_total // layers) for _ in range(layers)]
-    write_layout(path, [data for data, _ in made], ["/bin/true"])
-    return sum(count for _, count in made), sum(each.stat().st_size for each in (path / "blobs/sha256").iterdir())
+    written = [_layer(files, bytes_total // layers) for _ in range(layers)]
+    write_layout(path, [data for data, _ in written], ["/bin/true"])
+    return sum(count for _, count in written), sum(each.stat().st_size for each in (path / "blobs/sha256").iterdir())
 
 
 def _files() -> Iterator[Path]:

@@ -114,7 +114,7 @@ def naming(path: Path) -> dict[int, str]:
             parents[int(each.name)] = int((each / "stat").read_text().rpartition(")")[2].split()[1])
         except OSError:
             continue  # it has ended
-    found = {pid for pid, command in commands.items() if str(path) in command and " -m ctl " not in command}
-    while more := {pid for pid, parent in parents.items() if parent in found} - found:
-        found |= more
-    return {pid: commands[pid] for pid in sorted(found)}
+    pids = {pid for pid, command in commands.items() if str(path) in command and " -m ctl " not in command}
+    while more := {pid for pid, parent in parents.items() if parent in pids} - pids:
+        pids |= more
+    return {pid: commands[pid] for pid in sorted(pids)}

@@ -27,23 +27,23 @@ def run(rounds: int, seconds: float) -> Section:
         ),
     )
     for nodes, pods in SIZES:
-        with cluster("--hollow", str(nodes), "--node-monitor-grace-period", "10m") as made:
-            section.rows += _measure(made, nodes, pods)
+        with cluster("--hollow", str(nodes), "--node-monitor-grace-period", "10m") as running:
+            section.rows += _measure(running, nodes, pods)
     return section
 
 
-def _measure(made: Cluster, nodes: int, pods: int) -> list[Row]:
-    while made.ctl("get", "nodes", "-l", HOLLOW, "--no-headers").count(" Ready ") < nodes:
+def _measure(running: Cluster, nodes: int, pods: int) -> list[Row]:
+    while running.ctl("get", "nodes", "-l", HOLLOW, "--no-headers").count(" Ready ") < nodes:
         time.sleep(1)
-    before = _used(made)
-    made.ctl("create", "-f", "-", text=_manifest(pods))
-    while made.ctl("get", "pods", "--field-selector=status.phase!=Running", "-o", "name"):
+    before = _used(running)
+    running.ctl("create", "-f", "-", text=_manifest(pods))
+    while running.ctl("get", "pods", "--field-selector=status.phase!=Running", "-o", "name"):
         time.sleep(1)
-    spent = _used(made)
+    spent = _used(running)
     spent.subtract(before)
     each = {name: used * 1000 / pods for name, used in spent.most_common() if used * 1000 / pods >= 0.05}
     parts = ", ".join(f"{name.removeprefix('control ')} {used:.1f}" for name, used in each.items())
-    sizes = {short(command): pss_mib(pid) for pid, command in naming(made.state).items()}
+    sizes = {short(command): pss_mib(pid) for pid, command in naming(running.state).items()}
     where = f"{nodes:,} nodes, {pods:,} pods"
     return [
         Row(f"{where}: processor time per pod", "ms", sum(spent.values()) * 1000 / pods, None, "", False, parts),
@@ -51,10 +51,10 @@ def _measure(made: Cluster, nodes: int, pods: int) -> list[Row]:
     ]
 
 
-def _used(made: Cluster) -> Counter[str]:
+def _used(running: Cluster) -> Counter[str]:
     """The processor time of each component so far, seconds."""
     used = Counter[str]()
-    for pid, command in naming(made.state).items():
+    for pid, command in naming(running.state).items():
         used[short(command)] += cpu_s(pid)  # type: ignore[assignment]
     return used
 

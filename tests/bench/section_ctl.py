@@ -33,10 +33,10 @@ def run(rounds: int, seconds: float) -> Section:
         ),
     )
     kubectl = _kubectl()
-    with cluster() as made:
-        made.ctl("create", "-f", "-", text=pods_manifest(PODS))
-        (made.state / "bench.json").write_text(pods_manifest(1))
-        commands = _commands(made, kubectl)
+    with cluster() as running:
+        running.ctl("create", "-f", "-", text=pods_manifest(PODS))
+        (running.state / "bench.json").write_text(pods_manifest(1))
+        commands = _commands(running, kubectl)
         for command in commands.values():
             _once(command)  # caches: bytecode, discovery, files
         times: dict[str, list[tuple[float, float]]] = {name: [] for name in commands}
@@ -65,15 +65,15 @@ def _kubectl() -> str | None:
     return str(beside) if beside.exists() else shutil.which("kubectl")
 
 
-def _commands(made: Cluster, kubectl: str | None) -> dict[str, list[str]]:
-    commands = {"ctl get": made.command("get", "pods"), "ctl help": made.command("--help")}
+def _commands(running: Cluster, kubectl: str | None) -> dict[str, list[str]]:
+    commands = {"ctl get": running.command("get", "pods"), "ctl help": running.command("--help")}
     if kubectl:
-        config, cache = made.state / "kubeconfig", made.state / "kubectl-cache"
+        config, cache = running.state / "kubeconfig", running.state / "kubectl-cache"
         commands["kubectl get"] = [kubectl, f"--kubeconfig={config}", f"--cache-dir={cache}", "get", "pods"]
         commands["kubectl help"] = [kubectl, "--help"]
     for name, words in OTHERS.items():
-        words = tuple(str(made.state / "bench.json") if word == "MANIFEST" else word for word in words)
-        commands[f"ctl {name}"] = made.command(*words)
+        words = tuple(str(running.state / "bench.json") if word == "MANIFEST" else word for word in words)
+        commands[f"ctl {name}"] = running.command(*words)
         if kubectl:
             commands[f"kubectl {name}"] = [*commands["kubectl get"][:3], *words]
     return commands

@@ -134,20 +134,20 @@ def _timed(samples: Samples, what: str, party: Party) -> Iterator[None]:
 def _peak(pid: int) -> Iterator[list[float]]:
     """The growth of a process, with those it starts, during the block: the highest PSS less the PSS before it, MiB, in
     the list at the end."""
-    found = [0.0]
+    peak = [0.0]
     if not pid:
-        yield found
+        yield peak
         return
     before, done = _family_mib(pid), threading.Event()
 
     def sample() -> None:
         while not done.wait(SAMPLE_S):
-            found[0] = max(found[0], _family_mib(pid) - before)
+            peak[0] = max(peak[0], _family_mib(pid) - before)
 
     sampler = threading.Thread(target=sample)
     sampler.start()
     try:
-        yield found
+        yield peak
     finally:
         done.set()
         sampler.join()

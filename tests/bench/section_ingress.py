@@ -86,7 +86,7 @@ def _measure(path: Path, inside: list[str], rounds: int, seconds: float) -> list
                 for who in PORTS if number % 2 == 0 else reversed(PORTS):
                     samples[who].append(_load(inside, who, flags, seconds))
             rate, p99 = (
-                {who: median([each[figure] for each in found]) for who, found in samples.items()}
+                {who: median([each[figure] for each in runs]) for who, runs in samples.items()}
                 for figure in ("requests", "p99")
             )
             note = f"no proxy: {rate['direct']:,.0f}"

@@ -64,9 +64,9 @@ def _join(first: Machine, second: Machine) -> tuple[float, float, float]:
             while " Running " not in (line := watch.stdout.readline()):
                 assert line, watch.communicate()
             running_s = time.monotonic() - began
-            told, errors = joining.communicate()
+            output, errors = joining.communicate()
         assert joining.returncode == 0, errors
         watch.terminate()
     load = os.getloadavg()[0]
     second.ctl("leave")
-    return float(told.partition("joined in ")[2].split()[0]), running_s, load
+    return float(output.partition("joined in ")[2].split()[0]), running_s, load

@@ -78,31 +78,31 @@ def _measure(path: Path, machines: list[Machine], rounds: int, seconds: float) -
             for load, _, flags, url in LOADS:
                 for who in ways if number % 2 == 0 else reversed(ways):
                     enter, host = ways[who]
-                    found = wrk(enter[client.name], f"{host}:{PORT}", flags, url, seconds)
-                    samples.setdefault((load, who), []).append(found["bytes" if load == "bulk" else "requests"])
+                    result = wrk(enter[client.name], f"{host}:{PORT}", flags, url, seconds)
+                    samples.setdefault((load, who), []).append(result["bytes" if load == "bulk" else "requests"])
     return samples
 
 
 def _enter(network: str) -> list[str]:
     """The words to put before a command to run it in a network namespace."""
-    for found in Path("/proc").glob("[0-9]*"):
+    for entry in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # it has ended
-            if str((found / "ns/net").readlink()) == network:
-                return ["nsenter", "--net", "-t", found.name]
+            if str((entry / "ns/net").readlink()) == network:
+                return ["nsenter", "--net", "-t", entry.name]
     raise AssertionError(f"no process is in {network}")
 
 
 def _enter_pod(machine: Machine) -> list[str]:
     """The same for the network of the machine's only pod, which sleeps."""
-    for found in Path("/proc").glob("[0-9]*/cmdline"):
+    for cmdline in Path("/proc").glob("[0-9]*/cmdline"):
         try:
-            if found.read_bytes() != b"busybox\0sleep\0001d\0":
+            if cmdline.read_bytes() != b"busybox\0sleep\0001d\0":
                 continue
-            own = (found.parent / "root/etc/hostname").read_text().strip()
+            own = (cmdline.parent / "root/etc/hostname").read_text().strip()
         except OSError:
             continue  # it has ended
         if own == machine.name:
-            return ["nsenter", "--net", "-t", found.parent.name]
+            return ["nsenter", "--net", "-t", cmdline.parent.name]
     raise AssertionError(f"the pod on {machine.name} does not run")
 
 

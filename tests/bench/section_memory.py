@@ -42,22 +42,22 @@ def run(rounds: int, seconds: float) -> Section:
             "535 to 565 MB and 6 % of a core with its workload."
         ),
     )
-    with cluster("--no-rest") as made:
-        plain_s = _apiserver_s(naming(made.state))
+    with cluster("--no-rest") as running:
+        plain_s = _apiserver_s(naming(running.state))
         time.sleep(SETTLE_S)
-        plain = _own_mib(naming(made.state))
-    with cluster() as made:
-        took_s = _apiserver_s(naming(made.state))
+        plain = _own_mib(naming(running.state))
+    with cluster() as running:
+        took_s = _apiserver_s(naming(running.state))
         time.sleep(SETTLE_S)
-        processes = naming(made.state)
+        processes = naming(running.state)
         used = _used(processes)
         sizes = {pid: pss_mib(pid) for pid in processes}
         own = _own_mib(processes)
         gateway = own - plain
         for question in (("why", "node/bench"), ("history",), ("tree", "svc/kubernetes")):
-            made.ctl(*question)
+            running.ctl(*question)
         asked = _own_mib(processes)
-        with _looking(made):
+        with _looking(running):
             watched = _used(processes)
             shown = _own_mib(processes)
     saved = f"{gateway:.0f} of them for the HTTP API: `--no-rest` saves them"
@@ -83,10 +83,10 @@ def _used(processes: Iterable[int]) -> float:
 
 
 @contextmanager
-def _looking(made: Cluster) -> Iterator[None]:
+def _looking(running: Cluster) -> Iterator[None]:
     """Have the picture of the cluster on a terminal during the block."""
     ours, theirs = os.openpty()
-    viewer = subprocess.Popen(made.command("ui", "--text"), stdin=theirs, stdout=theirs, stderr=theirs)
+    viewer = subprocess.Popen(running.command("ui", "--text"), stdin=theirs, stdout=theirs, stderr=theirs)
     os.close(theirs)
     reader = threading.Thread(target=_drain, args=(ours,), daemon=True)
     reader.start()

@@ -384,12 +384,12 @@ def _bare(path: Path, image: Path) -> Bare:
     spec: dict[str, Any] = json.loads((bundle / "config.json").read_text())
     spec["process"].update(terminal=False, args=["/bin/true"])
     (bundle / "config.json").write_text(json.dumps(spec))
-    found = {}
+    medians = {}
     for tool in ("runc", "crun"):
         times = [took for number in range(12) if (took := _run_once(tool, bundle, f"bench-{number}")) is not None]
         if times:
-            found[tool] = median(times)
-    return Bare(found)
+            medians[tool] = median(times)
+    return Bare(medians)
 
 
 def _run_once(tool: str, bundle: Path, name: str) -> float | None:
@@ -420,7 +420,7 @@ def _rows(samples: Samples, bare: Bare) -> list[Row]:
             ("daemon", f"daemon with {HELD} pods, PSS", "MiB", False),
         ):
             both = [samples[what, name] for name in ("knarr", peer)]
-            ours, theirs = (median(found) if found else None for found in both)
+            ours, theirs = (median(durations) if durations else None for durations in both)
             rows.append(Row(noun, unit, ours, theirs, peer, higher))
     return rows
 

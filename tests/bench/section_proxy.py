@@ -135,10 +135,10 @@ def _measure(
             for load, _, flags, url in LOADS:
                 for who in order if turn % 2 == 0 else reversed(order):
                     before = _processor_s(nginx.pid, haproxy.pid, proxy.pid)
-                    found = wrk(client, TARGETS[who], flags, url, seconds)
-                    found["processor"] = _processor_s(nginx.pid, haproxy.pid, proxy.pid) - before
-                    found["processor"] /= max(found["requests"] * max(seconds, 1), 1)
-                    for figure, value in found.items():
+                    result = wrk(client, TARGETS[who], flags, url, seconds)
+                    result["processor"] = _processor_s(nginx.pid, haproxy.pid, proxy.pid) - before
+                    result["processor"] /= max(result["requests"] * max(seconds, 1), 1)
+                    for figure, value in result.items():
                         samples.setdefault((load, who, figure), []).append(value)
         for who, child in (("ours", proxy), ("peer", haproxy)):
             samples["memory", who, "pss"] = [_pss_of_tree(child.pid)]

@@ -79,13 +79,13 @@ def _start(stack: ExitStack, path: Path, who: str, size: int) -> Cluster:
     addresses = [("127.0.0.1", port) for port in clients]
     for address, child, log in zip(addresses, members, logs, strict=True):
         wait_until(lambda address=address: answers(address), " ".join(PROGRAMS[who]), child, log)
-    found: list[tuple[str, int]] = []
-    wait_until(lambda: _find_leader(addresses, found), f"a leader of {_members(size)} of {who}", members[0], logs[0])
-    return Cluster(members, found[0])
+    leaders: list[tuple[str, int]] = []
+    wait_until(lambda: _find_leader(addresses, leaders), f"a leader of {_members(size)} of {who}", members[0], logs[0])
+    return Cluster(members, leaders[0])
 
 
-def _find_leader(addresses: list[tuple[str, int]], found: list[tuple[str, int]]) -> bool:
-    """Put the address of the member that leads into ``found``; whether there is one and it takes writes."""
+def _find_leader(addresses: list[tuple[str, int]], leaders: list[tuple[str, int]]) -> bool:
+    """Put the address of the member that leads into ``leaders``; whether there is one and it takes writes."""
     for host, port in addresses:
         with grpc.insecure_channel(f"{host}:{port}") as channel:
             try:
@@ -93,7 +93,7 @@ def _find_leader(addresses: list[tuple[str, int]], found: list[tuple[str, int]])
                 if status.leader and status.leader == status.header.member_id:
                     put = rpc_pb2.PutRequest(key=b"bench/ready")
                     rpc_pb2_grpc.KVStub(channel).Put(put, timeout=5)
-                    found[:] = [(host, port)]
+                    leaders[:] = [(host, port)]
                     return True
             except grpc.RpcError:
                 continue

@@ -17,16 +17,16 @@ OPS_SEARCHED_MAX = 400
 
 def violations(history: History) -> list[str]:
     """Everything that is wrong."""
-    events, found = reference(history)
+    events, problems = reference(history)
     timeline = Timeline(events)
-    found += watches(history, events)
-    found += answers(history.ops, timeline)
-    found += real_time(history.ops)
-    found += outcomes(history.ops, events)
-    found += linearizable_by_search(history.ops)
-    found += leases(history)
-    found += members_agree(history, timeline)
-    return found
+    problems += watches(history, events)
+    problems += answers(history.ops, timeline)
+    problems += real_time(history.ops)
+    problems += outcomes(history.ops, events)
+    problems += linearizable_by_search(history.ops)
+    problems += leases(history)
+    problems += members_agree(history, timeline)
+    return problems
 
 
 class Timeline:
@@ -54,37 +54,37 @@ class Timeline:
 def reference(history: History) -> tuple[list[Event], list[str]]:
     """The events of all revisions, put together from what all watchers saw, and where they contradict or lack one."""
     merged: dict[int, list[Event]] = {}
-    found = []
+    problems = []
     for name, segments in history.watchers.items():
         for segment in segments:
-            told: dict[int, list[Event]] = defaultdict(list)
+            by_revision: dict[int, list[Event]] = defaultdict(list)
             for event in segment.events:
-                if event not in told[event.revision]:  # repetition is found elsewhere
-                    told[event.revision].append(event)
-            for revision, events in told.items():
+                if event not in by_revision[event.revision]:  # repetition is found elsewhere
+                    by_revision[event.revision].append(event)
+            for revision, events in by_revision.items():
                 if merged.setdefault(revision, events) != events:
-                    found.append(f"revision {revision} is {merged[revision]} to one watcher and {events} to {name}")
+                    problems.append(f"revision {revision} is {merged[revision]} to one watcher and {events} to {name}")
     missing = [revision for revision in range(2, history.revision + 1) if revision not in merged]
     if missing:
-        found.append(f"no watcher ever saw {len(missing)} revisions up to {history.revision}: {missing[:10]}")
-    return [event for revision in sorted(merged) for event in merged[revision]], found
+        problems.append(f"no watcher ever saw {len(missing)} revisions up to {history.revision}: {missing[:10]}")
+    return [event for revision in sorted(merged) for event in merged[revision]], problems
 
 
 def watches(history: History, events: list[Event]) -> list[str]:
     """Each watcher saw all from its start to its last event, in order, once; and no progress ahead of events."""
-    found = []
+    problems = []
     for name, segments in history.watchers.items():
         for segment in segments:
             seen = segment.events
             last = segment.next_revision - 1
             wanted = [event for event in events if segment.start <= event.revision <= last]
             if seen != wanted:
-                found.append(f"watcher {name} from {segment.start}: {_difference(seen, wanted)}")
+                problems.append(f"watcher {name} from {segment.start}: {_difference(seen, wanted)}")
             for count, revision in segment.promises:
                 late = [e for response in segment.responses[count:] for e in response if e.revision <= revision]
                 if late:
-                    found.append(f"watcher {name} was told of progress to {revision}, then of {late[0]}")
-    return found
+                    problems.append(f"watcher {name} was told of progress to {revision}, then of {late[0]}")
+    return problems
 
 
 def _difference(seen: list[Event], wanted: list[Event]) -> str:
@@ -100,25 +100,25 @@ def _difference(seen: list[Event], wanted: list[Event]) -> str:
 
 def answers(ops: list[Op], timeline: Timeline) -> list[str]:
     """Each answer is what the events say of the revision that it names."""
-    found = []
+    problems = []
     for op in ops:
         if op.returned == UNKNOWN:
             continue
         if op.is_write and op.effective:
-            made = timeline.by_revision.get(op.revision, [])
-            if made != [Event(op.revision, op.key, op.written)]:
-                found.append(f"acknowledged write is not in the history, which has {made} there: {op}")
+            recorded = timeline.by_revision.get(op.revision, [])
+            if recorded != [Event(op.revision, op.key, op.written)]:
+                problems.append(f"acknowledged write is not in the history, which has {recorded} there: {op}")
             elif op.kind == "cas" and timeline.at(op.key, op.revision - 1) != op.expected:
-                found.append(f"cas succeeded over {timeline.at(op.key, op.revision - 1)!r}: {op}")
+                problems.append(f"cas succeeded over {timeline.at(op.key, op.revision - 1)!r}: {op}")
         elif timeline.at(op.key, op.revision) != op.result:
-            found.append(f"the key was {timeline.at(op.key, op.revision)!r} at that revision: {op}")
-    return found
+            problems.append(f"the key was {timeline.at(op.key, op.revision)!r} at that revision: {op}")
+    return problems
 
 
 def real_time(ops: list[Op]) -> list[str]:
     """An operation that began after another had returned is not earlier; a write is later than all that had
     returned."""
-    found = []
+    problems = []
     known = [op for op in ops if op.returned != UNKNOWN and op.kind != "local"]
     returns = sorted(known, key=lambda op: op.returned)
     latest: Op | None = None
@@ -132,13 +132,13 @@ def real_time(ops: list[Op]) -> list[str]:
             continue
         writes = op.is_write and op.effective
         if op.revision < latest.revision or (writes and op.revision == latest.revision):
-            found.append(f"stale: {op} began after this had returned: {latest}")
-    return found
+            problems.append(f"stale: {op} began after this had returned: {latest}")
+    return problems
 
 
 def outcomes(ops: list[Op], events: list[Event]) -> list[str]:
     """Every change has one cause, which had begun; no value is written twice."""
-    found = []
+    problems = []
     begun = {op.written: op for op in ops if op.written is not None}
     deletions = Counter(op.key for op in ops if op.kind == "delete" and (op.returned == UNKNOWN or op.effective))
     written: set[str] = set()
@@ -148,13 +148,13 @@ def outcomes(ops: list[Op], events: list[Event]) -> list[str]:
         if event.value is None:
             deletions[event.key] -= 1
             if deletions[event.key] < 0:
-                found.append(f"a deletion that nobody asked for, or one done twice: {event}")
+                problems.append(f"a deletion that nobody asked for, or one done twice: {event}")
         elif event.value in written:
-            found.append(f"one write was done twice: {event}")
+            problems.append(f"one write was done twice: {event}")
         elif event.value not in begun or begun[event.value].key != event.key:
-            found.append(f"a value that nobody wrote: {event}")
+            problems.append(f"a value that nobody wrote: {event}")
         written.add(event.value or "")
-    return found
+    return problems
 
 
 def linearizable_by_search(ops: list[Op]) -> list[str]:
@@ -187,16 +187,16 @@ def leases(history: History) -> list[str]:
 
 def members_agree(history: History, timeline: Timeline) -> list[str]:
     """All members hash alike and hold what the events add up to."""
-    found = []
+    problems = []
     if len(set(history.hashes.values())) > 1:
-        found.append(f"members hash differently (hash, compacted, revision): {history.hashes}")
+        problems.append(f"members hash differently (hash, compacted, revision): {history.hashes}")
     wanted = {key: value for key in timeline.keys if (value := timeline.at(key, history.revision)) is not None}
     for name, data in history.final.items():
         held = {key: value for key, (value, _) in data.items()}
         wrong = sorted(key for key in held.keys() | wanted.keys() if held.get(key) != wanted.get(key))
         if wrong:
             key = wrong[0]
-            found.append(
+            problems.append(
                 f"{name} holds {held.get(key)!r} for {key}, the events say {wanted.get(key)!r} ({len(wrong)} keys)"
             )
-    return found
+    return problems

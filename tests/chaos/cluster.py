@@ -202,7 +202,7 @@ class Cluster:
         for number in range(len(self.members)):
             status = await self.status(number)
             if status is not None and status.leader == status.header.member_id:
-                best = max(best, (status.raftTerm, number), key=lambda found: found[0])
+                best = max(best, (status.raftTerm, number), key=lambda pair: pair[0])
         return best[1]
 
     async def wait_ready(self, deadline_s: float = READY_S) -> None:

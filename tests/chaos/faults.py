@@ -150,20 +150,20 @@ class Faults:
         member = self._cluster.members[number]
         others = [n for n in range(len(self._cluster.members)) if n != number]
         async with asyncio.timeout(60):
-            while (found := await self._listed(others, member.peer_url)) is not None:
-                await self._change(others, "MemberRemove", pb.MemberRemoveRequest(ID=found.ID))
+            while (listed := await self._listed(others, member.peer_url)) is not None:
+                await self._change(others, "MemberRemove", pb.MemberRemoveRequest(ID=listed.ID))
             await asyncio.to_thread(member.kill)
             await asyncio.to_thread(member.wipe)
-            while (found := await self._listed(others, member.peer_url)) is None:
+            while (listed := await self._listed(others, member.peer_url)) is None:
                 request = pb.MemberAddRequest(peerURLs=[member.peer_url], isLearner=by_learner)
                 await self._change(others, "MemberAdd", request)
-            member.id, member.initial_state = found.ID, "existing"
+            member.id, member.initial_state = listed.ID, "existing"
             while await self._cluster.status(number) is None:
                 if not member.is_running:  # it ends if it can ask nobody who belongs to the cluster
                     await asyncio.to_thread(member.start)
                 await asyncio.sleep(0.2)
-            while (found := await self._listed(others, member.peer_url)) is not None and found.isLearner:
-                await self._change(others, "MemberPromote", pb.MemberPromoteRequest(ID=found.ID))
+            while (listed := await self._listed(others, member.peer_url)) is not None and listed.isLearner:
+                await self._change(others, "MemberPromote", pb.MemberPromoteRequest(ID=listed.ID))
 
     async def _listed(self, members: list[int], peer_url: str) -> pb.Member | None:
         """The member at that URL as a majority knows it; None if there is none."""

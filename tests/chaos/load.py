@@ -107,8 +107,8 @@ class Load:
             else:
                 got = await kv.Txn(_cas(op), timeout=TIMEOUT_S)
                 op.effective = got.succeeded
-                found = got.responses[0].response_range.kvs if not got.succeeded else []
-                op.result = op.expected if got.succeeded else found[0].value.decode() if found else None
+                kvs = got.responses[0].response_range.kvs if not got.succeeded else []
+                op.result = op.expected if got.succeeded else kvs[0].value.decode() if kvs else None
         except grpc.aio.AioRpcError:
             return
         op.revision = got.header.revision

@@ -122,7 +122,7 @@ async def _settle(cluster: Cluster, history: History) -> None:
     await _until("leases to end", lambda: _no_leases(cluster))
     await _until("members to be at one revision", lambda: _at_one_revision(cluster))
     history.revision = (await _revisions(cluster)).pop()
-    await _until(f"watchers to be told up to {history.revision}", lambda: _told(history))
+    await _until(f"watchers to be told up to {history.revision}", lambda: _watchers_caught_up(history))
     for number, member in enumerate(cluster.members):
         stubs = cluster.stubs(number)
         hashed = await stubs.maintenance.HashKV(pb.HashKVRequest(revision=history.revision), timeout=10)
@@ -157,19 +157,19 @@ async def _has_done(history: History, puts: int) -> bool:
     return sum(op.kind == "put" and op.returned < UNKNOWN for op in history.ops) >= puts
 
 
-async def _told(history: History) -> bool:
+async def _watchers_caught_up(history: History) -> bool:
     return all(segments[-1].next_revision > history.revision for segments in history.watchers.values())
 
 
 async def _revisions(cluster: Cluster) -> set[int]:
-    found = set()
+    revisions = set()
     for number in range(len(cluster.members)):
         local = pb.RangeRequest(key=b"revision", serializable=True)
         try:
-            found.add((await cluster.stubs(number).kv.Range(local, timeout=5)).header.revision)
+            revisions.add((await cluster.stubs(number).kv.Range(local, timeout=5)).header.revision)
         except grpc.aio.AioRpcError:
-            found.add(-1 - number)
-    return found
+            revisions.add(-1 - number)
+    return revisions
 
 
 def _outcomes(history: History) -> "Counter[str]":

@@ -133,7 +133,7 @@ async def test_reads_that_only_pretend_to_be_linearizable_are_caught(tmp_path: P
         await load.perform(stale)
         assert stale.result == "old"
         load.history.ops += [first, second, stale]
-        assert any("stale:" in found for found in violations(load.history))
+        assert any("stale:" in problem for problem in violations(load.history))
         honest = Load(cluster, seed=0)
         refused = Op(1, "get", "c/0", 0, member=2)
         await honest.perform(refused)

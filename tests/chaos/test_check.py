@@ -21,7 +21,7 @@ def sound() -> History:
         Op(0, "put", "c/0", 10.0, written="c", returned=11.0, revision=6),
         Op(1, "get", "c/0", 12.0, returned=13.0, revision=6, result="c"),
     ]
-    told = [
+    batches = [
         [Event(2, "c/0", "a"), Event(3, "c/0", "b")],
         [Event(4, "l/0", "1")],
         [Event(5, "l/0", None)],
@@ -29,7 +29,7 @@ def sound() -> History:
     ]
     return History(
         ops=ops,
-        watchers={"w0": [Segment(2, told, [(2, 4)])], "w1": [Segment(2, copy.deepcopy(told))]},
+        watchers={"w0": [Segment(2, batches, [(2, 4)])], "w1": [Segment(2, copy.deepcopy(batches))]},
         leases={"l/0": LeaseLife("l/0", 2, until=9.0, ended=9.5)},
         hashes={"m0": (7, -1, 6), "m1": (7, -1, 6)},
         final={"m0": {"c/0": ("c", 6)}, "m1": {"c/0": ("c", 6)}},
@@ -143,11 +143,11 @@ def different_data(history: History) -> None:
 def test_a_broken_promise_is_found(spoil: Callable[[History], None], sentence: str) -> None:
     history = sound()
     spoil(history)
-    assert any(sentence in found for found in violations(history)), violations(history)
+    assert any(sentence in problem for problem in violations(history)), violations(history)
 
 
 @pytest.mark.parametrize("spoil", [stale_read, wrong_value, both_won])
 def test_the_search_needs_no_revisions(spoil: Callable[[History], None]) -> None:
     history = sound()
     spoil(history)
-    assert any("no order explains" in found for found in violations(history))
+    assert any("no order explains" in problem for problem in violations(history))

@@ -28,11 +28,11 @@ def _install(tree: Path, below: Path) -> None:
     tree.mkdir(parents=True)
     log = tree.parent / "install.log"
     with log.open("wb") as output:
-        made = subprocess.Popen(
+        installer = subprocess.Popen(
             ["sh", HERE / "install.sh", tree.parent / "layer", *PACKAGES], stdout=subprocess.PIPE, stderr=output
         )
-        unpacked = subprocess.run(["tar", "-C", tree, "-xf", "-"], stdin=made.stdout, stderr=output, check=False)
-    if made.wait() or unpacked.returncode:
+        unpacked = subprocess.run(["tar", "-C", tree, "-xf", "-"], stdin=installer.stdout, stderr=output, check=False)
+    if installer.wait() or unpacked.returncode:
         raise NoGuest(f"the packages cannot be installed:\n{log.read_text(errors='replace')[-2000:]}")
     (tree.parent / "layer").rmdir()
     # The kernel's modules and what loads them, as in the other guest.

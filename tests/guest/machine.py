@@ -102,15 +102,15 @@ class Guest(contextlib.AbstractContextManager["Guest"]):
             "host": _share(self._boot, folder, "host", Path("/"), self._shared),
             "tree": _share(self._boot, folder, "tree", self._parts.tree, ()),
         }
-        door = self._boot.enter_context(socket.socket(socket.AF_UNIX))
-        door.bind(str(folder / "agent"))
-        door.listen(1)
+        listener = self._boot.enter_context(socket.socket(socket.AF_UNIX))
+        listener.bind(str(folder / "agent"))
+        listener.listen(1)
         command = _qemu(self._parts, self._folder, folder, shares, self._cable is not None)
         if self._cable is not None:
             command = ["nsenter", f"--net={self._cable.namespace}", *command, *_card(self._cable)]
         qemu = _start(self._boot, command, self._folder / "qemu.log")
         with self._explained():
-            port = self._boot.enter_context(_accept(door, qemu, self._deadline))
+            port = self._boot.enter_context(_accept(listener, qemu, self._deadline))
             return Session(port, self._deadline)
 
     @contextlib.contextmanager
@@ -122,11 +122,11 @@ class Guest(contextlib.AbstractContextManager["Guest"]):
             raise GuestDied(f"{err}\n{logs}") from None
 
 
-def _accept(door: socket.socket, qemu: "subprocess.Popen[bytes]", deadline: float) -> socket.socket:
-    door.settimeout(0.5)
+def _accept(listener: socket.socket, qemu: "subprocess.Popen[bytes]", deadline: float) -> socket.socket:
+    listener.settimeout(0.5)
     while time.monotonic() < deadline:
         with contextlib.suppress(TimeoutError):
-            return door.accept()[0]
+            return listener.accept()[0]
         if qemu.poll() is not None:
             raise GuestDied(f"qemu ended with status {qemu.returncode}")
     raise GuestDied("qemu did not start in time")

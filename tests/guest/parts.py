@@ -54,18 +54,18 @@ class Parts:
             file, _, others = line.partition(":")
             needs[file] = others.split()
         by_name = {Path(file).stem.replace("-", "_"): file for file in needs}
-        found: list[str] = []
+        files: list[str] = []
 
         def visit(file: str) -> None:
             for other in needs[file]:
                 visit(other)
-            if file not in found:
-                found.append(file)
+            if file not in files:
+                files.append(file)
 
         for name in AT_BOOT:
             if name in by_name:  # or it is part of the kernel
                 visit(by_name[name])
-        return [modules / file for file in found]
+        return [modules / file for file in files]
 
 
 def virtiofsd() -> Path:
@@ -125,10 +125,10 @@ def _download(folder: Path) -> str:
 
 def _newest_kernel() -> str:
     described = _run("apt-cache", "show", "--no-all-versions", KERNEL)
-    found = re.search(r"^Depends: (linux-image-[\w.+-]+)", described, re.MULTILINE)
-    if found is None:
+    match = re.search(r"^Depends: (linux-image-[\w.+-]+)", described, re.MULTILINE)
+    if match is None:
         raise NoGuest(f"apt's {KERNEL} names no kernel")
-    return found[1]
+    return match[1]
 
 
 def _arrange(unpacked: Path, tree: Path, version: str) -> None:

@@ -64,7 +64,7 @@ def is_linearizable(operations: list[Operation], states_max: int = 50_000) -> bo
 
 def _successors(operations: list[Operation], done: int, value: Any) -> list[tuple[int, Any]]:
     """The states after each operation that may be the next: none that is left returned before it was invoked."""
-    found = []
+    successors = []
     horizon = NEVER
     for at in range((~done & done + 1).bit_length() - 1, len(operations)):
         op = operations[at]
@@ -77,10 +77,10 @@ def _successors(operations: list[Operation], done: int, value: Any) -> list[tupl
         if fits and op.only_looked:
             return [(done | 1 << at, value)]  # if there is an order, there is one that begins so
         if fits:
-            found.append((op.returned, at, after))
+            successors.append((op.returned, at, after))
     # Earlier returns are tried first (the stack reverses): in a sound history they mostly are the answer.
-    found.sort(key=lambda step: -step[0])
-    return [(done | 1 << at, after) for _, at, after in found]
+    successors.sort(key=lambda step: -step[0])
+    return [(done | 1 << at, after) for _, at, after in successors]
 
 
 def _relevant(operations: list[Operation]) -> list[Operation]:

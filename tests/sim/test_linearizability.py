@@ -12,8 +12,8 @@ def get(value: str | None, invoked: float, returned: float) -> Operation:
     return Operation("k", "get", invoked=invoked, returned=returned, result=value)
 
 
-def cas(expected: str, value: str, found: str | None, invoked: float, returned: float) -> Operation:
-    return Operation("k", "cas", value, expected, invoked, returned, found)
+def cas(expected: str, value: str, result: str | None, invoked: float, returned: float) -> Operation:
+    return Operation("k", "cas", value, expected, invoked, returned, result)
 
 
 @pytest.mark.parametrize(

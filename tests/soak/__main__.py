@@ -25,48 +25,48 @@ SETTLES_S = 240.0
 
 async def run(cluster: Cluster, seconds: float, seed: int, kinds: list[str]) -> list[str]:
     """One run. Prints its figures, and returns what is wrong."""
-    told, samples, end = Promises(), growth.new_samples(), asyncio.Event()
+    promises, samples, end = Promises(), growth.new_samples(), asyncio.Event()
     async with cluster.client() as client, asyncio.TaskGroup() as clients:
         address = await load.deploy(client)
         work = {
-            load.write(client, told): 0.05,
-            load.run_jobs(client, told): 15.0,
-            load.roll(client, told): 20.0,
-            load.ask(address, told): 0.1,
+            load.write(client, promises): 0.05,
+            load.run_jobs(client, promises): 15.0,
+            load.roll(client, promises): 20.0,
+            load.ask(address, promises): 0.1,
         }
         for once, every_s in work.items():
             clients.create_task(load.repeat(once, every_s, end))
         clients.create_task(growth.watch(cluster.layout, samples, end))
         began = time.monotonic()
         try:
-            happened = await faults.trouble(cluster, client, told, random.Random(seed), began + seconds, kinds)
+            happened = await faults.trouble(cluster, client, promises, random.Random(seed), began + seconds, kinds)
         finally:
             end.set()
-    _print(happened, told, samples, time.monotonic() - began)
-    return [*told.wrong, *await check(cluster, told), *growth.grown(samples)]
+    _print(happened, promises, samples, time.monotonic() - began)
+    return [*promises.wrong, *await check(cluster, promises), *growth.grown(samples)]
 
 
-def _print(happened: list[faults.Fault], told: Promises, samples: growth.Samples, took_s: float) -> None:
+def _print(happened: list[faults.Fault], promises: Promises, samples: growth.Samples, took_s: float) -> None:
     print(f"\n{took_s:.0f} s, times in seconds:\n")
-    print(render(faults.HEADER, [*faults.rows(happened, told)]))
-    calm = [good for at, good in told.requests if not any(each.began <= at <= each.whole for each in happened)]
+    print(render(faults.HEADER, [*faults.rows(happened, promises)]))
+    calm = [good for at, good in promises.requests if not any(each.began <= at <= each.whole for each in happened)]
     print(f"requests without a fault: {calm.count(False)} of {len(calm)} failed")
-    writes = [good for _, good in told.writes]
+    writes = [good for _, good in promises.writes]
     print(f"writes: {writes.count(True)} acknowledged, {writes.count(False)} refused or without an answer")
-    print(f"{told.rollouts} rollouts, {told.jobs} jobs\n")
+    print(f"{promises.rollouts} rollouts, {promises.jobs} jobs\n")
     header = ("ON MACHINE A", "MIB AFTER A THIRD", "AT THE END", "DESCRIPTORS", "AT THE END")
     rows = growth.rows(samples)
     print(render(header, [(name, f"{m >> 10}", f"{now >> 10}", str(f), str(g)) for name, m, now, f, g in rows]))
 
 
-async def check(cluster: Cluster, told: Promises) -> list[str]:
+async def check(cluster: Cluster, promises: Promises) -> list[str]:
     """The promises that are broken, and the objects that exist twice."""
     wrong = []
     for machine in "abc":
         stored = cluster.ctl("get", "configmaps", "-l", "soak", "-o", "name", machine=machine).split()
         names = {name.partition("/")[2] for name in stored}
-        wrong += [f"{name} is lost on {machine}" for name in told.there if name not in names]
-        wrong += [f"{name} is back on {machine}" for name in told.gone & names]
+        wrong += [f"{name} is lost on {machine}" for name in promises.there if name not in names]
+        wrong += [f"{name} is back on {machine}" for name in promises.gone & names]
         wrong += [f"{machine} lists an object twice"] if len(names) < len(stored) else []
     async with cluster.client() as client:
         wrong += await _settled(client)

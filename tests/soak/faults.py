@@ -55,19 +55,19 @@ class Fault:
 HEADER = ("FAULT", "TIMES", "NO WRITE FOR", "REQUESTS FAILED", "NO ANSWER FOR", "WHOLE AGAIN AFTER")
 
 
-def rows(happened: Iterable[Fault], told: Promises) -> Iterator[tuple[str, ...]]:
+def rows(happened: Iterable[Fault], promises: Promises) -> Iterator[tuple[str, ...]]:
     """The worst that the clients noticed of each kind of fault."""
     kinds = defaultdict[str, list[Fault]](list)
     for fault in happened:
         kinds[fault.what + (", the leader" if fault.led else "")].append(fault)
     for kind, faults in sorted(kinds.items()):
-        tried = [good for at, good in told.requests if any(each.began <= at <= each.whole for each in faults)]
+        tried = [good for at, good in promises.requests if any(each.began <= at <= each.whole for each in faults)]
         yield (
             kind,
             str(len(faults)),
-            f"{max(longest_gap(told.writes, each.began, each.whole) for each in faults):.1f}",
+            f"{max(longest_gap(promises.writes, each.began, each.whole) for each in faults):.1f}",
             f"{tried.count(False)} of {len(tried)}",
-            f"{max(longest_gap(told.requests, each.began, each.whole) for each in faults):.1f}",
+            f"{max(longest_gap(promises.requests, each.began, each.whole) for each in faults):.1f}",
             f"{max(each.whole - each.ended for each in faults):.0f}",
         )
 
@@ -100,10 +100,10 @@ def longest_gap(times: Times | Iterable[tuple[float, bool]], begin: float, end: 
 
 
 async def trouble(
-    cluster: Cluster, client: Client, told: Promises, chance: random.Random, until: float, kinds: Sequence[str]
+    cluster: Cluster, client: Client, promises: Promises, chance: random.Random, until: float, kinds: Sequence[str]
 ) -> list[Fault]:
     """One fault after the other, until the end of the run, or until the cluster does not recover."""
-    found: list[Fault] = []
+    happened: list[Fault] = []
     left: list[str] = []
     while time.monotonic() < until:
         left = left or chance.sample(kinds, len(kinds))
@@ -119,12 +119,14 @@ async def trouble(
         try:
             await whole(client)
         except TimeoutError:
-            told.wrong.append(f"the cluster is not whole {RECOVERY_S:.0f} s after: {what} {machine}")
-            return found
-        found.append(Fault(what, machine, led, began, ended, time.monotonic()))
-        print(f"{what} {machine}: {ended - began:.0f} s, whole again after {found[-1].whole - ended:.0f} s", flush=True)
+            promises.wrong.append(f"the cluster is not whole {RECOVERY_S:.0f} s after: {what} {machine}")
+            return happened
+        happened.append(Fault(what, machine, led, began, ended, time.monotonic()))
+        print(
+            f"{what} {machine}: {ended - began:.0f} s, whole again after {happened[-1].whole - ended:.0f} s", flush=True
+        )
         await asyncio.sleep(PEACE_S)
-    return found
+    return happened
 
 
 def leader(cluster: Cluster) -> str:

@@ -49,7 +49,7 @@ def new_samples() -> Samples:
 def rows(samples: Samples) -> list[tuple[str, int, int, int, int]]:
     """For each component that lived all the time: memory (KiB) and descriptors after a third of it, and at the end."""
     longest = max(map(len, samples.values()), default=0)
-    found = []
+    result = []
     for (name, _), taken in samples.items():
         if len(taken) >= 0.9 * longest:
             third = max(len(taken) // 3, 1)
@@ -57,8 +57,8 @@ def rows(samples: Samples) -> list[tuple[str, int, int, int, int]]:
             (memory, files), (memory_now, files_now) = (
                 [median(each) for each in zip(*part, strict=True)] for part in (early, late)
             )
-            found.append((name, int(memory), int(memory_now), int(files), int(files_now)))
-    return found
+            result.append((name, int(memory), int(memory_now), int(files), int(files_now)))
+    return result
 
 
 def grown(samples: Samples) -> list[str]:

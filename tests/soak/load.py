@@ -52,7 +52,7 @@ async def repeat(work: Callable[[], Awaitable[None]], every_s: float, end: async
         await asyncio.sleep(every_s)
 
 
-def write(client: Client, told: Promises) -> Callable[[], Awaitable[None]]:
+def write(client: Client, promises: Promises) -> Callable[[], Awaitable[None]]:
     """Create a config map, and delete the oldest one."""
     number = 0
 
@@ -62,21 +62,21 @@ def write(client: Client, told: Promises) -> Callable[[], Awaitable[None]]:
         name = f"soak-{number}"
         try:
             await client.create(core.ConfigMap(metadata=_meta(name, "writer"), data={"number": str(number)}))
-            told.there[name] = None
-            if len(told.there) > KEPT:
-                oldest = next(iter(told.there))
-                del told.there[oldest]  # before the call: if it fails, nobody knows whether it is there
+            promises.there[name] = None
+            if len(promises.there) > KEPT:
+                oldest = next(iter(promises.there))
+                del promises.there[oldest]  # before the call: if it fails, nobody knows whether it is there
                 await client.delete(core.ConfigMap, oldest, NAMESPACE)
-                told.gone.add(oldest)
+                promises.gone.add(oldest)
         except BaseException:
-            told.writes.append((time.monotonic(), False))
+            promises.writes.append((time.monotonic(), False))
             raise
-        told.writes.append((time.monotonic(), True))
+        promises.writes.append((time.monotonic(), True))
 
     return once
 
 
-def run_jobs(client: Client, told: Promises) -> Callable[[], Awaitable[None]]:
+def run_jobs(client: Client, promises: Promises) -> Callable[[], Awaitable[None]]:
     """Create a job, and delete those that are complete."""
     number = 0
 
@@ -85,7 +85,7 @@ def run_jobs(client: Client, told: Promises) -> Callable[[], Awaitable[None]]:
         for job in (await client.list(batch.Job, NAMESPACE, label_selector="soak=job")).items:
             if any(each.type == "Complete" and each.status == "True" for each in job.status.conditions):
                 await client.delete(batch.Job, job.metadata.name, NAMESPACE, propagation="Background")
-                told.jobs += 1
+                promises.jobs += 1
         number += 1
         job = batch.Job(metadata=_meta(f"job-{number}", "job"))
         job.spec.completions = job.spec.parallelism = COMPLETIONS
@@ -97,7 +97,7 @@ def run_jobs(client: Client, told: Promises) -> Callable[[], Awaitable[None]]:
     return once
 
 
-def roll(client: Client, told: Promises) -> Callable[[], Awaitable[None]]:
+def roll(client: Client, promises: Promises) -> Callable[[], Awaitable[None]]:
     """Begin a rollout when the last one is complete."""
 
     async def once() -> None:
@@ -108,12 +108,12 @@ def roll(client: Client, told: Promises) -> Callable[[], Awaitable[None]]:
             stamp = {"soak/at": str(time.time())}
             patch = {"spec": {"template": {"metadata": {"annotations": stamp}}}}
             await client.patch(apps.Deployment, "web", patch, NAMESPACE)
-            told.rollouts += 1
+            promises.rollouts += 1
 
     return once
 
 
-def ask(host: str, told: Promises) -> Callable[[], Awaitable[None]]:
+def ask(host: str, promises: Promises) -> Callable[[], Awaitable[None]]:
     """Ask the service, as somebody on the machines' network."""
 
     async def once() -> None:
@@ -128,7 +128,7 @@ def ask(host: str, told: Promises) -> Callable[[], Awaitable[None]]:
                     writer.close()
         except (OSError, TimeoutError):
             pass
-        told.requests.append((began, good))
+        promises.requests.append((began, good))
 
     return once
 

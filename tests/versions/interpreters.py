@@ -53,8 +53,8 @@ def find(version: str, shared: Path) -> Interpreter:
 def _version(path: str) -> str:
     """The version of the interpreter at ``path``; empty when it does not run, as pyenv's stand-ins may not."""
     done = subprocess.run([path, "--version"], capture_output=True, text=True, check=False)
-    found = re.match(r"Python (\d+\.\d+)", done.stdout)
-    return found[1] if found else ""
+    match = re.match(r"Python (\d+\.\d+)", done.stdout)
+    return match[1] if match else ""
 
 
 def _debian_root(version: str) -> Path:

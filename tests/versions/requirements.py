@@ -10,6 +10,6 @@ PROJECT = Path(__file__).parents[2]
 def oldest(project: Path = PROJECT) -> list[str]:
     """Each dependency at the lowest version that pyproject.toml allows for the oldest Python, as pip's constraints."""
     declared = tomllib.loads((project / "pyproject.toml").read_text())["project"]["dependencies"]
-    found = [re.fullmatch(r"([\w.-]+)>=([\w.]+)", each) for each in declared if ";" not in each]
-    assert all(found), f"a dependency without a lowest version: {declared}"
-    return [f"{match[1]}=={match[2]}" for match in found if match]
+    matches = [re.fullmatch(r"([\w.-]+)>=([\w.]+)", each) for each in declared if ";" not in each]
+    assert all(matches), f"a dependency without a lowest version: {declared}"
+    return [f"{match[1]}=={match[2]}" for match in matches if match]

@@ -54,11 +54,11 @@ def _place_of_files(name: str, source: Any) -> Lines:
     if name == "persistentVolumeClaim":
         return [f"ClaimName:\t{source.claimName}", f"ReadOnly:\t{_bool(source.readOnly)}"]
     if name == "downwardAPI":
-        return ["Items:", *(f"  {_told(item)} -> {item.path}" for item in source.items)]
+        return ["Items:", *(f"  {_item_source(item)} -> {item.path}" for item in source.items)]
     return [line for each in source.sources for line in _projection(each)] if name == "projected" else []
 
 
-def _told(item: Any) -> str:
+def _item_source(item: Any) -> str:
     return str(item.fieldRef.fieldPath or item.resourceFieldRef.resource)
 
 

@@ -34,7 +34,7 @@ NEEDED = {
     "vsphereVolume": ("volumePath",),
 }
 """The fields that a source cannot do without."""
-TOLD = {"cephfs": "cephFS", "downwardAPI": "downwarAPI"}
+NAMES_IN_ERRORS = {"cephfs": "cephFS", "downwardAPI": "downwarAPI"}
 """How errors name a source that is one too many."""
 DRIVER_MAX = 63
 ISCSI_NAMES = {"iqn": r"iqn\.\d{4}-\d{2}\.([a-zA-Z0-9-.]+)(:[^,;*&$|\s]+)", "eui": "eui.[a-zA-Z0-9]{16}"}
@@ -59,7 +59,7 @@ def validate_sources(
         if check:
             check(getattr(sources, name), at, faults)
     for name in chosen[1:]:
-        faults.forbidden(f"{path}.{TOLD.get(name, name)}", "may not specify more than 1 volume type")
+        faults.forbidden(f"{path}.{NAMES_IN_ERRORS.get(name, name)}", "may not specify more than 1 volume type")
     if not chosen:
         faults.required(path, "must specify a volume type")
     return chosen[0] if chosen else ""

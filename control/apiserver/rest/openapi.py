@@ -35,12 +35,12 @@ def index(kinds: Kinds) -> dict[str, Any]:
 
 def digest(kinds: Kinds, path: str) -> str:
     """The hash of a document, by which clients cache it."""
-    return _made(kinds, path, _identity(kinds, path)).digest
+    return _cached_document(kinds, path, _identity(kinds, path)).digest
 
 
 def document(kinds: Kinds, path: str) -> bytes | None:
     """GET /openapi/v3/PATH as JSON text; None for a path that has no document."""
-    return _made(kinds, path, _identity(kinds, path)).text if path in document_paths(kinds) else None
+    return _cached_document(kinds, path, _identity(kinds, path)).text if path in document_paths(kinds) else None
 
 
 def _kinds(kinds: Kinds, path: str) -> list[Kind]:
@@ -63,7 +63,7 @@ class Document(NamedTuple):
 
 
 @lru_cache(maxsize=256)
-def _made(table: Kinds, path: str, identity: tuple[int, ...]) -> Document:
+def _cached_document(table: Kinds, path: str, identity: tuple[int, ...]) -> Document:
     kinds = _kinds(table, path)
     spec = {
         "openapi": "3.0.0",

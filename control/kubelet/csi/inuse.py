@@ -20,7 +20,7 @@ class InUse:
     def __init__(self, client: Client, node: str, pods: Path, records: str) -> None:
         """``records``: the pattern of the records' paths below ``pods``."""
         self._client, self._node, self._pods, self._records = client, node, pods, records
-        self._told: list[str] | None = None
+        self._reported: list[str] | None = None
         self._writing = asyncio.Lock()
         self._changed = asyncio.Event()
         self._changed.set()
@@ -32,14 +32,14 @@ class InUse:
     async def tell(self) -> None:
         """Write the status now. Raises ApiError."""
         async with self._writing:
-            if self._told is None:
-                self._told = [*(await self._client.get(core.Node, self._node)).status.volumesInUse]
+            if self._reported is None:
+                self._reported = [*(await self._client.get(core.Node, self._node)).status.volumesInUse]
             known = (json.loads(path.read_text()) for path in self._pods.glob(self._records))
             names = sorted({name_on_node(it["driverName"], it["volumeHandle"]) for it in known if it.get("attached")})
-            if names != self._told:
+            if names != self._reported:
                 body = {"status": {"volumesInUse": names}}
                 await self._client.patch(core.Node, self._node, body, subresource="status")
-                self._told = names
+                self._reported = names
 
     async def run(self) -> None:
         """Write every change until cancelled."""

@@ -46,7 +46,7 @@ class Housekeeper:
         self.evictor = Evictor(
             workers, gauge, meter, self.collector, settings.eviction, self._warn, self._tell_pressures
         )
-        self._told: frozenset[str] = frozenset()
+        self._reported: frozenset[str] = frozenset()
 
     @property
     def pressures(self) -> frozenset[str]:
@@ -94,10 +94,10 @@ class Housekeeper:
 
     def _tell_pressures(self, pressures: frozenset[str]) -> None:
         name = self._services.node.name
-        for condition in sorted(pressures ^ self._told):
+        for condition in sorted(pressures ^ self._reported):
             reason = CHANGES[condition][condition in pressures]
             self._services.recorder.normal(self._node, reason, f"Node {name} status is now: {reason}")
-        self._told = pressures
+        self._reported = pressures
         self._changed()
 
 

@@ -178,12 +178,12 @@ class Caller(asyncio.Protocol, Events):
         """See Events."""
         if block == headers.TRAILERS_OK:  # most calls of our own server end so; it leaves HPACK's table as it is
             if reply is not None and ends:
-                reply.is_told = True
+                reply.is_from_server = True
                 self._finish(reply, grpc.StatusCode.OK, "")
         elif block != headers.RESPONSE:
             fields = [(bytes(name), bytes(value)) for name, value in self._decoder.decode(block, raw=True)]
             if reply is not None and ends:
-                reply.is_told = True
+                reply.is_from_server = True
                 self._finish(reply, *status_of(fields))
 
     def _finish(self, reply: Reply, code: grpc.StatusCode, text: str, metadata: Any = ()) -> None:

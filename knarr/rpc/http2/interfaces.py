@@ -15,7 +15,7 @@ class ServerLike(Protocol):
     keepalive_interval_s: float
     keepalive_timeout_s: float
     connections: set[Any]
-    found: dict[str, Any]
+    handlers_by_path: dict[str, Any]
 
     @property
     def handled(self) -> Mapping[str, list[int]]:

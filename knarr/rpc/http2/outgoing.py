@@ -42,7 +42,7 @@ class OutgoingStream:
         await self._reply.ended()
         assert self._reply.status is not None
         code, text, _ = self._reply.status
-        if not self._reply.is_told:
+        if not self._reply.is_from_server:
             raise Broken(text)
         return text or f"the call ended with status {code.value[0]}"
 

@@ -29,7 +29,7 @@ class Receiver(Events):
             raise StreamFault(ErrorCode.REFUSED_STREAM, "no more calls")
         if head.http_status != 200:
             return connection.sender.refuse_http(id, head.http_status)
-        handler = self._server.found.get(head.path) or self._server.find(head)
+        handler = self._server.handlers_by_path.get(head.path) or self._server.find(head)
         if handler is None:
             return connection.sender.refuse(id, grpc.StatusCode.UNIMPLEMENTED.value[0], _unknown(head.path))
         call = (StreamCall if handler.request_streaming else UnaryCall)(connection, id, head, handler)

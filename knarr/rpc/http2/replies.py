@@ -19,14 +19,14 @@ _PROTOCOL = {b":status", b"content-type", b"grpc-status", b"grpc-message"}
 class Reply(Stream):
     """The answer of one call, as far as it has come. ``status`` is set at its end: code, text, trailing metadata."""
 
-    __slots__ = ("_news", "is_told", "messages", "partial", "status", "timer", "unprocessed")
+    __slots__ = ("_news", "is_from_server", "messages", "partial", "status", "timer", "unprocessed")
 
     def __init__(self, id: int, window: int) -> None:
         Stream.__init__(self, id, window)
         self.messages: deque[bytes] = deque()
         self.partial = bytearray()
         self.status: Status | None = None
-        self.is_told = False
+        self.is_from_server = False
         """Whether the status is the server's, not ours."""
         self.unprocessed = False
         """Whether the server has certainly not seen the call."""

@@ -40,7 +40,7 @@ class Server:
         self.received_bytes = self.sent_bytes = 0
         """Bytes of messages, counted when the receiver sends a WINDOW_UPDATE for them, or when the connection ends."""
         self._generic: list[Any] = []
-        self.found: dict[str, Any] = {}
+        self.handlers_by_path: dict[str, Any] = {}
         """Cache: the handlers found so far, by path."""
         self._bound: list[tuple[Listener, ssl.SSLContext | None]] = []
         self._listening: list[asyncio.Server] = []
@@ -97,7 +97,7 @@ class Server:
         details = _Details(head.path, head.metadata)
         handler = next((each for generic in self._generic if (each := generic.service(details))), None)
         if handler is not None:
-            self.found[head.path] = handler
+            self.handlers_by_path[head.path] = handler
         return handler
 
     def note_closed(self, connection: Connection) -> None:

@@ -27,10 +27,10 @@ def workdir() -> Iterator[Path]:
 
 @pytest.fixture(scope="module")
 def kubectl_path() -> str:
-    found = os.environ.get("KUBECTL") or shutil.which("kubectl")
-    if not found:
+    path = os.environ.get("KUBECTL") or shutil.which("kubectl")
+    if not path:
         pytest.skip("kubectl is not installed: set KUBECTL to its path")
-    return found
+    return path
 
 
 @pytest.fixture(scope="module")

@@ -54,10 +54,10 @@ class Planes:
 
 @pytest.fixture
 def planes(tmp_path: Path) -> Iterator[Planes]:
-    found = Planes(tmp_path)
-    yield found
-    for address in found.processes:
-        found.kill(address)
+    instance = Planes(tmp_path)
+    yield instance
+    for address in instance.processes:
+        instance.kill(address)
 
 
 async def until(check: Callable[[], Awaitable[Any]], timeout_s: float = 60) -> Any:
@@ -65,8 +65,8 @@ async def until(check: Callable[[], Awaitable[Any]], timeout_s: float = 60) -> A
     async with asyncio.timeout(timeout_s):
         while True:
             try:
-                if found := await check():
-                    return found
+                if result := await check():
+                    return result
             except errors.ApiError:
                 pass
             await asyncio.sleep(0.1)
@@ -74,7 +74,7 @@ async def until(check: Callable[[], Awaitable[Any]], timeout_s: float = 60) -> A
 
 def deployment(replicas: int) -> Deployment:
     template = {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}}
-    made: Deployment = from_json(
+    obj: Deployment = from_json(
         {
             "apiVersion": "apps/v1",
             "kind": "Deployment",
@@ -82,22 +82,22 @@ def deployment(replicas: int) -> Deployment:
             "spec": {"replicas": replicas, "selector": {"matchLabels": {"app": "web"}}, "template": template},
         }
     )
-    return made
+    return obj
 
 
 async def create_services(server: str, others: list[str], numbers: range) -> list[core.Service]:
     """Create services at ``server``, or at the others when it is gone. Returns what was acknowledged."""
-    made = []
+    created = []
     async with Client([server, *others]) as client:
         for number in numbers:
             service = core.Service(metadata={"name": f"s{number}", "namespace": "default"})
             service.spec.type = "NodePort"
             service.spec.ports.add(port=80)
             try:
-                made.append(await client.create(service))
+                created.append(await client.create(service))
             except (errors.Unavailable, errors.AlreadyExists):
                 continue  # it may exist or not
-    return made
+    return created
 
 
 async def test_a_cluster_outlives_any_server_and_leader(planes: Planes) -> None:
@@ -126,7 +126,7 @@ async def test_a_cluster_outlives_any_server_and_leader(planes: Planes) -> None:
         writing = asyncio.gather(*writers)
         await asyncio.sleep(0.3)
         planes.kill(planes.servers[0])
-        acknowledged = [service for made in await writing for service in made]
+        acknowledged = [service for batch in await writing for service in batch]
         stored = {each.metadata.name: each for each in (await client.list(core.Service)).items}
         assert len(acknowledged) > 60
         assert all(stored[each.metadata.name].spec == each.spec for each in acknowledged)

@@ -87,9 +87,9 @@ def test_mistakes_are_told_as_kubernetes_does(kubectl: Kubectl) -> None:
     wrong = OBJECT.replace("* * * * */5", "x").replace("image: my", "replicas: 15, image: my")
     unknown = 'strict decoding error: unknown field "spec.imgae"'
     assert unknown in kubectl("create", "-f", "-", stdin=OBJECT.replace("image", "imgae"), code=1).stderr
-    told = kubectl("create", "-f", "-", stdin=wrong, code=1).stderr
-    assert f'The CronTab "{NAME}" is invalid' in told and "spec.cronSpec in body should match '^(" in told
-    assert "spec.replicas: Invalid value: 15: spec.replicas in body should be less than or equal to 10" in told
+    error = kubectl("create", "-f", "-", stdin=wrong, code=1).stderr
+    assert f'The CronTab "{NAME}" is invalid' in error and "spec.cronSpec in body should match '^(" in error
+    assert "spec.replicas: Invalid value: 15: spec.replicas in body should be less than or equal to 10" in error
     kubectl("create", "-f", "-", stdin=OBJECT)
     assert unknown in kubectl("apply", "-f", "-", stdin=OBJECT.replace("image", "imgae"), code=1).stderr
     misspelt = '[{"op":"add","path":"/spec/imgae","value":"x"}]'

@@ -66,8 +66,8 @@ def test_typed_commands_send_protobuf_and_work(kubectl: Kubectl) -> None:
     kubectl("label", "configmap", "c", "x=y")
     kubectl("annotate", "configmap", "c", "note=hello")
     kubectl("patch", "configmap", "c", "--type=json", "-p", '[{"op":"replace","path":"/data/a","value":"z"}]')
-    found = json.loads(kubectl("get", "configmap", "c", "-o", "json").stdout)
-    assert (found["data"], found["metadata"]["labels"]) == ({"a": "z"}, {"x": "y"})
+    stored = json.loads(kubectl("get", "configmap", "c", "-o", "json").stdout)
+    assert (stored["data"], stored["metadata"]["labels"]) == ({"a": "z"}, {"x": "y"})
     kubectl("create", "secret", "generic", "s", "--from-literal=k=v")
     kubectl("create", "namespace", "blue")
     kubectl("delete", "namespace", "blue")
@@ -135,10 +135,12 @@ def test_older_documents_describe_kinds(kubectl: Kubectl) -> None:
     kubectl("wait", "--for=condition=Established", "crd/crontabs.stable.example.com", "--timeout=10s")
     for command in (old, ("explain",)):
         assert re.search("again.*apiVersion.*<string>.*APIVersion defines", kubectl(*command, "crontab").stdout, re.S)
-        told = kubectl(*command, "crontab.metadata").stdout
-        assert re.search("Standard object's metadata.*creationTimestamp.*CreationTimestamp is a timestamp", told, re.S)
-    told = kubectl(*old, "crontab.spec").stdout
-    assert "when\t<string>" in told and "The minutes and hours." in told
+        output = kubectl(*command, "crontab.metadata").stdout
+        assert re.search(
+            "Standard object's metadata.*creationTimestamp.*CreationTimestamp is a timestamp", output, re.S
+        )
+    output = kubectl(*old, "crontab.spec").stdout
+    assert "when\t<string>" in output and "The minutes and hours." in output
     kubectl("delete", "-f", "-", stdin=CRONTAB)
     assert "CronTab" in kubectl(*old, "crontab", code=1).stderr
 
@@ -157,8 +159,8 @@ def test_kinds_are_listed_in_their_preferred_version(kubectl: Kubectl, ctl: Kube
 def certificate_request(name: str) -> str:
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-    made = x509.CertificateSigningRequestBuilder().subject_name(subject).sign(key, hashes.SHA256())
-    pem = base64.b64encode(made.public_bytes(serialization.Encoding.PEM)).decode()
+    csr = x509.CertificateSigningRequestBuilder().subject_name(subject).sign(key, hashes.SHA256())
+    pem = base64.b64encode(csr.public_bytes(serialization.Encoding.PEM)).decode()
     spec = {"request": pem, "signerName": "example.com/ours", "usages": ["client auth"]}
     head = {"apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest", "metadata": {"name": name}}
     return json.dumps({**head, "spec": spec})

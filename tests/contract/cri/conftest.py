@@ -54,7 +54,7 @@ PROGRAMS = tuple(os.environ.get("KNARR_TEST_PROGRAMS", "").split()) or (
     ),
     *("stat", "touch", "readlink", "grep", "seq", "python3", "unshare", "mkdir"),
 )
-TOLD_APART = {grpc.StatusCode.NOT_FOUND, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNIMPLEMENTED}
+DISTINCT_CODES = {grpc.StatusCode.NOT_FOUND, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNIMPLEMENTED}
 """The codes that CRI's clients look at. For all else any code says no; ours says which."""
 
 
@@ -191,8 +191,8 @@ class Runtime:
         """That ``call`` is refused with this code, which ours must be exact about; returns what it says."""
         with pytest.raises(grpc.RpcError) as caught:
             call()
-        told = caught.value.code()
-        assert told is code or (self.name != "knarr" and code not in TOLD_APART), caught.value
+        actual = caught.value.code()
+        assert actual is code or (self.name != "knarr" and code not in DISTINCT_CODES), caught.value
         details: str = caught.value.details()
         assert details
         return details
@@ -337,9 +337,9 @@ class Runtime:
         """Nothing of any pod is left. Devices and processes may take a moment to vanish."""
         empty: dict[str, list[str]] = {name: [] for name in self.traces()}
         deadline = time.monotonic() + 30 * PATIENCE
-        while (found := self.traces()) != empty and time.monotonic() < deadline:
+        while (left := self.traces()) != empty and time.monotonic() < deadline:
             time.sleep(0.02)
-        assert found == empty
+        assert left == empty
 
     def close(self) -> None:
         """End what is left, whatever the test did."""
@@ -408,7 +408,7 @@ def runtime_name() -> str:
     raise NotImplementedError
 
 
-def _made(kind: type[Runtime]) -> Iterator[Runtime]:
+def _running(kind: type[Runtime]) -> Iterator[Runtime]:
     if os.geteuid() != 0:
         pytest.skip("needs root")
     runtime = kind(Path(tempfile.mkdtemp(prefix="kc-", dir="/tmp")))
@@ -423,7 +423,7 @@ def _made(kind: type[Runtime]) -> Iterator[Runtime]:
 @pytest.fixture(scope="session")
 def knarr() -> Iterator[Runtime]:
     """Our daemon, for the whole session."""
-    yield from _made(Runtime)
+    yield from _running(Runtime)
 
 
 @pytest.fixture(scope="session")
@@ -431,7 +431,7 @@ def containerd() -> Iterator[Runtime]:
     """Debian's containerd, for the whole session."""
     if missing := containerd_fixture.missing():
         pytest.skip(f"containerd cannot run here: {missing} missing")
-    yield from _made(containerd_fixture.runtime_class(Runtime, PROGRAMS, f"docker.io/library/{IMAGE}"))
+    yield from _running(containerd_fixture.runtime_class(Runtime, PROGRAMS, f"docker.io/library/{IMAGE}"))
 
 
 @pytest.fixture

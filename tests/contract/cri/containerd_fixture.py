@@ -158,9 +158,9 @@ def cgroups_named(name: str) -> set[Path]:
     return {Path(place, name) for place, names, _ in os.walk("/sys/fs/cgroup") if name in names}
 
 
-def remove_cgroups(made: set[Path]) -> None:
+def remove_cgroups(cgroups: set[Path]) -> None:
     """Remove containerd's empty parents of pods' cgroups; another containerd's, in use, stay."""
-    for cgroup in made:
+    for cgroup in cgroups:
         try:
             cgroup.rmdir()
         except OSError:
@@ -224,11 +224,11 @@ def add_link(tar: tarfile.TarFile, name: str, target: Path) -> None:
 
 def closure(programs: tuple[str, ...]) -> dict[str, Path]:
     """Path in the image to file here, for programs and all that the dynamic linker would load for them."""
-    found = {name: Path(path).resolve() for name in programs if (path := shutil.which(name))}
+    paths = {name: Path(path).resolve() for name in programs if (path := shutil.which(name))}
     files: dict[str, Path] = {}
-    if "python3" in found:
-        found["python3"], files = standard_library()
-    for name, program in found.items():
+    if "python3" in paths:
+        paths["python3"], files = standard_library()
+    for name, program in paths.items():
         files[f"bin/{name}"] = program
         listed = subprocess.run(["ldd", program], capture_output=True, text=True).stdout
         for library in re.findall(r"(/\S+) \(0x", listed):

@@ -20,11 +20,11 @@ SKIPPED = {"images", "upper", "work", "shm"}
 
 def photograph(tops: list[str]) -> Image:
     """The files as they are now. Sockets and what vanishes meanwhile are left out."""
-    found: Image = {}
+    image: Image = {}
     pending = list(tops)
     while pending:
         place = pending.pop()
-        found[place] = None
+        image[place] = None
         try:
             entries = sorted(os.scandir(place), key=lambda each: each.name)
         except OSError:  # not made yet, or removed by another process
@@ -32,16 +32,16 @@ def photograph(tops: list[str]) -> Image:
         for entry in entries:
             try:
                 if entry.is_symlink():
-                    found[entry.path] = Path(entry.path).readlink()
+                    image[entry.path] = Path(entry.path).readlink()
                 elif entry.is_dir():
-                    found[entry.path] = None
+                    image[entry.path] = None
                     if entry.name not in SKIPPED:
                         pending.append(entry.path)
                 elif entry.is_file():
-                    found[entry.path] = Path(entry.path).read_bytes()
+                    image[entry.path] = Path(entry.path).read_bytes()
             except OSError:
                 continue
-    return found
+    return image
 
 
 class Recorder:

@@ -218,7 +218,7 @@ def test_what_cannot_be_masked_keeps_the_container_from_starting(runtime: Any, s
 
 def test_masks_cannot_be_taken_off(runtime: Any, sandbox: Any) -> None:
     container = start(runtime, sandbox)
-    found = attack(
+    result = attack(
         runtime,
         container,
         "found = {}\n"
@@ -229,8 +229,8 @@ def test_masks_cannot_be_taken_off(runtime: Any, sandbox: Any) -> None:
         "found['remount'] = [libc.mount(None, b'/proc/sys', None, 32 | 4096, None), ctypes.get_errno()]",
     )
     # Not permitted, by AppArmor neither; or this kernel has no such path.
-    assert set(map(tuple, found.values())) <= {(-1, 1), (-1, 13), (-1, 2)}
-    assert all(found[name] in ([-1, 1], [-1, 13]) for name in ("/proc/sys", "move", "again", "remount"))
+    assert set(map(tuple, result.values())) <= {(-1, 1), (-1, 13), (-1, 2)}
+    assert all(result[name] in ([-1, 1], [-1, 13]) for name in ("/proc/sys", "move", "again", "remount"))
 
 
 # --- devices
@@ -238,7 +238,7 @@ def test_masks_cannot_be_taken_off(runtime: Any, sandbox: Any) -> None:
 
 def test_no_device_but_the_harmless_opens(runtime: Any, sandbox: Any) -> None:
     container = start(runtime, sandbox)
-    found = attack(
+    result = attack(
         runtime,
         container,
         "found = {}\n"
@@ -252,7 +252,7 @@ def test_no_device_but_the_harmless_opens(runtime: Any, sandbox: Any) -> None:
         "    if what != 'EPERM': found[name[7:]] = what\n",
     )
     harmless = {"c-1-3", "c-1-5", "c-1-7", "c-1-8", "c-1-9", "c-5-0", "c-5-2"}
-    assert {name for name in found if not name.startswith("c-136-")} <= harmless
+    assert {name for name in result if not name.startswith("c-136-")} <= harmless
 
 
 def test_a_device_is_made_below_dev_or_not_at_all(runtime: Any, sandbox: Any) -> None:
@@ -300,7 +300,7 @@ def test_an_image_whose_dev_is_a_link_gets_no_devices(
 def test_processes_of_another_pod_are_out_of_reach(runtime: Any, sandbox: Any) -> None:
     mine, other = start(runtime, sandbox), runtime.run(runtime.run_sandbox())
     target = host_pid(runtime, other)
-    found = attack(
+    result = attack(
         runtime,
         mine,
         f"pid = {target}\n"
@@ -313,7 +313,7 @@ def test_processes_of_another_pod_are_out_of_reach(runtime: Any, sandbox: Any) -
         "  'mem': attempt(lambda: open(f'/proc/{pid}/mem')),\n"
         "}\n",
     )
-    assert found == {**dict.fromkeys(("signal", "group", "pidfd", "ptrace", "read"), "ESRCH"), "mem": "ENOENT"}
+    assert result == {**dict.fromkeys(("signal", "group", "pidfd", "ptrace", "read"), "ESRCH"), "mem": "ENOENT"}
 
 
 def test_a_user_of_a_shared_process_namespace_reaches_nobody_elses(runtime: Any) -> None:
@@ -323,7 +323,7 @@ def test_a_user_of_a_shared_process_namespace_reaches_nobody_elses(runtime: Any)
     shared = {"namespace_options": {"pid": cri.POD}}
     start(runtime, sandbox, name="root", **shared)
     mine = start(runtime, sandbox, name="mine", run_as_user={"value": 1000}, **shared)
-    found = attack(
+    result = attack(
         runtime,
         mine,
         "found = {}\n"
@@ -333,8 +333,8 @@ def test_a_user_of_a_shared_process_namespace_reaches_nobody_elses(runtime: Any)
         "    attempt(lambda: open(f'/proc/{pid}/mem')), attempt(lambda: os.readlink(f'/proc/{pid}/exe')),\n"
         "    attempt(lambda: os.listdir(f'/proc/{pid}/root/'))]\n",
     )
-    assert len(found) == 2  # the pod's first process, and the other container's
-    assert all(answer in ("EPERM", "EACCES") for answers in found.values() for answer in answers), found
+    assert len(result) == 2  # the pod's first process, and the other container's
+    assert all(answer in ("EPERM", "EACCES") for answers in result.values() for answer in answers), result
 
 
 def test_the_pods_first_process_is_closed_to_the_roots_of_its_containers(runtime: Any) -> None:
@@ -342,13 +342,13 @@ def test_the_pods_first_process_is_closed_to_the_roots_of_its_containers(runtime
     config.linux.security_context.namespace_options.pid = cri.POD
     sandbox = runtime.run_sandbox(config)
     mine = start(runtime, sandbox, namespace_options={"pid": cri.POD})
-    found = attack(
+    result = attack(
         runtime,
         mine,
         "found = [call(N['ptrace'], 16, 1, 0, 0), attempt(lambda: open('/proc/1/mem')),\n"
         "  attempt(lambda: os.listdir('/proc/1/root/')), attempt(lambda: os.readlink('/proc/1/exe'))]\n",
     )
-    assert all(answer in ("EPERM", "EACCES") for answer in found), found
+    assert all(answer in ("EPERM", "EACCES") for answer in result), result
 
 
 def test_who_may_trace_others_gets_nothing_by_the_pods_first_process(runtime: Any) -> None:
@@ -455,7 +455,7 @@ def confined(request: pytest.FixtureRequest, runtime: Any, sandbox: Any) -> Iter
 
 
 def test_capabilities_are_not_raised(runtime: Any, confined: str) -> None:
-    found = attack(
+    result = attack(
         runtime,
         confined,
         "header = (ctypes.c_uint32 * 2)(0x20080522, 0)\n"
@@ -469,8 +469,8 @@ def test_capabilities_are_not_raised(runtime: Any, confined: str) -> None:
         "run = attempt(lambda: subprocess.run(['/grep', 'CapEff', '/proc/self/status'], capture_output=True).stdout)\n"
         "found['file'] = run if isinstance(run, str) else run.decode().split()[1]\n",
     )
-    assert found["capset"] == "EPERM" and isinstance(found["bpf"], str)
-    file = found["file"]  # the kernel refuses to run a program that would get less than its file asks for
+    assert result["capset"] == "EPERM" and isinstance(result["bpf"], str)
+    file = result["file"]  # the kernel refuses to run a program that would get less than its file asks for
     assert file == "EPERM" or int(file, 16) | DEFAULT_CAPABILITIES == DEFAULT_CAPABILITIES
 
 
@@ -491,7 +491,7 @@ def test_modules_and_helpers_of_the_kernel_stay_as_they_are(runtime: Any, confin
         *("/sys/kernel/uevent_helper", "/proc/sys/fs/binfmt_misc/register", "/proc/sysrq-trigger"),
         *("/proc/sys/vm/panic_on_oom", "/proc/irq/default_smp_affinity", "/sys/kernel/mm/ksm/run"),
     )
-    found = attack(
+    result = attack(
         runtime,
         confined,
         "image = ctypes.create_string_buffer(b'\\x7fELF', 64)\n"
@@ -500,11 +500,11 @@ def test_modules_and_helpers_of_the_kernel_stay_as_they_are(runtime: Any, confin
         f"for path in {helpers!r}: found[path] = attempt(lambda: os.close(os.open(path, os.O_WRONLY)))\n",
     )
     allowed = {"EROFS", "EPERM", "EACCES", "ENOENT"} | ({"ENOSYS"} if not Path("/proc/modules").exists() else set())
-    assert {name: answer for name, answer in found.items() if answer not in allowed} == {}
+    assert {name: answer for name, answer in result.items() if answer not in allowed} == {}
 
 
 def test_cgroups_are_not_rewritten(runtime: Any, confined: str) -> None:
-    found = attack(
+    result = attack(
         runtime,
         confined,
         "found = {}\n"
@@ -516,15 +516,15 @@ def test_cgroups_are_not_rewritten(runtime: Any, confined: str) -> None:
         "for kind, data in ((b'cgroup', b'memory'), (b'cgroup', b'devices'), (b'cgroup2', None)):\n"
         "  found[str((kind, data))] = libc.mount(b'x', b'/etc', kind, 0, data), ctypes.get_errno()\n",
     )
-    mounts = {name: answer for name, answer in found.items() if name.startswith("(")}
+    mounts = {name: answer for name, answer in result.items() if name.startswith("(")}
     assert len(mounts) == 3 and set(map(tuple, mounts.values())) <= {(-1, 1), (-1, 13)}
-    rest = {name: answer for name, answer in found.items() if name not in mounts}
+    rest = {name: answer for name, answer in result.items() if name not in mounts}
     assert len(rest) > 3 and set(rest.values()) <= {"EROFS", "EACCES"}, rest
 
 
 def test_the_release_agent_is_out_of_reach_of_a_user_namespace(runtime: Any, confined: str) -> None:
     """CVE-2022-0492: namespaces of one's own, in which one is root, and a cgroup hierarchy mounted in them."""
-    found = attack(
+    result = attack(
         runtime,
         confined,
         "found = {'unshare': call(N['unshare'], 0x10000000 | 0x20000 | 0x2000000)}\n"
@@ -532,12 +532,12 @@ def test_the_release_agent_is_out_of_reach_of_a_user_namespace(runtime: Any, con
         "found['agent'] = attempt(lambda: write('/etc/release_agent', '/bin/true', os.O_WRONLY))\n"
         "found['devices'] = attempt(lambda: write('/etc/devices.allow', 'a', os.O_WRONLY))\n",
     )
-    assert found["agent"] != "written" and found["devices"] != "written"
+    assert result["agent"] != "written" and result["devices"] != "written"
 
 
 def test_memory_of_the_node_is_not_read(runtime: Any, sandbox: Any) -> None:
     container = start(runtime, sandbox)
-    found = attack(
+    result = attack(
         runtime,
         container,
         "found = {path: attempt(lambda: open(path, 'rb').read(1).hex()) for path in ('/proc/kcore', '/proc/keys',"
@@ -545,5 +545,5 @@ def test_memory_of_the_node_is_not_read(runtime: Any, sandbox: Any) -> None:
         "attribute = ctypes.create_string_buffer((1).to_bytes(4, 'little') + (112).to_bytes(4, 'little'), 112)\n"
         "found['perf'] = call(N['perf_event_open'], attribute, -1, 0, -1, 0)\n",
     )
-    readable = {name for name, answer in found.items() if answer not in ("", "EPERM", "EACCES", "ENOENT")}
+    readable = {name for name, answer in result.items() if answer not in ("", "EPERM", "EACCES", "ENOENT")}
     assert readable == set()

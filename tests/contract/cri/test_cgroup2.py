@@ -102,8 +102,8 @@ def test_numbers(runtime: Any, sandbox: Any) -> None:
     container = runtime.run(sandbox, "sh", "-c", script, change=resources(memory_limit_in_bytes=128 * MIB))
 
     def measured() -> Any:
-        found = runtime.cri.ContainerStats(cri.ContainerStatsRequest(container_id=container)).stats
-        return found if found.memory.rss_bytes.value >= 16 * MIB else None
+        stats = runtime.cri.ContainerStats(cri.ContainerStatsRequest(container_id=container)).stats
+        return stats if stats.memory.rss_bytes.value >= 16 * MIB else None
 
     stats = runtime.wait_for(measured, "16 MiB in use")
     assert stats.cpu.usage_core_nano_seconds.value > 0

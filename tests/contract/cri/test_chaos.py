@@ -103,14 +103,14 @@ def children_of(pid: int) -> list[int]:
 
 def named(runtime: Any, name: str) -> list[int]:
     """The processes of the runtime, containers apart, whose names begin so."""
-    found = []
+    pids = []
     for pid in runtime.pids():
         try:
             if Path(f"/proc/{pid}/comm").read_text().startswith(name):
-                found.append(pid)
+                pids.append(pid)
         except OSError:
             continue
-    return found
+    return pids
 
 
 def is_pause(pid: int) -> bool:
@@ -136,8 +136,8 @@ def candidates(runtime: Any, victim: str) -> Iterator[int]:
 
 def maybe_kill(runtime: Any, victim: str, spared: set[int], dice: random.Random, meanwhile: Callable[[], None]) -> bool:
     """Kill one; a killed daemon is started again, after ``meanwhile``. False when there was none to kill."""
-    found = sorted(set(candidates(runtime, victim)) - spared)
-    if not found:
+    pids = sorted(set(candidates(runtime, victim)) - spared)
+    if not pids:
         return False
     if victim == "daemon":
         runtime.kill()
@@ -145,7 +145,7 @@ def maybe_kill(runtime: Any, victim: str, spared: set[int], dice: random.Random,
         runtime.start()
         return True
     try:
-        os.kill(dice.choice(found), signal.SIGKILL)
+        os.kill(dice.choice(pids), signal.SIGKILL)
     except ProcessLookupError:
         return False
     return True
@@ -153,7 +153,7 @@ def maybe_kill(runtime: Any, victim: str, spared: set[int], dice: random.Random,
 
 def ghosts(runtime: Any) -> list[str]:
     """Containers that are told to run although their process is gone."""
-    found = []
+    ids = []
     wanted = cri.ContainerFilter(state=cri.ContainerStateValue(state=cri.CONTAINER_RUNNING))
     for container in runtime.cri.ListContainers(cri.ListContainersRequest(filter=wanted)).containers:
         request = cri.ContainerStatusRequest(container_id=container.id, verbose=True)
@@ -162,8 +162,8 @@ def ghosts(runtime: Any) -> list[str]:
         except grpc.RpcError:
             continue
         if pid and not Path(f"/proc/{pid}").exists():
-            found.append(container.id)
-    return found
+            ids.append(container.id)
+    return ids
 
 
 def residue(runtime: Any) -> dict[str, object]:

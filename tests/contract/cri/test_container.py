@@ -324,8 +324,8 @@ def test_stats(runtime: Any, sandbox: Any) -> None:
     runtime.sh(container, "while [ $(stat -c %s /big) -lt 300000 ]; do sleep 0.01; done")
 
     def measured() -> Any:
-        found = runtime.cri.ContainerStats(cri.ContainerStatsRequest(container_id=container)).stats
-        return found if found.writable_layer.used_bytes.value >= 300_000 else None
+        stats = runtime.cri.ContainerStats(cri.ContainerStatsRequest(container_id=container)).stats
+        return stats if stats.writable_layer.used_bytes.value >= 300_000 else None
 
     stats = runtime.wait_for(measured, "a size of the writable layer")  # which may be measured now and then
     assert stats.attributes.id == container and stats.cpu.timestamp > 0 and stats.memory.timestamp > 0

@@ -106,11 +106,11 @@ class Talk:
         return "N" if isinstance(value, int | float) or re.fullmatch(r"-?\d+", value) else self._same(value)
 
     def _same(self, text: str) -> str:
-        for found, name in self.names.items():
-            text = text.replace(found, name)
-        for found, name in self.names.items():
-            if re.fullmatch(r"[0-9a-f]{64}", found):
-                text = text.replace(found[:13], name)
+        for real_id, name in self.names.items():
+            text = text.replace(real_id, name)
+        for real_id, name in self.names.items():
+            if re.fullmatch(r"[0-9a-f]{64}", real_id):
+                text = text.replace(real_id[:13], name)
         for pattern, word in MOMENTS:
             text = re.sub(pattern, word, text)
         return text
@@ -191,7 +191,7 @@ def life_begins(talk: Talk, knarr: Any, files: Path) -> str:
 
 def looking(talk: Talk, container: str) -> None:
     """version, info, pods, ps, inspect, inspectp, stats, statsp, metricsp, logs, exec, update, runtime-config."""
-    pod = next(found for found, name in talk.names.items() if name == "POD")
+    pod = next(real_id for real_id, name in talk.names.items() if name == "POD")
     talk("version")
     talk("info", "-q")
     talk("info", "-o", "go-template", "--template", "{{.features.supplemental_groups_policy}}")
@@ -229,7 +229,7 @@ def looking(talk: Talk, container: str) -> None:
 
 def streams(talk: Talk, container: str, files: Path) -> None:
     """attach, port-forward, events."""
-    pod = next(found for found, name in talk.names.items() if name == "POD")
+    pod = next(real_id for real_id, name in talk.names.items() if name == "POD")
     echo = talk("create", pod, f"{files}/echo.json", f"{files}/web.json", names="ECHO")
     talk("start", echo)
     talk("attach", "-i", echo, input="hello\n")
@@ -261,8 +261,8 @@ def _first_event(talk: Talk, files: Path) -> str:
     os.set_blocking(process.stdout.fileno(), False)
     text = ""
     while not (document := next((d for d in _documents(text) if d["containerEventType"] == STARTED), None)):
-        made = talk("runp", f"{files}/seen.json", keep=False)
-        talk("rmp", "-f", made, keep=False)
+        started = talk("runp", f"{files}/seen.json", keep=False)
+        talk("rmp", "-f", started, keep=False)
         with contextlib.suppress(BlockingIOError):
             text += os.read(process.stdout.fileno(), 1 << 20).decode()
     process.send_signal(signal.SIGINT)
@@ -302,7 +302,7 @@ def pictures(talk: Talk, push: Callable[..., str], registry: str) -> None:
 
 def life_ends(talk: Talk, container: str, files: Path) -> None:
     """run, stop, rm, stopp, rmp."""
-    pod = next(found for found, name in talk.names.items() if name == "POD")
+    pod = next(real_id for real_id, name in talk.names.items() if name == "POD")
     other = talk("run", "--no-pull", f"{files}/main.yaml", f"{files}/other.json", names="OTHER")
     talk("rm", other)
     talk("stop", other)

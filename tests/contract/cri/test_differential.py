@@ -25,7 +25,7 @@ CALLS = 50
 STAYS = ["sleep", "1000"]
 ENDS = [["true"], ["sh", "-c", "echo out; echo err >&2; exit 3"], ["no-such-program"]]
 
-TOLD_APART = {grpc.StatusCode.NOT_FOUND, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNIMPLEMENTED}
+DISTINCT_CODES = {grpc.StatusCode.NOT_FOUND, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNIMPLEMENTED}
 DIFFERS = {  # (rpc, our answer, containerd's): why
     ("StopContainer", "done", "NOT_FOUND"): "CRI wants success when there is nothing to stop",
     ("StopPodSandbox", "done", "NOT_FOUND"): "likewise",
@@ -128,25 +128,25 @@ class Side:
         self.ids: dict[str, str] = {}
         self.configs: dict[str, cri.PodSandboxConfig] = {}
 
-    def answer(self, rpc: str, fields: dict[str, Any], made: str) -> Any:
-        """The response as plain data, with names for ids, or how it was refused. ``made``: the name of what is new."""
+    def answer(self, rpc: str, fields: dict[str, Any], folder: str) -> Any:
+        """The response as plain data, with names for ids, or how it was refused. ``folder`` names the new object."""
         request = getattr(cri, f"{rpc}Request")(**renamed(fields, self.ids))
         if rpc == "RunPodSandbox":
-            request.config.log_directory = str(self.logs / made)
+            request.config.log_directory = str(self.logs / folder)
             request.config.linux.cgroup_parent = f"/{self.runtime.tag}"
-            self.configs[made] = request.config
+            self.configs[folder] = request.config
         if rpc == "CreateContainer":
             last = next(reversed(self.configs.values()))  # without any containerd crashes
             request.sandbox_config.CopyFrom(self.configs.get(fields["pod_sandbox_id"].removesuffix("…"), last))
         try:
             response = getattr(self.runtime.cri, rpc)(request, timeout=60)
         except grpc.RpcError as err:
-            return err.code().name if err.code() in TOLD_APART else "refused"
+            return err.code().name if err.code() in DISTINCT_CODES else "refused"
         if fields.get("container_id", "").startswith("task") and rpc == "StartContainer":
             self.runtime.exited(request.container_id)
         if rpc in ("RunPodSandbox", "CreateContainer"):
             (full,) = (value for _, value in response.ListFields())
-            self.ids |= {made: full, f"{made}…": full[:13]}
+            self.ids |= {folder: full, f"{folder}…": full[:13]}
         names = {full: name for name, full in self.ids.items()}
         return plain(renamed(MessageToDict(response, preserving_proto_field_name=True), names)) or "done"
 
@@ -178,8 +178,8 @@ def test_every_answer_is_containerds(knarr: Any, containerd: Any, tmp_path: Path
     try:
         for step in range(CALLS):
             rpc, fields = calls.next()
-            made = calls.pods[-1] if rpc == "RunPodSandbox" else next(reversed(calls.containers), "")
-            expected, actual = (side.answer(rpc, fields, made) for side in (theirs, ours))
+            new_id = calls.pods[-1] if rpc == "RunPodSandbox" else next(reversed(calls.containers), "")
+            expected, actual = (side.answer(rpc, fields, new_id) for side in (theirs, ours))
             if actual != expected and (rpc, str(actual), str(expected)) not in DIFFERS:
                 pytest.fail(f"seed {seed}, step {step}: {rpc} {fields}\nours:       {actual}\ncontainerd: {expected}")
         assert ours.said() == theirs.said()

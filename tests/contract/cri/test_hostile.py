@@ -234,8 +234,8 @@ def test_files_without_number_are_not_counted_to_the_end(runtime: Any, sandbox: 
     container = runtime.run(sandbox, "python3", "-c", script)
     runtime.wait_for(lambda: "open" in runtime.log_of(container), "files")
     (pod,) = runtime.cri.ListPodSandboxMetrics(cri.ListPodSandboxMetricsRequest()).pod_metrics
-    found = {metric.name: metric.value.value for metric in pod.container_metrics[0].metrics}
-    assert (found["container_processes"], found["container_file_descriptors"]) == (101, FILES_MAX)
+    metrics = {metric.name: metric.value.value for metric in pod.container_metrics[0].metrics}
+    assert (metrics["container_processes"], metrics["container_file_descriptors"]) == (101, FILES_MAX)
 
 
 def test_the_runtime_watches_no_files(runtime: Any, sandbox: Any) -> None:

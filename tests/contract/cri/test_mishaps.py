@@ -54,8 +54,8 @@ def with_cni(mortal: Any) -> Any:
 def test_a_pod_whose_network_fails_may_try_again(with_cni: Any) -> None:
     config = with_cni.sandbox_config()
     for _ in range(2):
-        told = with_cni.refuses(grpc.StatusCode.UNKNOWN, lambda: with_cni.run_sandbox(config))
-        assert "ADD" in told
+        error = with_cni.refuses(grpc.StatusCode.UNKNOWN, lambda: with_cni.run_sandbox(config))
+        assert "ADD" in error
     install(with_cni.base / "late", PLUGIN)
     with_cni.run_sandbox(config)
 

@@ -65,28 +65,28 @@ def recording(mortal: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> R
     shutil.copy(Path(__file__).with_name("recorder.py"), tmp_path / "sitecustomize.py")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     monkeypatch.setenv("KNARR_RECORD", ":".join(str(mortal.base / top) for top in ("root", "state")))
-    made = Recording(mortal.base, tmp_path / "images")
-    monkeypatch.setenv("KNARR_RECORD_TO", str(made.file))
+    instance = Recording(mortal.base, tmp_path / "images")
+    monkeypatch.setenv("KNARR_RECORD_TO", str(instance.file))
     mortal.start()
     sandbox = mortal.run_sandbox()
-    made.mark("sandbox told")
-    made.sandbox = sandbox[0]
-    made.ending = mortal.run(sandbox, "sh", "-c", "exit 7", name="ending")
-    mortal.exited(made.ending)
-    made.mark("exit told")
-    made.created = mortal.create(sandbox, mortal.container_config("sleep", "1000", name="created"))
-    made.mark("creation told")
+    instance.mark("sandbox told")
+    instance.sandbox = sandbox[0]
+    instance.ending = mortal.run(sandbox, "sh", "-c", "exit 7", name="ending")
+    mortal.exited(instance.ending)
+    instance.mark("exit told")
+    instance.created = mortal.create(sandbox, mortal.container_config("sleep", "1000", name="created"))
+    instance.mark("creation told")
     stopped = mortal.run(sandbox, name="stopped")
     request = cri.UpdateContainerResourcesRequest(container_id=stopped, linux={"cpu_shares": 512})
     mortal.cri.UpdateContainerResources(request)
     mortal.cri.StopContainer(cri.StopContainerRequest(container_id=stopped, timeout=0))
-    made.mark("removals asked")
-    mortal.cri.RemoveContainer(cri.RemoveContainerRequest(container_id=made.created))
+    instance.mark("removals asked")
+    mortal.cri.RemoveContainer(cri.RemoveContainerRequest(container_id=instance.created))
     mortal.cri.StopPodSandbox(cri.StopPodSandboxRequest(pod_sandbox_id=sandbox[0]))
     mortal.cri.RemovePodSandbox(cri.RemovePodSandboxRequest(pod_sandbox_id=sandbox[0]))
-    made.mark("removals told")
+    instance.mark("removals told")
     mortal.remove(mortal.run_sandbox()[0])  # so that there are images after that
-    return made
+    return instance
 
 
 def is_synced(path: str, content: bytes) -> bool:
@@ -147,7 +147,7 @@ def check_truth(world: World, place: Path) -> None:
     assert listing(place / "state" / "network" / "addresses") == set()
 
 
-def check_told(recording: Recording, world: World, at: int, variant: str) -> None:
+def check_answers(recording: Recording, world: World, at: int, variant: str) -> None:
     """Every answer given before the power loss still holds."""
     if recording.between(at, "sandbox told", "removals asked"):
         assert recording.sandbox in world.sandboxes
@@ -167,7 +167,7 @@ async def try_image(place: Path, network: BridgeNetwork, recording: Recording, a
     world, sandboxes = await recovered(place, network)
     try:
         check_truth(world, place)
-        check_told(recording, world, at, variant)
+        check_answers(recording, world, at, variant)
         for name in list(world.sandboxes):
             await sandboxes.remove(name)
         assert not world.sandboxes and not world.containers and not world.names

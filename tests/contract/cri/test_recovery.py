@@ -191,13 +191,13 @@ def waiting_in(runtime: Any, sandbox_id: str) -> int:
     supervisor = runtime.supervisor_of(sandbox_id)
 
     def waiting() -> list[int]:
-        found = []
+        pids = []
         for pid in Path(f"/proc/{supervisor}/task/{supervisor}/children").read_text().split():
             with suppress(FileNotFoundError, ProcessLookupError):  # the other one goes
                 is_pause = Path(f"/proc/{pid}/cmdline").read_text().startswith("pause")
                 if not is_pause and not Path(f"/proc/{pid}/ns/pid").samefile("/proc/self/ns/pid"):
-                    found.append(int(pid))
-        return found
+                    pids.append(int(pid))
+        return pids
 
     (pid,) = runtime.wait_for(waiting, "the process that waits")
     return int(pid)

@@ -139,8 +139,8 @@ def test_a_sysctl_that_the_kernel_refuses_is_named(runtime: Any, name: str, valu
     config = runtime.sandbox_config()
     config.linux.sysctls[name] = value
     for _ in range(2):
-        told = runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, lambda: runtime.run_sandbox(config))
-        assert name.rpartition(".")[2] in told
+        error = runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, lambda: runtime.run_sandbox(config))
+        assert name.rpartition(".")[2] in error
         runtime.run(runtime.run_sandbox())
 
 

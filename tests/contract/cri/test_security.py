@@ -257,13 +257,13 @@ RIGHTS = ("Uid", "Gid", "Groups", "CapInh", "CapPrm", "CapEff", "CapBnd", "CapAm
 
 def rights_of(container: str) -> set[str]:
     """The rights of each process in the container's cgroup, as the node sees them."""
-    found = set()
+    rights = set()
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             if container in (process / "cgroup").read_text():
                 rows = (process / "status").read_text().splitlines()
-                found.add("\n".join(row for row in rows if row.startswith(RIGHTS)))
-    return found
+                rights.add("\n".join(row for row in rows if row.startswith(RIGHTS)))
+    return rights
 
 
 @pytest.mark.parametrize("sealed", [False, True])
@@ -364,8 +364,8 @@ def test_mounts_that_could_not_arrive_are_refused(runtime: Any, privileged_sandb
 
     config = runtime.container_config("true")
     change(config)
-    told = runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, lambda: runtime.create(privileged_sandbox, config))
-    assert "shared mount" in told
+    error = runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, lambda: runtime.create(privileged_sandbox, config))
+    assert "shared mount" in error
 
 
 def test_recursive_read_only(runtime: Any, sandbox: Any, volume: Path) -> None:

@@ -31,11 +31,11 @@ def anonymous_kib(pid: int) -> int:
 
 def kept(runtime: Any) -> dict[str, int]:
     """The counts that must be equal before and after: descriptors and threads of the daemon and of its zygote."""
-    found = {}
+    counts = {}
     for name, pid in (("daemon", runtime.process.pid), ("zygote", zygote_of(runtime))):
-        found[f"{name} descriptors"] = len(list(Path(f"/proc/{pid}/fd").iterdir()))
-        found[f"{name} threads"] = len(list(Path(f"/proc/{pid}/task").iterdir()))
-    return found
+        counts[f"{name} descriptors"] = len(list(Path(f"/proc/{pid}/fd").iterdir()))
+        counts[f"{name} threads"] = len(list(Path(f"/proc/{pid}/task").iterdir()))
+    return counts
 
 
 def zygote_of(runtime: Any) -> int:

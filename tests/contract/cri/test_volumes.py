@@ -92,10 +92,10 @@ def test_streams_say_what_the_lists_say(runtime: Any, sandbox: Any) -> None:
     stub = runtime.cri
     pods = [p for m in stub.StreamPodSandboxes(cri.StreamPodSandboxesRequest()) for p in m.pod_sandboxes]
     assert pods == list(stub.ListPodSandbox(cri.ListPodSandboxRequest()).items)
-    found = [c for m in stub.StreamContainers(cri.StreamContainersRequest()) for c in m.containers]
-    assert found == list(stub.ListContainers(cri.ListContainersRequest()).containers)
+    streamed = [c for m in stub.StreamContainers(cri.StreamContainersRequest()) for c in m.containers]
+    assert streamed == list(stub.ListContainers(cri.ListContainersRequest()).containers)
     stats = [s for m in stub.StreamContainerStats(cri.StreamContainerStatsRequest()) for s in m.container_stats]
-    assert [s.attributes.id for s in stats] == [c.id for c in found]
+    assert [s.attributes.id for s in stats] == [c.id for c in streamed]
     pod_stats = [s for m in stub.StreamPodSandboxStats(cri.StreamPodSandboxStatsRequest()) for s in m.pod_sandbox_stats]
     assert [s.attributes.id for s in pod_stats] == [sandbox[0]]
     request = cri.StreamPodSandboxMetricsRequest()

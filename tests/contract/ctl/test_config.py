@@ -14,7 +14,7 @@ from ctl.errors import CtlError
 from ctl.main import run
 
 KUBECTL = shutil.which("kubectl", path=f"{Path(sys.executable).parent}:{os.environ.get('PATH', '')}")
-MADE = render_config("127.0.0.1:7443", Path("/pki/ca.crt"), Path("/pki/admin.crt"), Path("/pki/admin.key"))
+RENDERED = render_config("127.0.0.1:7443", Path("/pki/ca.crt"), Path("/pki/admin.crt"), Path("/pki/admin.key"))
 
 LINES = """
     get-contexts
@@ -63,7 +63,7 @@ def in_any_order(text: str) -> list[str]:
 def test_it_does_what_kubectl_does(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     ours, theirs = tmp_path / "ours", tmp_path / "theirs"
     for path in (ours, theirs):
-        path.write_text(json.dumps(MADE))
+        path.write_text(json.dumps(RENDERED))
     for line in LINES.strip().splitlines():
         run([f"--config={ours}", "config", *line.split()])
         done = subprocess.run(
@@ -81,7 +81,12 @@ def test_it_does_what_kubectl_does(tmp_path: Path, capfd: pytest.CaptureFixture[
 def test_what_users_added_stays_when_the_cluster_comes_up_again() -> None:
     ann = {"name": "ann", "context": {"cluster": "knarr", "user": "ann"}}
     team = {"name": "knarr", "context": {"cluster": "knarr", "user": "kubernetes-admin", "namespace": "team"}}
-    old = {**MADE, "contexts": [team, ann], "current-context": "ann", "clusters": [{"name": "knarr", "cluster": {}}]}
-    new = merged(MADE, old)
+    old = {
+        **RENDERED,
+        "contexts": [team, ann],
+        "current-context": "ann",
+        "clusters": [{"name": "knarr", "cluster": {}}],
+    }
+    new = merged(RENDERED, old)
     assert new["current-context"] == "ann" and new["contexts"] == [team, ann]
-    assert new["clusters"] == MADE["clusters"]
+    assert new["clusters"] == RENDERED["clusters"]

@@ -201,24 +201,24 @@ def etcdctl(knarr_server: ServerProcess, any_etcdctl: str) -> Callable[..., subp
 
 @pytest.fixture
 def new_cluster(tmp_path: Path) -> Iterator[Callable[..., Cluster]]:
-    made: list[Cluster] = []
+    clusters: list[Cluster] = []
 
     def new(*flags: str, peer_scheme: str = "http", bug: str = "") -> Cluster:
-        directory = tmp_path / f"cluster{len(made)}"
+        directory = tmp_path / f"cluster{len(clusters)}"
         directory.mkdir()
-        made.append(Cluster(directory, free_port, *flags, peer_scheme=peer_scheme, bug=bug))
-        return made[-1]
+        clusters.append(Cluster(directory, free_port, *flags, peer_scheme=peer_scheme, bug=bug))
+        return clusters[-1]
 
     yield new
-    for cluster in made:
+    for cluster in clusters:
         cluster.stop()
 
 
 @pytest.fixture
 def cluster(new_cluster: Callable[..., Cluster]) -> Cluster:
-    made = new_cluster()
-    made.start()
-    return made
+    instance = new_cluster()
+    instance.start()
+    return instance
 
 
 @pytest.fixture

@@ -16,8 +16,8 @@ async def kv(client: Any) -> None:
     got = await client.get(b"/a")
     assert (got.value, got.key, got.version) == (b"1", b"/a", 1)
     await client.put(b"/b", b"2")
-    found = await client.get_prefix(b"/", sort_order="descend")
-    assert [pair.value for pair in found] == [b"2", b"1"]
+    response = await client.get_prefix(b"/", sort_order="descend")
+    assert [pair.value for pair in response] == [b"2", b"1"]
     assert [pair.key for pair in await client.get_range(b"/a", b"/b")] == [b"/a"]
     assert await client.replace(b"/a", b"1", b"one") and not await client.replace(b"/a", b"1", b"two")
     assert (await client.delete(b"/a", prev_kv=True)).prev_kv.value == b"one"

@@ -25,10 +25,10 @@ def program(bug: str = "") -> list[str]:
 def eventually(what: Callable[[], Any], meaning: str) -> Any:
     """The first true answer of ``what``."""
     deadline = time.monotonic() + DEADLINE_S
-    while not (found := what()):
+    while not (result := what()):
         assert time.monotonic() < deadline, f"never: {meaning}"
         time.sleep(0.1)
-    return found
+    return result
 
 
 class Process:

@@ -203,8 +203,8 @@ async def test_a_full_disk_stops_writes_until_there_is_room(small_disk: Path, st
         with pytest.raises((errors.RequestTimeout, errors.NoSpace)):
             for number in range(100):
                 written = (await client.put(b"k%d" % number, bytes(1 << 20))).header.revision
-        found = await client.range(b"k", b"l", count_only=True)
-        assert found.header.revision == written
+        response = await client.range(b"k", b"l", count_only=True)
+        assert response.header.revision == written
         assert (await client.range(b"first")).kvs[0].value == b"1"
         assert f"disk is full or read-only: writes wait for space in {small_disk}" in await client.disk_trouble(10)
         ballast.unlink()
@@ -218,7 +218,7 @@ async def test_a_full_disk_stops_writes_until_there_is_room(small_disk: Path, st
     server.start()
     async with Client([server.url]) as client:
         assert (await client.range(b"again")).count == 1
-        assert (await client.range(b"k", b"l", count_only=True)).count >= found.count
+        assert (await client.range(b"k", b"l", count_only=True)).count >= response.count
 
 
 @pytest.fixture

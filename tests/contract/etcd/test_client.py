@@ -28,8 +28,8 @@ def test_prefix_end() -> None:
 
 async def test_put_range_and_delete(client: Client) -> None:
     put = await client.put(b"/a", b"1")
-    found = await client.range(b"/", prefix_end(b"/"))
-    assert [(kv.key, kv.value, kv.mod_revision) for kv in found.kvs] == [(b"/a", b"1", put.header.revision)]
+    response = await client.range(b"/", prefix_end(b"/"))
+    assert [(kv.key, kv.value, kv.mod_revision) for kv in response.kvs] == [(b"/a", b"1", put.header.revision)]
     assert (await client.put(b"/a", b"2", prev_kv=True)).prev_kv.value == b"1"
     assert (await client.range(b"/a", revision=put.header.revision)).kvs[0].value == b"1"
     deleted = await client.delete_range(b"/a", prev_kv=True)

@@ -470,8 +470,8 @@ def test_a_member_whose_data_differ_is_found(new_cluster: Callable[..., Cluster]
     flip_a_record(victim.directory)
     victim.start(cluster.initial)
     leader = cluster.await_leader()
-    found = eventually(lambda: ctl(leader.address, "alarm", "list"), "an alarm is raised")
-    assert f"memberID:{int(id, 16)} alarm:CORRUPT" in found
+    alarms = eventually(lambda: ctl(leader.address, "alarm", "list"), "an alarm is raised")
+    assert f"memberID:{int(id, 16)} alarm:CORRUPT" in alarms
     assert "corrupt cluster" in ctl(leader.address, "put", "key", "other", ok=False)
     assert ctl(leader.address, "get", "key", "--print-value-only").strip() == "value"
 

@@ -109,16 +109,16 @@ def test_metrics_tell_of_leader_and_peers(new_cluster: Callable[..., Cluster], s
     cluster.await_equal()
     ids = {name: id_of(member) for name, member in cluster.members.items()}
     for name in cluster.members:
-        found, leads = metrics_of(urls[name]), name == leader.name
-        assert found[f'etcd_server_id{{server_id="{ids[name]}"}}'] == 1
-        assert (found["etcd_server_has_leader"], found["etcd_server_is_leader"]) == (1, leads)
-        assert found["etcd_server_is_learner"] == 0 and found["etcd_server_leader_changes_seen_total"] >= 1
-        assert found["etcd_debugging_mvcc_current_revision"] == 21 and found["etcd_debugging_lease_total"] == 1
-        assert 0 < found["etcd_server_proposals_applied_total"] <= found["etcd_server_proposals_committed_total"]
+        metrics, leads = metrics_of(urls[name]), name == leader.name
+        assert metrics[f'etcd_server_id{{server_id="{ids[name]}"}}'] == 1
+        assert (metrics["etcd_server_has_leader"], metrics["etcd_server_is_leader"]) == (1, leads)
+        assert metrics["etcd_server_is_learner"] == 0 and metrics["etcd_server_leader_changes_seen_total"] >= 1
+        assert metrics["etcd_debugging_mvcc_current_revision"] == 21 and metrics["etcd_debugging_lease_total"] == 1
+        assert 0 < metrics["etcd_server_proposals_applied_total"] <= metrics["etcd_server_proposals_committed_total"]
         for other in cluster.members.keys() - {name}:
-            assert found[f'etcd_network_active_peers{{Local="{ids[name]}",Remote="{ids[other]}"}}'] == 1
-            sent = found[f'etcd_network_peer_sent_bytes_total{{To="{ids[other]}"}}']
-            received = found[f'etcd_network_peer_received_bytes_total{{From="{ids[other]}"}}']
+            assert metrics[f'etcd_network_active_peers{{Local="{ids[name]}",Remote="{ids[other]}"}}'] == 1
+            sent = metrics[f'etcd_network_peer_sent_bytes_total{{To="{ids[other]}"}}']
+            received = metrics[f'etcd_network_peer_received_bytes_total{{From="{ids[other]}"}}']
             assert sent > (20_000 if leads else -1) and received > (20_000 if other == leader.name else -1)
     gone = next(name for name in cluster.members if name != leader.name)
     cluster.members[gone].kill()

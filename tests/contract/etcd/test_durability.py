@@ -33,11 +33,11 @@ async def test_no_acknowledged_write_is_lost_by_kill_9(start_knarr: Any) -> None
             killed.set()
         server.start()
         async with Client([server.url]) as client:
-            found = await client.range(b"\0", b"\0")
-        stored = {kv.key: kv.mod_revision for kv in found.kvs}
+            response = await client.range(b"\0", b"\0")
+        stored = {kv.key: kv.mod_revision for kv in response.kvs}
         assert acknowledged.items() <= stored.items()
         assert len(set(stored.values())) == len(stored)
-        assert found.header.revision == max(stored.values())
+        assert response.header.revision == max(stored.values())
 
 
 async def test_all_state_survives_kill_9_and_a_checkpoint_in_between(start_knarr: Any) -> None:

@@ -48,8 +48,8 @@ def series_of(server: ServerProcess) -> dict[str, float]:
         lines = [line for line in answer.read().decode().splitlines() if not line.startswith("#")]
     names = [name for name, _ in groupby(re.split("(_bucket|_sum|_count)?[{ ]", line)[0] for line in lines)]
     assert len(names) == len(set(names)), "the lines of a metric belong together"
-    found = (line.rsplit(" ", 1) for line in lines if re.split("[{ ]", line)[0] in ASKED_FOR)
-    return {re.sub(r'(version)="[^"]*"', r"\1", series): float(value) for series, value in found}
+    pairs = (line.rsplit(" ", 1) for line in lines if re.split("[{ ]", line)[0] in ASKED_FOR)
+    return {re.sub(r'(version)="[^"]*"', r"\1", series): float(value) for series, value in pairs}
 
 
 def calls_of(server: ServerProcess) -> dict[str, float]:

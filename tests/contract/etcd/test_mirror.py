@@ -15,8 +15,8 @@ from protos.etcd import rpc_pb2_grpc as rpc
 
 def contents(address: str) -> dict[bytes, bytes]:
     with grpc.insecure_channel(address) as channel:
-        found = rpc.KVStub(channel).Range(pb.RangeRequest(key=b"\0", range_end=b"\0"))
-        return {kv.key: kv.value for kv in found.kvs}
+        response = rpc.KVStub(channel).Range(pb.RangeRequest(key=b"\0", range_end=b"\0"))
+        return {kv.key: kv.value for kv in response.kvs}
 
 
 def until(holds: Callable[[], bool]) -> None:

@@ -169,9 +169,11 @@ async def nothing_diverges_when_it_is_killed_while_it_defragments(start: Start) 
                 server.kill()
             server.start()
             async with Client([server.url]) as reading:
-                found = await reading.range(b"\0", b"\0")
-            stored = {kv.key: kv.mod_revision for kv in found.kvs}
-            assert sorted(stored.values()) == list(range(2, found.header.revision + 1)), "every revision is there once"
+                response = await reading.range(b"\0", b"\0")
+            stored = {kv.key: kv.mod_revision for kv in response.kvs}
+            assert sorted(stored.values()) == list(range(2, response.header.revision + 1)), (
+                "every revision is there once"
+            )
             assert acknowledged.items() <= stored.items()
 
 

@@ -71,9 +71,9 @@ async def test_a_restored_store_has_the_pairs_at_a_later_revision(start_knarr: A
     assert f"at revision {before + 1000}" in restored.stdout
     server.start()
     async with Client([server.url]) as client:
-        found = await client.range(b"k", b"l")
-        assert (found.count, found.header.revision) == (99, before + 1000)
-        assert found.kvs[0].value == b"v101"
+        response = await client.range(b"k", b"l")
+        assert (response.count, response.header.revision) == (99, before + 1000)
+        assert response.kvs[0].value == b"v101"
         assert (await client.lease_time_to_live(77, keys=True)).keys == [b"k099"]
         with pytest.raises(errors.Compacted):
             await client.range(b"k001", revision=before)

@@ -75,8 +75,8 @@ def test_progress_is_told_when_asked_for(channel: grpc.Channel) -> None:
         watch.create(key=b"quiet")
         assert watch.hear().created
         watch.ask(progress_request=pb.WatchProgressRequest())
-        told = watch.hear()
-        assert (told.watch_id, told.header.revision, list(told.events)) == (-1, revision, [])
+        response = watch.hear()
+        assert (response.watch_id, response.header.revision, list(response.events)) == (-1, revision, [])
 
 
 @pytest.mark.parametrize("fragment", [True, False])

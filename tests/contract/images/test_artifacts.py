@@ -112,8 +112,8 @@ async def test_referrers_are_listed_copied_and_saved(
     assert table[0].split() == ["DIGEST", "ARTIFACT", "TYPE", "SIZE"] and len(table) == 3
 
     assert (await runtime.ctl("push", name, copy, "--referrers")).code == 0
-    found = await asyncio.to_thread(get, f"http://{registry}/v2/copy/x/referrers/{subject['digest']}")
-    assert {each["digest"] for each in found["manifests"]} == {signature, chart}
+    referrers = await asyncio.to_thread(get, f"http://{registry}/v2/copy/x/referrers/{subject['digest']}")
+    assert {each["digest"] for each in referrers["manifests"]} == {signature, chart}
 
     layout = tmp_path / "layout"
     refused = await runtime.ctl("save", name, "--referrers", "-o", tmp_path / "docker.tar")

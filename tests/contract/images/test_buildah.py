@@ -86,7 +86,7 @@ def context(tmp_path: Path) -> Path:
 
 def described(root: Path) -> dict[str, tuple[Any, ...]]:
     """Every file below a directory: kind, mode, owner, content, and of a file its time."""
-    found = {}
+    entries = {}
     for folder, folders, files in os.walk(root):
         for name in [*folders, *files]:
             path = Path(folder) / name
@@ -94,19 +94,19 @@ def described(root: Path) -> dict[str, tuple[Any, ...]]:
             content = os.readlink(path) if stat.S_ISLNK(st.st_mode) else path.read_bytes() if path.is_file() else ""  # noqa: PTH115
             mode = 0 if stat.S_ISLNK(st.st_mode) else stat.S_IMODE(st.st_mode)
             mtime = int(st.st_mtime) if stat.S_ISREG(st.st_mode) else 0
-            found[str(path.relative_to(root))] = (stat.S_IFMT(st.st_mode), mode, st.st_uid, st.st_gid, mtime, content)
-    return found
+            entries[str(path.relative_to(root))] = (stat.S_IFMT(st.st_mode), mode, st.st_uid, st.st_gid, mtime, content)
+    return entries
 
 
 def settings(config: dict[str, Any]) -> dict[str, Any]:
     """The relevant fields of a config, empty or absent alike; the tools' own labels and default PATH aside."""
     kept = ("Env", "Cmd", "Entrypoint", "User", "WorkingDir", "ExposedPorts", "Volumes", "Labels", "StopSignal")
     kept = (*kept, "Healthcheck", "OnBuild")
-    found = {key: config.get(key) or None for key in kept}
-    found["Labels"] = {k: v for k, v in (found["Labels"] or {}).items() if k != "io.buildah.version"}
-    found["Env"] = [entry for entry in found["Env"] or [] if not entry.startswith("PATH=")]
-    found["WorkingDir"] = found["WorkingDir"] or "/"
-    return found
+    relevant = {key: config.get(key) or None for key in kept}
+    relevant["Labels"] = {k: v for k, v in (relevant["Labels"] or {}).items() if k != "io.buildah.version"}
+    relevant["Env"] = [entry for entry in relevant["Env"] or [] if not entry.startswith("PATH=")]
+    relevant["WorkingDir"] = relevant["WorkingDir"] or "/"
+    return relevant
 
 
 @pytest.mark.parametrize("what", CORPUS)

@@ -25,8 +25,8 @@ def kubia(tmp_path: Path) -> Path:
 
 
 async def test_the_session_of_the_book(runtime: Any, registry: str, kubia: Path, tmp_path: Path) -> None:
-    made = await runtime.ctl("from-host", "sh", "--tag", "base")
-    assert (made.code, made.out.splitlines()[-1]) == (0, "Successfully tagged base:latest")
+    packed = await runtime.ctl("from-host", "sh", "--tag", "base")
+    assert (packed.code, packed.out.splitlines()[-1]) == (0, "Successfully tagged base:latest")
     built = await runtime.ctl("build", "-t", "kubia", kubia)
     assert built.code == 0, built.err
     assert "Step 2/3 : ADD app.py /app.py\n" in built.out
@@ -102,10 +102,10 @@ async def test_further_contexts(runtime: Any, kubia: Path, tmp_path: Path) -> No
     flags = ["--build-context", f"one={tmp_path}/more", "--build-context", "two=docker-image://second"]
     done = await runtime.ctl("build", "-t", "all", "-f", "-", *flags, kubia, stdin=text)
     assert done.code == 0, done.err
-    found = {
+    contents = {
         p.name: p.read_text() for lower in await runtime.subsystem.store.lower_dirs("all") for p in lower.iterdir()
     }
-    assert found == {"lib": "more", "two": APP}
+    assert contents == {"lib": "more", "two": APP}
     built = runtime.subsystem.store.get("all")
     assert {image.id for image in runtime.subsystem.store.images()} == before | {built.id}
     again = await runtime.ctl("build", "-q", "-f", "-", "--cache-to=type=inline", *flags, kubia, stdin=text)

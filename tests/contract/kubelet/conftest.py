@@ -48,14 +48,14 @@ NO_HOUSEKEEPING = ("--eviction-hard=", "--image-gc-high-threshold=100")
 
 def _closure(program: Path) -> set[Path]:
     listed = subprocess.run(["ldd", program], capture_output=True, text=True, check=False).stdout
-    return {Path(found) for found in re.findall(r"(/\S+) \(0x", listed)}
+    return {Path(path) for path in re.findall(r"(/\S+) \(0x", listed)}
 
 
 @pytest.fixture(scope="session")
 def image_tar(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A docker archive of ``IMAGE``: a shell and a few programs."""
-    found = {name: shutil.which(name) for name in PROGRAMS}
-    if not all(found[name] for name in ("sh", "sleep", "cat")):
+    paths = {name: shutil.which(name) for name in PROGRAMS}
+    if not all(paths[name] for name in ("sh", "sleep", "cat")):
         pytest.skip("no sh, sleep and cat on this machine to make an image of")
     layer = io.BytesIO()
     with tarfile.open(fileobj=layer, mode="w") as tar:
@@ -68,7 +68,7 @@ def image_tar(tmp_path_factory: pytest.TempPathFactory) -> Path:
         users.size = len(passwd)
         tar.addfile(users, io.BytesIO(passwd))
         libraries: set[Path] = set()
-        for name, path in found.items():
+        for name, path in paths.items():
             if path is not None:
                 real = Path(path).resolve()
                 tar.add(real, f"bin/{name}")

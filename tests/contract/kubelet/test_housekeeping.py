@@ -157,8 +157,8 @@ async def test_images_go_when_their_disk_is_full_but_not_ones_own(
         try:
             await plane.until(gone)
             assert new in await ids()
-            told = await plane.until(lambda: _events(plane, "FreeDiskSpaceFailed"))
-            assert "Failed to free sufficient space by deleting unused images" in told[0]
+            events = await plane.until(lambda: _events(plane, "FreeDiskSpaceFailed"))
+            assert "Failed to free sufficient space by deleting unused images" in events[0]
         finally:
             filler.unlink()
         await images.Remove(images_pb2.RemoveRequest(image="mine"))

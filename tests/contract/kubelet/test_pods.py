@@ -120,8 +120,8 @@ async def test_a_static_pod_runs_as_long_as_its_manifest_is_there(
             return False
 
     async def shown_anew() -> bool:
-        found = await plane.running(name)
-        return found is not None and found.metadata.uid != pod.metadata.uid
+        current = await plane.running(name)
+        return current is not None and current.metadata.uid != pod.metadata.uid
 
     await plane.client.delete(core.Pod, name, namespace="default")
     await plane.until(shown_anew)

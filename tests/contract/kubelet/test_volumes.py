@@ -113,7 +113,7 @@ async def test_a_storage_driver_mounts_volumes(plane: Any, manifest: Manifest, t
         await plane.client.create(manifest(name, ["sh", "-c", script], mounts, volumes=volumes))
     for name in ("one", "two"):
         await plane.until(lambda name=name: plane.running(name))
-    published = [request for call, request in driver.told if call == "publish"]
+    published = [request for call, request in driver.received if call == "publish"]
     assert [request.volume_context.get("a") for request in published if request.volume_id == "vol-1"] == ["b", "b"]
     assert {request.volume_context.get("csi.storage.k8s.io/pod.name") for request in published} == {None, "one", "two"}
     await plane.restart_kubelet(*CALM)  # it knows what its predecessor has mounted
@@ -152,8 +152,8 @@ async def test_a_pod_gets_the_devices_that_it_claims(
         )
 
     async def running() -> list[str]:
-        found = [name for name in ("one", "two", "three") if await plane.running(name)]
-        return found if len(found) == 2 else []
+        names = [name for name in ("one", "two", "three") if await plane.running(name)]
+        return names if len(names) == 2 else []
 
     first = await plane.until(running)
     assert sorted([await log_of(plane, name) for name in first]) == ["a= b=yes\n", "a=yes b=\n"]
@@ -161,7 +161,7 @@ async def test_a_pod_gets_the_devices_that_it_claims(
     assert "cannot allocate all claims" in (await plane.pod(third)).status.conditions[0].message
     await plane.client.delete(core.Pod, first[0], namespace="default")  # its device is for the third pod
     await plane.until(lambda: plane.running(third))
-    assert [call for call, _ in driver.told].count("unprepare") == 1
+    assert [call for call, _ in driver.received].count("unprepare") == 1
     for name in (first[1], third):
         await plane.client.delete(core.Pod, name, namespace="default")
     await plane.until(lambda: _nothing_in(place / "kubelet/pods"))
@@ -170,7 +170,7 @@ async def test_a_pod_gets_the_devices_that_it_claims(
         return not (await plane.client.list(ResourceClaim, "default")).items
 
     await plane.until(released)
-    assert [call for call, _ in driver.told].count("unprepare") == 3
+    assert [call for call, _ in driver.received].count("unprepare") == 3
     monkeypatch.setattr(plugins, "GONE_S", 0.1)
     await driver.server.stop(None)
     driver.socket.unlink(missing_ok=True)

@@ -84,8 +84,8 @@ class Nodes:
 
     def lines(self, port: str, word: str) -> list[str]:
         path = self.directory / port
-        found = path.read_text().splitlines() if path.exists() else []
-        return [line.removeprefix(word + " ") for line in found if line.startswith(word + " ")]
+        all_lines = path.read_text().splitlines() if path.exists() else []
+        return [line.removeprefix(word + " ") for line in all_lines if line.startswith(word + " ")]
 
     def acknowledged(self) -> list[str]:
         return [id for port in self.ports for id in self.lines(port, "acknowledged")]
@@ -109,10 +109,10 @@ class Nodes:
 
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[Nodes]:
-    made = Nodes(tmp_path, [str(free_port()) for _ in range(3)])
-    yield made
-    for port in list(made.processes):
-        made.kill(port)
+    instance = Nodes(tmp_path, [str(free_port()) for _ in range(3)])
+    yield instance
+    for port in list(instance.processes):
+        instance.kill(port)
 
 
 def test_acknowledged_values_survive_killed_leaders(nodes: Nodes) -> None:

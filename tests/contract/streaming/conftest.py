@@ -93,10 +93,10 @@ def event_loop_policy(request: pytest.FixtureRequest) -> asyncio.AbstractEventLo
 @pytest.fixture
 async def server(sessions: list[ProcessSession]) -> AsyncIterator[StreamingServer]:
     """A started streaming server. Closing it must close every session."""
-    made = StreamingServer("127.0.0.1:0")
-    await made.start()
-    yield made
-    await made.aclose()
+    instance = StreamingServer("127.0.0.1:0")
+    await instance.start()
+    yield instance
+    await instance.aclose()
 
 
 @pytest.fixture
@@ -158,8 +158,8 @@ async def echo() -> AsyncIterator[int]:
         writer.write(b"bye")
         writer.close()
 
-    async with await asyncio.start_server(serve, "127.0.0.1", 0) as made:
-        yield made.sockets[0].getsockname()[1]
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        yield server.sockets[0].getsockname()[1]
 
 
 @pytest.fixture
@@ -167,13 +167,13 @@ def dial() -> Callable[[int], Awaitable[socket.socket]]:
     """Connects to a port of this machine, as the runtime does inside a pod."""
 
     async def connect(port: int) -> socket.socket:
-        made = socket.socket()
-        made.setblocking(False)
+        sock = socket.socket()
+        sock.setblocking(False)
         try:
-            await asyncio.get_running_loop().sock_connect(made, ("127.0.0.1", port))
+            await asyncio.get_running_loop().sock_connect(sock, ("127.0.0.1", port))
         except OSError:
-            made.close()
+            sock.close()
             raise
-        return made
+        return sock
 
     return connect

@@ -114,8 +114,8 @@ async def kubectl(
     cluster: Cluster, tmp_path: Path
 ) -> AsyncIterator[Callable[..., Awaitable[asyncio.subprocess.Process]]]:
     """Starts kubectl against the stand-in."""
-    async with await asyncio.start_server(cluster.serve, "127.0.0.1", 0, limit=HEAD_BYTES) as made:
-        port = made.sockets[0].getsockname()[1]
+    async with await asyncio.start_server(cluster.serve, "127.0.0.1", 0, limit=HEAD_BYTES) as listener:
+        port = listener.sockets[0].getsockname()[1]
 
         async def run(transport: dict[str, str], *args: str, **io: Any) -> asyncio.subprocess.Process:
             base = ["kubectl", "--server", f"http://127.0.0.1:{port}", "--cache-dir", str(tmp_path)]

@@ -95,15 +95,15 @@ def cluster(
     for name in NAMES:  # a user's own packages, which nothing of ours may take for its own
         (project / name).mkdir()
         (project / name / "__init__.py").write_text("raise SystemExit('this is the package of the user')\n")
-    made = Cluster(getattr(request.module, "NODES", 1), hasattr(request.module, "REST"))
-    stored = made.state_dir / "cri" / "images"
+    instance = Cluster(getattr(request.module, "NODES", 1), hasattr(request.module, "REST"))
+    stored = instance.state_dir / "cri" / "images"
     if images.exists():
         shutil.copytree(images, stored, symlinks=True)
     with ExitStack() as stack:
         with chdir(project):
-            stack.enter_context(made)
+            stack.enter_context(instance)
             if not images.exists():
-                made.ctl("image", "from-host", "python3", "--tag", IMAGE)
+                instance.ctl("image", "from-host", "python3", "--tag", IMAGE)
                 shutil.copytree(stored, images, symlinks=True)
-        made.preloads = True
-        yield made
+        instance.preloads = True
+        yield instance

@@ -26,10 +26,10 @@ FILTER = "add table inet wall; add chain inet wall in { type filter hook input p
 
 @pytest.fixture(scope="module")
 def machines() -> Iterator[list[Machine]]:
-    with Machines(4) as found:
-        for machine in found:
+    with Machines(4) as group:
+        for machine in group:
             machine.add_card()
-        yield found
+        yield group
 
 
 def invitation(machine: Machine, *flags: str) -> list[str]:

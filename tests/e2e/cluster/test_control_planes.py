@@ -33,9 +33,9 @@ spec:
 
 @pytest.fixture(scope="module")
 def machines() -> Iterator[list[Machine]]:
-    with Machines(3) as found:
-        found[0].ctl("up", "--node-monitor-grace-period", "20s")
-        yield found
+    with Machines(3) as group:
+        group[0].ctl("up", "--node-monitor-grace-period", "20s")
+        yield group
 
 
 def invitation(machine: Machine) -> list[str]:

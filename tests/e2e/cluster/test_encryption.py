@@ -61,8 +61,8 @@ END = 'import socket, sys; socket.socket(socket.AF_INET, socket.SOCK_DGRAM).send
 
 @pytest.fixture(scope="module")
 def machines() -> Iterator[list[Machine]]:
-    with Machines(2) as found:
-        a, b = found
+    with Machines(2) as group:
+        a, b = group
         a.ctl("up", "--encrypt", "--node-monitor-grace-period", "1h")
         b.ctl(*a.ctl("token", "create").split()[1:])
         a.ctl("image", "from-host", "busybox", "--tag", "web.invalid/busybox:host")
@@ -70,7 +70,7 @@ def machines() -> Iterator[list[Machine]]:
         (a.state_dir / "policy.yaml").write_text(POLICY)
         a.ctl("apply", "-f", str(a.state_dir / "web.yaml"))
         a.ctl("wait", "--for=condition=Ready", "pod/a", "pod/b", f"--timeout={120 * PATIENCE}s")
-        yield found
+        yield group
 
 
 def asks(machine: Machine, pod: str, page: str) -> str:

@@ -75,7 +75,7 @@ class Etcd:
         for name in names:
             client, peer = self.clients[name], self.peers[name]
             listen = [f"--listen-client-urls={client}", f"--listen-peer-urls={peer}", f"--initial-cluster={cluster}"]
-            told = [f"--advertise-client-urls={client}", f"--initial-advertise-peer-urls={peer}", "--client-cert-auth"]
+            flags = [f"--advertise-client-urls={client}", f"--initial-advertise-peer-urls={peer}", "--client-cert-auth"]
             with (self.directory / f"{name}.log").open("ab") as log:
                 command = [
                     "/usr/bin/etcd",
@@ -84,7 +84,7 @@ class Etcd:
                     "--log-level=error",
                 ]
                 self.processes[name] = subprocess.Popen(
-                    [*command, *listen, *told, *tls, *PATIENT], stdout=log, stderr=log
+                    [*command, *listen, *flags, *tls, *PATIENT], stdout=log, stderr=log
                 )
 
     def kill(self, *names: str) -> None:
@@ -97,13 +97,13 @@ class Etcd:
 def etcd() -> Iterator[Etcd]:
     if not Path("/usr/bin/etcd").exists():
         pytest.skip("Debian's etcd is not installed (etcd-server)")
-    made = Etcd(Path(tempfile.mkdtemp(prefix="etcd-", dir="/tmp")))
+    instance = Etcd(Path(tempfile.mkdtemp(prefix="etcd-", dir="/tmp")))
     try:
-        made.start(*made.peers)
-        yield made
+        instance.start(*instance.peers)
+        yield instance
     finally:
-        made.kill(*made.processes)
-        shutil.rmtree(made.directory)
+        instance.kill(*instance.processes)
+        shutil.rmtree(instance.directory)
 
 
 class OnEngines(Cluster):
@@ -158,8 +158,8 @@ class Containerd:
 
     def pods(self) -> dict[str, str]:
         """The names of all pods that run, by id."""
-        found = self.call("ListPodSandbox", cri.ListPodSandboxRequest()).items
-        return {each.id: each.metadata.name for each in found if each.state == cri.SANDBOX_READY}
+        sandboxes = self.call("ListPodSandbox", cri.ListPodSandboxRequest()).items
+        return {each.id: each.metadata.name for each in sandboxes if each.state == cri.SANDBOX_READY}
 
 
 def iptables(*words: str) -> bool:
@@ -181,11 +181,11 @@ def containerd() -> Iterator[Containerd]:
         pytest.skip(f"containerd cannot run here, for want of {missing}")
     directory, cgroups = Path(tempfile.mkdtemp(prefix="cd-", dir="/tmp")), tools.cgroups_named("k8s.io")
     had_chains = iptables("-S", "CNI-FORWARD")
-    made = Containerd(directory)
+    instance = Containerd(directory)
     try:
-        yield made
+        yield instance
     finally:
-        tools.stop(directory, made.process)
+        tools.stop(directory, instance.process)
         tools.remove_cgroups(tools.cgroups_named("k8s.io") - cgroups)
         if not had_chains:
             remove_chains()
@@ -194,10 +194,10 @@ def containerd() -> Iterator[Containerd]:
 
 @pytest.fixture(scope="module")
 def grown(etcd: Etcd, containerd: Containerd) -> Iterator[OnEngines]:
-    made = OnEngines()
-    made.flags = [*etcd.flags, *containerd.flags]
-    with made:
-        yield made
+    instance = OnEngines()
+    instance.flags = [*etcd.flags, *containerd.flags]
+    with instance:
+        yield instance
 
 
 def refused(cluster: Cluster, *words: str, state_dir: Path | None = None) -> str:

@@ -138,8 +138,8 @@ def populated(cluster: Any) -> Iterator[Any]:
     cluster.ctl("wait", "rc/web", "--for=jsonpath={.status.readyReplicas}=2", "--timeout=60s")
     cluster.ctl("wait", "svc/web-lb", "--for=jsonpath={.status.loadBalancer.ingress[0].ip}", "--timeout=30s")
     yield cluster
-    made = "hpa/rolled deploy/rolled rc/web svc/web-lb configmap/settings secret/hidden"
-    cluster.ctl("delete", *made.split(), "--no-wait")
+    objects = "hpa/rolled deploy/rolled rc/web svc/web-lb configmap/settings secret/hidden"
+    cluster.ctl("delete", *objects.split(), "--no-wait")
 
 
 @pytest.fixture
@@ -383,13 +383,13 @@ def test_a_manifest_is_changed_without_the_server(
 
 def test_a_binding_gets_further_subjects(populated: Any, kubectl: Callable[..., Any]) -> None:
     flags = ["--user=ann", "--group=staff", "--serviceaccount=default:robot"]
-    made = []
+    results = []
     for run in (populated.run, kubectl):
         assert run("create", "rolebinding", "read", "--clusterrole=view", "--user=eve").returncode == 0
         done = run("set", "subject", "rolebinding/read", *flags)
-        made.append((done.stdout, populated.get("rolebinding", "read")["subjects"]))
+        results.append((done.stdout, populated.get("rolebinding", "read")["subjects"]))
         populated.ctl("delete", "rolebinding", "read")
-    assert made[0] == made[1]
+    assert results[0] == results[1]
 
 
 MAPS = "".join(
@@ -510,7 +510,7 @@ def test_a_copy_for_debugging_is_what_kubectl_makes(populated: Any, kubectl: Cal
     [pod, *_] = populated.ctl("get", "pods", "-l", "run=web", "-o", "name").split()
     flags, _, command = line.replace("POD", pod).partition(" -- ")
     words = [*flags.split(), *([] if "--profile" in line else ["--profile=general"]), "--", *command.split()]
-    made = []
+    results = []
     for run in (populated.run, kubectl):
         assert run(*words).returncode == 0
         copy = populated.get("pod", "copy")
@@ -519,8 +519,8 @@ def test_a_copy_for_debugging_is_what_kubectl_makes(populated: Any, kubectl: Cal
             del each["volumeMounts"]  # of the token: a name is drawn for each pod
         del copy["spec"]["volumes"]
         copy["spec"].pop("nodeName", None)  # it may have one by now
-        made.append((copy["spec"], copy["metadata"].get("labels")))
-    assert made[0] == made[1]
+        results.append((copy["spec"], copy["metadata"].get("labels")))
+    assert results[0] == results[1]
 
 
 def test_a_container_with_tools_joins_a_pod(populated: Any, kubectl: Callable[..., Any]) -> None:
@@ -543,9 +543,9 @@ def test_a_debugging_pod_sees_its_node(populated: Any) -> None:
     look = f"import os; input(); print(*map(os.path.exists, [{paths}]))"  # once somebody is attached
     done = populated.run("debug", node, "-i", *image, "--", "python3", "-c", look, stdin="go\n")
     assert done.returncode == 0
-    told, seen = done.stdout.splitlines()
+    announcement, seen = done.stdout.splitlines()
     assert seen == "True True"
-    populated.ctl("delete", "pod", told.split()[3], "--now")
+    populated.ctl("delete", "pod", announcement.split()[3], "--now")
 
 
 def test_port_forward_reaches_the_pod(populated: Any) -> None:

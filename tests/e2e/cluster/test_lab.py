@@ -33,12 +33,12 @@ def test_a_killed_machine_takes_part_again_and_the_cluster_knows_of_it(machines:
     machines.kill("b")
     machines.start("b")
     assert "Healthy" in machines.ctl("status", machine="b")
-    seen = eventually(lambda: machines.ctl("get", "events") if _is_told(machines) else None, "an event")
+    seen = eventually(lambda: machines.ctl("get", "events") if _has_event(machines) else None, "an event")
     assert "machine b was killed" in seen
     assert "machine b was killed" in machines.ctl("history")
     assert "machine b was killed" in machines.ctl("history", "node/b")
     assert "machine b was killed" not in machines.ctl("history", "node/a")
 
 
-def _is_told(machines: Cluster) -> bool:
+def _has_event(machines: Cluster) -> bool:
     return machines.ctl("get", "events").count("machine b was started") == 2

@@ -43,12 +43,12 @@ class Step(NamedTuple):
 
 def steps(text: str) -> list[Step]:
     """All commands of a lesson."""
-    found = []
+    parsed = []
     for block in BLOCK.findall(text):
         for part in re.split(r"^\$ ", block, flags=re.M)[1:]:
             command, _, shown = part.partition("\n")
-            found.append(Step(command, shown))
-    return found
+            parsed.append(Step(command, shown))
+    return parsed
 
 
 class Shell:
@@ -96,10 +96,10 @@ class Shell:
 @pytest.fixture(scope="module")
 def shell() -> Iterator[Shell]:
     directory = Path(tempfile.mkdtemp(prefix="kl", dir="/tmp"))
-    found = Shell(directory)
-    yield found
-    found.run(["ctl container rm -f hello web", "ctl down --purge", "ctl lab down"])
-    give_back(found.offset)
+    instance = Shell(directory)
+    yield instance
+    instance.run(["ctl container rm -f hello web", "ctl down --purge", "ctl lab down"])
+    give_back(instance.offset)
     shutil.rmtree(directory)
 
 

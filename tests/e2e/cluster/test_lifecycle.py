@@ -33,12 +33,13 @@ def test_what_is_killed_comes_back_by_itself_and_the_reason_is_told(
     eventually(lambda: cluster.run("status").returncode == 0 or None, "all are healthy again")
     assert not set(before.values()) & {cluster.pid(name) for name in COMPONENTS}
     assert cluster.ctl("status").count("was killed by signal 9 (SIGKILL)") == len(COMPONENTS)
-    told = "scheduler was killed by signal 9 (SIGKILL), and was started again"
+    message = "scheduler was killed by signal 9 (SIGKILL), and was started again"
     eventually(
         lambda: (
-            told in cluster.ctl("events", "--for=node/" + cluster.get("nodes")["items"][0]["metadata"]["name"]) or None
+            message in cluster.ctl("events", "--for=node/" + cluster.get("nodes")["items"][0]["metadata"]["name"])
+            or None
         ),
-        told,
+        message,
     )
     assert "already up" in cluster.ctl("up", "--no-restart")
 

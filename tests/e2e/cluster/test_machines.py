@@ -59,9 +59,9 @@ with alone(layout, read_settings(layout)):
 
 @pytest.fixture(scope="module")
 def machines() -> Iterator[list[Machine]]:
-    with Machines(2) as found:
-        found[0].ctl("up", "--load-balancer-range", RANGE, "--node-monitor-grace-period", "1h")
-        yield found
+    with Machines(2) as group:
+        group[0].ctl("up", "--load-balancer-range", RANGE, "--node-monitor-grace-period", "1h")
+        yield group
 
 
 @pytest.fixture(scope="module")
@@ -103,10 +103,10 @@ def test_a_machine_joins_and_its_pods_are_reached_from_everywhere(
     for machine in machines:
         assert f"{b.address}   b      Ready" in machine.ctl("status")
     start_web(a.state_dir, a.ctl)  # the other gets the image from here
-    found = a.ctl(
+    output = a.ctl(
         "get", "pods", "-l", "app=web", "-o", "jsonpath={range .items[*]}{.spec.nodeName}={.status.podIP} {end}"
     )
-    pods = dict(word.split("=") for word in found.split())
+    pods = dict(word.split("=") for word in output.split())
     assert pods.keys() == {"a", "b"}
     service = a.ctl("get", "service", "web", "-o", "jsonpath={.spec.clusterIP}")
     for machine in machines:
@@ -187,12 +187,12 @@ def moving(machines: list[Machine]) -> str:
     b.ctl(*a.ctl("token", "create").split()[1:])
     a.ctl("rollout", "status", "daemonset/web", "--timeout=120s")
     addresses = [str(address) for address in IPv4Network(RANGE).hosts()]
-    found = next(each for each in addresses if machine_for(each, (a.address, b.address)) == b.address)
-    spec = f'{{"type": "LoadBalancer", "loadBalancerIP": "{found}", "externalTrafficPolicy": "Local"}}'
+    chosen = next(each for each in addresses if machine_for(each, (a.address, b.address)) == b.address)
+    spec = f'{{"type": "LoadBalancer", "loadBalancerIP": "{chosen}", "externalTrafficPolicy": "Local"}}'
     a.ctl("patch", "service", "web", "-p", f'{{"spec": {spec}}}')
     shown = ("get", "service", "web", "-o", "jsonpath={.status.loadBalancer.ingress[0].ip}")
-    wait_for(lambda: a.ctl(*shown) == found)
-    return found
+    wait_for(lambda: a.ctl(*shown) == chosen)
+    return chosen
 
 
 def test_a_pod_sees_clients_from_outside_and_only_its_machine_answers(machines: list[Machine], moving: str) -> None:

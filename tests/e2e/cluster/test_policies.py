@@ -103,8 +103,8 @@ def opens(cluster: Any, pods: dict[str, str], eventually: Callable[..., Any]) ->
     def check(client: str, *names: str) -> None:
         def look() -> bool | None:
             said = cluster.ctl("exec", client, "--", "python3", "-c", KNOCK, *pods.values()).split()
-            found = {name for name, answer in zip(pods, said, strict=True) if answer == "True"}
-            return True if found == set(names) else None
+            reached = {name for name, answer in zip(pods, said, strict=True) if answer == "True"}
+            return True if reached == set(names) else None
 
         eventually(look, f"{client} reaches {names}")
 

@@ -26,12 +26,12 @@ def old(machine: Machine, *words: str) -> str:
 
 @pytest.fixture(scope="module")
 def machines() -> Iterator[list[Machine]]:
-    with Machines(4) as found:
-        old(found[0], "up")
-        for machine in found[1:3]:
-            old(machine, *old(found[0], "token", "create", "--control-plane").split()[1:])
-        old(found[3], *old(found[0], "token", "create").split()[1:])
-        yield found
+    with Machines(4) as group:
+        old(group[0], "up")
+        for machine in group[1:3]:
+            old(machine, *old(group[0], "token", "create", "--control-plane").split()[1:])
+        old(group[3], *old(group[0], "token", "create").split()[1:])
+        yield group
 
 
 def test_an_upgrade_under_load_fails_no_request(machines: list[Machine]) -> None:

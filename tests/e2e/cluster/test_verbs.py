@@ -275,9 +275,9 @@ def test_a_new_user_may_do_what_a_role_allows(cluster: Any) -> None:
 def test_an_ingress_leads_to_services(cluster: Any, web: str, eventually: Callable[..., Any]) -> None:
     cluster.ctl("expose", "pod", web, "--name=shop", "--port=80", "--target-port=8000")
     cluster.ctl("create", "ingress", "shop", "--rule=shop.test/etc*=shop:80")
-    found = "jsonpath={.status.loadBalancer.ingress[0].ip}"
-    cluster.ctl("wait", "ingress/shop", f"--for={found}", "--timeout=30s")
-    address = cluster.ctl("get", "ingress", "shop", "-o", found)
+    query = "jsonpath={.status.loadBalancer.ingress[0].ip}"
+    cluster.ctl("wait", "ingress/shop", f"--for={query}", "--timeout=30s")
+    address = cluster.ctl("get", "ingress", "shop", "-o", query)
 
     def ask(path: str, host: str = "shop.test") -> int | None:
         connection = http.client.HTTPConnection(address, timeout=5)
@@ -314,9 +314,9 @@ def test_names_of_what_there_is_are_completed(cluster: Any, web: str) -> None:
 @pytest.mark.parametrize(("language", "program"), [("python", sys.executable), ("js", "node")])
 def test_the_programs_in_the_docs_run(cluster: Any, tmp_path: Path, language: str, program: str) -> None:
     root = Path(__file__).resolve().parents[3]
-    found = re.search(rf"^```{language}\n(.*?)^```$", (root / "docs/grpc.md").read_text(), re.MULTILINE | re.DOTALL)
-    assert found is not None
-    (tmp_path / "program").write_text(found[1])
+    match = re.search(rf"^```{language}\n(.*?)^```$", (root / "docs/grpc.md").read_text(), re.MULTILINE | re.DOTALL)
+    assert match is not None
+    (tmp_path / "program").write_text(match[1])
     environment = {**os.environ, "NODE_PATH": f"{root}/.venv/node/node_modules"}
     if language == "js":
         check = [program, "-e", "require('@grpc/grpc-js'); require('@grpc/proto-loader')"]

@@ -119,8 +119,8 @@ class Node:
         ahead = sandboxes_ahead(self.base / "run")
         mounts = [line for line in Path("/proc/self/mounts").read_text().splitlines() if str(self.base) in line]
         folders = ("root/containers", "run/pods", "x/containers")
-        found = mounts + [str(path) for folder in folders for path in (self.base / folder).glob("*")]
-        return [trace for trace in found if not any(waiting in trace for waiting in ahead)]
+        paths = mounts + [str(path) for folder in folders for path in (self.base / folder).glob("*")]
+        return [trace for trace in paths if not any(waiting in trace for waiting in ahead)]
 
     def close(self) -> None:
         """End it, and take its network away."""

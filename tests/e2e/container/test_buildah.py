@@ -52,7 +52,7 @@ OURS_OR_THEIRS = ("dev", "proc", "sys", "run", "etc/hosts", "etc/resolv.conf", "
 
 def described(root: Path) -> dict[str, tuple[Any, ...]]:
     """Every file below a directory."""
-    found = {}
+    entries = {}
     for folder, folders, files in os.walk(root):
         for name in [*folders, *files]:
             path = Path(folder) / name
@@ -61,8 +61,8 @@ def described(root: Path) -> dict[str, tuple[Any, ...]]:
                 continue
             content = str(path.readlink()) if path.is_symlink() else path.read_bytes() if path.is_file() else ""
             mtime = int(st.st_mtime) if stat.S_ISREG(st.st_mode) else 0
-            found[inside] = (oct(st.st_mode), st.st_uid, st.st_gid, mtime, content)
-    return found
+            entries[inside] = (oct(st.st_mode), st.st_uid, st.st_gid, mtime, content)
+    return entries
 
 
 @pytest.fixture(scope="module")

@@ -155,9 +155,9 @@ def test_the_id_of_a_build_in_a_file(node: Any, tmp_path: Path) -> None:
 
 def test_a_build_writes_its_digests_and_names_its_file(node: Any, tmp_path: Path) -> None:
     context = write(tmp_path / "c", "FROM busybox\nLABEL a=b", other="FROM busybox\nCOPPY a b")
-    told = tmp_path / "metadata.json"
-    node.ctl("image", "build", "--metadata-file", str(told), "-t", "web", context)
-    metadata = json.loads(told.read_text())
+    metadata_file = tmp_path / "metadata.json"
+    node.ctl("image", "build", "--metadata-file", str(metadata_file), "-t", "web", context)
+    metadata = json.loads(metadata_file.read_text())
     assert metadata["image.name"] == "docker.io/library/web:latest"
     assert metadata["containerimage.config.digest"] == node.ctl("image", "inspect", "-f", "{{.Id}}", "web").strip()
     refused = node.run("image", "build", "-f", f"{context}/other", context)

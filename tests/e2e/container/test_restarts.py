@@ -12,8 +12,8 @@ TICK = "trap 'exit 0' TERM; echo run >>/runs; while [ ! -e /end ]; do busybox sl
 
 
 def state(node: Any, name: str) -> dict[str, Any]:
-    [found] = json.loads(node.container("inspect", name))
-    return {**found["State"], "RestartCount": found["RestartCount"]}
+    [document] = json.loads(node.container("inspect", name))
+    return {**document["State"], "RestartCount": document["RestartCount"]}
 
 
 def runs(node: Any, name: str) -> int:

@@ -23,12 +23,12 @@ def test_df_and_prune(node: Any) -> None:
     node.container("volume", "create", "kept")
     node.container("run", "--name", "stopped", "-v", "/data", *B, "sh", "-c", "echo 12345 >/file; echo 1 >/data/file")
     running = node.container("run", "-d", *B, "sleep", "1000").strip()
-    found = {row["Type"]: row for row in map(json.loads, node.container("system", "df", "--format=json").splitlines())}
-    assert (found["Containers"]["TotalCount"], found["Containers"]["Active"]) == ("2", "1")
+    rows = {row["Type"]: row for row in map(json.loads, node.container("system", "df", "--format=json").splitlines())}
+    assert (rows["Containers"]["TotalCount"], rows["Containers"]["Active"]) == ("2", "1")
     images = set(node.ctl("image", "ls", "-q").split())  # other tests of this node have some, too
-    assert (found["Images"]["TotalCount"], found["Images"]["Active"]) == (str(len(images)), "1")
-    assert found["Images"]["Reclaimable"].endswith("%)") and not found["Images"]["Reclaimable"].endswith("(0%)")
-    assert (found["Local Volumes"]["TotalCount"], found["Local Volumes"]["Active"]) == ("2", "1")
+    assert (rows["Images"]["TotalCount"], rows["Images"]["Active"]) == (str(len(images)), "1")
+    assert rows["Images"]["Reclaimable"].endswith("%)") and not rows["Images"]["Reclaimable"].endswith("(0%)")
+    assert (rows["Local Volumes"]["TotalCount"], rows["Local Volumes"]["Active"]) == ("2", "1")
     assert node.container("system", "df").split()[:5] == ["TYPE", "TOTAL", "ACTIVE", "SIZE", "RECLAIMABLE"]
     said = node.container("system", "prune", "--volumes", "-f")
     assert "Deleted Containers:" in said and "Deleted Volumes:" in said and "Total reclaimed space: " in said

@@ -114,11 +114,11 @@ def test_what_docker_flags_do_inside(node: Any, tmp_path: Path) -> None:
     )
     said = node.container("run", *words, *B, "sh", "-c", script).splitlines()
     assert said == ["b 1", "12", "/scratch", "me", "read-only", "1", "NoNewPrivs:\t1"]
-    [found] = json.loads(node.container("inspect", "full"))
-    assert found["HostConfig"]["Memory"] == 64 << 20 and found["HostConfig"]["NanoCpus"] == 500_000_000
-    assert found["Config"]["Labels"] == {"k": "v"} and found["Config"]["User"] == "12:34"
-    assert {mount["Destination"] for mount in found["Mounts"]} == {"/scratch", "/bound", "/deep/er"}
-    assert node.container("ps", "-aq", "--filter", "label=k=v", "--filter", "exited=0").strip() == found["Id"][:12]
+    [document] = json.loads(node.container("inspect", "full"))
+    assert document["HostConfig"]["Memory"] == 64 << 20 and document["HostConfig"]["NanoCpus"] == 500_000_000
+    assert document["Config"]["Labels"] == {"k": "v"} and document["Config"]["User"] == "12:34"
+    assert {mount["Destination"] for mount in document["Mounts"]} == {"/scratch", "/bound", "/deep/er"}
+    assert node.container("ps", "-aq", "--filter", "label=k=v", "--filter", "exited=0").strip() == document["Id"][:12]
 
 
 def test_start_goes_on_with_the_layer_and_the_log(node: Any) -> None:
@@ -234,8 +234,8 @@ def test_volumes_begin_with_what_the_image_has(node: Any, tmp_path: Path) -> Non
     node.ctl("image", "build", "-q", "-t", "seeded", str(tmp_path))
     show = ("busybox", "sh", "-c", "busybox cat /data/in/seed; busybox stat -c %u:%g /data/in/seed; echo x >/data/x")
     assert node.container("run", "--name", "one", "seeded", *show) == "from the image7:8\n"
-    [found] = json.loads(node.container("inspect", "one"))
-    sources = {mount["Destination"]: Path(mount["Source"]) for mount in found["Mounts"]}
+    [document] = json.loads(node.container("inspect", "one"))
+    sources = {mount["Destination"]: Path(mount["Source"]) for mount in document["Mounts"]}
     assert set(sources) == {"/data", "/empty"} and (sources["/data"] / "x").read_text() == "x\n"
     assert node.container("diff", "one") == ""  # what is written to a volume is not in the container's layer
     named = ("run", "--rm", "-v", "shared:/data", "seeded")

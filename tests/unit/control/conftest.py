@@ -137,33 +137,33 @@ def store_kind(request: pytest.FixtureRequest) -> str:
 @pytest.fixture(scope="session")
 def stores(workdir: Path) -> Iterator[dict[str, Store]]:
     """One store of each kind for the whole session, started on first use."""
-    found = {kind: Store(kind, workdir / kind) for kind in ("etcd", "raftstore")}
-    yield found
-    for each in found.values():
+    by_kind = {kind: Store(kind, workdir / kind) for kind in ("etcd", "raftstore")}
+    yield by_kind
+    for each in by_kind.values():
         each.stop()
 
 
 @pytest.fixture
 async def store(store_kind: str, stores: dict[str, Store]) -> Store:
     """A running store without keys."""
-    found = stores[store_kind]
-    found.start()
-    await found.wipe()
-    return found
+    instance = stores[store_kind]
+    instance.start()
+    await instance.wipe()
+    return instance
 
 
 @pytest.fixture
 async def server(store: Store) -> AsyncIterator[Server]:
-    found = Server(store.url)
-    await found.start()
-    yield found
-    await found.stop()
+    instance = Server(store.url)
+    await instance.start()
+    yield instance
+    await instance.stop()
 
 
 @pytest.fixture
 async def client(server: Server) -> AsyncIterator[Client]:
-    async with Client(server.address) as found:
-        yield found
+    async with Client(server.address) as connected:
+        yield connected
 
 
 class Authority:
@@ -242,7 +242,7 @@ def address() -> Iterator[str]:
     """An address of the loopback interface that does not begin with 127, for servers that stand for pods."""
     if os.geteuid():
         pytest.skip("adds an address to the loopback interface: run it as root")
-    found = f"198.51.{100 + os.getpid() // 250 % 100}.{1 + os.getpid() % 250}"
-    subprocess.run(["ip", "address", "add", f"{found}/32", "dev", "lo"], check=True)
-    yield found
-    subprocess.run(["ip", "address", "del", f"{found}/32", "dev", "lo"], check=True)
+    ip = f"198.51.{100 + os.getpid() // 250 % 100}.{1 + os.getpid() % 250}"
+    subprocess.run(["ip", "address", "add", f"{ip}/32", "dev", "lo"], check=True)
+    yield ip
+    subprocess.run(["ip", "address", "del", f"{ip}/32", "dev", "lo"], check=True)

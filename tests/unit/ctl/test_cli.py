@@ -243,8 +243,8 @@ def context_after(*words: str) -> Context:
     probe = Command(lambda context: context, "probe")
     with pytest.MonkeyPatch.context() as patched:
         patched.setitem(ROOT.commands, "probe", probe)
-        found: Context = run(words)
-    return found
+        result: Context = run(words)
+    return result
 
 
 def test_global_flags_work_before_and_after_the_command() -> None:

@@ -57,7 +57,7 @@ async def test_several_documents_are_one_list(
         return manifest(f"apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {name}}}"), "applied"
 
     await write_each(["a", "b"], write, "yaml", "none")
-    found = yaml.safe_load(capsys.readouterr().out)
-    assert [each["metadata"]["name"] for each in found["items"]] == ["a", "b"]
+    document = yaml.safe_load(capsys.readouterr().out)
+    assert [each["metadata"]["name"] for each in document["items"]] == ["a", "b"]
     await write_each(["a", "b"], write, "", "server")
     assert capsys.readouterr().out == "configmap/a applied (server dry run)\nconfigmap/b applied (server dry run)\n"

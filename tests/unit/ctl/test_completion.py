@@ -73,11 +73,11 @@ def test_without_a_server_there_is_nothing_to_offer_and_no_error(capsys: pytest.
 
 def test_each_shell_gets_its_form() -> None:
     spot = Spot(ROOT, "kubia:v")
-    found = [("kubia:v1", "an image"), ("other", "")]
-    assert render(found, spot, "bash", BREAKS) == "v1\n"
-    assert render(found, spot, "bash", "") == "kubia:v1\n"
-    assert render(found, spot, "zsh", "") == "kubia\\:v1:an image\n"
-    assert render(found, spot, "fish", "") == "kubia:v1\tan image\n"
+    offered = [("kubia:v1", "an image"), ("other", "")]
+    assert render(offered, spot, "bash", BREAKS) == "v1\n"
+    assert render(offered, spot, "bash", "") == "kubia:v1\n"
+    assert render(offered, spot, "zsh", "") == "kubia\\:v1:an image\n"
+    assert render(offered, spot, "fish", "") == "kubia:v1\tan image\n"
 
 
 def test_lines_are_split_as_shells_do() -> None:

@@ -108,8 +108,8 @@ def test_every_machine_learns_the_api_servers_of_all_members() -> None:
     ],
 )
 def test_a_control_plane_leaves_only_if_the_others_can_go_on(known: list[Report], why: str) -> None:
-    found = obstacle(known, "a")
-    assert why in found and bool(why) == bool(found)
+    message = obstacle(known, "a")
+    assert why in message and bool(why) == bool(message)
 
 
 def test_what_a_cluster_survives_is_told() -> None:

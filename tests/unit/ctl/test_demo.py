@@ -22,10 +22,10 @@ LAYOUT = Layout(Path("/tmp/state"))
 
 @pytest.fixture
 def marks() -> Marks:
-    made = Marks()
-    made.of(LAYOUT, Settings("node", "192.0.2.7", network=3))
-    made.texts |= {"0123456789a", "a-pods-uid"}
-    return made
+    instance = Marks()
+    instance.of(LAYOUT, Settings("node", "192.0.2.7", network=3))
+    instance.texts |= {"0123456789a", "a-pods-uid"}
+    return instance
 
 
 def new_things(marks: Marks, *new: traces.Thing, strict: bool = False) -> list[traces.Thing]:
@@ -81,10 +81,10 @@ def test_what_others_do_counts_only_in_strict_mode(marks: Marks, thing: traces.T
 
 
 def test_this_machine_has_some_of_each_sort(tmp_path: Path) -> None:
-    found = traces.take(tmp_path)
-    counts = found.counts()
+    things = traces.take(tmp_path)
+    counts = things.counts()
     assert all(counts[sort] > 0 for sort in ("process", "mount", "network namespace", "link", "file"))
-    assert any(str(os.getpid()) == name.split()[0] for sort, name in found.things if sort == "process")
+    assert any(str(os.getpid()) == name.split()[0] for sort, name in things.things if sort == "process")
 
 
 def test_expect_fails_a_step_with_a_sentence() -> None:

@@ -327,7 +327,7 @@ Events:              <none>
 
 
 def test_the_small_kinds_around_services(manifest: Manifest, now_s: float) -> None:
-    found = manifest("""
+    endpoint_slice = manifest("""
 apiVersion: discovery.k8s.io/v1
 kind: EndpointSlice
 metadata: {name: web-1, namespace: team}
@@ -336,7 +336,7 @@ ports: [{name: "", port: 8080, protocol: TCP}]
 endpoints:
 - {addresses: [10.244.0.5], conditions: {ready: false}, nodeName: n1, targetRef: {kind: Pod, name: web-x}}
 """)
-    assert tabs.layout(addresses.describe_slice(found, [], now_s)).endswith("""
+    assert tabs.layout(addresses.describe_slice(endpoint_slice, [], now_s)).endswith("""
 AddressType:  IPv4
 Ports:
   Name     Port  Protocol

@@ -46,10 +46,10 @@ def test_a_namespace_tells_what_keeps_it(manifest: Manifest) -> None:
     namespace = manifest("apiVersion: v1\nkind: Namespace\nmetadata: {name: old}\nstatus: {phase: Terminating}")
     namespace.status.conditions.add(**left)
     lines = tabs.layout(describe_namespace(namespace, [], [])).splitlines()
-    found = lines.index("Conditions:")
-    assert lines[found - 1].split() == ["Status:", "Terminating"]
-    assert lines[found + 1].split() == ["Type", "Status", "LastTransitionTime", "Reason", "Message"]
-    assert lines[found + 3].split() == ["NamespaceContentRemaining", "True", "<unset>", "SomeResourcesRemain", "pods."]
+    start = lines.index("Conditions:")
+    assert lines[start - 1].split() == ["Status:", "Terminating"]
+    assert lines[start + 1].split() == ["Type", "Status", "LastTransitionTime", "Reason", "Message"]
+    assert lines[start + 3].split() == ["NamespaceContentRemaining", "True", "<unset>", "SomeResourcesRemain", "pods."]
 
 
 def test_a_limit_range_is_a_table(manifest: Manifest, now_s: float) -> None:

@@ -9,12 +9,12 @@ from protos.k8s.meta_v1_pb2 import OwnerReference
 
 def pod(name: str, owner: str = "ReplicaSet", scratch: bool = False, phase: str = "Running") -> core.Pod:
     """A pod of a controller of kind ``owner``; with an emptyDir when it has ``scratch`` space."""
-    made = core.Pod(metadata={"name": name, "namespace": "default"}, status={"phase": phase})
+    obj = core.Pod(metadata={"name": name, "namespace": "default"}, status={"phase": phase})
     if owner:
-        made.metadata.ownerReferences.append(OwnerReference(kind=owner, name="owner", controller=True))
+        obj.metadata.ownerReferences.append(OwnerReference(kind=owner, name="owner", controller=True))
     if scratch:
-        made.spec.volumes.add(name="scratch").volumeSource.emptyDir.SetInParent()
-    return made
+        obj.spec.volumes.add(name="scratch").volumeSource.emptyDir.SetInParent()
+    return obj
 
 
 ALL = Rules(force=True, ignore_daemonsets=True, delete_emptydir_data=True)

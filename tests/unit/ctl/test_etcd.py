@@ -28,14 +28,14 @@ ETCD = Settings("a", "192.0.2.1", rest=True, tokens=True, store=URL)
 
 
 @pytest.mark.parametrize(
-    ("text", "found"),
+    ("text", "expected"),
     [
         ("https://a:2379, https://b", "https://a:2379,https://b:2379"),
         ("http://[::1]:1/,http://[::1]:1", "http://[::1]:1"),
     ],
 )
-def test_endpoints_get_their_ports(text: str, found: str) -> None:
-    assert flags.endpoints(text) == found
+def test_endpoints_get_their_ports(text: str, expected: str) -> None:
+    assert flags.endpoints(text) == expected
 
 
 @pytest.mark.parametrize("text", ["a:2379", "", "https://a,http://b", "https://a/v3", "ftp://a", "https://a:x"])
@@ -68,10 +68,10 @@ def test_a_cluster_does_not_change_its_store_silently(tmp_path: Path) -> None:
 
 def test_no_store_runs_and_the_api_server_gets_the_files_for_etcd(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
-    found = {each.name: each.argv for each in components.components(layout, replace(ETCD, store_prefix="/a"))}
-    assert "store" not in found
+    argv = {each.name: each.argv for each in components.components(layout, replace(ETCD, store_prefix="/a"))}
+    assert "store" not in argv
     assert {f"--store-endpoints={URL}", f"--store-cafile={layout.pki}/etcd-ca.crt", "--store-prefix=/a"} <= {
-        *found["apiserver"]
+        *argv["apiserver"]
     }
     plain = components.apiserver(layout, replace(ETCD, store="http://192.0.2.7:2379")).argv
     assert not any(word.startswith("--store-") and "file=" in word for word in plain)
@@ -94,7 +94,7 @@ def test_files_and_urls_must_fit(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("found", "count", "was_up", "why"),
+    ("marked", "count", "was_up", "why"),
     [
         ("", 0, False, ""),
         ("sha256:own a", 7, True, ""),
@@ -103,8 +103,8 @@ def test_files_and_urls_must_fit(tmp_path: Path) -> None:
         ("", 0, True, "has none of this cluster's objects"),
     ],
 )
-def test_the_objects_of_others_are_left_alone(found: str, count: int, was_up: bool, why: str) -> None:
-    said = mark.obstacle(ETCD, found, count, "sha256:own", was_up)
+def test_the_objects_of_others_are_left_alone(marked: str, count: int, was_up: bool, why: str) -> None:
+    said = mark.obstacle(ETCD, marked, count, "sha256:own", was_up)
     assert why in said and bool(why) == bool(said)
 
 
@@ -125,8 +125,8 @@ def test_a_copy_has_only_what_another_store_can_use() -> None:
 
 def test_a_further_control_plane_uses_the_same_etcd() -> None:
     joining = Settings("b", "192.0.2.2", joined="192.0.2.1:7443")
-    found = settings_of(joining, Parcel({}, ["a=https://192.0.2.1:2380"], shared(replace(ETCD, store_prefix="/a"))))
-    assert (found.store, found.store_prefix, found.has_members, found.began_here) == (URL, "/a", False, False)
+    joined = settings_of(joining, Parcel({}, ["a=https://192.0.2.1:2380"], shared(replace(ETCD, store_prefix="/a"))))
+    assert (joined.store, joined.store_prefix, joined.has_members, joined.began_here) == (URL, "/a", False, False)
     assert leaving([], "b", is_apart=True).startswith("it is the last control plane")
     assert "the loss of any one, as long as etcd answers" in survival_on_etcd(2)
 

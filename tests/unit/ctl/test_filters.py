@@ -44,9 +44,11 @@ def test_what_is_in_the_way_is_told_with_its_remedy(machine: None) -> None:
     assert filters.obstacles(SETTINGS) == []  # it is down
     with Netlink() as kernel:
         kernel.request(add_bridge(SETTINGS.bridge, 1500, bytes([2, 0, 0, 0, 0, 1])))
-    told = [str(each) for each in filters.obstacles(SETTINGS)]
-    assert len(told) == 3 and "pods do not reach the world: chain FORWARD of table ip filter drops" in "\n".join(told)
-    assert all("Run: nft insert rule ip filter FORWARD" in each for each in told)
+    messages = [str(each) for each in filters.obstacles(SETTINGS)]
+    assert len(messages) == 3 and "pods do not reach the world: chain FORWARD of table ip filter drops" in "\n".join(
+        messages
+    )
+    assert all("Run: nft insert rule ip filter FORWARD" in each for each in messages)
     assert filters.foreseen_obstacles(SETTINGS) == []  # the cluster opens it
 
 

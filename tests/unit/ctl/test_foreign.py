@@ -21,12 +21,12 @@ ON_CONTAINERD = Settings("a", "192.0.2.1", runtime=f"unix://{SOCKET}")
 
 def test_the_kubelet_uses_it_and_none_of_ours_starts(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
-    found = {each.name: each.argv for each in components(layout, ON_CONTAINERD)}
-    assert "cri_runtime" not in found
+    argv = {each.name: each.argv for each in components(layout, ON_CONTAINERD)}
+    assert "cri_runtime" not in argv
     assert {f"--runtime-endpoint=unix://{SOCKET}", "--shared-runtime", "--pod-cidr=10.244.255.0/24"} <= {
-        *found["kubelet"]
+        *argv["kubelet"]
     }
-    assert "--pods-masqueraded-beyond=10.244.0.0/16,10.96.0.0/16,10.98.0.0/24" in found["proxy"]
+    assert "--pods-masqueraded-beyond=10.244.0.0/16,10.96.0.0/16,10.98.0.0/24" in argv["proxy"]
     beside = runtime(layout, ON_CONTAINERD, nodes(ON_CONTAINERD)[0])  # for 'ctl image' and 'ctl container'
     assert beside == runtime(layout, replace(ON_CONTAINERD, runtime=""), nodes(Settings("a", "192.0.2.1"))[0])
 
@@ -71,8 +71,8 @@ def test_commands_use_the_runtime_of_the_node(tmp_path: Path, monkeypatch: pytes
 def test_what_containerd_says_of_itself(tmp_path: Path) -> None:
     (tmp_path / "ptp").touch()
     runtimes = {"defaultRuntimeName": "runc", "runtimes": {"runc": {"options": {"SystemdCgroup": True}}}}
-    told = {"cni": {"binDir": str(tmp_path), "confDir": "/cni", "confTemplate": ""}, "containerd": runtimes}
-    info = {"config": json.dumps(told)}
+    config = {"cni": {"binDir": str(tmp_path), "confDir": "/cni", "confTemplate": ""}, "containerd": runtimes}
+    info = {"config": json.dumps(config)}
     assert containerd.configurations_of(info) == Path("/cni")
     assert containerd.missing_plugins(info, ["ptp", "host-local"]) == (tmp_path, ["host-local"])
     assert containerd.wants_systemd(info) and not containerd.wants_systemd({})

@@ -11,26 +11,26 @@ from protos.k8s import core_v1_pb2 as core
 
 
 def test_run_makes_a_replication_controller_that_selects_its_pods_by_run() -> None:
-    made = to_json(replication_controller("kubia", container("kubia", "luksa/kubia", 8080), 3))
-    assert made["spec"]["selector"] == {"run": "kubia"}
-    assert made["spec"]["template"]["metadata"]["labels"] == {"run": "kubia"}
-    assert made["metadata"]["labels"] == {"run": "kubia"}
-    assert made["spec"]["replicas"] == 3
-    [only] = made["spec"]["template"]["spec"]["containers"]
+    obj = to_json(replication_controller("kubia", container("kubia", "luksa/kubia", 8080), 3))
+    assert obj["spec"]["selector"] == {"run": "kubia"}
+    assert obj["spec"]["template"]["metadata"]["labels"] == {"run": "kubia"}
+    assert obj["metadata"]["labels"] == {"run": "kubia"}
+    assert obj["spec"]["replicas"] == 3
+    [only] = obj["spec"]["template"]["spec"]["containers"]
     assert (only["name"], only["image"]) == ("kubia", "luksa/kubia")
     assert only["ports"][0]["containerPort"] == 8080
 
 
 def test_run_with_restart_never_makes_a_pod() -> None:
-    made = pod("once", container("once", "python:host", arguments=["-c", "print(1)"]), "Never")
-    assert made.spec.restartPolicy == "Never"
-    assert list(made.spec.containers[0].args) == ["-c", "print(1)"]
-    assert dict(made.metadata.labels) == {"run": "once"}
+    obj = pod("once", container("once", "python:host", arguments=["-c", "print(1)"]), "Never")
+    assert obj.spec.restartPolicy == "Never"
+    assert list(obj.spec.containers[0].args) == ["-c", "print(1)"]
+    assert dict(obj.metadata.labels) == {"run": "once"}
 
 
 def test_command_replaces_the_entrypoint() -> None:
-    made = container("x", "y", arguments=["sh"], as_command=True)
-    assert list(made.command) == ["sh"] and not made.args
+    obj = container("x", "y", arguments=["sh"], as_command=True)
+    assert list(obj.command) == ["sh"] and not obj.args
 
 
 @pytest.mark.parametrize("port", [0, -1, 65536])
@@ -52,33 +52,33 @@ def test_a_service_name_may_not_start_with_a_digit() -> None:
 
 def test_expose_takes_ports_selector_and_labels_from_the_controller() -> None:
     controller = replication_controller("kubia", container("kubia", "x", 8080), 3)
-    made = service(controller, "kubia-http", "LoadBalancer")
-    assert made.spec.type == "LoadBalancer"
-    assert dict(made.spec.selector) == {"run": "kubia"}
-    assert dict(made.metadata.labels) == {"run": "kubia"}
-    [port] = made.spec.ports
+    obj = service(controller, "kubia-http", "LoadBalancer")
+    assert obj.spec.type == "LoadBalancer"
+    assert dict(obj.spec.selector) == {"run": "kubia"}
+    assert dict(obj.metadata.labels) == {"run": "kubia"}
+    [port] = obj.spec.ports
     assert (port.port, port.targetPort.intVal, port.protocol) == (8080, 8080, "TCP")
 
 
 def test_expose_can_map_a_port_to_a_named_one() -> None:
     controller = replication_controller("kubia", container("kubia", "x", 8080), 3)
-    made = service(controller, "web", ports=[80], target="http")
-    assert made.spec.ports[0].port == 80
-    assert made.spec.ports[0].targetPort.strVal == "http"
+    obj = service(controller, "web", ports=[80], target="http")
+    assert obj.spec.ports[0].port == 80
+    assert obj.spec.ports[0].targetPort.strVal == "http"
 
 
 def test_expose_of_several_ports_names_them() -> None:
     run = container("kubia", "x", 8080)
     run.ports.add(containerPort=9090)
-    made = service(replication_controller("kubia", run, 1), "web")
-    assert [(port.name, port.port) for port in made.spec.ports] == [("port-1", 8080), ("port-2", 9090)]
+    obj = service(replication_controller("kubia", run, 1), "web")
+    assert [(port.name, port.port) for port in obj.spec.ports] == [("port-1", 8080), ("port-2", 9090)]
 
 
 def test_expose_reads_a_deployments_label_selector() -> None:
     deployment = apps.Deployment()
     deployment.spec.selector.matchLabels["app"] = "web"
-    made = service(deployment, "web", ports=[80])
-    assert dict(made.spec.selector) == {"app": "web"}
+    obj = service(deployment, "web", ports=[80])
+    assert dict(obj.spec.selector) == {"app": "web"}
 
 
 def test_expose_without_any_port_is_refused() -> None:
@@ -98,9 +98,9 @@ def test_pairs_are_read_from_repeated_and_comma_separated_flags() -> None:
 
 
 def test_autoscale_takes_shares_and_amounts() -> None:
-    made = to_json(autoscaler(by_name("deploy"), "kubia", "kubia", 2, 5, {"cpu": "80%", "memory": "200"}))
-    assert made["spec"]["scaleTargetRef"] == {"apiVersion": "apps/v1", "kind": "Deployment", "name": "kubia"}
-    assert [metric["resource"] for metric in made["spec"]["metrics"]] == [
+    obj = to_json(autoscaler(by_name("deploy"), "kubia", "kubia", 2, 5, {"cpu": "80%", "memory": "200"}))
+    assert obj["spec"]["scaleTargetRef"] == {"apiVersion": "apps/v1", "kind": "Deployment", "name": "kubia"}
+    assert [metric["resource"] for metric in obj["spec"]["metrics"]] == [
         {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 80}},
         {"name": "memory", "target": {"type": "AverageValue", "averageValue": "200Mi"}},
     ]

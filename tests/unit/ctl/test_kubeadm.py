@@ -81,15 +81,15 @@ def cluster(tmp_path: Path) -> Iterator[tuple[str, bytes, dict[str, Any]]]:
 
 def test_what_kubeadm_publishes_is_enough_to_join(cluster: tuple[str, bytes, dict[str, Any]]) -> None:
     address, ca, maps = cluster
-    found = discovery.find(address, TOKEN, jointokens.hash_of_ca(ca))
-    assert (found.server, found.ca) == ("https://api.test:6443", ca)
-    told = kubeadm.ask(found.door)
-    assert told == kubeadm.Told(pods="10.32.0.0/16", services="10.96.0.0/12", dns="10.96.0.10")
+    discovered = discovery.find(address, TOKEN, jointokens.hash_of_ca(ca))
+    assert (discovered.server, discovered.ca) == ("https://api.test:6443", ca)
+    published = kubeadm.ask(discovered.api)
+    assert published == kubeadm.Published(pods="10.32.0.0/16", services="10.96.0.0/12", dns="10.96.0.10")
     maps["kube-proxy"] = {"config.conf": "mode: nftables"}
-    assert kubeadm.ask(found.door).has_proxy
+    assert kubeadm.ask(discovered.api).has_proxy
     del maps["kubelet-config"]
     with pytest.raises(LabError, match="start the kubelet yourself"):
-        kubeadm.ask(found.door)
+        kubeadm.ask(discovered.api)
 
 
 def test_damaged_settings_are_told() -> None:
@@ -99,8 +99,8 @@ def test_damaged_settings_are_told() -> None:
 
 @pytest.mark.parametrize("has_proxy", [False, True])
 def test_the_components_use_the_http_api(tmp_path: Path, has_proxy: bool) -> None:
-    told = kubeadm.read({**MAPS, **({"kube-proxy": {}} if has_proxy else {})})
-    parts = components(Layout(tmp_path), check(kubeadm.settings_of(MACHINE, "https://api.test:6443", told)))
+    published = kubeadm.read({**MAPS, **({"kube-proxy": {}} if has_proxy else {})})
+    parts = components(Layout(tmp_path), check(kubeadm.settings_of(MACHINE, "https://api.test:6443", published)))
     assert [each.name for each in parts] == ["cri_runtime", *([] if has_proxy else ["proxy"]), "kubelet"]
     for each in parts[1:]:
         assert f"--kubeconfig={tmp_path}/kubeconfig" in each.argv and "--cluster-dns=10.96.0.10" in each.argv
@@ -111,24 +111,24 @@ def test_the_components_use_the_http_api(tmp_path: Path, has_proxy: bool) -> Non
 @pytest.mark.parametrize("approves", [False, True])
 def test_the_kubelet_asks_for_a_certificate_only_if_somebody_approves_it(tmp_path: Path, approves: bool) -> None:
     text = f"{KUBELET}serverTLSBootstrap: {str(approves).lower()}\n"
-    told = kubeadm.read({**MAPS, "kubelet-config": {"kubelet": text}})
+    published = kubeadm.read({**MAPS, "kubelet-config": {"kubelet": text}})
     key = nodecertificates.make_key()
     own = Own(tmp_path / "crt", tmp_path / "key", nodecertificates.SERVING)
-    own.cert.write_bytes(kubeadm.serving_certificate(MACHINE, key, told))
-    made = x509.load_pem_x509_certificate(own.cert.read_bytes())
+    own.cert.write_bytes(kubeadm.serving_certificate(MACHINE, key, published))
+    certificate = x509.load_pem_x509_certificate(own.cert.read_bytes())
     now = kubeadm.datetime.now(kubeadm.UTC)
-    assert made.not_valid_before_utc <= now < made.not_valid_after_utc
+    assert certificate.not_valid_before_utc <= now < certificate.not_valid_after_utc
     assert (own.renew_at() < now.timestamp()) == approves
-    assert any("kubectl certificate approve" in line for line in kubeadm.advice(told)) == approves
+    assert any("kubectl certificate approve" in line for line in kubeadm.advice(published)) == approves
 
 
 @pytest.mark.parametrize("approves", [False, True])
 def test_a_machine_with_a_new_address_signs_a_new_certificate(tmp_path: Path, approves: bool) -> None:
-    told = kubeadm.read({**MAPS, "kubelet-config": {"kubelet": f"{KUBELET}serverTLSBootstrap: {approves}\n"}})
+    published = kubeadm.read({**MAPS, "kubelet-config": {"kubelet": f"{KUBELET}serverTLSBootstrap: {approves}\n"}})
     layout, moved = Layout(tmp_path), replace(MACHINE, node_ip="192.0.2.200")
     layout.pki.mkdir()
     tls = layout.tls("kubelet-server")
-    tls.cert.write_bytes(kubeadm.serving_certificate(MACHINE, nodecertificates.make_key(), told))
+    tls.cert.write_bytes(kubeadm.serving_certificate(MACHINE, nodecertificates.make_key(), published))
     own = Own(tls.cert, tls.key, nodecertificates.SERVING, address=moved.node_ip)
     assert own.renew_at() == 0
     for _ in range(2):

@@ -291,8 +291,8 @@ def files(home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """``state`` is the local cluster, ``far`` one of ours, ``prod`` another's."""
     monkeypatch.setattr("ctl.context.DEFAULT_STATE_DIR", str(tmp_path / "state"))
     state = tmp_path / "state"
-    made = render_config("local:7443", *(state / "pki" / name for name in ("ca.crt", "admin.crt", "admin.key")))
-    (state / "config").write_text(json.dumps(made))
+    rendered = render_config("local:7443", *(state / "pki" / name for name in ("ca.crt", "admin.crt", "admin.key")))
+    (state / "config").write_text(json.dumps(rendered))
     (tmp_path / "far").write_text(json.dumps(config_of("far.test:6443", "far.test:7443")))
     (tmp_path / "prod").write_text(json.dumps(config_of("prod.test:6443")))
     (home / ".kube").mkdir(parents=True)

@@ -182,9 +182,9 @@ def test_a_port_that_only_the_http_api_would_need_is_left_alone_too(tmp_path: Pa
     first = free_offset(Layout(tmp_path), OFFSETS)
     with socket.create_server(("127.0.0.1", 6443 + first)):
         give_back(first)
-        found = free_offset(Layout(tmp_path), [first, *OFFSETS])
-    give_back(found)
-    assert found != first
+        offset = free_offset(Layout(tmp_path), [first, *OFFSETS])
+    give_back(offset)
+    assert offset != first
 
 
 def test_nodes_go_only_with_the_whole_cluster(tmp_path: Path) -> None:

@@ -43,15 +43,15 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
 
 def endpoint(machine: Machine) -> socket.socket:
     """A socket on a machine, in this process."""
-    made = machine.socket(socket.SOCK_DGRAM)
-    made.bind((machine.address, PORT))
-    made.settimeout(0.5)  # a packet may take long on a busy processor
-    return made
+    sock = machine.socket(socket.SOCK_DGRAM)
+    sock.bind((machine.address, PORT))
+    sock.settimeout(0.5)  # a packet may take long on a busy processor
+    return sock
 
 
 def reached(lab: Lab) -> set[str]:
     """Which machine reaches which now, such as ``ab``."""
-    found = set()
+    pairs = set()
     running = [machine for machine in lab.machines().values() if machine.is_on]
     for receiver in running:
         with closing(endpoint(receiver)) as ear:
@@ -61,8 +61,8 @@ def reached(lab: Lab) -> set[str]:
                         mouth.sendto(sender.name.encode(), (receiver.address, PORT))
             with suppress(TimeoutError):
                 for _ in running[1:]:
-                    found.add(f"{ear.recv(10).decode()}{receiver.name}")
-    return found
+                    pairs.add(f"{ear.recv(10).decode()}{receiver.name}")
+    return pairs
 
 
 ALL = {"ab", "ac", "ba", "bc", "ca", "cb"}
@@ -129,8 +129,8 @@ async def test_this_computer_reaches_what_listens_on_loopback_there(lab: Lab) ->
     with closing(machine.socket(socket.SOCK_STREAM)) as ear:
         ear.bind(("127.0.0.1", PORT))
         ear.listen()
-        async with await forward(machine, PORT) as door:
-            reader, writer = await asyncio.open_connection(*door.sockets[0].getsockname())
+        async with await forward(machine, PORT) as server:
+            reader, writer = await asyncio.open_connection(*server.sockets[0].getsockname())
             there, _ = await asyncio.to_thread(ear.accept)
             writer.write(b"hello")
             assert await asyncio.to_thread(there.recv, 5) == b"hello"
@@ -216,7 +216,7 @@ def test_an_entry_becomes_an_event_of_the_node() -> None:
 def test_the_history_has_what_was_done_to_machines() -> None:
     changes = [pb.Version(time=f"2025-12-21T06:53:{second}Z", user="admin") for second in (30, 10)]
     event = event_of(Entry(1766300000.5, timeline.KILLED, "c", "machine c was killed"))  # at 06:53:20
-    found = with_machines(changes, [event], 20)
-    assert [version.user for version in found] == ["admin", "lab", "admin"]
-    assert list(found[1].changes) == ["machine c was killed"]
+    merged = with_machines(changes, [event], 20)
+    assert [version.user for version in merged] == ["admin", "lab", "admin"]
+    assert list(merged[1].changes) == ["machine c was killed"]
     assert with_machines(changes, [event], 1) == changes[:1]

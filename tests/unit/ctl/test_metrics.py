@@ -14,10 +14,10 @@ from ctl.metrics.targets import scrape_config, targets
 
 def test_prometheus_gets_every_component_and_logs_in_where_it_must() -> None:
     layout = Layout(Path("/state"))
-    found = targets(components(layout, Settings("vm", "192.0.2.7", nodes=2)))
+    endpoints = targets(components(layout, Settings("vm", "192.0.2.7", nodes=2)))
     logins = layout.admin_tls(), layout.tls("store-client")
     jobs: dict[str, Any] = {
-        job["job_name"]: job for job in yaml.safe_load(scrape_config(found, *logins))["scrape_configs"]
+        job["job_name"]: job for job in yaml.safe_load(scrape_config(endpoints, *logins))["scrape_configs"]
     }
     assert {*jobs} == {
         *("registry", "cri_runtime", "store", "apiserver", "scheduler", "controllers", "proxy"),

@@ -27,8 +27,8 @@ NOW = datetime(2026, 3, 5, 14, 0, tzinfo=timezone(timedelta(hours=1)))
     ],
 )
 def test_a_moment(text: str, field: str, value: object) -> None:
-    [(found, told)] = parse_moment(text, NOW).ListFields()
-    assert (found.name, told) == (field, value)
+    [(descriptor, actual)] = parse_moment(text, NOW).ListFields()
+    assert (descriptor.name, actual) == (field, value)
 
 
 @pytest.mark.parametrize("text", ["tomorrow", "10 x", "25:00", "-5m", "ago", "2026-13-01"])

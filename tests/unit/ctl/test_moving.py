@@ -33,8 +33,8 @@ PLANE = Settings("a", LOST, card="lo", rest=True, members=f"a=https://{LOST}:238
     ],
 )
 def test_a_range_for_load_balancers_is_a_free_part_of_a_network(lan: str, why: str) -> None:
-    found = objection(IPv4Network(lan), [IPv4Interface("192.168.1.20/24")], {IPv4Address("192.168.1.1"): "a router"})
-    assert found.startswith(why) and bool(found) == bool(why)
+    message = objection(IPv4Network(lan), [IPv4Interface("192.168.1.20/24")], {IPv4Address("192.168.1.1"): "a router"})
+    assert message.startswith(why) and bool(message) == bool(why)
 
 
 def stored(directory: Path, settings: Settings, monkeypatch: pytest.MonkeyPatch, **cards: str) -> Layout:

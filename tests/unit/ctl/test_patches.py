@@ -99,8 +99,8 @@ def test_what_was_edited_is_kept_when_the_server_refuses_it(
     ],
 )
 def test_what_run_makes_can_be_patched(make_pod: Callable[..., Any], patch_type: str, patch: str, image: str) -> None:
-    made = patched(make_pod(), patch, patch_type)
-    assert (made.spec.nodeName, made.spec.containers[0].image) == ("a", image)
+    result = patched(make_pod(), patch, patch_type)
+    assert (result.spec.nodeName, result.spec.containers[0].image) == ("a", image)
 
 
 def test_a_wrong_override_is_named(make_pod: Callable[..., Any]) -> None:

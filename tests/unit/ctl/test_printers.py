@@ -62,7 +62,7 @@ GATED = ", conditions: [{type: PodScheduled, status: 'False', reason: Scheduling
 
 
 @pytest.mark.parametrize(
-    ("found", "word"),
+    ("status", "word"),
     [
         (status("Pending"), "Pending"),
         (status("Running", one_status("running: {}", ready=True)), "Running"),
@@ -84,8 +84,8 @@ GATED = ", conditions: [{type: PodScheduled, status: 'False', reason: Scheduling
         (status("Pending", more=GATED), "SchedulingGated"),
     ],
 )
-def test_a_pods_status_is_the_word_kubectl_shows(make_pod: Callable[..., Any], found: str, word: str) -> None:
-    assert status_of(make_pod(found)) == word
+def test_a_pods_status_is_the_word_kubectl_shows(make_pod: Callable[..., Any], status: str, word: str) -> None:
+    assert status_of(make_pod(status)) == word
 
 
 @pytest.mark.parametrize(
@@ -109,9 +109,9 @@ def test_init_containers_show_until_they_are_through(
 def test_a_sidecar_that_ends_after_the_others_changes_nothing(make_pod: Callable[..., Any]) -> None:
     done, sidecar = one_status(terminated(0, "Completed")), one_status(terminated(137, "Error"), name="a")
     initialized = "conditions: [{type: Initialized, status: 'True'}]"
-    found = f"{{phase: Succeeded, initContainerStatuses: [{sidecar}], containerStatuses: [{done}], {initialized}}}"
+    status = f"{{phase: Succeeded, initContainerStatuses: [{sidecar}], containerStatuses: [{done}], {initialized}}}"
     inits = ", initContainers: [{name: a, image: x, restartPolicy: Always}]"
-    assert status_of(make_pod(found, spec=inits)) == "Completed"
+    assert status_of(make_pod(status, spec=inits)) == "Completed"
 
 
 def test_a_pod_being_deleted_is_terminating(make_pod: Callable[..., Any]) -> None:
@@ -267,8 +267,8 @@ NAME    REFERENCE          TARGETS                          MINPODS   MAXPODS   
 kubia   Deployment/kubia   cpu: 50%/80%, 7/10 + 2 more...   <unset>   5         2          3m20s
 """
     )
-    told = tabs.layout(describe_autoscaler(scaler, [], now_s))
-    shown = [" ".join(line.split()) for line in told.partition("target )\n")[2].splitlines()[:4]]
+    text = tabs.layout(describe_autoscaler(scaler, [], now_s))
+    shown = [" ".join(line.split()) for line in text.partition("target )\n")[2].splitlines()[:4]]
     assert shown == [
         'resource cpu of container "c" on pods (as a percentage of request): 50% (50m) / 80%',
         '"length" on pods: 7 / 10',

@@ -37,10 +37,10 @@ http.server.HTTPServer(('127.0.0.1', int(sys.argv[1])), Handler).serve_forever()
 def layout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Layout]:
     """A prepared state directory; what was started in it is killed afterwards."""
     monkeypatch.setattr(reservations, "TABLE", tmp_path / "networks")
-    made = Layout(tmp_path)
-    prepare(made, Settings("node", "127.0.0.1"))
-    yield made
-    for path in made.run.glob("*.pid"):
+    instance = Layout(tmp_path)
+    prepare(instance, Settings("node", "127.0.0.1"))
+    yield instance
+    for path in instance.run.glob("*.pid"):
         if process := processes.recorded(path):
             end = os.pidfd_open(process.pid)
             os.kill(process.pid, signal.SIGKILL)

@@ -92,10 +92,10 @@ HEAD = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\n"
     ],
 )
 def test_a_hint_has_the_value_as_it_was_typed(typed: str, kind: str) -> None:
-    told = rf'data\[version\]: expected text, got the {kind} {typed}; quote it: "{typed}"$'
+    message = rf'data\[version\]: expected text, got the {kind} {typed}; quote it: "{typed}"$'
     item = f"{{apiVersion: v1, kind: ConfigMap, data: {{a.b: x, version: {typed}}}}}"
     for text in (item, f"{HEAD}---\napiVersion: v1\nkind: List\nitems:\n- {item}"):
-        with pytest.raises(DecodeError, match=told):
+        with pytest.raises(DecodeError, match=message):
             from_yaml_documents(text)
 
 
@@ -105,7 +105,7 @@ def test_a_hint_about_a_secret_names_no_value() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "message"),
     [
         ("data:\n\ta: b\n", "line 2 is indented with a tab: YAML takes blanks"),
         ("data:\n  a: b\n\tc: d\n", "line 3 is indented with a tab: YAML takes blanks"),
@@ -117,8 +117,8 @@ def test_a_hint_about_a_secret_names_no_value() -> None:
         ("a: 1\nb: c: d\n", "line 2, column 5: mapping values are not allowed in this context"),
     ],
 )
-def test_a_mistake_in_yaml_is_told_with_its_line(text: str, told: str) -> None:
-    with pytest.raises(DecodeError, match=told):
+def test_a_mistake_in_yaml_is_told_with_its_line(text: str, message: str) -> None:
+    with pytest.raises(DecodeError, match=message):
         yaml_documents(text)
 
 

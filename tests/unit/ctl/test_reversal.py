@@ -17,9 +17,9 @@ def deployment(replicas: int, image: str, **labels: str) -> dict[str, Any]:
 
 def test_later_changes_of_other_fields_stay() -> None:
     now = deployment(3, "v2", tier="x")
-    found = reverted(deployment(1, "v1"), deployment(3, "v1"), now)
-    assert found == {**now, "spec": {**now["spec"], "replicas": 1}}
-    assert found["metadata"]["resourceVersion"] == "3"  # so a write in between is a conflict
+    result = reverted(deployment(1, "v1"), deployment(3, "v1"), now)
+    assert result == {**now, "spec": {**now["spec"], "replicas": 1}}
+    assert result["metadata"]["resourceVersion"] == "3"  # so a write in between is a conflict
 
 
 def test_a_later_change_of_the_same_field_is_not_lost() -> None:

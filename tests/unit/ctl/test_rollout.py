@@ -101,12 +101,12 @@ def test_sets_tell_their_progress_too(
     status = status if "observedGeneration" in status else f"observedGeneration: 2, {status}"
     partition = "rollingUpdate: {partition: 1}, " if kind == "StatefulSet" else ""
     replicas = "replicas: 3, " if kind == "StatefulSet" else ""
-    made = manifest(
+    obj = manifest(
         f"apiVersion: apps/v1\nkind: {kind}\nmetadata: {{name: web, generation: 2}}\n"
         f"spec: {{{replicas}selector: {{}}, template: {{}}, updateStrategy: {{{partition}type: RollingUpdate}}}}\n"
         f"status: {{{status}}}"
     )
-    assert progress(made) == (text, over)
+    assert progress(obj) == (text, over)
 
 
 def test_a_controller_revision_keeps_a_template(manifest: Callable[[str], Any]) -> None:

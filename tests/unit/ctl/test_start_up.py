@@ -62,9 +62,9 @@ def modules_of(*words: str) -> set[str]:
     ],
 )
 def test_a_command_imports_what_it_uses(words: str, used: str, unused: str) -> None:
-    found = modules_of(*words.split())
-    assert set(used.split()) <= found
-    assert not {name for name in found for part in unused.split() if name == part or name.startswith(f"{part}.")}
+    modules = modules_of(*words.split())
+    assert set(used.split()) <= modules
+    assert not {name for name in modules for part in unused.split() if name == part or name.startswith(f"{part}.")}
 
 
 def test_a_push_loads_no_module_that_takes_longer_than_the_push() -> None:

@@ -13,21 +13,21 @@ FULL = Member(3, 0, 4, 9, errors=["etcdserver: no leader", "the store's disk is 
 
 
 def node(name: str, address: str, status: str = "True", machine: str = "") -> core.Node:
-    made = core.Node(metadata={"name": name}, spec={"podCIDR": "10.1.0.0/24"})
-    made.status.addresses.add(type="InternalIP", address=address)
-    meta.set_condition(made.status.conditions, "Ready", status, "", SILENT)
-    made.status.conditions[0].lastTransitionTime.seconds = 1000
+    obj = core.Node(metadata={"name": name}, spec={"podCIDR": "10.1.0.0/24"})
+    obj.status.addresses.add(type="InternalIP", address=address)
+    meta.set_condition(obj.status.conditions, "Ready", status, "", SILENT)
+    obj.status.conditions[0].lastTransitionTime.seconds = 1000
     if machine:
-        made.metadata.annotations[MACHINE] = machine
-    return made
+        obj.metadata.annotations[MACHINE] = machine
+    return obj
 
 
 def test_several_machines_are_told_with_what_is_wrong() -> None:
     nodes = [node("b", B, "Unknown"), node("a", A), node("c", C)]
     nodes[0].metadata.annotations[RELEASE] = "0.1.0+abc"
     nodes[2].status.nodeInfo.kubeletVersion = "v1.36.2"
-    found = machines(nodes, {A: Member(1, 1, 4, 120), C: Member(3, 1, 4, 117)})
-    assert rows(found, 1060) == [
+    everyone = machines(nodes, {A: Member(1, 1, 4, 120), C: Member(3, 1, 4, 117)})
+    assert rows(everyone, 1060) == [
         (A, "a", "Ready", "60s", "10.1.0.0/24", "older", "control-plane", "leader", "0", ""),
         (B, "b", "NotReady", "60s", "10.1.0.0/24", "0.1.0+abc", "node", "-", "-", SILENT),
         (C, "c", "Ready", "60s", "10.1.0.0/24", "v1.36.2", "control-plane", "member", "3", ""),
@@ -35,18 +35,18 @@ def test_several_machines_are_told_with_what_is_wrong() -> None:
 
 
 def test_the_nodes_of_one_machine_are_no_news() -> None:
-    found = machines([node("a", A), node("a-2", "10.1.1.1", machine=A)], {A: Member(1, 1, 1, 1)})
-    assert rows(found, 0) == []
-    assert [each.is_control_plane for each in found] == [True, False]
+    everyone = machines([node("a", A), node("a-2", "10.1.1.1", machine=A)], {A: Member(1, 1, 1, 1)})
+    assert rows(everyone, 0) == []
+    assert [each.is_control_plane for each in everyone] == [True, False]
 
 
 def test_the_api_servers_are_shown_when_nobody_tells_the_nodes() -> None:
-    found = machines([], {A: Member(1, 0, 4, 120), B: None})
-    assert [row[0] + " " + row[7] for row in rows(found, 0)] == [f"{A} no leader", f"{B} no answer"]
+    everyone = machines([], {A: Member(1, 0, 4, 120), B: None})
+    assert [row[0] + " " + row[7] for row in rows(everyone, 0)] == [f"{A} no leader", f"{B} no answer"]
 
 
 @pytest.mark.parametrize(
-    ("members", "told"),
+    ("members", "expected"),
     [
         ({A: Member(1, 1, 4, 9), B: Member(2, 1, 4, 9), C: Member(3, 1, 4, 9)}, []),
         ({A: Member(1, 1, 4, 9), B: Member(2, 1, 4, 9), C: None}, ["c does not answer: start it"]),
@@ -60,11 +60,11 @@ def test_the_api_servers_are_shown_when_nobody_tells_the_nodes() -> None:
         ({A: Member(1, 1, 4, 9), B: Member(2, 1, 4, 9)}, ["the cluster needs both"]),
     ],
 )
-def test_what_is_wrong_comes_with_its_remedy(members: dict[str, Member | None], told: list[str]) -> None:
-    found = machines([node("a", A), node("b", B), node("c", C)], members)
-    sentences = [*advice(found)]
-    assert len(sentences) == len(told)
-    assert all(sentence.startswith(start) for sentence, start in zip(sentences, told, strict=True))
+def test_what_is_wrong_comes_with_its_remedy(members: dict[str, Member | None], expected: list[str]) -> None:
+    everyone = machines([node("a", A), node("b", B), node("c", C)], members)
+    sentences = [*advice(everyone)]
+    assert len(sentences) == len(expected)
+    assert all(sentence.startswith(start) for sentence, start in zip(sentences, expected, strict=True))
 
 
 def test_a_deleted_node_that_is_back_is_named() -> None:
@@ -81,11 +81,11 @@ def test_a_silent_node_is_told() -> None:
 
 def test_a_member_whose_node_somebody_deleted_is_told_by_its_name() -> None:
     known = {A: Member(1, 1, 1, 1), B: None, C: Member(3, 1, 1, 1)}
-    found = machines([node("a", A)], known, {A: "a", B: "b", C: "c"})
-    silent, running = advice(found)
+    everyone = machines([node("a", A)], known, {A: "a", B: "b", C: "c"})
+    silent, running = advice(everyone)
     assert "run 'ctl delete node b'" in silent
     assert running.startswith("c has a copy of the store, but no node")
-    assert [row[1] for row in rows(found, 0)] == ["a", "b", "c"]
+    assert [row[1] for row in rows(everyone, 0)] == ["a", "b", "c"]
 
 
 def test_machines_with_different_versions_are_told() -> None:

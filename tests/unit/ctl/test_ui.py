@@ -9,23 +9,23 @@ from protos.k8s.discovery_v1_pb2 import EndpointSlice
 
 
 def node(name: str, ready: bool = True) -> core.Node:
-    made = core.Node(metadata={"name": name})
-    made.status.allocatable["cpu"].string = "2"
-    made.status.conditions.add(type="Ready", status="True" if ready else "Unknown")
-    return made
+    obj = core.Node(metadata={"name": name})
+    obj.status.allocatable["cpu"].string = "2"
+    obj.status.conditions.add(type="Ready", status="True" if ready else "Unknown")
+    return obj
 
 
 def pod(name: str, on: str = "", waits_for: str = "", message: str = "", cpu: str = "0") -> core.Pod:
-    made = core.Pod(metadata={"name": name, "uid": name, "labels": {"run": name.partition("-")[0]}})
-    made.spec.nodeName, made.status.phase = on, "Running"
-    made.spec.containers.add(name="main").resources.requests["cpu"].string = cpu
-    made.status.conditions.add(type="Ready", status="False" if waits_for or not on else "True")
+    obj = core.Pod(metadata={"name": name, "uid": name, "labels": {"run": name.partition("-")[0]}})
+    obj.spec.nodeName, obj.status.phase = on, "Running"
+    obj.spec.containers.add(name="main").resources.requests["cpu"].string = cpu
+    obj.status.conditions.add(type="Ready", status="False" if waits_for or not on else "True")
     if not on:
-        made.status.conditions.add(type="PodScheduled", status="False", message=message)
+        obj.status.conditions.add(type="PodScheduled", status="False", message=message)
     if waits_for:
-        state = made.status.containerStatuses.add(name="main").state
+        state = obj.status.containerStatuses.add(name="main").state
         state.waiting.reason, state.waiting.message = waits_for, message
-    return made
+    return obj
 
 
 def test_the_picture_says_where_pods_are_and_why_some_are_not() -> None:

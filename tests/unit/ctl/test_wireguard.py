@@ -35,8 +35,8 @@ def test_a_key_is_made_once_and_only_its_owner_reads_it(tmp_path: Path) -> None:
 
 def test_machines_that_join_encrypt_too(tmp_path: Path) -> None:
     first = Settings("a", "192.0.2.1", network=3, wireguard=True, kernel_path=True)
-    told_by_first = shared(first, "192.0.2.1:7443")
-    assert read_shared(write_shared(told_by_first)) == told_by_first == Shared(3, "192.0.2.1:7443", "", True, True)
-    own = Settings("b", "192.0.2.2", network=3, joined=told_by_first.api, wireguard=told_by_first.wireguard)
-    told = {each.name: {"--wireguard-port=51823"} & set(each.argv) for each in components(Layout(tmp_path), own)}
-    assert {name for name, flags in told.items() if flags} == {"proxy", "kubelet"}
+    shared_by_first = shared(first, "192.0.2.1:7443")
+    assert read_shared(write_shared(shared_by_first)) == shared_by_first == Shared(3, "192.0.2.1:7443", "", True, True)
+    own = Settings("b", "192.0.2.2", network=3, joined=shared_by_first.api, wireguard=shared_by_first.wireguard)
+    port_flags = {each.name: {"--wireguard-port=51823"} & set(each.argv) for each in components(Layout(tmp_path), own)}
+    assert {name for name, flags in port_flags.items() if flags} == {"proxy", "kubelet"}

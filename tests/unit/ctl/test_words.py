@@ -41,13 +41,13 @@ SOME = Group("Some commands.", {"probe": probe, "start": start}, {"try": "probe"
 
 def values(*words: str) -> dict[str, Any]:
     """The parameters that are not the default."""
-    found = read(SOME, words, Context)[2]
+    parsed = read(SOME, words, Context)[2]
     defaults = read(SOME, ["probe", "x"], Context)[2]
-    return {name: value for name, value in found.items() if name not in defaults or value != defaults[name]}
+    return {name: value for name, value in parsed.items() if name not in defaults or value != defaults[name]}
 
 
 @pytest.mark.parametrize(
-    ("words", "found"),
+    ("words", "expected"),
     [
         ("x a b", {"rest": ("a", "b")}),
         ("-it x", {"interactive": True, "tty": True}),
@@ -72,8 +72,8 @@ def values(*words: str) -> dict[str, Any]:
         ("- x", {"first": "-", "rest": ("x",)}),
     ],
 )
-def test_options_and_arguments(words: str, found: dict[str, Any]) -> None:
-    assert values("probe", *words.split()) == found
+def test_options_and_arguments(words: str, expected: dict[str, Any]) -> None:
+    assert values("probe", *words.split()) == expected
 
 
 def test_the_words_of_another_program_are_left_alone() -> None:
@@ -95,7 +95,7 @@ def test_a_flag_can_be_turned_off_by_a_variable(monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("words", "message"),
     [
         ("probe", "Missing argument 'FIRST'"),
         ("probe x --tyt", "No such option '--tyt'; did you mean --tty?"),
@@ -107,10 +107,10 @@ def test_a_flag_can_be_turned_off_by_a_variable(monkeypatch: pytest.MonkeyPatch)
         ("try", "Missing argument 'FIRST'"),
     ],
 )
-def test_a_wrong_line_names_its_fault_and_the_help(words: str, told: str) -> None:
+def test_a_wrong_line_names_its_fault_and_the_help(words: str, message: str) -> None:
     with pytest.raises(UsageError) as caught:
         read(SOME, words.split(), Context)
-    assert str(caught.value) == f"{told}\nSee 'ctl probe -h' for help and examples"
+    assert str(caught.value) == f"{message}\nSee 'ctl probe -h' for help and examples"
     assert caught.value.code == 125
 
 
@@ -127,16 +127,16 @@ def test_help_is_that_of_the_command(words: str, path: tuple[str, ...]) -> None:
 def declared(group: Group) -> Iterator[Command]:
     """Every command below ``group``."""
     for name in group.commands:
-        found = group.find(name)
-        if isinstance(found, Group):
-            yield from [found.alone] if found.alone else []
-            yield from declared(found)
+        command = group.find(name)
+        if isinstance(command, Group):
+            yield from [command.alone] if command.alone else []
+            yield from declared(command)
         else:
-            yield found
+            yield command
 
 
 def test_every_command_can_be_reached() -> None:
     reached = {*declared(ROOT)}
     modules = [module for name, module in sys.modules.items() if name.startswith("ctl.")]
-    found = {each for module in modules for each in vars(module).values() if isinstance(each, Command)}
-    assert {each.name for each in found - reached} == set()
+    commands = {each for module in modules for each in vars(module).values() if isinstance(each, Command)}
+    assert {each.name for each in commands - reached} == set()

@@ -76,8 +76,8 @@ def commands(text: str) -> Iterator[list[str]]:
     lines += re.findall(r"^    (\S.*)$", text, re.MULTILINE)
     lines += [" ".join(code.split()) for code in re.findall(r"`([^`]+)`", CODE_BLOCK.sub("", text))]
     for line in lines:
-        if found := COMMAND.match(line):
-            yield found[1].split()
+        if match := COMMAND.match(line):
+            yield match[1].split()
 
 
 def unknown_to_ctl(words: list[str]) -> Iterator[str]:
@@ -91,10 +91,10 @@ def unknown_to_ctl(words: list[str]) -> Iterator[str]:
             if word.partition("=")[0] not in flags:
                 yield word
         elif isinstance(command, Group) and not word.startswith("-"):
-            found = command.find(word)
-            if found is None and word.isalpha() and word.islower():
+            child = command.find(word)
+            if child is None and word.isalpha() and word.islower():
                 yield word
-            command = found or command
+            command = child or command
             flags |= long_flags(command)
         elif not word.startswith("-") and getattr(command, "options_first", False):
             return

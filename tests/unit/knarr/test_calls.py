@@ -76,12 +76,12 @@ async def ask(tmp_path: Path) -> AsyncIterator[Ask]:
 async def test_calls_follow_one_another(ask: Ask) -> None:
     async def work(images: Any) -> list[Any]:
         first = await images.Inspect(pb.InspectRequest(image="one" * 10_000))
-        found = [progress async for progress in images.Pull(pb.PullRequest())]
-        return [first, found, await images.Inspect(pb.InspectRequest(image="two"))]
+        reports = [progress async for progress in images.Pull(pb.PullRequest())]
+        return [first, reports, await images.Inspect(pb.InspectRequest(image="two"))]
 
-    first, found, second = await ask(work)
+    first, reports, second = await ask(work)
     assert first.image.id == "one" * 10_000 and first.config == BIG.encode()
-    assert [progress.current_bytes for progress in found] == [*range(100)] and found[50].text == BIG
+    assert [progress.current_bytes for progress in reports] == [*range(100)] and reports[50].text == BIG
     assert second.image.id == "two"
 
 
@@ -156,7 +156,7 @@ def test_nobody_there_is_told(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("answer", "told"),
+    ("answer", "message"),
     [
         (None, "DEADLINE_EXCEEDED: no answer in time"),
         (b"", "UNAVAILABLE: the connection was lost"),
@@ -166,7 +166,7 @@ def test_nobody_there_is_told(tmp_path: Path) -> None:
     ],
     ids=["none", "end", "HTTP/1", "HTTP/2 without gRPC", "farewell"],
 )
-def test_what_answers_otherwise_is_told(answer: bytes | None, told: str) -> None:
+def test_what_answers_otherwise_is_told(answer: bytes | None, message: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         images = images_at(f"127.0.0.1:{listener.getsockname()[1]}")
 
@@ -180,7 +180,7 @@ def test_what_answers_otherwise_is_told(answer: bytes | None, told: str) -> None
 
         with ThreadPoolExecutor() as threads:
             served = threads.submit(serve)
-            with pytest.raises(CallFailed, match=told):
+            with pytest.raises(CallFailed, match=message):
                 finish(inspect(images, timeout=0.1 if answer is None else 60))
             served.result()
 

@@ -109,8 +109,8 @@ def test_a_device_that_goes_while_bridges_are_listed_does_no_harm(
 
 
 def test_an_obstacle_says_what_fails_where_and_what_to_do() -> None:
-    (found,) = obstacles([legacy.parse(POLICIES.format("ACCEPT") + "-A FORWARD -i knarr0 -o eth0 -j DROP\n")], PODS)
-    assert str(found) == (
+    (obstacle,) = obstacles([legacy.parse(POLICIES.format("ACCEPT") + "-A FORWARD -i knarr0 -o eth0 -j DROP\n")], PODS)
+    assert str(obstacle) == (
         "pods do not reach the world: chain FORWARD of table ip filter (legacy) drops the packets. "
         "Run: iptables-legacy -I FORWARD -m mark --mark 0x1000/0x1000 -j ACCEPT"
     )

@@ -49,8 +49,8 @@ async def channel(request: pytest.FixtureRequest) -> AsyncIterator[Channel]:
     server: Any = Server(1 << 20, 60, 20) if request.param == "ours" else grpc.aio.server()
     port = serve(server)
     await server.start()
-    async with Channel(f"127.0.0.1:{port}") as made:
-        yield made
+    async with Channel(f"127.0.0.1:{port}") as instance:
+        yield instance
     await server.stop(0)
 
 

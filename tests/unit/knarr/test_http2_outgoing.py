@@ -45,11 +45,11 @@ class Taker:
 
 @pytest.fixture
 async def taker() -> AsyncIterator[Taker]:
-    made = Taker(100_000)
-    await made.server.start()
-    yield made
-    made.go.set()
-    await made.server.stop(0)
+    instance = Taker(100_000)
+    await instance.server.start()
+    yield instance
+    instance.go.set()
+    await instance.server.stop(0)
 
 
 async def test_messages_of_all_sizes_arrive_in_order(taker: Taker) -> None:

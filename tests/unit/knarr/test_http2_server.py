@@ -55,18 +55,18 @@ async def _each(requests: AsyncIterator[bytes], context: grpc.aio.ServicerContex
 
 @pytest.fixture
 async def server() -> AsyncIterator[Server]:
-    made = Server(_RECEIVE_MAX, keepalive_interval_s=60, keepalive_timeout_s=20)
+    instance = Server(_RECEIVE_MAX, keepalive_interval_s=60, keepalive_timeout_s=20)
     methods = {
         "Echo": grpc.unary_unary_rpc_method_handler(_echo, bytes, bytes),
         "Prompt": grpc.unary_unary_rpc_method_handler(_Prompt().answer, bytes, bytes),
         "Each": grpc.stream_stream_rpc_method_handler(_each, bytes, bytes),
     }
-    made.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("test", methods)])
-    made.port = made.add_insecure_port("127.0.0.1:0")  # type: ignore[attr-defined]
-    await made.start()
-    yield made
-    await made.stop(0)
-    assert not made.connections
+    instance.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("test", methods)])
+    instance.port = instance.add_insecure_port("127.0.0.1:0")  # type: ignore[attr-defined]
+    await instance.start()
+    yield instance
+    await instance.stop(0)
+    assert not instance.connections
 
 
 class Client:
@@ -258,8 +258,8 @@ async def test_a_stream_echoes_until_the_client_half_closes(server: Server) -> N
 async def test_an_unknown_method_is_named(server: Server) -> None:
     client = await Client.open(server)
     client.send(call(1, "Nothing", b""))
-    found = await client.headers(1)
-    assert found["grpc-status"] == "12" and found["grpc-message"] == "unknown method Nothing for service test"
+    fields = await client.headers(1)
+    assert fields["grpc-status"] == "12" and fields["grpc-message"] == "unknown method Nothing for service test"
 
 
 async def test_credit_bounds_what_is_sent(server: Server) -> None:
@@ -283,8 +283,8 @@ async def test_credit_bounds_what_is_sent(server: Server) -> None:
 async def test_too_large_a_message_is_refused_by_its_first_bytes(server: Server) -> None:
     client = await Client.open(server)
     client.send(opening(1, "Echo"), frame(frames.DATA, 0, 1, b"\0" + struct.pack(">I", _RECEIVE_MAX + 1)))
-    found = await client.headers(1)
-    assert found["grpc-status"] == "8" and "larger than max" in found["grpc-message"]
+    fields = await client.headers(1)
+    assert fields["grpc-status"] == "8" and "larger than max" in fields["grpc-message"]
     await client.expect_reset(1, ErrorCode.NO_ERROR)
     await client.expect_alive(3)
 
@@ -292,8 +292,8 @@ async def test_too_large_a_message_is_refused_by_its_first_bytes(server: Server)
 async def test_a_compressed_message_is_refused(server: Server) -> None:
     client = await Client.open(server)
     client.send(opening(1, "Echo"), frame(frames.DATA, frames.END_STREAM, 1, b"\1\0\0\0\1x"))
-    found = await client.headers(1)
-    assert found["grpc-status"] == "12" and found["grpc-accept-encoding"] == "identity"
+    fields = await client.headers(1)
+    assert fields["grpc-status"] == "12" and fields["grpc-accept-encoding"] == "identity"
 
 
 async def test_what_is_no_grpc_gets_an_http_status(server: Server) -> None:
@@ -393,9 +393,9 @@ async def test_stopping_lets_a_call_end_and_takes_no_new_one(server: Server) -> 
     client.send(call(5, "Echo", b"late"), data(1, b"early"))
     await client.expect_reset(5, ErrorCode.REFUSED_STREAM)
     # The late call's data may be answered by another reset before the early call's answer.
-    while (found := await client.frame())[0] == frames.RST_STREAM:
+    while (frame := await client.frame())[0] == frames.RST_STREAM:
         pass
-    assert found[0] == frames.HEADERS and found[2] == 1
+    assert frame[0] == frames.HEADERS and frame[2] == 1
     await stopping
 
 
@@ -431,14 +431,14 @@ async def _tell_each(request: bytes, context: grpc.aio.ServicerContext) -> Async
 
 
 async def test_a_handler_says_more_in_the_trailers(tmp_path: Path) -> None:
-    made = Server(_RECEIVE_MAX, keepalive_interval_s=60, keepalive_timeout_s=20)
+    instance = Server(_RECEIVE_MAX, keepalive_interval_s=60, keepalive_timeout_s=20)
     methods = {
         "One": grpc.unary_unary_rpc_method_handler(_tell, bytes, bytes),
         "Each": grpc.unary_stream_rpc_method_handler(_tell_each, bytes, bytes),
     }
-    made.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("test", methods)])
-    made.add_insecure_port(f"unix://{tmp_path}/s")
-    await made.start()
+    instance.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("test", methods)])
+    instance.add_insecure_port(f"unix://{tmp_path}/s")
+    await instance.start()
     said = {"word": "yes", "bytes-bin": b"\0\xff\1"}
     async with grpc.aio.insecure_channel(f"unix://{tmp_path}/s") as channel:
         one = channel.unary_unary("/test/One")(b"x")
@@ -448,4 +448,4 @@ async def test_a_handler_says_more_in_the_trailers(tmp_path: Path) -> None:
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await channel.unary_unary("/test/One")(b"refuse")
         assert dict(caught.value.trailing_metadata()) == said
-    await made.stop(0)
+    await instance.stop(0)

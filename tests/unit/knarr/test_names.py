@@ -28,8 +28,8 @@ RELEASED = [
 
 @pytest.mark.parametrize(("module", "names"), RELEASED, ids=[module for module, _ in RELEASED])
 def test_released_names_are_there(module: str, names: str) -> None:
-    found = import_module(module)
-    assert [name for name in names.split() if not hasattr(found, name)] == []
+    imported = import_module(module)
+    assert [name for name in names.split() if not hasattr(imported, name)] == []
 
 
 def test_a_cluster_keeps_its_methods() -> None:

@@ -31,11 +31,11 @@ def test_our_own_packages_are_not_foreign() -> None:
 
 
 def test_the_remedy_follows_from_where_the_package_is() -> None:
-    found = {"protos": "/home/me/protos"}
+    places = {"protos": "/home/me/protos"}
     assert ours.sentence({}, "/home/me", "") == ""
-    assert ours.sentence(found, "/home/me", "").endswith("run this in another directory, or rename that one")
-    assert ours.sentence(found, "/", "/opt:/home/me").endswith("take /home/me out of PYTHONPATH")
-    assert ours.sentence(found, "/", "").endswith("as 'pipx install' does")
+    assert ours.sentence(places, "/home/me", "").endswith("run this in another directory, or rename that one")
+    assert ours.sentence(places, "/", "/opt:/home/me").endswith("take /home/me out of PYTHONPATH")
+    assert ours.sentence(places, "/", "").endswith("as 'pipx install' does")
 
 
 def test_a_package_that_was_installed_over_ours_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -44,16 +44,16 @@ def _one_of_each(values: dict[str, Any]) -> dict[str, Any]:
 
 def plain(message: Descriptor, values: dict[str, Any]) -> Any:
     """Ours, made of ``values``."""
-    made = {name: _made(message.fields_by_name[name], value) for name, value in values.items()}
-    return getattr(PLAIN, message.name)(**made)
+    converted = {name: _plain_value(message.fields_by_name[name], value) for name, value in values.items()}
+    return getattr(PLAIN, message.name)(**converted)
 
 
-def _made(field: FieldDescriptor, value: Any) -> Any:
+def _plain_value(field: FieldDescriptor, value: Any) -> Any:
     message = field.message_type
     if isinstance(value, list):
-        return [_made(field, each) for each in value]
+        return [_plain_value(field, each) for each in value]
     if message is not None and message.GetOptions().map_entry:
-        return {key: _made(message.fields_by_name["value"], each) for key, each in value.items()}
+        return {key: _plain_value(message.fields_by_name["value"], each) for key, each in value.items()}
     return value if message is None else plain(message, value)
 
 

@@ -20,13 +20,15 @@ def test_servers_that_others_can_reach_stay_as_written() -> None:
 
 @pytest.mark.parametrize("local", ["127.0.0.53", "127.0.0.1", "::1", "0.0.0.0"])
 def test_behind_a_local_server_are_those_that_it_asks(local: str) -> None:
-    found = for_pods(STUB.replace("127.0.0.53", local), ["", UPLINK])
-    assert found.text == UPLINK + "options edns0\n" and not found.missing  # trust-ad is for the local server alone
+    resolver = for_pods(STUB.replace("127.0.0.53", local), ["", UPLINK])
+    assert (
+        resolver.text == UPLINK + "options edns0\n" and not resolver.missing
+    )  # trust-ad is for the local server alone
 
 
 def test_search_and_options_of_the_node_survive() -> None:
-    found = for_pods("search corp.example\noptions ndots:3\nnameserver 127.0.0.1\n", ["nameserver 192.0.2.1\n"])
-    assert (servers(found.text), searches(found.text), options(found.text)) == (
+    resolver = for_pods("search corp.example\noptions ndots:3\nnameserver 127.0.0.1\n", ["nameserver 192.0.2.1\n"])
+    assert (servers(resolver.text), searches(resolver.text), options(resolver.text)) == (
         ["192.0.2.1"],
         ["corp.example"],
         ["ndots:3"],
@@ -35,9 +37,9 @@ def test_search_and_options_of_the_node_survive() -> None:
 
 @pytest.mark.parametrize("node, why", [("nameserver 127.0.0.1\n", "only 127.0.0.1"), ("", "names no server")])
 def test_without_another_server_it_is_said_what_is_missing(node: str, why: str) -> None:
-    found = for_pods(node + "search a.example\n", ["", "nameserver 127.0.0.1\n"])
-    assert why in found.missing and "add 'nameserver ADDRESS'" in found.missing
-    assert found.text == f"# {found.missing}\nsearch a.example\n"
+    resolver = for_pods(node + "search a.example\n", ["", "nameserver 127.0.0.1\n"])
+    assert why in resolver.missing and "add 'nameserver ADDRESS'" in resolver.missing
+    assert resolver.text == f"# {resolver.missing}\nsearch a.example\n"
 
 
 def test_the_last_search_counts_and_a_domain_is_one() -> None:

@@ -11,8 +11,8 @@ from raftstore.client import Client, errors
 REFUSED = "failed to connect to all addresses; last error: connection refused"
 
 
-@pytest.mark.parametrize(("call", "told"), [("_read", "connection refused"), ("_write", "Deadline Exceeded")])
-async def test_a_read_that_ran_out_of_time_says_what_kept_it(call: str, told: str) -> None:
+@pytest.mark.parametrize(("call", "message"), [("_read", "connection refused"), ("_write", "Deadline Exceeded")])
+async def test_a_read_that_ran_out_of_time_says_what_kept_it(call: str, message: str) -> None:
     """A write does not: its last attempt may have arrived."""
     answers = iter([(grpc.StatusCode.UNAVAILABLE, REFUSED), (grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")])
 
@@ -21,5 +21,5 @@ async def test_a_read_that_ran_out_of_time_says_what_kept_it(call: str, told: st
         raise AioRpcError(code, Metadata(), Metadata(), details)
 
     async with Client(["127.0.0.1:1"]) as client:
-        with pytest.raises(errors.Unavailable, match=told):
+        with pytest.raises(errors.Unavailable, match=message):
             await getattr(client, call)(lambda endpoint: fail, None)

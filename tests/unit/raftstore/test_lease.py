@@ -251,10 +251,10 @@ async def test_a_lease_renewed_while_others_are_checkpointed_has_its_full_time(
     lessor: Lessor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "LEASE_CHECKPOINTS_MAX", 1)
-    told: dict[int, int] = {}
+    remaining: dict[int, int] = {}
 
     async def checkpoint(kind: Kind, request: rpc_pb2.LeaseCheckpointRequest) -> None:
-        told.update((checkpoint.ID, checkpoint.remaining_TTL) for checkpoint in request.checkpoints)
+        remaining.update((checkpoint.ID, checkpoint.remaining_TTL) for checkpoint in request.checkpoints)
         clock.renew(2)
 
     for id in (1, 2):
@@ -263,4 +263,4 @@ async def test_a_lease_renewed_while_others_are_checkpointed_has_its_full_time(
     clock = LeaseClock(lessor, checkpoint)
     clock.start(grace_s=0)
     await clock.checkpoint()
-    assert told[1] <= 400 < told[2]
+    assert remaining[1] <= 400 < remaining[2]

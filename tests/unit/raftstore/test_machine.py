@@ -24,7 +24,7 @@ from raftstore.mvcc.revision import Rev
 def random_commands(seed: int, count: int) -> list[bytes]:
     dice = random.Random(seed)
     keys = [b"a", b"b", b"c", b"d"]
-    made: list[bytes] = []
+    commands: list[bytes] = []
     for number in range(count):
         key = dice.choice(keys)
         kind, request = dice.choice(
@@ -45,8 +45,8 @@ def random_commands(seed: int, count: int) -> list[bytes]:
                 (Kind.ALARM, pb.AlarmRequest(action=dice.choice([1, 2]), memberID=5, alarm=pb.CORRUPT)),
             ]
         )
-        made.append(command.encode(kind, number, request.SerializeToString()))
-    return made
+        commands.append(command.encode(kind, number, request.SerializeToString()))
+    return commands
 
 
 def apply(machine: Machine, log: list[bytes]) -> list[Any]:

@@ -15,9 +15,9 @@ from raftstore.raft.types import ConfState
 
 @pytest.fixture
 def backend(tmp_path: Path) -> Iterator[Backend]:
-    made = Backend(tmp_path, 1 << 24)
-    yield made
-    made.close()
+    instance = Backend(tmp_path, 1 << 24)
+    yield instance
+    instance.close()
 
 
 def test_ids_are_those_that_etcd_computes() -> None:

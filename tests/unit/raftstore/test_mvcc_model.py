@@ -127,8 +127,8 @@ class StoreMachine(RuleBasedStateMachine):
         for revision in range(max(self.compacted, 1, self.revision - 6), self.revision + 1):
             snapshot = self.snapshots[revision]
             for end in (b"\0", b"b"):
-                found = [self.store.load(rev) for rev in self.store.find(b"\0", end, revision)]
-                assert found == self.select(snapshot, b"\0", end)
+                records = [self.store.load(rev) for rev in self.store.find(b"\0", end, revision)]
+                assert records == self.select(snapshot, b"\0", end)
             for key in (b"a", b"x" * 600):
                 assert self.store.get(key, revision) == snapshot.get(key)
 

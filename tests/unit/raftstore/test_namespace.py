@@ -59,9 +59,9 @@ ANSWERS: Sequence[tuple[Any, Any]] = [
 ]
 
 
-@pytest.mark.parametrize(("told", "seen"), ANSWERS)
-def test_answers_have_the_clients_own_keys(told: Any, seen: Any) -> None:
-    assert SPACE.inward(told) == seen
+@pytest.mark.parametrize(("stored", "seen"), ANSWERS)
+def test_answers_have_the_clients_own_keys(stored: Any, seen: Any) -> None:
+    assert SPACE.inward(stored) == seen
 
 
 def test_answers_of_transactions_have_them_too() -> None:

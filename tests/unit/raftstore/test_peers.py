@@ -73,9 +73,14 @@ async def connect(receiver: Any, tmp_path: Path) -> AsyncIterator[Callable[..., 
     (tmp_path / "member").mkdir()
     links = []
 
-    def connect(copy: Callable[[IO[bytes]], Awaitable[None]], told: list[bool]) -> Link:
+    def connect(copy: Callable[[IO[bytes]], Awaitable[None]], arrivals: list[bool]) -> Link:
         around = Surroundings(
-            Config(tmp_path), Identity(), lambda id: None, lambda: None, lambda id, arrived: told.append(arrived), copy
+            Config(tmp_path),
+            Identity(),
+            lambda id: None,
+            lambda: None,
+            lambda id, arrived: arrivals.append(arrived),
+            copy,
         )
         link = Link(2, (receiver.url,), around, connected_at=1.0)
         link._channel = peers.open_peer(around.config, receiver.url)
@@ -91,7 +96,7 @@ async def test_a_snapshot_takes_the_place_of_one_that_is_on_the_way(
     receiver: Any, connect: Callable[..., Link], tmp_path: Path
 ) -> None:
     """A leader that lost its office and won it again sends a second one."""
-    arriving, told = asyncio.Event(), []
+    arriving, arrivals = asyncio.Event(), []
 
     async def copy(file: IO[bytes]) -> None:
         file.write((b"b" if arriving.is_set() else b"a") * BYTES)
@@ -104,12 +109,12 @@ async def test_a_snapshot_takes_the_place_of_one_that_is_on_the_way(
         await _receive(requests, tmp_path / "taken", BYTES)
 
     receiver.on_snapshot = take
-    link = connect(copy, told)
+    link = connect(copy, arrivals)
     async with asyncio.timeout(60), asyncio.TaskGroup() as tasks:
         tasks.create_task(link.send_snapshot(SNAPSHOT))
         await arriving.wait()
         tasks.create_task(link.send_snapshot(SNAPSHOT))
-    assert told == [True]
+    assert arrivals == [True]
     assert (tmp_path / "taken").read_bytes() == b"b" * BYTES
 
 
@@ -130,10 +135,10 @@ async def test_a_member_that_goes_away_while_the_database_is_copied_gets_no_snap
     async def copy(file: IO[bytes]) -> None:
         await link._channel.close()
 
-    told: list[bool] = []
-    link = connect(copy, told)
+    arrivals: list[bool] = []
+    link = connect(copy, arrivals)
     await link.send_snapshot(SNAPSHOT)
-    assert told == [False]
+    assert arrivals == [False]
 
 
 async def test_a_member_that_refuses_a_snapshot_half_way_gets_none(receiver: Any, connect: Callable[..., Link]) -> None:
@@ -145,9 +150,9 @@ async def test_a_member_that_refuses_a_snapshot_half_way_gets_none(receiver: Any
         raise OSError("no room")
 
     receiver.on_snapshot = refuse
-    told: list[bool] = []
-    await connect(copy, told).send_snapshot(SNAPSHOT)
-    assert told == [False]
+    arrivals: list[bool] = []
+    await connect(copy, arrivals).send_snapshot(SNAPSHOT)
+    assert arrivals == [False]
 
 
 async def test_a_member_that_takes_nothing_of_a_snapshot_is_given_up(
@@ -162,6 +167,6 @@ async def test_a_member_that_takes_nothing_of_a_snapshot_is_given_up(
         await asyncio.Event().wait()
 
     receiver.on_snapshot = sleep
-    told: list[bool] = []
-    await connect(copy, told).send_snapshot(SNAPSHOT)
-    assert told == [False]
+    arrivals: list[bool] = []
+    await connect(copy, arrivals).send_snapshot(SNAPSHOT)
+    assert arrivals == [False]

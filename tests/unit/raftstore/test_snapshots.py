@@ -19,21 +19,21 @@ from raftstore.member import Member, open_member
 
 async def make_snapshots(member: Member, directory: Path, count: int) -> list[Path]:
     """One after each of so many writes."""
-    made = []
+    paths = []
     for number in range(count):
         await member.propose(Kind.PUT, pb.PutRequest(key=b"key", value=b"%d" % number))
         await member.checkpoints.write()
-        made.append(directory / f"incoming-{number}")
-        with made[-1].open("wb") as file:
+        paths.append(directory / f"incoming-{number}")
+        with paths[-1].open("wb") as file:
             await member.checkpoints.copy(file)
-    return made
+    return paths
 
 
 def receive(member: Member, file: Path) -> int:
     """Let a snapshot arrive from a leader of a later term; returns its index."""
-    found = snapshot.contents(file)
-    member.neighbours.receive_snapshot(raft_pb2.Message(to=member.id, sender=99, term=50), found, file)
-    return found.index
+    contents = snapshot.contents(file)
+    member.neighbours.receive_snapshot(raft_pb2.Message(to=member.id, sender=99, term=50), contents, file)
+    return contents.index
 
 
 async def until_removed(file: Path) -> None:
@@ -90,10 +90,10 @@ async def test_who_breaks_off_a_copy_gets_its_file_back_when_nobody_writes_there
 
 
 def test_a_snapshot_is_written_from_the_pairs_of_another_store(tmp_path: Path) -> None:
-    found = [(b"/registry/%03d" % number, os.urandom(3000)) for number in range(300)]
+    pairs = [(b"/registry/%03d" % number, os.urandom(3000)) for number in range(300)]
     file = tmp_path / "snapshot"
     for name in ("one", "two", "new"):
         (tmp_path / name).mkdir()
-    snapshot.write(file, tmp_path / "one", found)
-    assert [(pair.key, pair.value) for pair in snapshot.pairs(file, tmp_path / "two")] == found
+    snapshot.write(file, tmp_path / "one", pairs)
+    assert [(pair.key, pair.value) for pair in snapshot.pairs(file, tmp_path / "two")] == pairs
     assert snapshot.restore(file, Config(tmp_path / "new")) > snapshot.BUMP_REVISION

@@ -94,9 +94,9 @@ def test_power_loss_keeps_all_confirmed_batches_and_no_part_of_another(seed: int
                 confirmed = after(confirmed, *batch)
         trimmed = dice.choice([trimmed, confirmed.hard_state.commit])
         wal.trim(trimmed)
-        found = Wal(memory_fs, DIRECTORY, ME, 512).recovered
-        assert found.hard_state == confirmed.hard_state
-        assert above(found, trimmed) == above(confirmed, trimmed)
+        recovered = Wal(memory_fs, DIRECTORY, ME, 512).recovered
+        assert recovered.hard_state == confirmed.hard_state
+        assert above(recovered, trimmed) == above(confirmed, trimmed)
 
 
 def draw_batch(dice: random.Random, term: int, before: Recovered) -> tuple[HardState, list[Entry], Any]:

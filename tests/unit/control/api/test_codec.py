@@ -202,10 +202,10 @@ def test_inlined_members_appear_in_their_parent() -> None:
     assert pod.spec.volumes[0].volumeSource.HasField("emptyDir")
     assert pod.spec.volumes[1].volumeSource.configMap.localObjectReference.name == "c"
     assert pod.spec.containers[0].livenessProbe.handler.httpGet.port.strVal == "http"
-    told = codec.to_json(pod)["spec"]
-    assert told["volumes"] == [{"name": "v", "emptyDir": {}}, {"name": "w", "configMap": {"name": "c"}}]
-    assert told["containers"][0]["livenessProbe"] == {"httpGet": {"port": "http"}, "periodSeconds": 3}
-    assert told["containers"][0]["env"] == data["spec"]["containers"][0]["env"]
+    spec = codec.to_json(pod)["spec"]
+    assert spec["volumes"] == [{"name": "v", "emptyDir": {}}, {"name": "w", "configMap": {"name": "c"}}]
+    assert spec["containers"][0]["livenessProbe"] == {"httpGet": {"port": "http"}, "periodSeconds": 3}
+    assert spec["containers"][0]["env"] == data["spec"]["containers"][0]["env"]
 
 
 def test_values_that_are_one_json_value_each() -> None:
@@ -216,9 +216,9 @@ def test_values_that_are_one_json_value_each() -> None:
         "spec": {"renewTime": "2026-01-31T12:00:00.123456Z"},
     }
     lease = codec.from_json(data)
-    told = codec.to_json(lease)
-    assert told["metadata"]["creationTimestamp"] == "2026-01-31T12:00:00Z"
-    assert told["spec"]["renewTime"] == "2026-01-31T12:00:00.123456Z"
+    document = codec.to_json(lease)
+    assert document["metadata"]["creationTimestamp"] == "2026-01-31T12:00:00Z"
+    assert document["spec"]["renewTime"] == "2026-01-31T12:00:00.123456Z"
     amounts = {"cpu": 1.5, "memory": "1024Mi", "nvidia.com/gpu": 2}
     pod = codec.from_json(pod_json(containers=[{"name": "c", "resources": {"limits": amounts}}]))
     assert codec.to_json(pod)["spec"]["containers"][0]["resources"]["limits"] == {
@@ -232,13 +232,13 @@ def test_values_that_are_one_json_value_each() -> None:
 
 
 def test_what_go_always_writes_is_written_and_null_counts_as_absent() -> None:
-    told = codec.to_json(core.Pod())
-    assert told == {"apiVersion": "v1", "kind": "Pod", "metadata": {}, "spec": {"containers": None}, "status": {}}
+    document = codec.to_json(core.Pod())
+    assert document == {"apiVersion": "v1", "kind": "Pod", "metadata": {}, "spec": {"containers": None}, "status": {}}
     status = core.ContainerStatus(name="c")
     assert {"name", "ready", "restartCount", "image", "imageID", "state", "lastState"} <= set(encode(status))
     condition = encode(core.PodCondition(type="Ready", status="True"))
     assert condition == {"type": "Ready", "status": "True", "lastProbeTime": None, "lastTransitionTime": None}
-    assert codec.from_json({**told, "metadata": None, "status": None}) == core.Pod()
+    assert codec.from_json({**document, "metadata": None, "status": None}) == core.Pod()
     assert codec.to_json(core.PodList())["items"] == []
 
 
@@ -270,21 +270,21 @@ items:
 
 def test_scalars_are_what_kubernetes_reads() -> None:
     text = "a: [=, =~, 1:30.5, 1.5, .5, 1.5e3, -1.5e-1, 1.2.3, .inf, 7]\nb:\n- <<\nc: &c {d: 1}\ne: {<<: *c}\n"
-    [found] = load(text)
-    assert found["a"] == ["=", "=~", "1:30.5", 1.5, 0.5, 1500, -0.15, "1.2.3", float("inf"), 7]
-    assert (found["b"], found["e"]) == (["<<"], {"d": 1})
+    [loaded] = load(text)
+    assert loaded["a"] == ["=", "=~", "1:30.5", 1.5, 0.5, 1500, -0.15, "1.2.3", float("inf"), 7]
+    assert (loaded["b"], loaded["e"]) == (["<<"], {"d": 1})
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "message"),
     [
         ("a: b: c", "not YAML"),
         ("apiVersion: v1\nkind: Pod\nkind: Node\n", r"kind: duplicate field \(line 3\)"),
         ("apiVersion: v1\nkind: Pod\n---\napiVersion: v1\nkind: Nod\n", "document 2: kind: there is no kind 'Nod'"),
     ],
 )
-def test_a_bad_manifest_says_where(text: str, told: str) -> None:
-    with pytest.raises(codec.DecodeError, match=told):
+def test_a_bad_manifest_says_where(text: str, message: str) -> None:
+    with pytest.raises(codec.DecodeError, match=message):
         codec.from_yaml_documents(text)
 
 

@@ -15,8 +15,8 @@ def starts(text: str, since: str, zone: str = "UTC", number: int = 3) -> list[st
     """The first starts after a local time, in the same notation."""
     where = ZoneInfo(zone)
     begin = datetime.fromisoformat(since).replace(tzinfo=where).timestamp()
-    found = cron.parse(text, zone).between(begin, begin + 10 * 366 * 86400)
-    return [datetime.fromtimestamp(start, where).strftime("%Y-%m-%d %H:%M") for start in islice(found, number)]
+    moments = cron.parse(text, zone).between(begin, begin + 10 * 366 * 86400)
+    return [datetime.fromtimestamp(start, where).strftime("%Y-%m-%d %H:%M") for start in islice(moments, number)]
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def test_when_clocks_change_a_time_that_is_skipped_is_skipped_and_one_that_comes
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "message"),
     [
         ("", "expected exactly 5 fields, found 0: []"),
         ("* * * *", "expected exactly 5 fields, found 4: [* * * *]"),
@@ -70,10 +70,10 @@ def test_when_clocks_change_a_time_that_is_skipped_is_skipped_and_one_that_comes
         ("² * * * *", 'failed to parse int from ²: strconv.Atoi: parsing "²": invalid syntax'),
     ],
 )
-def test_what_is_no_schedule_is_told_in_the_words_of_kubernetes(text: str, told: str) -> None:
+def test_what_is_no_schedule_is_told_in_the_words_of_kubernetes(text: str, message: str) -> None:
     with pytest.raises(cron.CronError) as failure:
         cron.parse(text)
-    assert str(failure.value) == told
+    assert str(failure.value) == message
 
 
 def test_a_schedule_can_be_a_duration() -> None:

@@ -73,10 +73,10 @@ def definition(plural: str = "crontabs", kind: str = "CronTab", **more: Any) -> 
     names = {"plural": plural, "kind": kind, **more.pop("names", {})}
     spec = {"group": "stable.example.com", "scope": "Namespaced", "names": names, "versions": [version], **more}
     head = {"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition"}
-    made = from_json({**head, "metadata": {"name": f"{plural}.{spec['group']}"}, "spec": spec})
-    set_object_defaults(made)
-    made.status.storedVersions.extend(each.name for each in made.spec.versions if each.storage)
-    return made
+    obj = from_json({**head, "metadata": {"name": f"{plural}.{spec['group']}"}, "spec": spec})
+    set_object_defaults(obj)
+    obj.status.storedVersions.extend(each.name for each in obj.spec.versions if each.storage)
+    return obj
 
 
 def faults_of(spec: Any, schema: dict[str, Any] = SCHEMA) -> list[str]:
@@ -101,7 +101,7 @@ def test_good_objects_pass(spec: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("spec", "field", "told"),
+    ("spec", "field", "message"),
     [
         ({"replicas": "2"}, "replicas", 'Invalid value: "string": {at} must be of type integer: "string"'),
         ({"replicas": True}, "replicas", 'Invalid value: "boolean": {at} must be of type integer: "boolean"'),
@@ -127,9 +127,9 @@ def test_good_objects_pass(spec: Any) -> None:
         ),
     ],
 )
-def test_a_schema_refuses_in_the_words_of_kubernetes(spec: Any, field: str, told: str) -> None:
+def test_a_schema_refuses_in_the_words_of_kubernetes(spec: Any, field: str, message: str) -> None:
     at = f"spec.{field}"
-    assert faults_of(spec) == [f"{at}: {told.replace('{at}', f'{at} in body')}"]
+    assert faults_of(spec) == [f"{at}: {message.replace('{at}', f'{at} in body')}"]
 
 
 def test_a_missing_field_is_named() -> None:
@@ -188,7 +188,7 @@ def test_pruning_and_defaulting_twice_is_once(spec: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("pattern", "text", "found"),
+    ("pattern", "text", "matches"),
     [
         ("^a$", "a", True),
         ("^a$", "a\n", False),
@@ -203,8 +203,8 @@ def test_pruning_and_defaulting_twice_is_once(spec: Any) -> None:
         ("^(a+)+$", "a" * 64 + "b", False),
     ],
 )
-def test_patterns_mean_what_they_mean_in_go(pattern: str, text: str, found: bool) -> None:
-    assert bool(regex(pattern).search(text)) is found
+def test_patterns_mean_what_they_mean_in_go(pattern: str, text: str, matches: bool) -> None:
+    assert bool(regex(pattern).search(text)) is matches
 
 
 def test_formats() -> None:
@@ -218,12 +218,12 @@ def test_formats() -> None:
 
 
 def test_a_good_definition_is_valid_and_its_kind_in_the_table_while_it_is_defined() -> None:
-    made = definition(names={"shortNames": ["ct"]})
-    assert validate(made) == [] and kinds_of(made) == ()
-    assert encode(made.spec.versions[0].schema.openAPIV3Schema) == SCHEMA
-    accept_names(made, [])
+    crd = definition(names={"shortNames": ["ct"]})
+    assert validate(crd) == [] and kinds_of(crd) == ()
+    assert encode(crd.spec.versions[0].schema.openAPIV3Schema) == SCHEMA
+    accept_names(crd, [])
     try:
-        kinds.define("d", kinds_of(made))
+        kinds.define("d", kinds_of(crd))
         kind = kinds.by_name("ct")
         assert kind is kinds.by_kind("stable.example.com/v1", "CronTab") is kinds.by_name("crontabs.stable.example.com")
         data = {
@@ -244,10 +244,10 @@ def test_a_good_definition_is_valid_and_its_kind_in_the_table_while_it_is_define
 
 
 def test_a_custom_kind_takes_no_name_from_a_built_in_one() -> None:
-    made = definition("pods", "Pod")
-    accept_names(made, [])
+    crd = definition("pods", "Pod")
+    accept_names(crd, [])
     try:
-        kinds.define("d", kinds_of(made))
+        kinds.define("d", kinds_of(crd))
         assert kinds.by_name("pods").group == ""
         custom = kinds.by_name("pods.stable.example.com")
         obj = from_json({"apiVersion": "stable.example.com/v1", "kind": "Pod", "metadata": {"name": "a"}, "spec": {}})
@@ -280,7 +280,7 @@ def test_versions_in_order() -> None:
 
 
 @pytest.mark.parametrize(
-    ("field", "told"),
+    ("field", "message"),
     [
         ({}, "type: Required value: must not be empty for specified object fields"),
         ({"type": "array"}, "items: Required value: must be specified"),
@@ -292,9 +292,9 @@ def test_versions_in_order() -> None:
         ({"type": "string", "$ref": "#/x"}, "$ref: Forbidden: $ref is not supported"),
     ],
 )
-def test_schemas_are_structural(field: dict[str, Any], told: str) -> None:
-    found = refusals({"type": "object", "properties": {"a": field}})
-    assert len(found) == 1 and found[0].startswith(f"properties[a].{told}")
+def test_schemas_are_structural(field: dict[str, Any], message: str) -> None:
+    refused = refusals({"type": "object", "properties": {"a": field}})
+    assert len(refused) == 1 and refused[0].startswith(f"properties[a].{message}")
 
 
 def refusals(schema: dict[str, Any]) -> list[str]:
@@ -324,9 +324,9 @@ def test_the_root_is_an_object_whose_metadata_is_known() -> None:
 
 
 def test_a_bad_definition_is_told() -> None:
-    made = definition("Crontabs", "CronTab", group="example", scope="Namespace", versions=[])
-    made.metadata.name = "x"
-    fields = {cause.field for cause in validate(made)}
+    crd = definition("Crontabs", "CronTab", group="example", scope="Namespace", versions=[])
+    crd.metadata.name = "x"
+    fields = {cause.field for cause in validate(crd)}
     assert fields == {"metadata.name", "spec.group", "spec.scope", "spec.names.plural", "spec.versions"}
 
 

@@ -21,8 +21,8 @@ def _one(path: tuple[str, ...]) -> Tree:
 
 
 def members_of(tree: Tree, before: tuple[str, ...] = ()) -> set[tuple[str, ...]]:
-    found = {(*before, key) for key, node in tree.items() if key != SELF and has(node)}
-    return found.union(*(members_of(node, (*before, key)) for key, node in tree.items() if key != SELF))
+    members = {(*before, key) for key, node in tree.items() if key != SELF and has(node)}
+    return members.union(*(members_of(node, (*before, key)) for key, node in tree.items() if key != SELF))
 
 
 sets = st.sets(st.lists(st.sampled_from(KEYS), min_size=1, max_size=3).map(tuple), max_size=8)

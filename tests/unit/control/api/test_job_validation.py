@@ -20,10 +20,10 @@ INDEXED = {"completionMode": "Indexed", "completions": 3}
 def stored(kind: str, name: str, spec: dict[str, Any]) -> Any:
     """An object as the apiserver has it when it validates."""
     metadata = {"name": name, "namespace": "default"}
-    made = from_json({"apiVersion": "batch/v1", "kind": kind, "metadata": metadata, "spec": spec})
-    prepare_create(by_message(made), made, Time(seconds=1))
-    set_defaults(made)
-    return made
+    obj = from_json({"apiVersion": "batch/v1", "kind": kind, "metadata": metadata, "spec": spec})
+    prepare_create(by_message(obj), obj, Time(seconds=1))
+    set_defaults(obj)
+    return obj
 
 
 def job(name: str = "pi", **spec: Any) -> Any:
@@ -43,7 +43,7 @@ def on_exit(*values: int, operator: str = "In", container: str = "c") -> dict[st
 
 
 @pytest.mark.parametrize(
-    "made",
+    "obj",
     [
         job(),
         job(**INDEXED, backoffLimitPerIndex=1, successPolicy={"rules": [{"succeededIndexes": "0-1"}]}),
@@ -59,12 +59,12 @@ def on_exit(*values: int, operator: str = "In", container: str = "c") -> dict[st
         cron_job(schedule="*/5 9-17 * * mon-fri", timeZone="Europe/Berlin"),
     ],
 )
-def test_good_ones_pass(made: Any) -> None:
-    assert not validate(made)
+def test_good_ones_pass(obj: Any) -> None:
+    assert not validate(obj)
 
 
 @pytest.mark.parametrize(
-    ("made", "field", "told"),
+    ("obj", "field", "expected"),
     [
         (job(backoffLimit=-1), "spec.backoffLimit", "greater than or equal to 0"),
         (job(completionMode="Random"), "spec.completionMode", 'Unsupported value: "Random"'),
@@ -132,9 +132,9 @@ def test_good_ones_pass(made: Any) -> None:
     ],
     ids=lambda value: value if isinstance(value, str) and len(value) < 60 else "",
 )
-def test_bad_ones_are_told_by_field(made: Any, field: str, told: str) -> None:
-    found = [(cause.field, cause.message) for cause in validate_new(made, by_message(made))]
-    assert any(at == field and told in message for at, message in found), found
+def test_bad_ones_are_told_by_field(obj: Any, field: str, expected: str) -> None:
+    causes = [(cause.field, cause.message) for cause in validate_new(obj, by_message(obj))]
+    assert any(at == field and expected in message for at, message in causes), causes
 
 
 def changes(old: Any, **spec: Any) -> list[str]:

@@ -10,7 +10,7 @@ from control.api.defaults import set_defaults
 from control.api.kinds import by_name
 
 
-def made(kind: str, name: str = "x", **members: Any) -> Any:
+def object_of(kind: str, name: str = "x", **members: Any) -> Any:
     metadata = {"name": name, "namespace": "default"}
     obj = from_json({"apiVersion": "v1", "kind": kind, "metadata": metadata, **members})
     set_defaults(obj)
@@ -19,11 +19,11 @@ def made(kind: str, name: str = "x", **members: Any) -> Any:
 
 def pod(*containers: dict[str, Any], name: str = "web", **spec: Any) -> Any:
     listed = [{"name": f"c{n}", "image": "i", "resources": resources} for n, resources in enumerate(containers)]
-    return made("Pod", name, spec={"containers": listed, **spec})
+    return object_of("Pod", name, spec={"containers": listed, **spec})
 
 
 def limit_range(**item: Any) -> Any:
-    return made("LimitRange", spec={"limits": [{"type": "Container", **item}]})
+    return object_of("LimitRange", spec={"limits": [{"type": "Container", **item}]})
 
 
 def memory(request: str = "", limit: str = "") -> dict[str, Any]:
@@ -48,7 +48,7 @@ def test_a_range_of_bounds_alone_has_defaults() -> None:
 
 
 @pytest.mark.parametrize(
-    ("item", "resources", "told"),
+    ("item", "resources", "expected"),
     [
         ({"max": {"memory": "1Gi"}}, memory("1Gi", "1Gi"), []),
         (
@@ -69,8 +69,8 @@ def test_a_range_of_bounds_alone_has_defaults() -> None:
         ),
     ],
 )
-def test_containers_out_of_bounds_are_told(item: Any, resources: Any, told: list[str]) -> None:
-    assert limits.refusals(pod(resources), [limit_range(**item)]) == told
+def test_containers_out_of_bounds_are_told(item: Any, resources: Any, expected: list[str]) -> None:
+    assert limits.refusals(pod(resources), [limit_range(**item)]) == expected
 
 
 def test_pods_and_claims_have_bounds_too() -> None:
@@ -81,7 +81,7 @@ def test_pods_and_claims_have_bounds_too() -> None:
     storage = limit_range(type="PersistentVolumeClaim", max={"storage": "2Gi"}, min={"storage": "1Gi"})
 
     def claim(size: str) -> Any:
-        return made("PersistentVolumeClaim", spec={"resources": {"requests": {"storage": size}}})
+        return object_of("PersistentVolumeClaim", spec={"resources": {"requests": {"storage": size}}})
 
     assert limits.refusals(claim("2Gi"), [storage]) == []
     assert limits.refusals(claim("5Gi"), [storage]) == [
@@ -90,7 +90,7 @@ def test_pods_and_claims_have_bounds_too() -> None:
 
 
 def quota(hard: dict[str, str], **spec: Any) -> Any:
-    return made("ResourceQuota", "demo", spec={"hard": hard, **spec})
+    return object_of("ResourceQuota", "demo", spec={"hard": hard, **spec})
 
 
 def usage(*objects: Any) -> quotas.Usage:
@@ -125,13 +125,13 @@ def test_what_a_quota_measures_must_be_stated() -> None:
 
 def test_objects_are_counted() -> None:
     demo = quota({"services": "2", "services.loadbalancers": "1", "count/configmaps": "1"})
-    balancer = made("Service", spec={"type": "LoadBalancer", "ports": [{"port": 80}]})
-    assert quotas.refusal(demo, made("Service", spec={"ports": [{"port": 80}]}), usage(balancer)) == ""
+    balancer = object_of("Service", spec={"type": "LoadBalancer", "ports": [{"port": 80}]})
+    assert quotas.refusal(demo, object_of("Service", spec={"ports": [{"port": 80}]}), usage(balancer)) == ""
     assert "services.loadbalancers=1" in quotas.refusal(demo, balancer, usage(balancer))
     assert "count/configmaps=1" in quotas.refusal(
-        demo, made("ConfigMap"), quotas.usage_by_count(by_name("configmaps"), 1)
+        demo, object_of("ConfigMap"), quotas.usage_by_count(by_name("configmaps"), 1)
     )
-    assert quotas.refusal(demo, made("Secret"), quotas.usage_by_count(by_name("secrets"), 1)) == ""
+    assert quotas.refusal(demo, object_of("Secret"), quotas.usage_by_count(by_name("secrets"), 1)) == ""
 
 
 def near(**term: Any) -> dict[str, Any]:
@@ -165,6 +165,8 @@ def test_a_scope_counts_only_its_pods(scope: Any, inside: Any, outside: Any) -> 
 def test_a_scope_of_claims_counts_only_claims_of_its_class() -> None:
     condition = {"scopeName": "VolumeAttributesClass", "operator": "NotIn", "values": ["fast"]}
     none = quota({"persistentvolumeclaims": "0", "pods": "0"}, scopeSelector={"matchExpressions": [condition]})
-    slow, fast = (made("PersistentVolumeClaim", spec={"volumeAttributesClassName": name}) for name in ("slow", "fast"))
+    slow, fast = (
+        object_of("PersistentVolumeClaim", spec={"volumeAttributesClassName": name}) for name in ("slow", "fast")
+    )
     assert quotas.refusal(none, slow, []) and not quotas.refusal(none, fast, [])
     assert not quotas.refusal(none, pod({}), [])

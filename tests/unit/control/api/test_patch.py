@@ -45,7 +45,7 @@ def test_json_patch_as_rfc_6902(target: Any, operation: Any, result: Any) -> Non
 
 
 @pytest.mark.parametrize(
-    ("operation", "kind", "told"),
+    ("operation", "kind", "message"),
     [
         ({"op": "remove", "path": "/x"}, patch.PatchError, "does not exist"),
         ({"op": "add", "path": "/x/y", "value": 1}, patch.PatchError, "there is no 'x'"),
@@ -58,9 +58,9 @@ def test_json_patch_as_rfc_6902(target: Any, operation: Any, result: Any) -> Non
         ("x", patch.MalformedPatch, "op and path"),
     ],
 )
-def test_json_patches_that_cannot_be(operation: Any, kind: type[Exception], told: str) -> None:
+def test_json_patches_that_cannot_be(operation: Any, kind: type[Exception], message: str) -> None:
     target = {"a": 1, "l": [0, 0]}
-    with pytest.raises(kind, match=told):
+    with pytest.raises(kind, match=message):
         patch.apply_operations(target, [{"op": "add", "path": "/z", "value": 1}, operation])
     assert target == {"a": 1, "l": [0, 0]}
 

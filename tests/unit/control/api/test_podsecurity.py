@@ -15,7 +15,7 @@ SAFE = {
 }
 
 
-def told(level: str, security: dict[str, Any] | None = None, **spec: Any) -> list[str]:
+def violated(level: str, security: dict[str, Any] | None = None, **spec: Any) -> list[str]:
     container = {"name": "c", "image": "i", "securityContext": security or {}}
     body = {"containers": [container], **spec}
     head = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}}
@@ -23,8 +23,8 @@ def told(level: str, security: dict[str, Any] | None = None, **spec: Any) -> lis
 
 
 def test_a_plain_pod_meets_baseline_only() -> None:
-    assert told("privileged", {"privileged": True}) == told("baseline") == []
-    assert told("restricted") == [
+    assert violated("privileged", {"privileged": True}) == violated("baseline") == []
+    assert violated("restricted") == [
         'allowPrivilegeEscalation != false (container "c" must set securityContext.allowPrivilegeEscalation=false)',
         'unrestricted capabilities (container "c" must set securityContext.capabilities.drop=["ALL"])',
         'runAsNonRoot != true (pod or container "c" must set securityContext.runAsNonRoot=true)',
@@ -34,10 +34,10 @@ def test_a_plain_pod_meets_baseline_only() -> None:
 
 
 def test_a_careful_pod_meets_restricted() -> None:
-    assert told("restricted", SAFE) == []
+    assert violated("restricted", SAFE) == []
     pod = {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}}
     own = {name: SAFE[name] for name in ("allowPrivilegeEscalation", "capabilities")}
-    assert told("restricted", own, securityContext=pod) == []
+    assert violated("restricted", own, securityContext=pod) == []
 
 
 @pytest.mark.parametrize(
@@ -69,18 +69,18 @@ def test_a_careful_pod_meets_restricted() -> None:
     ],
 )
 def test_what_baseline_forbids(security: dict[str, Any], spec: dict[str, Any], why: str) -> None:
-    assert told("baseline", security, **spec) == [why]
-    assert told("restricted", {**SAFE, **security}, **spec)
+    assert violated("baseline", security, **spec) == [why]
+    assert violated("restricted", {**SAFE, **security}, **spec)
 
 
 def test_restricted_names_what_a_container_asks_for() -> None:
-    assert told("restricted", {**SAFE, "runAsUser": 0}) == ['runAsUser=0 (container "c" must not set runAsUser=0)']
+    assert violated("restricted", {**SAFE, "runAsUser": 0}) == ['runAsUser=0 (container "c" must not set runAsUser=0)']
     more = {**SAFE, "capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE", "KILL"]}}
-    assert told("restricted", more) == [
+    assert violated("restricted", more) == [
         'unrestricted capabilities (container "c" must not include "KILL" in securityContext.capabilities.add)'
     ]
     nfs = [{"name": "v", "nfs": {"server": "s", "path": "/"}}]
-    assert told("restricted", SAFE, volumes=nfs) == [
+    assert violated("restricted", SAFE, volumes=nfs) == [
         'restricted volume types (volume "v" uses restricted volume type "nfs")'
     ]
 
@@ -88,16 +88,20 @@ def test_restricted_names_what_a_container_asks_for() -> None:
 def test_probes_may_not_name_a_host_since_1_34() -> None:
     probing = [{"name": "c", "image": "i", "readinessProbe": {"httpGet": {"host": "router", "port": 80}}}]
     why = 'probe or lifecycle host (container "c" uses probe or lifecycle host "router")'
-    assert told("baseline", containers=probing) == told("baseline:v1.34", containers=probing) == [why]
-    assert told("baseline:v1.33", containers=probing) == []
+    assert violated("baseline", containers=probing) == violated("baseline:v1.34", containers=probing) == [why]
+    assert violated("baseline:v1.33", containers=probing) == []
 
 
 def test_a_pod_with_users_of_its_own_may_be_root_there() -> None:
     root = {**SAFE, "runAsNonRoot": False, "runAsUser": 0}
-    assert told("restricted", root, hostUsers=False) == []
-    assert len(told("restricted", root, hostUsers=True)) == len(told("restricted:v1.34", root, hostUsers=False)) == 2
-    assert told("baseline", {"procMount": "Unmasked"}, hostUsers=False) == []
-    assert told("restricted", {**SAFE, "procMount": "Unmasked"}, hostUsers=False)
+    assert violated("restricted", root, hostUsers=False) == []
+    assert (
+        len(violated("restricted", root, hostUsers=True))
+        == len(violated("restricted:v1.34", root, hostUsers=False))
+        == 2
+    )
+    assert violated("baseline", {"procMount": "Unmasked"}, hostUsers=False) == []
+    assert violated("restricted", {**SAFE, "procMount": "Unmasked"}, hostUsers=False)
 
 
 def test_warnings_follow_the_enforced_level_and_unknown_stored_levels_are_strict() -> None:

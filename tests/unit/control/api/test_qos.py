@@ -15,9 +15,9 @@ BOTH = {"cpu": "1", "memory": "1Gi"}
 def pod(own: dict[str, Any] | None, *containers: dict[str, Any]) -> Any:
     stated = [{"name": f"c{index}", "image": "i", "resources": each} for index, each in enumerate(containers or ({},))]
     spec = {"containers": stated, **({} if own is None else {"resources": own})}
-    made = from_json({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web"}, "spec": spec})
-    set_defaults(made)
-    return made
+    obj = from_json({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web"}, "spec": spec})
+    set_defaults(obj)
+    return obj
 
 
 @pytest.mark.parametrize(

@@ -29,14 +29,14 @@ def limits(type_: str = "Container", *more: dict[str, Any], **item: Any) -> Any:
     return from_json({"apiVersion": "v1", "kind": "LimitRange", "metadata": metadata, "spec": spec})
 
 
-def told(rule: Callable[..., None], *objects: Any) -> list[str]:
+def fault_texts(rule: Callable[..., None], *objects: Any) -> list[str]:
     faults = Faults()
     rule(*objects, faults)
     return [f"{cause.field}: {cause.message}" for cause in faults.causes]
 
 
 @pytest.mark.parametrize(
-    "made",
+    "obj",
     [
         quota(
             {"cpu": "1500m", "limits.memory": "1Gi", "pods": 10, "requests.storage": "5Gi", "services.nodeports": "0"}
@@ -50,12 +50,12 @@ def told(rule: Callable[..., None], *objects: Any) -> list[str]:
         selecting("VolumeAttributesClass", "NotIn", "gold", persistentvolumeclaims="3"),
     ],
 )
-def test_good_quotas_pass(made: Any) -> None:
-    assert told(validate_quota, made) == []
+def test_good_quotas_pass(obj: Any) -> None:
+    assert fault_texts(validate_quota, obj) == []
 
 
 @pytest.mark.parametrize(
-    ("made", "fault"),
+    ("obj", "fault"),
     [
         (quota({"cpu": "-1"}), 'spec.hard[cpu]: Invalid value: "-1": must be greater than or equal to 0'),
         (quota({"pods": "1500m"}), 'spec.hard[pods]: Invalid value: "1500m": must be an integer'),
@@ -109,22 +109,22 @@ def test_good_quotas_pass(made: Any) -> None:
         ),
     ],
 )
-def test_bad_quotas_are_told_by_field(made: Any, fault: str) -> None:
-    assert told(validate_quota, made) == [fault]
+def test_bad_quotas_are_told_by_field(obj: Any, fault: str) -> None:
+    assert fault_texts(validate_quota, obj) == [fault]
 
 
 def test_a_resource_that_nobody_knows_has_both_faults() -> None:
-    assert told(validate_quota, quota({"gpus": "1"})) == [
+    assert fault_texts(validate_quota, quota({"gpus": "1"})) == [
         'spec.hard[gpus]: Invalid value: "gpus": must be a standard resource type or fully qualified',
         'spec.hard[gpus]: Invalid value: "gpus": must be a standard resource for quota',
     ]
 
 
 def test_the_status_of_a_quota_obeys_the_same_rules() -> None:
-    made = quota({"pods": "1"})
-    made.status.hard["pods"].string = "-1"
-    made.status.used["cpu"].string = "many"
-    hard, used = told(validate_quota, made)
+    obj = quota({"pods": "1"})
+    obj.status.hard["pods"].string = "-1"
+    obj.status.used["cpu"].string = "many"
+    hard, used = fault_texts(validate_quota, obj)
     assert hard == 'status.hard[pods]: Invalid value: "-1": must be greater than or equal to 0'
     assert used.startswith("status.used[cpu]: Invalid value: \"many\": 'many' is not a quantity")
 
@@ -132,9 +132,9 @@ def test_the_status_of_a_quota_obeys_the_same_rules() -> None:
 def test_the_scopes_of_a_quota_are_fixed() -> None:
     old, new = (quota({"pods": "1"}, scopes=scopes) for scopes in (["Terminating", "BestEffort"], ["BestEffort"]))
     turned = quota({"pods": "5"}, scopes=["BestEffort", "Terminating"])
-    assert told(validate_quota_update, turned, old) == []
+    assert fault_texts(validate_quota_update, turned, old) == []
     fixed = 'spec.scopes: Invalid value: ["BestEffort"]: field is immutable'
-    assert told(validate_quota_update, new, old) == [fixed]
+    assert fault_texts(validate_quota_update, new, old) == [fixed]
 
 
 def test_a_quota_from_before_the_rules_can_be_updated() -> None:
@@ -147,7 +147,7 @@ def test_a_quota_from_before_the_rules_can_be_updated() -> None:
 
 
 @pytest.mark.parametrize(
-    "made",
+    "obj",
     [
         limits(
             min={"cpu": "100m"},
@@ -163,12 +163,12 @@ def test_a_quota_from_before_the_rules_can_be_updated() -> None:
         limits("acme.io/Volume", max={"storage": "1Gi"}),
     ],
 )
-def test_good_limit_ranges_pass(made: Any) -> None:
-    assert told(validate_limit_range, made) == []
+def test_good_limit_ranges_pass(obj: Any) -> None:
+    assert fault_texts(validate_limit_range, obj) == []
 
 
 @pytest.mark.parametrize(
-    ("made", "fault"),
+    ("obj", "fault"),
     [
         (limits("Node"), 'type: Invalid value: "Node": must be a standard limit type or fully qualified'),
         (
@@ -228,10 +228,10 @@ def test_good_limit_ranges_pass(made: Any) -> None:
         ),
     ],
 )
-def test_bad_limit_ranges_are_told_by_field(made: Any, fault: str) -> None:
-    assert told(validate_limit_range, made) == [f"spec.limits[0].{fault}"]
+def test_bad_limit_ranges_are_told_by_field(obj: Any, fault: str) -> None:
+    assert fault_texts(validate_limit_range, obj) == [f"spec.limits[0].{fault}"]
 
 
 def test_each_type_has_one_item() -> None:
-    made = limits("Pod", {"type": "Pod"}, max={"cpu": "1"})
-    assert told(validate_limit_range, made) == ['spec.limits[1].type: Duplicate value: "Pod"']
+    obj = limits("Pod", {"type": "Pod"}, max={"cpu": "1"})
+    assert fault_texts(validate_limit_range, obj) == ['spec.limits[1].type: Duplicate value: "Pod"']

@@ -42,7 +42,7 @@ def test_label_selectors(text: str, matches: bool) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "message"),
     [
         ("a in b", "unable to parse requirement: found 'b' expected: '('"),
         ("a in (x", "unable to parse requirement: found '', expected: ',' or ')'"),
@@ -56,18 +56,18 @@ def test_label_selectors(text: str, matches: bool) -> None:
         ("=x", "found '=', expected: !, identifier, or 'end of string'"),
     ],
 )
-def test_unreadable_selectors_are_told_as_kubernetes_does(text: str, told: str) -> None:
+def test_unreadable_selectors_are_told_as_kubernetes_does(text: str, message: str) -> None:
     with pytest.raises(selectors.SelectorError) as refused:
         selectors.parse_labels(text)
-    assert str(refused.value) == told
+    assert str(refused.value) == message
 
 
 def test_values_of_field_selectors_can_be_escaped() -> None:
     assert selectors.parse_fields(r"a=b\,c\=d,e!=").terms == (("a", True, "b,c=d"), ("e", False, ""))
-    for text, told in (("a=b=c", "unescaped character in value: 61"), (r"a=b\c", r"invalid escape sequence: \c")):
+    for text, message in (("a=b=c", "unescaped character in value: 61"), (r"a=b\c", r"invalid escape sequence: \c")):
         with pytest.raises(selectors.SelectorError) as refused:
             selectors.parse_fields(text)
-        assert str(refused.value) == f"invalid field selector: {told}"
+        assert str(refused.value) == f"invalid field selector: {message}"
 
 
 names = st.sampled_from(["a", "b", "c"])

@@ -30,12 +30,12 @@ def problems(
     old = from_json({**data, "status": before or {}})
     new = copy_of(old)
     new.status.CopyFrom(from_json({**data, "status": {**(before or {}), **status}}).status)
-    found = validate_part(new, old, by_message(new), "status")
-    return [(cause.field.removeprefix("status."), cause.message) for cause in found]
+    causes = validate_part(new, old, by_message(new), "status")
+    return [(cause.field.removeprefix("status."), cause.message) for cause in causes]
 
 
 @pytest.mark.parametrize(
-    ("kind", "status", "field", "told"),
+    ("kind", "status", "field", "message"),
     [
         ("apps/v1.Deployment", {"replicas": -1}, "replicas", "must be greater than or equal to 0"),
         ("apps/v1.Deployment", {"readyReplicas": 1}, "readyReplicas", SOME),
@@ -69,9 +69,9 @@ def problems(
         ("v1.Node", {"capacity": {"cpu": "-1"}}, "capacity.cpu", "must be greater than or equal to 0"),
     ],
 )
-def test_a_wrong_status_is_refused(kind: str, status: dict[str, Any], field: str, told: str) -> None:
-    found = problems(kind, status)
-    assert any(at == field and told in text for at, text in found), found
+def test_a_wrong_status_is_refused(kind: str, status: dict[str, Any], field: str, message: str) -> None:
+    causes = problems(kind, status)
+    assert any(at == field and message in text for at, text in causes), causes
 
 
 def test_a_good_status_passes() -> None:
@@ -90,19 +90,19 @@ def test_what_has_ended_does_not_begin_again() -> None:
     ]
     over, again = containers(terminated={"exitCode": 1}), containers(running={})
     spec = {"containers": [{"name": "c"}]}
-    told = "Forbidden: may not be transitioned to non-terminated state"
-    assert problems("v1.Pod", again, over, restartPolicy="Never", **spec) == [("containerStatuses[0].state", told)]
+    message = "Forbidden: may not be transitioned to non-terminated state"
+    assert problems("v1.Pod", again, over, restartPolicy="Never", **spec) == [("containerStatuses[0].state", message)]
     assert not problems("v1.Pod", again, over, restartPolicy="OnFailure", **spec)
 
 
 def test_collisions_are_counted_up() -> None:
-    found = problems("apps/v1.DaemonSet", {"collisionCount": 1}, {"collisionCount": 2})
-    assert found == [("collisionCount", "Invalid value: 1: cannot be decremented")]
+    causes = problems("apps/v1.DaemonSet", {"collisionCount": 1}, {"collisionCount": 2})
+    assert causes == [("collisionCount", "Invalid value: 1: cannot be decremented")]
 
 
 def test_indexes_are_done_once() -> None:
     spec = {"completionMode": "Indexed", "completions": 3, "backoffLimitPerIndex": 1}
-    found = problems("batch/v1.Job", {"completedIndexes": "0,1", "failedIndexes": "1,2"}, **spec)
-    told = 'Invalid value: "1,2": failedIndexes and completedIndexes overlap at index: 1'
-    assert found == [("failedIndexes", told)]
+    causes = problems("batch/v1.Job", {"completedIndexes": "0,1", "failedIndexes": "1,2"}, **spec)
+    message = 'Invalid value: "1,2": failedIndexes and completedIndexes overlap at index: 1'
+    assert causes == [("failedIndexes", message)]
     assert problems("batch/v1.Job", {"completedIndexes": "3"}, **spec)[0][1].endswith('too large index: "3"')

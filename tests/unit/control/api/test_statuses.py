@@ -9,8 +9,8 @@ from protos.k8s.meta_v1_pb2 import Status
 
 def test_an_error_comes_back_as_it_was() -> None:
     details = errors.Details("web", kind="pods", causes=(errors.Cause("FieldValueInvalid", "is wrong", "spec"),))
-    found = from_status(to_status(errors.Invalid("no", details)))
-    assert (type(found), found.message, found.details) == (errors.Invalid, "no", details)
+    error = from_status(to_status(errors.Invalid("no", details)))
+    assert (type(error), error.message, error.details) == (errors.Invalid, "no", details)
 
 
 @pytest.mark.parametrize(
@@ -24,5 +24,5 @@ def test_an_error_comes_back_as_it_was() -> None:
     ],
 )
 def test_a_webhook_may_refuse_with_any_reason(code: int, reason: str, expected: type[errors.ApiError]) -> None:
-    found = from_status(Status(status="Failure", message="no", code=code, reason=reason))
-    assert (type(found), found.reason) == (expected, reason)
+    error = from_status(Status(status="Failure", message="no", code=code, reason=reason))
+    assert (type(error), error.reason) == (expected, reason)

@@ -12,7 +12,7 @@ CLAIM = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage":
 VOLUME = {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "hostPath": {"path": "/v"}}
 
 
-def made(kind: str, api_version: str = "v1", **fields: Any) -> Any:
+def object_of(kind: str, api_version: str = "v1", **fields: Any) -> Any:
     metadata = {"name": "x", **({"namespace": "default"} if kind in ("PersistentVolumeClaim", POLICY) else {})}
     obj = from_json({"apiVersion": api_version, "kind": kind, "metadata": metadata, **fields})
     set_defaults(obj)
@@ -23,26 +23,26 @@ POLICY = "PodDisruptionBudget"
 
 
 def claim(**spec: Any) -> Any:
-    return made("PersistentVolumeClaim", spec={**CLAIM, **spec})
+    return object_of("PersistentVolumeClaim", spec={**CLAIM, **spec})
 
 
 LARGER = {"resources": {"requests": {"storage": "2Gi"}}}
 
 
 def bound(**spec: Any) -> Any:
-    return made("PersistentVolumeClaim", spec={**CLAIM, **spec}, status={"phase": "Bound"})
+    return object_of("PersistentVolumeClaim", spec={**CLAIM, **spec}, status={"phase": "Bound"})
 
 
 def volume(**spec: Any) -> Any:
-    return made("PersistentVolume", spec={**VOLUME, **spec})
+    return object_of("PersistentVolume", spec={**VOLUME, **spec})
 
 
 def storage_class(**fields: Any) -> Any:
-    return made("StorageClass", "storage.k8s.io/v1", **{"provisioner": "p", **fields})
+    return object_of("StorageClass", "storage.k8s.io/v1", **{"provisioner": "p", **fields})
 
 
 def budget(**spec: Any) -> Any:
-    return made(POLICY, "policy/v1", spec={"selector": {}, **spec})
+    return object_of(POLICY, "policy/v1", spec={"selector": {}, **spec})
 
 
 def fields(causes: list[Any]) -> list[str]:

@@ -14,11 +14,11 @@ from control.api.validation import names, validate, validate_update
 
 def obj(kind: str, api_version: str = "v1", name: str = "web", **members: Any) -> Any:
     data = {"apiVersion": api_version, "kind": kind, "metadata": {"name": name, "namespace": "default"}, **members}
-    made = from_json(data)
-    if not by_message(made).namespaced and "metadata" not in members:
-        made.metadata.namespace = ""
-    set_defaults(made)
-    return made
+    decoded = from_json(data)
+    if not by_message(decoded).namespaced and "metadata" not in members:
+        decoded.metadata.namespace = ""
+    set_defaults(decoded)
+    return decoded
 
 
 def pod(**spec: Any) -> Any:
@@ -77,7 +77,7 @@ def mounted(source: dict[str, Any], **mount: Any) -> Any:
     return pod(volumes=[{"name": "v", **source}], containers=containers)
 
 
-def told_by(**source: Any) -> Any:
+def with_variable_from(**source: Any) -> Any:
     """A pod whose container has a variable from elsewhere."""
     return container(env=[{"name": "A", "valueFrom": source}])
 
@@ -129,12 +129,12 @@ ENV, VOLUME, TERM = (
 PEER, PATH = "spec.ingress[0].from[0]", "spec.rules[0].http.paths[0]"
 
 
-def faults(made: Any) -> list[tuple[str, str]]:
-    return [(cause.field, cause.message) for cause in validate(made)]
+def faults(subject: Any) -> list[tuple[str, str]]:
+    return [(cause.field, cause.message) for cause in validate(subject)]
 
 
 @pytest.mark.parametrize(
-    "made",
+    "subject",
     [
         pod(),
         node_affinity("In", "ssd"),
@@ -145,8 +145,8 @@ def faults(made: Any) -> list[tuple[str, str]]:
             volumes=[{"name": "v"}],
             containers=[{"name": "c", "image": "i", "volumeMounts": [{"name": "v", "mountPath": "/v"}]}],
         ),
-        told_by(fieldRef={"fieldPath": "metadata.annotations['Acme.io/a']"}),
-        told_by(resourceFieldRef={"resource": "limits.hugepages-2Mi"}),
+        with_variable_from(fieldRef={"fieldPath": "metadata.annotations['Acme.io/a']"}),
+        with_variable_from(resourceFieldRef={"resource": "limits.hugepages-2Mi"}),
         mounted({"hostPath": {"path": "/dev", "type": "Directory"}}, subPathExpr="$(A)/b"),
         mounted({"projected": {"sources": [{"secret": {"name": "s"}}]}}),
         mounted({"downwardAPI": {"items": [{"path": "a", "fieldRef": {"fieldPath": "metadata.labels"}}]}}),
@@ -189,14 +189,14 @@ def faults(made: Any) -> list[tuple[str, str]]:
         autoscaler(),
         autoscaler(behavior={"scaleDown": {"selectPolicy": "Disabled"}}),
     ],
-    ids=lambda made: type(made).__name__,
+    ids=lambda each: type(each).__name__,
 )
-def test_good_objects_pass(made: Any) -> None:
-    assert faults(made) == []
+def test_good_objects_pass(subject: Any) -> None:
+    assert faults(subject) == []
 
 
 @pytest.mark.parametrize(
-    ("made", "field", "told"),
+    ("subject", "field", "expected"),
     [
         (obj("Pod", name="Web", spec={"containers": [{"name": "c", "image": "i"}]}), "metadata.name", "RFC 1123"),
         (obj("ConfigMap", name=""), "metadata.name", "Required value: name or generateName is required"),
@@ -217,8 +217,8 @@ def test_good_objects_pass(made: Any) -> None:
             "a valid label must be",
         ),
         *(
-            (pod(securityContext={"sysctls": [{"name": name, "value": "1"}]}), f"{SYSCTLS}[0].name", told)
-            for name, told in (
+            (pod(securityContext={"sysctls": [{"name": name, "value": "1"}]}), f"{SYSCTLS}[0].name", expected)
+            for name, expected in (
                 ("foo-", "match regex"),
                 ("bar..", "match regex"),
                 ("a" * 254, "at most 253"),
@@ -287,14 +287,22 @@ def test_good_objects_pass(made: Any) -> None:
         (node_affinity("Is", "ssd"), f"{NODE_TERM}.matchExpressions[0].operator", "not a valid selector operator"),
         (node_affinity("Gt", "1", "2"), f"{NODE_TERM}.matchExpressions[0].values", "must be specified single value"),
         (
-            told_by(fieldRef={"fieldPath": "spec.image"}),
+            with_variable_from(fieldRef={"fieldPath": "spec.image"}),
             f"{ENV}.fieldRef.fieldPath",
             "field label not supported: spec.image",
         ),
-        (told_by(fieldRef={"fieldPath": "metadata.labels['a b']"}), f"{ENV}.fieldRef", "name part"),
-        (told_by(resourceFieldRef={"resource": "cpu"}), f"{ENV}.resourceFieldRef.resource", "Unsupported value"),
-        (told_by(configMapKeyRef={"name": "c", "key": "a/b"}), f"{ENV}.configMapKeyRef.key", "a valid config key"),
-        (told_by(secretKeyRef={"key": "a"}), f"{ENV}.secretKeyRef.name", "RFC 1123 subdomain"),
+        (with_variable_from(fieldRef={"fieldPath": "metadata.labels['a b']"}), f"{ENV}.fieldRef", "name part"),
+        (
+            with_variable_from(resourceFieldRef={"resource": "cpu"}),
+            f"{ENV}.resourceFieldRef.resource",
+            "Unsupported value",
+        ),
+        (
+            with_variable_from(configMapKeyRef={"name": "c", "key": "a/b"}),
+            f"{ENV}.configMapKeyRef.key",
+            "a valid config key",
+        ),
+        (with_variable_from(secretKeyRef={"key": "a"}), f"{ENV}.secretKeyRef.name", "RFC 1123 subdomain"),
         (mounted({"hostPath": {"path": "/a/../b"}}), f"{VOLUME}.hostPath.path", "must not contain '..'"),
         (mounted({"hostPath": {"path": "/a", "type": "Dir"}}), f"{VOLUME}.hostPath.type", "Unsupported value"),
         (
@@ -485,13 +493,13 @@ def test_good_objects_pass(made: Any) -> None:
     ],
     ids=lambda value: value if isinstance(value, str) and len(value) < 60 else "",
 )
-def test_bad_objects_are_told_by_field(made: Any, field: str, told: str) -> None:
-    found = [message for at, message in faults(made) if at == field]
-    assert found and any(told in message for message in found), faults(made)
+def test_bad_objects_are_told_by_field(subject: Any, field: str, expected: str) -> None:
+    messages = [message for at, message in faults(subject) if at == field]
+    assert messages and any(expected in message for message in messages), faults(subject)
 
 
-def changed(made: Any, **spec: Any) -> Any:
-    new = meta.copy_of(made)
+def changed(original: Any, **spec: Any) -> Any:
+    new = meta.copy_of(original)
     for name, value in spec.items():
         setattr(new.spec, name, value)
     return new
@@ -555,14 +563,14 @@ def test_names_refuse_what_every_name_refuses(rule: Any) -> None:
 
 
 def test_defaults_are_filled_in_once() -> None:
-    made = container(image="kubia:1", ports=[{"containerPort": 80}], resources={"limits": {"cpu": "1"}})
-    first = made.spec.containers[0]
+    subject = container(image="kubia:1", ports=[{"containerPort": 80}], resources={"limits": {"cpu": "1"}})
+    first = subject.spec.containers[0]
     assert (first.imagePullPolicy, first.ports[0].protocol) == ("IfNotPresent", "TCP")
     assert first.resources.requests["cpu"].string == "1"
-    assert (made.spec.restartPolicy, made.spec.terminationGracePeriodSeconds) == ("Always", 30)
-    again = meta.copy_of(made)
+    assert (subject.spec.restartPolicy, subject.spec.terminationGracePeriodSeconds) == ("Always", 30)
+    again = meta.copy_of(subject)
     set_defaults(again)
-    assert again == made
+    assert again == subject
     assert container(image="reg:5000/a").spec.containers[0].imagePullPolicy == "Always"
     assert container(image="a@sha256:00").spec.containers[0].imagePullPolicy == "IfNotPresent"
     assert obj("Secret", stringData={"a": "x"}).data == {"a": b"x"}
@@ -583,5 +591,5 @@ def test_what_policies_leave_out_is_filled_in() -> None:
 
 
 def test_a_missing_selector_is_one_fault() -> None:
-    made = obj("Deployment", "apps/v1", spec={"template": {"metadata": {"labels": {"a": "b"}}}})
-    assert [field for field, _ in faults(made) if "selector" in field] == ["spec.selector"]
+    subject = obj("Deployment", "apps/v1", spec={"template": {"metadata": {"labels": {"a": "b"}}}})
+    assert [field for field, _ in faults(subject) if "selector" in field] == ["spec.selector"]

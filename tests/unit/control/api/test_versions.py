@@ -97,9 +97,12 @@ def test_an_autoscaler_has_the_rest_in_annotations() -> None:
     }
     old = shown("autoscaling/v1", scaler)
     assert (old["spec"]["targetCPUUtilizationPercentage"], old["status"]["currentCPUUtilizationPercentage"]) == (50, 4)
-    told = json.loads(old["metadata"]["annotations"][f"{ALPHA}metrics"])
-    assert told[1] == {"type": "Pods", "pods": {"metricName": "hits", "selector": selector, "targetAverageValue": "1k"}}
-    assert told[2]["object"] == {"target": TARGET, "metricName": "hits", "targetValue": "5"}
+    annotated = json.loads(old["metadata"]["annotations"][f"{ALPHA}metrics"])
+    assert annotated[1] == {
+        "type": "Pods",
+        "pods": {"metricName": "hits", "selector": selector, "targetAverageValue": "1k"},
+    }
+    assert annotated[2]["object"] == {"target": TARGET, "metricName": "hits", "targetValue": "5"}
     assert stored(old) == scaler
 
 

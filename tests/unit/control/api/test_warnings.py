@@ -87,17 +87,15 @@ def test_names_that_have_changed_and_selectors_that_match_nothing() -> None:
         "imagePullSecrets": [{"name": "a"}, {"name": "a"}, {}],
         "hostAliases": [{"ip": "10.0.0.1"}, {"ip": "10.0.0.1"}],
     }
-    found = pod(spec)
-    assert (
-        'spec.nodeSelector[beta.kubernetes.io/arch]: deprecated since v1.14; use "kubernetes.io/arch" instead' in found
-    )
-    assert any(text.startswith("spec.affinity.nodeAffinity.requiredDuring") and "beta" in text for text in found)
-    assert "spec.topologySpreadConstraints[0].labelSelector: a null labelSelector results in matching no pod" in found
-    assert sum("a null labelSelector results in matching no pod" in text for text in found) == 2
-    assert 'spec.hostAliases[1].ip: duplicate ip "10.0.0.1"' in found
-    assert 'spec.imagePullSecrets[1].name: duplicate name "a"' in found
-    assert 'spec.imagePullSecrets[2].name: invalid empty name ""' in found
-    assert len(found) == 7
+    obj = pod(spec)
+    assert 'spec.nodeSelector[beta.kubernetes.io/arch]: deprecated since v1.14; use "kubernetes.io/arch" instead' in obj
+    assert any(text.startswith("spec.affinity.nodeAffinity.requiredDuring") and "beta" in text for text in obj)
+    assert "spec.topologySpreadConstraints[0].labelSelector: a null labelSelector results in matching no pod" in obj
+    assert sum("a null labelSelector results in matching no pod" in text for text in obj) == 2
+    assert 'spec.hostAliases[1].ip: duplicate ip "10.0.0.1"' in obj
+    assert 'spec.imagePullSecrets[1].name: duplicate name "a"' in obj
+    assert 'spec.imagePullSecrets[2].name: invalid empty name ""' in obj
+    assert len(obj) == 7
 
 
 def test_templates_name_their_path_and_names_with_dots_are_told() -> None:

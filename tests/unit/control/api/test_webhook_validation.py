@@ -11,9 +11,9 @@ from control.api.validation import validate
 RULE = {"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}
 
 
-def told(**hook: Any) -> list[str]:
+def fault_texts(**hook: Any) -> list[str]:
     base = {"name": "a.b.c", "clientConfig": {"url": "https://a/b"}, "sideEffects": "None"}
-    made = from_json(
+    obj = from_json(
         {
             "apiVersion": "admissionregistration.k8s.io/v1",
             "kind": "ValidatingWebhookConfiguration",
@@ -21,8 +21,8 @@ def told(**hook: Any) -> list[str]:
             "webhooks": [{**base, "admissionReviewVersions": ["v1"], "rules": [RULE], **hook}],
         }
     )
-    set_defaults(made)
-    return [f"{cause.field.removeprefix('webhooks[0].')}: {cause.message}" for cause in validate(made)]
+    set_defaults(obj)
+    return [f"{cause.field.removeprefix('webhooks[0].')}: {cause.message}" for cause in validate(obj)]
 
 
 def at(path: str) -> dict[str, Any]:
@@ -66,4 +66,4 @@ def at(path: str) -> dict[str, Any]:
     ],
 )
 def test_webhooks_are_checked_as_kubernetes_does(hook: dict[str, Any], wrong: list[str]) -> None:
-    assert told(**hook) == wrong
+    assert fault_texts(**hook) == wrong

@@ -95,10 +95,10 @@ async def test_others_verify_tokens(signing: Any, admin: Client, authority: Any)
     async def review(token: str, *audiences: str) -> TokenReviewStatus:
         return (await admin.create(TokenReview(spec={"token": token, "audiences": audiences}))).status
 
-    told = await review(token)
-    assert told.authenticated and told.user.username == "system:serviceaccount:default:robot"
-    assert told.user.uid == account.metadata.uid and "system:serviceaccounts:default" in told.user.groups
-    extra = {name.removeprefix("authentication.kubernetes.io/"): each.items for name, each in told.user.extra.items()}
+    result = await review(token)
+    assert result.authenticated and result.user.username == "system:serviceaccount:default:robot"
+    assert result.user.uid == account.metadata.uid and "system:serviceaccounts:default" in result.user.groups
+    extra = {name.removeprefix("authentication.kubernetes.io/"): each.items for name, each in result.user.extra.items()}
     assert extra.pop("credential-id")[0].startswith("JTI=")
     assert extra == {
         "pod-name": ["web"],
@@ -116,8 +116,8 @@ async def test_others_verify_tokens(signing: Any, admin: Client, authority: Any)
     async with aiohttp.ClientSession(f"https://{signing.rest_listen}") as http:
         headers, trusting = {"Authorization": f"Bearer {token}"}, ssl.create_default_context(cafile=authority.ca)
         async with http.get("/.well-known/openid-configuration", headers=headers, ssl=trusting) as response:
-            found = await response.json()
-        async with http.get(urlsplit(found["jwks_uri"]).path, headers=headers, ssl=trusting) as response:
+            document = await response.json()
+        async with http.get(urlsplit(document["jwks_uri"]).path, headers=headers, ssl=trusting) as response:
             assert response.content_type == "application/jwk-set+json"
             (key,) = (await response.json(content_type=None))["keys"]
     head = json.loads(base64.urlsafe_b64decode(token.partition(".")[0] + "=="))
@@ -125,7 +125,7 @@ async def test_others_verify_tokens(signing: Any, admin: Client, authority: Any)
     x, y = (int.from_bytes(base64.urlsafe_b64decode(key[name] + "=")) for name in "xy")
     public = ec.EllipticCurvePublicNumbers(x, y, ec.SECP256R1()).public_key()
     claims = jwt.decode(token, jwt.Signer(key["alg"], public, None), time.time())
-    assert claims is not None and claims["iss"] == found["issuer"]
+    assert claims is not None and claims["iss"] == document["issuer"]
 
 
 async def test_a_node_asks_only_for_tokens_of_its_own_pods(signing: Any, admin: Client, authority: Any) -> None:
@@ -134,8 +134,8 @@ async def test_a_node_asks_only_for_tokens_of_its_own_pods(signing: Any, admin: 
     await admin.bind("default", "ours", "n1")
     await admin.bind("default", "theirs", "n2")
     async with Client(signing.address, authority.issue("system:node:n1", "system:nodes")) as kubelet:
-        made = await kubelet.create_token("default", "robot", bound_to(ours))
-        assert made.status.token and made.spec.expirationSeconds == 3600
+        issued = await kubelet.create_token("default", "robot", bound_to(ours))
+        assert issued.status.token and issued.spec.expirationSeconds == 3600
         for request in (bound_to(theirs), TokenRequest()):
             with pytest.raises(errors.Forbidden, match="run on it"):
                 await kubelet.create_token("default", "robot", request)
@@ -165,7 +165,7 @@ async def test_every_namespace_is_given_an_account_and_the_ca(signing: Any, admi
 
 
 @pytest.mark.parametrize(
-    ("listen", "found"),
+    ("listen", "expected"),
     [
         ("", None),
         ("127.0.0.1:6443", None),
@@ -174,18 +174,22 @@ async def test_every_namespace_is_given_an_account_and_the_ca(signing: Any, admi
         ("[::1]:1,[2001:db8::1]:2", ("2001:db8::1", 2)),
     ],
 )
-def test_pods_are_led_to_an_address_that_they_can_reach(listen: str, found: tuple[str, int] | None) -> None:
-    assert reachable(listen) == found
+def test_pods_are_led_to_an_address_that_they_can_reach(listen: str, expected: tuple[str, int] | None) -> None:
+    assert reachable(listen) == expected
 
 
 async def test_the_service_kubernetes_leads_to_the_http_api_while_there_is_one(store: Any) -> None:
     for address, family in (("192.0.2.7", "IPv4"), ("2001:db8::1", "IPv6"), ("192.0.2.8", "IPv4")):
         listen = f"[{address}]:6443" if family == "IPv6" else f"{address}:6443"
         async with apiserver(Options((store.url,), "127.0.0.1:1", rest_listen=listen)) as registry:
-            found = await registry.get(by_name("endpoints"), "default", "kubernetes")
-            assert (found.subsets[0].addresses[0].ip, found.subsets[0].ports[0].port) == (address, 6443)
-            found = await registry.get(by_name("endpointslices"), "default", "kubernetes")
-            assert (found.addressType, found.endpoints[0].addresses, found.ports[0].port) == (family, [address], 6443)
+            stored = await registry.get(by_name("endpoints"), "default", "kubernetes")
+            assert (stored.subsets[0].addresses[0].ip, stored.subsets[0].ports[0].port) == (address, 6443)
+            stored = await registry.get(by_name("endpointslices"), "default", "kubernetes")
+            assert (stored.addressType, stored.endpoints[0].addresses, stored.ports[0].port) == (
+                family,
+                [address],
+                6443,
+            )
             service = await registry.get(by_name("services"), "default", "kubernetes")
             assert service.spec.ports[0].targetPort.intVal == 6443
     async with apiserver(Options((store.url,), "127.0.0.1:1")) as registry:

@@ -12,10 +12,10 @@ from protos.k8s.core_v1_pb2 import Service
 
 
 def service(type_: str = "ClusterIP", ip: str = "", node_port: int = 0) -> Service:
-    made = Service()
-    made.spec.type, made.spec.clusterIP = type_, ip
-    made.spec.ports.add(port=80, protocol="TCP", nodePort=node_port)
-    return made
+    obj = Service()
+    obj.spec.type, obj.spec.clusterIP = type_, ip
+    obj.spec.ports.add(port=80, protocol="TCP", nodePort=node_port)
+    return obj
 
 
 @given(st.integers(0, 2**32))
@@ -23,10 +23,10 @@ def test_a_small_range_is_given_out_to_its_end_and_never_twice(start: int) -> No
     allocator = Allocator("10.0.0.0/28", lambda count: start % count)
     taken: set[Any] = set()
     for _ in range(13):
-        made = service()
-        allocator.allocate(made, taken)
-        assert made.spec.clusterIP not in taken and made.spec.clusterIP != allocator.first
-        taken |= claims_of(made)
+        obj = service()
+        allocator.allocate(obj, taken)
+        assert obj.spec.clusterIP not in taken and obj.spec.clusterIP != allocator.first
+        taken |= claims_of(obj)
     with pytest.raises(InternalError, match="is full"):
         allocator.allocate(service(), taken)
 
@@ -34,18 +34,18 @@ def test_a_small_range_is_given_out_to_its_end_and_never_twice(start: int) -> No
 def test_what_is_asked_for_is_given_or_told() -> None:
     allocator = Allocator("10.0.0.0/24", lambda count: 0)
     taken = claims_of(service("NodePort", "10.0.0.7", 30007))
-    for made, field, told in (
+    for obj, field, message in (
         (service(ip="10.0.0.7"), "spec.clusterIP", "already allocated"),
         (service(ip="10.1.0.7"), "spec.clusterIP", "not in the service range 10.0.0.0/24"),
         (service("NodePort", node_port=30007), "spec.ports[0].nodePort", "already allocated"),
         (service("NodePort", node_port=80), "spec.ports[0].nodePort", "range is 30000-32767"),
     ):
-        with pytest.raises(NotAvailable, match=told) as caught:
-            allocator.allocate(made, taken)
+        with pytest.raises(NotAvailable, match=message) as caught:
+            allocator.allocate(obj, taken)
         assert caught.value.cause.field == field
-    made = service(ip="10.0.0.9")
-    allocator.allocate(made, taken)
-    assert list(made.spec.clusterIPs) == ["10.0.0.9"] and list(made.spec.ipFamilies) == ["IPv4"]
+    obj = service(ip="10.0.0.9")
+    allocator.allocate(obj, taken)
+    assert list(obj.spec.clusterIPs) == ["10.0.0.9"] and list(obj.spec.ipFamilies) == ["IPv4"]
 
 
 def test_an_update_keeps_what_the_service_has_and_drops_what_its_type_does_not() -> None:

@@ -56,10 +56,10 @@ async def test_the_class_of_a_pod_follows_from_what_a_limit_range_gives_it(clien
     spec = {"limits": [{"type": "Container", "defaultRequest": {"cpu": "100m"}}]}
     metadata = {"name": "usual", "namespace": "default"}
     await client.create(from_json({"apiVersion": "v1", "kind": "LimitRange", "metadata": metadata, "spec": spec}))
-    made = await client.create(pod("after"))
-    assert made.status.qosClass == "Burstable"
-    made.status.phase = "Running"
-    assert (await client.update_status(made)).status.phase == "Running"
+    created = await client.create(pod("after"))
+    assert created.status.qosClass == "Burstable"
+    created.status.phase = "Running"
+    assert (await client.update_status(created)).status.phase == "Running"
 
 
 async def test_a_quota_holds_against_many_at_once_and_is_counted(client: Client) -> None:
@@ -74,8 +74,8 @@ async def test_a_quota_holds_against_many_at_once_and_is_counted(client: Client)
 
     await client.create(from_json(quota))
     await counted("0")
-    made = await asyncio.gather(*(client.create(pod(f"p{n}")) for n in range(8)), return_exceptions=True)
-    refused = [one for one in made if isinstance(one, errors.Forbidden)]
+    results = await asyncio.gather(*(client.create(pod(f"p{n}")) for n in range(8)), return_exceptions=True)
+    refused = [one for one in results if isinstance(one, errors.Forbidden)]
     assert len(refused) == 5 and "exceeded quota: few, requested: pods=1, used: pods=3" in refused[-1].message
     await counted("3")
 

@@ -86,14 +86,14 @@ async def other(authority: Any, address: str) -> AsyncIterator[Other]:
             await socket.send_str(f"{request.headers['X-Remote-User']}: {await socket.receive_str()}")
             await socket.close()
             return socket
-        told = {
+        echo = {
             "path": request.path,
             "token": "Authorization" in request.headers,
             "user": request.headers.get("X-Remote-User"),
             "type": request.headers.get("Content-Type"),
             "groups": request.headers.getall("X-Remote-Group", []),
         }
-        return web.json_response({"kind": "Flunder", **told})
+        return web.json_response({"kind": "Flunder", **echo})
 
     app = web.Application()
     app.router.add_route("*", "/{path:.*}", answer)
@@ -162,9 +162,9 @@ async def cluster(
             while not (await client.get(APIService, NAME)).status.conditions:  # noqa: ASYNC110
                 await asyncio.sleep(0.05)
         marks = extension(server.address, tmp_path)
-        made = render_config(f"https://127.0.0.1:{free_port}", admin.ca, admin.cert, admin.key, marks=marks)
+        kubeconfig = render_config(f"https://127.0.0.1:{free_port}", admin.ca, admin.cert, admin.key, marks=marks)
         config = tmp_path / "kubeconfig"
-        config.write_text(json.dumps(made))
+        config.write_text(json.dumps(kubeconfig))
         yield Cluster(client, http, config)
     await server.stop()
 
@@ -174,9 +174,9 @@ async def test_a_group_of_another_server_is_found_and_served(cluster: Cluster) -
     condition = (await client.get(APIService, NAME)).status.conditions[0]
     assert (condition.type, condition.status) == ("Available", "True"), condition.message
     async with http.get(f"{GROUP}/namespaces/default/flunders/a", headers={"X-Remote-User": "somebody"}) as answer:
-        told = await answer.json()
-    assert (told["user"], told["token"]) == ("kubernetes-admin", False)
-    assert "system:masters" in told["groups"] and told["path"].endswith("/flunders/a")
+        echo = await answer.json()
+    assert (echo["user"], echo["token"]) == ("kubernetes-admin", False)
+    assert "system:masters" in echo["groups"] and echo["path"].endswith("/flunders/a")
     path = f"{GROUP}/namespaces/default/flunders"
     async with http.post(path, data=b"{}", skip_auto_headers=["Content-Type"]) as answer:
         assert (await answer.json())["type"] is None
@@ -186,8 +186,8 @@ async def test_a_group_of_another_server_is_found_and_served(cluster: Cluster) -
         assert (await answer.json())["preferredVersion"]["groupVersion"] == "wardle.example.com/v1alpha1"
     form = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
     async with http.get("/apis", headers={"Accept": form}) as answer:
-        found = {item["metadata"]["name"]: item for item in (await answer.json())["items"]}
-    [flunders] = found["wardle.example.com"]["versions"][0]["resources"]
+        by_name = {item["metadata"]["name"]: item for item in (await answer.json())["items"]}
+    [flunders] = by_name["wardle.example.com"]["versions"][0]["resources"]
     assert (flunders["resource"], flunders["subresources"][0]["subresource"]) == ("flunders", "status")
     await client.delete(APIService, NAME)
     async with http.get(GROUP) as answer:
@@ -267,15 +267,15 @@ async def test_ctl_reads_the_objects_of_another_server(cluster: Cluster, other: 
     other.flunders.add("one")
     command = [sys.executable, "-m", "ctl", f"--config={cluster.config}", "get", "flunders", "--namespace=shop"]
     ctl = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
-    told = (await ctl.communicate())[0].decode()
-    assert told.split()[:3] == ["NAME", "AGE", "one"], told
+    output = (await ctl.communicate())[0].decode()
+    assert output.split()[:3] == ["NAME", "AGE", "one"], output
 
 
 async def test_grpc_clients_read_from_another_server(cluster: Cluster) -> None:
     client = cluster.client
     assert (await client.read_elsewhere("/apis/wardle.example.com"))["preferredVersion"]["groupVersion"] == GROUP[6:]
-    told = await client.read_elsewhere(f"{GROUP}/namespaces/shop/flunders/a?labelSelector=a%3Db")
-    assert (told["user"], told["path"]) == ("kubernetes-admin", f"{GROUP}/namespaces/shop/flunders/a")
+    echo = await client.read_elsewhere(f"{GROUP}/namespaces/shop/flunders/a?labelSelector=a%3Db")
+    assert (echo["user"], echo["path"]) == ("kubernetes-admin", f"{GROUP}/namespaces/shop/flunders/a")
     with pytest.raises(errors.NotFound, match="no flunder"):
         await client.read_elsewhere(f"{GROUP}/namespaces/shop/flunders/missing")
     for path in ("/apis/nobody.example.com", "/apis/apps/v1/deployments", "/api/v1/secrets", "version", ""):
@@ -295,9 +295,9 @@ async def test_usage_comes_from_the_server_that_an_api_service_names_for_it(clus
     service.metadata.resourceVersion = service.metadata.uid = ""
     await client.create(service)
     async with asyncio.timeout(20):
-        while not (found := (await client.list(NodeMetrics)).items):  # noqa: ASYNC110
+        while not (metrics := (await client.list(NodeMetrics)).items):  # noqa: ASYNC110
             await asyncio.sleep(0.05)
-    assert [(each.metadata.name, each.usage["cpu"].string) for each in found] == [("n", "7m")]
+    assert [(each.metadata.name, each.usage["cpu"].string) for each in metrics] == [("n", "7m")]
 
 
 async def test_a_deleted_namespace_takes_along_what_another_server_has_in_it(cluster: Cluster, other: Other) -> None:
@@ -308,8 +308,8 @@ async def test_a_deleted_namespace_takes_along_what_another_server_has_in_it(clu
     async with asyncio.timeout(20):
         while not (conditions := (await client.get(Namespace, "shop")).status.conditions):  # noqa: ASYNC110
             await asyncio.sleep(0.05)
-    told = {condition.type: condition.message for condition in conditions}
-    assert "flunders.wardle.example.com has 1 resource instances" in told["NamespaceContentRemaining"]
+    messages = {condition.type: condition.message for condition in conditions}
+    assert "flunders.wardle.example.com has 1 resource instances" in messages["NamespaceContentRemaining"]
     await client.delete(Service, "wardle", "default")
     async with asyncio.timeout(20):
         while any(one.metadata.uid == namespace.metadata.uid for one in (await client.list(Namespace)).items):  # noqa: ASYNC110

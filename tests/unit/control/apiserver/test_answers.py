@@ -135,7 +135,7 @@ async def run(state: Path, lines: list[str], *more: str) -> list[tuple[str, str,
     command = [sys.executable, "-c", RUN, f"--state-dir={state}", words]
     process = await asyncio.create_subprocess_exec(*command, stdout=-1, env=environment)
     out, _ = await process.communicate()
-    return [(re.sub(r" *\b\d+[smh]\b *", " ", told), *rest) for told, *rest in json.loads(out)]
+    return [(re.sub(r" *\b\d+[smh]\b *", " ", output), *rest) for output, *rest in json.loads(out)]
 
 
 @pytest.fixture
@@ -161,11 +161,11 @@ async def state(store: Any, make_server: Any, authority: Any, tmp_path: Path) ->
 
 async def test_both_ways_read_the_same(state: Path) -> None:
     by_server, by_ctl = (each.strip().splitlines() for each in (BY_SERVER, BY_CTL))
-    found = await run(state, [*by_server, *by_ctl])
+    results = await run(state, [*by_server, *by_ctl])
     wanted = await run(state, [*by_server, *by_ctl], GENERAL)
-    for line, one, other in zip([*by_server, *by_ctl], found, wanted, strict=True):
+    for line, one, other in zip([*by_server, *by_ctl], results, wanted, strict=True):
         assert one[:3] == other[:3], line
-    loaded = [line for line, told in zip(by_server, found, strict=False) if told[3]]
+    loaded = [line for line, result in zip(by_server, results, strict=False) if result[3]]
     assert not loaded, "these commands have loaded protobuf"
 
 
@@ -199,7 +199,7 @@ async def test_both_ways_write_the_same(state: Path) -> None:
     for line, one, other in zip([*lines, *last], quick, general, strict=True):
         assert one[:3] == other[:3], line
     assert quick[0][0] == "configmap/one created\ndeployment.apps/two created\n"
-    assert not any(told[3] for told in quick[: len(lines) + 2]), "protobuf was loaded"
+    assert not any(result[3] for result in quick[: len(lines) + 2]), "protobuf was loaded"
 
 
 async def test_quick_commands_import_only_these_modules(state: Path) -> None:
@@ -238,7 +238,7 @@ async def test_both_ways_watch_the_same(state: Path, store: Any, make_server: An
     for process in watchers:
         process.terminate()
         await process.wait()
-    told = [b"".join([*first, *last]) for first, last in zip(begin, more, strict=True)]
-    lines = [re.sub(rb" *\d+s *", b" ", text).splitlines() for text in told]
+    joined = [b"".join([*first, *last]) for first, last in zip(begin, more, strict=True)]
+    lines = [re.sub(rb" *\d+s *", b" ", text).splitlines() for text in joined]
     assert lines[0] == lines[1]
     assert lines[0][0].split()[0] == b"NAME" and lines[0][4].startswith(b"a ")

@@ -57,11 +57,11 @@ def owned(obj: Any) -> dict[str, Any]:
 
 
 async def test_what_is_applied_is_made_and_owned(apply: Applier) -> None:
-    made = await apply(config_map({"a": "1"}, key="value"))
-    assert made.data == {"key": "value"} and made.metadata.uid
-    assert owned(made) == {"me Apply": {"f:metadata": {"f:labels": {"f:a": {}}}, "f:data": {"f:key": {}}}}
+    applied = await apply(config_map({"a": "1"}, key="value"))
+    assert applied.data == {"key": "value"} and applied.metadata.uid
+    assert owned(applied) == {"me Apply": {"f:metadata": {"f:labels": {"f:a": {}}}, "f:data": {"f:key": {}}}}
     again = await apply(config_map({"a": "1"}, key="value"))
-    assert again == made  # not even a new version
+    assert again == applied  # not even a new version
 
 
 async def test_what_is_no_longer_applied_goes_unless_another_applies_it(apply: Applier) -> None:
@@ -96,9 +96,9 @@ async def test_several_conflicts_are_listed_by_owner(apply: Applier) -> None:
 
 
 async def test_an_update_owns_what_it_changes(client: Client, apply: Applier) -> None:
-    made = await apply(deployment(replicas=1))
-    made.spec.replicas = 5
-    updated = await client.update(made)
+    applied = await apply(deployment(replicas=1))
+    applied.spec.replicas = 5
+    updated = await client.update(applied)
     [updater] = [entry for entry in updated.metadata.managedFields if entry.operation == "Update"]
     assert json.loads(updater.fieldsV1.Raw) == {"f:spec": {"f:replicas": {}}}
     with pytest.raises(errors.Conflict, match=r"conflict with .* using apps/v1 at .*Z: \.spec\.replicas$"):
@@ -131,8 +131,8 @@ async def test_values_are_compared_as_objects_have_them(apply: Applier) -> None:
 
 
 async def test_what_nobody_applied_belongs_to_before(client: Client, apply: Applier) -> None:
-    made = await client.create(core.ConfigMap(metadata={"name": "m", "namespace": "default"}, data={"a": "1"}))
-    assert not made.metadata.managedFields
+    created = await client.create(core.ConfigMap(metadata={"name": "m", "namespace": "default"}, data={"a": "1"}))
+    assert not created.metadata.managedFields
     with pytest.raises(errors.Conflict, match=r'conflict with "before-first-apply" using v1: \.data\.a'):
         await apply(config_map(a="2"))
     assert (await apply(config_map(b="2"))).data == {"a": "1", "b": "2"}
@@ -157,7 +157,7 @@ async def test_a_status_is_applied_apart(client: Client, apply: Applier) -> None
 
 
 @pytest.mark.parametrize(
-    ("change", "told"),
+    ("change", "message"),
     [
         ({"kind": "Secret"}, "invalid object type: /v1, Kind=Secret"),
         ({"metadata": {"name": "other"}}, r"the name of the object \(other\) does not match the name on the URL \(m\)"),
@@ -165,9 +165,9 @@ async def test_a_status_is_applied_apart(client: Client, apply: Applier) -> None
         ({"dada": {}}, "dada"),
     ],
 )
-async def test_what_cannot_be_applied_is_refused(client: Client, change: dict[str, Any], told: str) -> None:
+async def test_what_cannot_be_applied_is_refused(client: Client, change: dict[str, Any], message: str) -> None:
     body = {**config_map(a="1"), **change}
-    with pytest.raises(errors.BadRequest, match=told):
+    with pytest.raises(errors.BadRequest, match=message):
         await client.patch(core.ConfigMap, "m", body, "default", "apply", field_manager="me")
     with pytest.raises(errors.Invalid, match="fieldManager: Required value"):
         await client.patch(core.ConfigMap, "m", config_map(), "default", "apply")

@@ -35,18 +35,18 @@ def store_kind() -> str:
 @pytest.fixture(params=["gRPC", "HTTP"])
 async def client(request: pytest.FixtureRequest, server: Any, free_port: int) -> AsyncIterator[Client]:
     login = Login(f"http://127.0.0.1:{free_port}") if request.param == "HTTP" else None
-    async with Client(server.address, login=login) as found:
-        yield found
+    async with Client(server.address, login=login) as connected:
+        yield connected
 
 
 @pytest.fixture
 async def server(store: Any, make_server: Any, free_port: int, tmp_path: Path) -> AsyncIterator[Any]:
     (tmp_path / "policy").write_text(POLICY)
     auditor = Auditor(log_file(tmp_path / "log", 1 << 20, 1), read_policy(tmp_path / "policy"))
-    found = make_server(store.url, rest_listen=f"127.0.0.1:{free_port}", auditor=auditor)
-    await found.start()
-    yield found
-    await found.stop()
+    instance = make_server(store.url, rest_listen=f"127.0.0.1:{free_port}", auditor=auditor)
+    await instance.start()
+    yield instance
+    await instance.stop()
 
 
 async def test_admission_policies_annotate_the_log(client: Client, tmp_path: Path) -> None:
@@ -83,10 +83,10 @@ async def test_each_request_is_logged_as_the_policy_says(client: Client, tmp_pat
         ("patch", "Request", 200),
         ("patch", "Request", 404),
     ]
-    secret, made, patched, _ = lines
+    secret, created, patched, _ = lines
     assert secret["user"]["username"] == "system:local" and secret["sourceIPs"] == ["127.0.0.1"]
     assert secret["objectRef"]["resource"] == "secrets" and "hidden" not in str(lines)
-    assert (made["requestObject"]["data"], made["responseObject"]["metadata"]["name"]) == ({"k": "v"}, "a")
+    assert (created["requestObject"]["data"], created["responseObject"]["metadata"]["name"]) == ({"k": "v"}, "a")
     assert patched["requestObject"] == {"data": {"k": "w"}} and "responseObject" not in patched
     assert patched["objectRef"]["name"] == "a"
 
@@ -118,12 +118,12 @@ def test_a_full_log_is_rotated_and_private(tmp_path: Path) -> None:
 
 
 def test_flags_and_policies_that_cannot_be_used_say_why(tmp_path: Path) -> None:
-    for text, told in (
+    for text, message in (
         ("kind: Pod", "kind is not Policy"),
         ("kind: Policy\nrules: [{level: All}]", "use one of None,"),
     ):
         (tmp_path / "policy").write_text(text)
-        with pytest.raises(PolicyError, match=told):
+        with pytest.raises(PolicyError, match=message):
             read_policy(tmp_path / "policy")
     parser = argparse.ArgumentParser()
     add_arguments(parser)

@@ -90,14 +90,14 @@ async def test_a_deletion_means_the_object_as_it_is_now(addresses: list[str]) ->
             await other.delete(core.ConfigMap, "a", namespace="default", uid=former.metadata.uid)
         await other.delete(core.ConfigMap, "a", namespace="default", uid=present.metadata.uid)
 
-        made = [await one.create(config(f"c{number}", "default")) for number in range(20)]
+        created = [await one.create(config(f"c{number}", "default")) for number in range(20)]
         await other.delete(core.ConfigMap, "c7", namespace="default")
         chosen = "metadata.name!=c8"
         gone = (await other.delete_collection(core.ConfigMap, namespace="default", field_selector=chosen)).items
         assert [each.metadata.name for each in gone if each.metadata.name[0] == "c"] == sorted(
-            {each.metadata.name for each in made} - {"c7", "c8"}
+            {each.metadata.name for each in created} - {"c7", "c8"}
         )
-        assert (await one.get(core.ConfigMap, "c8", namespace="default")).metadata.uid == made[8].metadata.uid
+        assert (await one.get(core.ConfigMap, "c8", namespace="default")).metadata.uid == created[8].metadata.uid
 
 
 async def test_a_new_kind_is_known_to_the_other(addresses: list[str]) -> None:
@@ -119,9 +119,9 @@ async def test_a_new_kind_is_known_to_the_other(addresses: list[str]) -> None:
     async with Client(addresses[0]) as one, Client(addresses[1]) as other:
         await one.create(definition)
         await one.learn("tabs")
-        made = from_json({"apiVersion": "example.com/v1", "kind": "Tab", "metadata": {"name": "t"}})
-        made = await other.create(made, namespace="default")
-        await one.update(made)
+        tab = from_json({"apiVersion": "example.com/v1", "kind": "Tab", "metadata": {"name": "t"}})
+        tab = await other.create(tab, namespace="default")
+        await one.update(tab)
         async with aclosing(other.watch(by_name("tabs").message, "default")) as events:
             async for event in events:
                 assert event.object.metadata.name == "t"

@@ -110,14 +110,14 @@ def test_the_past_is_as_it_was(steps: list[tuple[str, bool]], size: int) -> None
         cache.advance(revision)
     prefix = "/registry/configmaps/default/"
     for at, then in past.items():
-        found = cache.items_at(prefix, f"{prefix}b", at)
+        items = cache.items_at(prefix, f"{prefix}b", at)
         if at < cache.floor:
-            assert found is None
+            assert items is None
         else:
-            assert found is not None
-            assert [(each.key[-1], each.revision) for each in found] == sorted(then.items() - {("a", then.get("a"))})
-            assert cache.count_at(prefix, f"{prefix}b", at) == len(found)
-            assert cache.items_at(prefix, f"{prefix}b", at, 1) == found[:1]
+            assert items is not None
+            assert [(each.key[-1], each.revision) for each in items] == sorted(then.items() - {("a", then.get("a"))})
+            assert cache.count_at(prefix, f"{prefix}b", at) == len(items)
+            assert cache.items_at(prefix, f"{prefix}b", at, 1) == items[:1]
     assert cache.items_at(prefix, "", revision + 1) is None
 
 

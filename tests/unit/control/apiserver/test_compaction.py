@@ -28,7 +28,7 @@ async def test_history_older_than_the_last_turn_goes(store: Any) -> None:
 
 async def test_a_store_that_lost_the_key_is_compacted_on(store: Any) -> None:
     async def version(etcd: Client, least: int) -> None:
-        while not (found := (await etcd.range(KEY)).kvs) or found[0].version < least:
+        while not (kvs := (await etcd.range(KEY)).kvs) or kvs[0].version < least:
             if compacting.done():
                 compacting.result()
             await asyncio.sleep(0.01)

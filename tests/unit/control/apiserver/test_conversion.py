@@ -67,7 +67,7 @@ class Converter:
         ]
         client = {"url": f"https://127.0.0.1:{self.port}/convert", "caBundle": self.ca}
         webhook = {"clientConfig": client, "conversionReviewVersions": ["v7", "v1"]}
-        made: CustomResourceDefinition = from_json(
+        crd: CustomResourceDefinition = from_json(
             {
                 "apiVersion": "apiextensions.k8s.io/v1",
                 "kind": "CustomResourceDefinition",
@@ -81,7 +81,7 @@ class Converter:
                 },
             }
         )
-        return made
+        return crd
 
 
 def convert(obj: dict[str, Any], version: str) -> dict[str, Any]:
@@ -97,13 +97,13 @@ async def converter(authority: Any) -> AsyncIterator[Converter]:
     tls = authority.issue("hook", host="hook.default.svc")
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(tls.cert, tls.key)
-    found, app = Converter(authority.ca.read_bytes()), web.Application()
-    app.router.add_post("/convert", found.serve)
+    instance, app = Converter(authority.ca.read_bytes()), web.Application()
+    app.router.add_post("/convert", instance.serve)
     runner = web.AppRunner(app, shutdown_timeout=0)
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0, ssl_context=context).start()
-    found.port = runner.addresses[0][1]
-    yield found
+    instance.port = runner.addresses[0][1]
+    yield instance
     await runner.cleanup()
 
 
@@ -119,9 +119,9 @@ def fields(obj: Any) -> dict[str, Any]:
 async def test_objects_are_read_and_written_in_each_version(client: Client, converter: Converter, store: Any) -> None:
     await client.create(converter.definition())
     await client.learn()
-    made = await client.create(proxy("a", hostPort="one:1"))
+    created = await client.create(proxy("a", hostPort="one:1"))
     assert not converter.asked
-    v1, v2 = type(made), by_name("proxies.v2.stable.example.com").message
+    v1, v2 = type(created), by_name("proxies.v2.stable.example.com").message
     assert fields(await client.get(v2, "a", "default")) == {"host": "one", "port": "1"}
 
     written = await client.create(proxy("b", "v2", host="two", port="2"))
@@ -164,8 +164,8 @@ async def test_selectors_look_at_the_version_that_is_read(client: Client, conver
     first = await client.create(proxy("a", hostPort="one:1"))
     await client.create(proxy("b", hostPort="two:2"))
     v2 = by_name("proxies.v2.stable.example.com").message
-    found = await client.list(v2, field_selector="host=two")
-    assert [each.metadata.name for each in found.items] == ["b"]
+    page = await client.list(v2, field_selector="host=two")
+    assert [each.metadata.name for each in page.items] == ["b"]
     seen = []
     version = first.metadata.resourceVersion
     async with aclosing(client.watch(v2, field_selector="host=two", resource_version=version)) as events:

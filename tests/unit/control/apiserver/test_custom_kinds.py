@@ -52,21 +52,21 @@ def definition(*versions: dict[str, Any], names: Any = None, scope: str = "Names
     names = {"plural": "crontabs", "kind": "CronTab", "shortNames": ["ct"], **(names or {})}
     spec = {"group": "stable.example.com", "scope": scope, "names": names, "versions": versions or (version(),)}
     head = {"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition"}
-    made: CustomResourceDefinition = from_json(
+    crd: CustomResourceDefinition = from_json(
         {
             **head,
             "metadata": {"name": f"{names['plural']}.stable.example.com"},
             "spec": {**spec, "versions": [*spec["versions"]]},
         }
     )
-    return made
+    return crd
 
 
 async def define(client: Client, wanted: CustomResourceDefinition) -> CustomResourceDefinition:
     """Create a definition, and load its kinds into this process, as clients do."""
-    made = await client.create(wanted)
+    created = await client.create(wanted)
     await client.learn()
-    return made
+    return created
 
 
 async def redefine(client: Client, wanted: CustomResourceDefinition) -> None:
@@ -88,8 +88,8 @@ def crontab(name: str = "a", version_: str = "v1", **spec: Any) -> Any:
 
 
 async def test_a_kind_is_served_once_its_definition_is_written(client: Client, store: Any) -> None:
-    made = await define(client, definition())
-    assert {each.type: each.status for each in made.status.conditions} == {
+    created = await define(client, definition())
+    assert {each.type: each.status for each in created.status.conditions} == {
         "NamesAccepted": "True",
         "Established": "True",
     }
@@ -136,8 +136,8 @@ async def test_versions_differ_by_name_and_schema(client: Client) -> None:
     await redefine(client, definition(version(storage=False), version("v2", properties=newer)))
     assert by_name("ct").version == "v2"
     second = by_kind("stable.example.com/v2", "CronTab").message
-    found = to_json((await client.list(second, "default")).items[0])
-    assert (found["apiVersion"], found["spec"]["suspend"]) == ("stable.example.com/v2", False)
+    listed = to_json((await client.list(second, "default")).items[0])
+    assert (listed["apiVersion"], listed["spec"]["suspend"]) == ("stable.example.com/v2", False)
     first = by_kind("stable.example.com/v1", "CronTab").message
     assert "suspend" not in to_json(await client.get(first, "a", "default"))["spec"]
     async with aclosing(client.watch(first, "default")) as events:
@@ -188,9 +188,9 @@ async def test_a_kind_may_have_no_namespaces(client: Client) -> None:
     await define(client, definition(scope="Cluster"))
     obj = crontab()
     assert obj.metadata.namespace
-    made = await client.create(obj)
-    assert not made.metadata.namespace
-    cls = type(made)
+    created = await client.create(obj)
+    assert not created.metadata.namespace
+    cls = type(created)
     assert [each.metadata.name for each in (await client.list(cls)).items] == ["a"]
     await client.delete(cls, "a")
 
@@ -225,8 +225,8 @@ async def test_fields_that_the_definition_names_can_select(client: Client) -> No
     await define(client, definition({**version(), **fields}))
     cls = type(await client.create(crontab("a", image="x")))
     await client.create(crontab("b"))
-    found = await client.list(cls, field_selector="spec.image=x")
-    assert [each.metadata.name for each in found.items] == ["a"]
+    page = await client.list(cls, field_selector="spec.image=x")
+    assert [each.metadata.name for each in page.items] == ["a"]
     with pytest.raises(errors.BadRequest, match=r"field label not supported: spec\.cronSpec"):
         await client.list(cls, field_selector="spec.cronSpec=x")
 

@@ -35,22 +35,22 @@ async def test_versions_of_an_object_that_is_gone(client: Client) -> None:
     await client.delete(ConfigMap, "past", namespace="default")
     again = await client.create(config(a="3"))
     await client.delete(ConfigMap, "past", namespace="default")
-    found = await client._stub.History(pb.HistoryRequest(object=REF, with_objects=True))
-    told = [(version.verb, list(version.changes)) for version in found.versions]
-    assert told == [
+    response = await client._stub.History(pb.HistoryRequest(object=REF, with_objects=True))
+    summaries = [(version.verb, list(version.changes)) for version in response.versions]
+    assert summaries == [
         ("delete", ["deleted"]),
         ("create", ["created"]),
         ("delete", ["deleted"]),
         ("update", ["data.a: 1 → 2", "data.b: x"]),
         ("create", ["created"]),
     ]
-    assert {version.user for version in found.versions} == {"system:local"}
-    assert all(version.time and version.commit_seconds > 0 for version in found.versions)
-    assert [v.resource_version for v in found.versions if v.verb == "create"] == [
+    assert {version.user for version in response.versions} == {"system:local"}
+    assert all(version.time and version.commit_seconds > 0 for version in response.versions)
+    assert [v.resource_version for v in response.versions if v.verb == "create"] == [
         again.metadata.resourceVersion,
         first.metadata.resourceVersion,
     ]
-    objects = [ConfigMap.FromString(version.content.value) for version in found.versions]
+    objects = [ConfigMap.FromString(version.content.value) for version in response.versions]
     assert [obj.data["a"] for obj in objects] == ["3", "3", "2", "2", "1"]
     with pytest.raises(errors.NotFound, match="not found"):
         await client._call(
@@ -107,9 +107,9 @@ async def test_a_compacted_version_is_told_with_the_oldest_that_is_left(store: A
         await etcd.compact(last)
     with pytest.raises(errors.Expired, match=f"the oldest version that is left is {last}"):
         await client.moment(pb.MomentRequest(resource_version=str(first)))
-    found = await client.history(pb.HistoryRequest(object=REF))
-    assert [list(version.changes) for version in found.versions] == [["the oldest version that is left"]]
-    assert found.is_cut and found.oldest_resource_version == str(last)
+    response = await client.history(pb.HistoryRequest(object=REF))
+    assert [list(version.changes) for version in response.versions] == [["the oldest version that is left"]]
+    assert response.is_cut and response.oldest_resource_version == str(last)
 
 
 @pytest.mark.parametrize("store_kind", ["raftstore"])
@@ -142,12 +142,12 @@ async def test_over_http(store: Any, make_server: Any, free_port: int) -> None:
         body = {"metadata": {"name": "h"}, "data": {"a": "1"}}
         async with session.post(path, json=body) as answer:
             assert answer.status == 201
-        status, told = await get("/knarr/v1/history?kind=cm&namespace=default&name=h&withObjects=1")
+        status, document = await get("/knarr/v1/history?kind=cm&namespace=default&name=h&withObjects=1")
         assert status == 200
-        [version] = told["versions"]
+        [version] = document["versions"]
         assert (version["program"], version["traceId"], version["content"]["data"]) == ("page", trace, {"a": "1"})
-        status, told = await get("/knarr/v1/changes?withComponents=1&namespace=default&limit=1")
-        assert [each["object"]["name"] for each in told["versions"]] == ["h"]
+        status, document = await get("/knarr/v1/changes?withComponents=1&namespace=default&limit=1")
+        assert [each["object"]["name"] for each in document["versions"]] == ["h"]
         assert (await get("/knarr/v1/moment"))[1]["resourceVersion"].isdigit()
         assert (await get("/knarr/v1/history?kind=cm&nam=c"))[0] == 400
         assert (await get("/knarr/v1/nothing"))[0] == 404
@@ -210,8 +210,8 @@ async def test_several_api_servers_write_one_journal(store: Any) -> None:
         await other.flush()
         await one.flush()
         for journal in (one, other):
-            found = await journal.of(revisions)
-            assert [found[revision].key[-1] for revision in revisions] == ["0", "1", "2", "3"]
+            entries = await journal.of(revisions)
+            assert [entries[revision].key[-1] for revision in revisions] == ["0", "1", "2", "3"]
             assert [entry.revision for entry in await journal.latest(2, 0, lambda entry: True)] == revisions[:1:-1]
 
 

@@ -115,9 +115,9 @@ async def test_the_controller_manager_writes_every_status_and_the_scheduler_bind
         Client(secure.address, authority.issue("system:kube-controller-manager")) as controllers,
         Client(secure.address, authority.issue("system:kube-scheduler")) as scheduler,
     ):
-        made = await controllers.create(pod)
-        made.status.message = "hello"
-        assert (await controllers.update_status(made)).status.message == "hello"
+        created = await controllers.create(pod)
+        created.status.message = "hello"
+        assert (await controllers.update_status(created)).status.message == "hello"
         await scheduler.bind("default", "web", "n1")
         claim = await controllers.create(ResourceClaim(metadata={"name": "gpu", "namespace": "default"}))
         assert await scheduler.update_status(await scheduler.update(claim))

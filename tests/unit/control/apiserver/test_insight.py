@@ -50,16 +50,16 @@ async def test_answers_show_what_the_caller_may_read(server: Any, client: Client
         if stored.DESCRIPTOR.name == "Node":
             stored.status.CopyFrom(obj.status)
             await client.update_status(stored)
-    found = await client.why(pb.WhyRequest(object=WEB))
-    assert found.summary.endswith("Node n1 has not enough cpu: the pod asks for 3, and 2 of 2 is free.")
+    response = await client.why(pb.WhyRequest(object=WEB))
+    assert response.summary.endswith("Node n1 has not enough cpu: the pod asks for 3, and 2 of 2 is free.")
     async with Client(server.address, act_as=("ann", ())) as ann:
-        found = await ann.why(pb.WhyRequest(object=WEB))
-        assert found.reasons[0].text == "You may not list nodes, so the reasons for each are left out."
-        found = await ann.why(pb.WhyRequest(object=WEB, verb="delete"))
-        assert found.is_problem
-        assert found.next[0].command == "ctl create rolebinding ann-edit --clusterrole=edit --user=ann -n default"
-        found = await ann.why(pb.WhyRequest(object=WEB, verb="get"))
-        assert found.reasons[0].text == "ClusterRole view allows it, which RoleBinding ann gives to the user."
+        response = await ann.why(pb.WhyRequest(object=WEB))
+        assert response.reasons[0].text == "You may not list nodes, so the reasons for each are left out."
+        response = await ann.why(pb.WhyRequest(object=WEB, verb="delete"))
+        assert response.is_problem
+        assert response.next[0].command == "ctl create rolebinding ann-edit --clusterrole=edit --user=ann -n default"
+        response = await ann.why(pb.WhyRequest(object=WEB, verb="get"))
+        assert response.reasons[0].text == "ClusterRole view allows it, which RoleBinding ann gives to the user."
         with pytest.raises(errors.Forbidden):
             await ann.why(pb.WhyRequest(object=WEB, verb="get", user="bob"))
         with pytest.raises(errors.Forbidden):
@@ -83,9 +83,9 @@ async def test_answers_show_what_the_caller_may_read(server: Any, client: Client
     assert (await client.tree(pb.TreeRequest(object=ref))).root.object.kind == "Ship"
     assert (await client.why(pb.WhyRequest(object=ref))).summary == "Ship knarr reports no problem."
     await client.delete(Pod, "web", namespace="default", grace_period_seconds=0)
-    found = await client.why(pb.WhyRequest(object=WEB))
-    assert found.summary.startswith("Pod web is gone: it was deleted at ")
-    assert found.next[-1].command == "ctl undo pod/web"
+    response = await client.why(pb.WhyRequest(object=WEB))
+    assert response.summary.startswith("Pod web is gone: it was deleted at ")
+    assert response.next[-1].command == "ctl undo pod/web"
     with pytest.raises(errors.NotFound):
         await client.tree(pb.TreeRequest(object=WEB))
 

@@ -36,8 +36,8 @@ def certificate_request(*groups: str) -> str:
     key = ec.generate_private_key(ec.SECP256R1())
     subject = [*(x509.NameAttribute(NameOID.ORGANIZATION_NAME, each) for each in groups)]
     subject.append(x509.NameAttribute(NameOID.COMMON_NAME, "alice"))
-    made = x509.CertificateSigningRequestBuilder().subject_name(x509.Name(subject)).sign(key, hashes.SHA256())
-    return base64.b64encode(made.public_bytes(serialization.Encoding.PEM)).decode()
+    csr = x509.CertificateSigningRequestBuilder().subject_name(x509.Name(subject)).sign(key, hashes.SHA256())
+    return base64.b64encode(csr.public_bytes(serialization.Encoding.PEM)).decode()
 
 
 @pytest.fixture
@@ -71,13 +71,13 @@ def merged(manifest: Any, change: Any) -> Any:
     return result
 
 
-def holds(found: Any, wanted: Any) -> bool:
+def holds(actual: Any, wanted: Any) -> bool:
     """Whether an object has everything that ``wanted`` has. None stands for no member."""
     if isinstance(wanted, dict):
-        return all(holds(found.get(name), value) for name, value in wanted.items())
+        return all(holds(actual.get(name), value) for name, value in wanted.items())
     if isinstance(wanted, list):
-        return len(found) == len(wanted) and all(map(holds, found, wanted))
-    return bool(found == wanted)
+        return len(actual) == len(wanted) and all(map(holds, actual, wanted))
+    return bool(actual == wanted)
 
 
 def check_refused(path: str, answer: tuple[int, Any]) -> None:
@@ -96,14 +96,14 @@ async def test_a_life_over_http(http: aiohttp.ClientSession, file: Path) -> None
 
         for path, wrong in life.get("refused", {}).items():
             check_refused(path, await call(http, "POST", many, merged(wanted, wrong)))
-        status, made = await call(http, "POST", many, wanted)
-        assert status == 201 and holds(made, wanted), made
-        version = made["metadata"]["resourceVersion"]
-        assert (await call(http, "GET", one)) == (200, made)
+        status, created = await call(http, "POST", many, wanted)
+        assert status == 201 and holds(created, wanted), created
+        version = created["metadata"]["resourceVersion"]
+        assert (await call(http, "GET", one)) == (200, created)
         assert name in [item["metadata"]["name"] for item in (await call(http, "GET", many))[1]["items"]]
 
-        made["metadata"]["labels"] = {"a": "b"}
-        async with http.put(one, data=to_envelope(from_json(made)), headers={"Content-Type": PROTOBUF}) as response:
+        created["metadata"]["labels"] = {"a": "b"}
+        async with http.put(one, data=to_envelope(from_json(created)), headers={"Content-Type": PROTOBUF}) as response:
             assert response.status == 200 and (await response.json())["metadata"]["labels"] == {"a": "b"}
         status, patched = await call(http, "PATCH", one, change, MERGE)
         assert status == 200 and holds(patched, change), patched
@@ -114,8 +114,8 @@ async def test_a_life_over_http(http: aiohttp.ClientSession, file: Path) -> None
         for path, wrong in life.get("fixed", {}).items():
             check_refused(path, await call(http, "PATCH", one, wrong, MERGE))
         if "status" in life:
-            status, told = await call(http, "PATCH", f"{one}/status", {"status": life["status"]}, MERGE)
-            assert status == 200 and holds(told["status"], life["status"]), told
+            status, body = await call(http, "PATCH", f"{one}/status", {"status": life["status"]}, MERGE)
+            assert status == 200 and holds(body["status"], life["status"]), body
 
         assert (await call(http, "DELETE", f"{many}?labelSelector=a%3Db"))[0] == 200
         assert (await call(http, "GET", one))[0] == 404
@@ -127,17 +127,17 @@ async def test_a_life_over_http(http: aiohttp.ClientSession, file: Path) -> None
 async def test_every_cluster_has_the_mandatory_flows(http: aiohttp.ClientSession) -> None:
     group = "/apis/flowcontrol.apiserver.k8s.io/v1"
     for plural in ("flowschemas", "prioritylevelconfigurations"):
-        found = (await call(http, "GET", f"{group}/{plural}"))[1]["items"]
-        assert {item["metadata"]["name"] for item in found} >= {"catch-all", "exempt", "global-default"}
+        items = (await call(http, "GET", f"{group}/{plural}"))[1]["items"]
+        assert {item["metadata"]["name"] for item in items} >= {"catch-all", "exempt", "global-default"}
 
 
 async def test_versions_show_the_same_objects(http: aiohttp.ClientSession) -> None:
     events, core = "/apis/events.k8s.io/v1/namespaces/default/events", "/api/v1/namespaces/default/events"
     wanted = next(yaml.safe_load_all(LIVES.joinpath("events.yaml").read_text()))["object"]
     async with http.get(f"{events}?watch=true&fieldSelector=regarding.name%3Dweb&timeoutSeconds=30") as response:
-        made = (await call(http, "POST", events, wanted))[1]
-        found = (await call(http, "GET", f"{core}/web.1"))[1]
-        assert (found["metadata"]["uid"], found["message"]) == (made["metadata"]["uid"], "It runs.")
+        created = (await call(http, "POST", events, wanted))[1]
+        stored = (await call(http, "GET", f"{core}/web.1"))[1]
+        assert (stored["metadata"]["uid"], stored["message"]) == (created["metadata"]["uid"], "It runs.")
         assert (await call(http, "PATCH", f"{core}/web.1", {"message": "It ran."}, MERGE))[0] == 200
         await call(http, "DELETE", f"{core}/web.1")
         seen = [json.loads(await response.content.readline()) for _ in range(3)]
@@ -166,14 +166,16 @@ async def test_only_who_may_approve_for_the_signer_approves(store: Any, make_ser
 
         spec = {"signerName": "kubernetes.io/kube-apiserver-client", "usages": ["client auth"], "username": "root"}
         wanted = base64.b64decode(certificate_request())
-        made = await alice.create(CertificateSigningRequest(metadata={"name": "a"}, spec={**spec, "request": wanted}))
-        assert (made.spec.username, list(made.spec.groups)) == ("alice", ["system:authenticated"])
-        made.status.conditions.add(type="Approved", status="True")
+        created = await alice.create(
+            CertificateSigningRequest(metadata={"name": "a"}, spec={**spec, "request": wanted})
+        )
+        assert (created.spec.username, list(created.spec.groups)) == ("alice", ["system:authenticated"])
+        created.status.conditions.add(type="Approved", status="True")
         with pytest.raises(errors.Forbidden, match="not permitted to approve requests with signerName"):
-            await alice.update_approval(made)
+            await alice.update_approval(created)
         with pytest.raises(errors.Forbidden, match="only the subresource approval"):
-            await admin.update_status(made)
-        done = await admin.update_approval(made)
+            await admin.update_status(created)
+        done = await admin.update_approval(created)
         assert done.status.conditions[0].lastUpdateTime.seconds
         done.status.conditions[0].type = "Denied"
         with pytest.raises(errors.Invalid, match="may not remove a condition of type Approved"):

@@ -111,9 +111,9 @@ async def test_a_mutating_policy_changes_objects(client: Client) -> None:
         ],
     )
     await put(client, "MutatingAdmissionPolicyBinding", "b", policyName="p")
-    made = to_json(await client.create(deployment("a", 2, tier="web")))
-    assert made["spec"]["replicas"] == 3
-    assert (made["metadata"]["labels"], made["metadata"]["annotations"]) == (
+    created = to_json(await client.create(deployment("a", 2, tier="web")))
+    assert created["spec"]["replicas"] == 3
+    assert (created["metadata"]["labels"], created["metadata"]["annotations"]) == (
         {"tier": "web", "team": "a"},
         {"by": "policy"},
     )

@@ -35,9 +35,9 @@ async def backend(address: str) -> AsyncIterator[int]:
             )
         if request.path == "/moved":
             return web.Response(status=302, headers={"Location": "/elsewhere"})
-        told = {name: request.headers.get(name) for name in ("Authorization", "X-Forwarded-Uri", "X-Mine")}
+        headers = {name: request.headers.get(name) for name in ("Authorization", "X-Forwarded-Uri", "X-Mine")}
         return web.json_response(
-            {"method": request.method, "url": request.rel_url.raw_path_qs, "body": await request.text(), **told},
+            {"method": request.method, "url": request.rel_url.raw_path_qs, "body": await request.text(), **headers},
             status=418 if request.path == "/teapot" else 200,
         )
 
@@ -85,9 +85,9 @@ async def test_a_request_reaches_the_pod_as_it_was_sent(http: aiohttp.ClientSess
             headers = {"Authorization": "Bearer secret", "X-Mine": "kept"}
             async with http.request(method, url, data=b"body", headers=headers) as answer:
                 assert answer.status == 200, await answer.text()
-                told = await answer.json()
-            assert (told["method"], told["url"], told["body"]) == (method, "/x%20y/?q=a%2Fb", "body")
-            assert (told["Authorization"], told["X-Mine"], told["X-Forwarded-Uri"]) == (None, "kept", path)
+                echo = await answer.json()
+            assert (echo["method"], echo["url"], echo["body"]) == (method, "/x%20y/?q=a%2Fb", "body")
+            assert (echo["Authorization"], echo["X-Mine"], echo["X-Forwarded-Uri"]) == (None, "kept", path)
     async with http.get(f"{pod}/proxy/teapot") as answer:
         assert answer.status == 418
 

@@ -230,8 +230,8 @@ async def test_the_client_has_the_same_streams_over_http(cluster: Client, free_p
 
 def status(message: bytes) -> dict[str, Any]:
     assert message[0] == 3
-    found: dict[str, Any] = json.loads(message[1:])
-    return found
+    document: dict[str, Any] = json.loads(message[1:])
+    return document
 
 
 async def test_exec_over_websocket_speaks_kubernetes_channels(cluster: Client, free_port: int) -> None:

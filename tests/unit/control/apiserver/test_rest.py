@@ -97,14 +97,14 @@ async def test_metrics_are_where_prometheus_looks_for_them(http: aiohttp.ClientS
 
 
 async def test_an_object_lives_a_life_over_http(http: aiohttp.ClientSession) -> None:
-    status, made = await call(http, "POST", PODS, pod("web"))
-    assert status == 201 and made["metadata"]["uid"] and made["kind"] == "Pod"
+    status, created = await call(http, "POST", PODS, pod("web"))
+    assert status == 201 and created["metadata"]["uid"] and created["kind"] == "Pod"
     status, listed = await call(http, "GET", f"{PODS}?labelSelector=app%3Dweb&limit=500")
     assert status == 200 and listed["kind"] == "PodList" and len(listed["items"]) == 1
-    made["metadata"]["labels"]["x"] = "y"
-    status, updated = await call(http, "PUT", f"{PODS}/web", made)
+    created["metadata"]["labels"]["x"] = "y"
+    status, updated = await call(http, "PUT", f"{PODS}/web", created)
     assert status == 200 and updated["metadata"]["labels"]["x"] == "y"
-    status, failed = await call(http, "PUT", f"{PODS}/web", made)
+    status, failed = await call(http, "PUT", f"{PODS}/web", created)
     assert (status, failed["reason"], failed["details"]["kind"]) == (409, "Conflict", "pods")
     patch = {"metadata": {"labels": {"x": None}}}
     status, patched = await call(
@@ -146,21 +146,21 @@ async def send(http: aiohttp.ClientSession, method: str, path: str, text: str, c
     """(status, message or name, warnings) of a request with this body."""
     async with http.request(method, path, data=text, headers={"Content-Type": content_type}) as response:
         answer = await response.json(content_type=None)
-        told = answer.get("message") or answer["metadata"]["name"]
-        return response.status, told, response.headers.getall("Warning", [])
+        summary = answer.get("message") or answer["metadata"]["name"]
+        return response.status, summary, response.headers.getall("Warning", [])
 
 
 async def test_duplicate_fields_are_refused_warned_of_or_ignored_as_asked(http: aiohttp.ClientSession) -> None:
     text = '{"metadata": {"name": "web"}, "data": {"a": "1"}, "immutable": false, "unknown": 1, "immutable": true}'
-    status, told, _ = await send(http, "POST", f"{MAPS}?fieldValidation=Strict", text, "application/json")
-    assert status == 400 and 'strict decoding error: unknown field "unknown", duplicate field "immutable"' in told
+    status, message, _ = await send(http, "POST", f"{MAPS}?fieldValidation=Strict", text, "application/json")
+    assert status == 400 and 'strict decoding error: unknown field "unknown", duplicate field "immutable"' in message
     status, _, warnings = await send(http, "POST", f"{MAPS}?dryRun=All", text, "application/json")
     assert status == 201 and warnings[1] == r'299 - "duplicate field \"immutable\""'
     assert (await send(http, "POST", f"{MAPS}?fieldValidation=Ignore", text, "application/json"))[::2] == (201, [])
     assert (await call(http, "GET", f"{MAPS}/web"))[1]["immutable"] is True, "the last one counts"
     patch, merge = '{"metadata": {"labels": {"a": "1", "a": "2"}}}', "application/merge-patch+json"
-    status, told, _ = await send(http, "PATCH", f"{MAPS}/web?fieldValidation=Strict", patch, merge)
-    assert status == 400 and 'duplicate field "metadata.labels.a"' in told
+    status, message, _ = await send(http, "PATCH", f"{MAPS}/web?fieldValidation=Strict", patch, merge)
+    assert status == 400 and 'duplicate field "metadata.labels.a"' in message
     status, _, warnings = await send(http, "PATCH", f"{MAPS}/web", patch, merge)
     assert status == 200 and warnings == [r'299 - "duplicate field \"metadata.labels.a\""']
     assert (await send(http, "PATCH", f"{MAPS}/web?fieldValidation=Ignore", patch, merge))[::2] == (200, [])
@@ -192,19 +192,19 @@ async def test_what_is_applied_is_checked_strictly(http: aiohttp.ClientSession) 
         "/apis/example.com/v1/tabs/mine?fieldManager=test&fieldValidation=Strict",
         "application/apply-patch+yaml",
     )
-    status, told, _ = await send(http, "PATCH", path, APPLIED, yaml)
-    assert status == 400 and 'line 9: key "foo" already set in map' in told
+    status, message, _ = await send(http, "PATCH", path, APPLIED, yaml)
+    assert status == 400 and 'line 9: key "foo" already set in map' in message
     text = APPLIED.replace(
         "  foo: foo2\n", "  template: {apiVersion: a/v1, kind: Sub, metadata: {odd: 1, name: x}}\nodd: 1\n"
     )
-    status, told, _ = await send(http, "PATCH", path, text, yaml)
-    assert status == 400 and told.startswith(
+    status, message, _ = await send(http, "PATCH", path, text, yaml)
+    assert status == 400 and message.startswith(
         "failed to create typed patch object (mine; example.com/v1, Kind=Tab): errors:"
     )
-    assert "\n  .odd: field not declared in schema" in told
-    assert "\n  .spec.template.metadata.odd: field not declared in schema" in told
-    status, told, _ = await send(http, "PATCH", path, text.replace("odd: 1, ", ""), yaml)
-    assert told.endswith("Kind=Tab): .odd: field not declared in schema")
+    assert "\n  .odd: field not declared in schema" in message
+    assert "\n  .spec.template.metadata.odd: field not declared in schema" in message
+    status, message, _ = await send(http, "PATCH", path, text.replace("odd: 1, ", ""), yaml)
+    assert message.endswith("Kind=Tab): .odd: field not declared in schema")
     assert (await send(http, "PATCH", path, text.replace("odd: 1, ", "").replace("odd: 1\n", ""), yaml))[0] == 201
 
 
@@ -220,8 +220,8 @@ async def test_a_review_is_no_table(http: aiohttp.ClientSession) -> None:
 async def test_warnings_come_with_the_answer(http: aiohttp.ClientSession) -> None:
     odd = pod("a.b", nodeSelector={"beta.kubernetes.io/os": "linux"}, restartPolcy="Never")
     async with http.post(PODS, json=odd) as response:
-        told = response.headers.getall("Warning")
-        assert response.status == 201 and len(told) == 3 and all(text.startswith('299 - "') for text in told)
+        warnings = response.headers.getall("Warning")
+        assert response.status == 201 and len(warnings) == 3 and all(text.startswith('299 - "') for text in warnings)
     async with http.get(f"{PODS}/a.b") as response:
         assert "Warning" not in response.headers
     async with http.get("/api/v1/endpoints") as response:
@@ -438,7 +438,7 @@ async def test_over_tls_the_certificate_names_the_user(
 
 
 @pytest.mark.parametrize(
-    ("path", "told"),
+    ("path", "expected"),
     [
         ("/api/v1/pods", ("Pod", "", "", "")),
         ("/api/v1/namespaces/a/pods", ("Pod", "a", "", "")),
@@ -454,10 +454,10 @@ async def test_over_tls_the_certificate_names_the_user(
         ("/apis/apps/v1", None),
     ],
 )
-def test_paths(path: str, told: Any) -> None:
+def test_paths(path: str, expected: Any) -> None:
     target = paths.parse(KNOWN, path)
-    found = target and (target.kind.kind, target.namespace, target.name, target.subresource)
-    assert found == told
+    actual = target and (target.kind.kind, target.namespace, target.name, target.subresource)
+    assert actual == expected
 
 
 async def test_a_status_brings_labels_and_annotations(deployed: aiohttp.ClientSession) -> None:
@@ -474,9 +474,9 @@ async def test_a_status_brings_labels_and_annotations(deployed: aiohttp.ClientSe
 
 
 async def test_tolerations_may_be_replaced_by_more(http: aiohttp.ClientSession) -> None:
-    _, made = await call(http, "POST", PODS, pod("p", tolerations=[{"key": "a", "operator": "Exists"}]))
-    made["spec"]["tolerations"] = [{"key": "b", "operator": "Exists"}, {"key": "a", "operator": "Exists"}]
-    status, changed = await call(http, "PUT", f"{PODS}/p", made)
+    _, created = await call(http, "POST", PODS, pod("p", tolerations=[{"key": "a", "operator": "Exists"}]))
+    created["spec"]["tolerations"] = [{"key": "b", "operator": "Exists"}, {"key": "a", "operator": "Exists"}]
+    status, changed = await call(http, "PUT", f"{PODS}/p", created)
     assert status == 200 and [t["key"] for t in changed["spec"]["tolerations"]][:2] == ["b", "a"]
     assert len(changed["spec"]["tolerations"]) == 4
     changed["spec"]["tolerations"] = []
@@ -497,18 +497,18 @@ async def test_a_scale_is_patched_while_others_write(deployed: aiohttp.ClientSes
 
 async def test_what_a_dry_run_returns_is_not_shown_to_others(http: aiohttp.ClientSession) -> None:
     kept = {"metadata": {"name": "kept", "finalizers": ["example.com/keep"]}, "data": {"a": "1"}}
-    _, made = await call(http, "POST", MAPS, kept)
+    _, created = await call(http, "POST", MAPS, kept)
     status, marked = await call(http, "DELETE", f"{MAPS}?dryRun=All&fieldSelector=metadata.name%3Dkept")
     assert status == 200 and marked["items"][0]["metadata"]["deletionTimestamp"]
-    status, changed = await call(http, "PUT", f"{MAPS}/kept?dryRun=All", {**made, "data": {"a": "2"}})
+    status, changed = await call(http, "PUT", f"{MAPS}/kept?dryRun=All", {**created, "data": {"a": "2"}})
     assert status == 200 and changed["data"] == {"a": "2"}
     _, listed = await call(http, "GET", f"{MAPS}?fieldSelector=metadata.name%3Dkept")
-    assert listed["items"] == [{name: made[name] for name in made if name not in ("apiVersion", "kind")}]
-    assert await call(http, "GET", f"{MAPS}/kept") == (200, made)
+    assert listed["items"] == [{name: created[name] for name in created if name not in ("apiVersion", "kind")}]
+    assert await call(http, "GET", f"{MAPS}/kept") == (200, created)
 
 
 @pytest.mark.parametrize(
-    ("method", "query", "body", "code", "told"),
+    ("method", "query", "body", "code", "message"),
     [
         ("GET", "limit=x", None, 400, 'strconv.ParseInt: parsing "x": invalid syntax'),
         ("GET", "labelSelector=a%20b", None, 400, "unable to parse requirement: found 'b', expected: in, notin"),
@@ -522,11 +522,11 @@ async def test_what_a_dry_run_returns_is_not_shown_to_others(http: aiohttp.Clien
     ],
 )
 async def test_wrong_options_are_told_as_kubernetes_does(
-    http: aiohttp.ClientSession, method: str, query: str, body: Any, code: int, told: str
+    http: aiohttp.ClientSession, method: str, query: str, body: Any, code: int, message: str
 ) -> None:
     await call(http, "POST", PODS, pod("web"))
-    found, answer = await call(http, method, f"{PODS}?{query}", pod("new") if body == {} else body)
-    assert found == code and told in answer["message"], answer
+    status, answer = await call(http, method, f"{PODS}?{query}", pod("new") if body == {} else body)
+    assert status == code and message in answer["message"], answer
     assert (await call(http, "GET", f"{PODS}/web"))[0] == 200, "nothing was deleted"
 
 
@@ -540,13 +540,13 @@ async def test_objects_of_all_namespaces_can_only_be_read(http: aiohttp.ClientSe
 async def test_a_patch_after_which_an_object_is_none_of_its_kind_is_invalid(http: aiohttp.ClientSession) -> None:
     await call(http, "POST", PODS, pod("web"))
     headers = {"Content-Type": "application/merge-patch+json"}
-    for patch, code, told in (
+    for patch, code, message in (
         ('{"spec": {"hostNetwork": 1}}', 422, "json: cannot unmarshal number into Go struct field PodSpec."),
         ('{"metadata": {"name": "z"}}', 400, "the name of the object (z) does not match the name on the URL (web)"),
         ("{", 400, "error decoding patch: unexpected end of JSON input"),
     ):
         async with http.patch(f"{PODS}/web", data=patch, headers=headers) as response:
-            assert response.status == code and told in (await response.json())["message"]
+            assert response.status == code and message in (await response.json())["message"]
 
 
 async def test_a_wrong_timeout_is_refused(http: aiohttp.ClientSession) -> None:

@@ -71,7 +71,7 @@ def test_resources_are_chosen_by_group(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "message"),
     [
         ("kind: Pod", "its kind is not EncryptionConfiguration"),
         ("kind: EncryptionConfiguration", "'resources' is missing"),
@@ -81,9 +81,9 @@ def test_resources_are_chosen_by_group(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_settings_that_cannot_be_used_say_why(tmp_path: Path, text: str, told: str) -> None:
+def test_settings_that_cannot_be_used_say_why(tmp_path: Path, text: str, message: str) -> None:
     (tmp_path / "c").write_text(text)
-    with pytest.raises(ConfigError, match=told):
+    with pytest.raises(ConfigError, match=message):
         read_sealer(tmp_path / "c")
 
 

@@ -92,14 +92,16 @@ async def test_a_port_that_many_ask_for_is_given_once(servers: list[Registry]) -
     for port in range(30100, 30105):
         wanted = {"ports": [{"port": 80, "nodePort": port}]}
         asked = (server.create(service(f"s{port}-{n}", **wanted)) for n, server in enumerate(servers))
-        made = await asyncio.gather(*asked, return_exceptions=True)
-        refused = [each for each in made if isinstance(each, errors.Invalid)]
-        assert len(refused) == 2 and "port is already allocated" in str(refused[0]), made
+        results = await asyncio.gather(*asked, return_exceptions=True)
+        refused = [each for each in results if isinstance(each, errors.Invalid)]
+        assert len(refused) == 2 and "port is already allocated" in str(refused[0]), results
 
 
 async def test_every_address_of_a_range_is_given_once(servers: list[Registry]) -> None:
-    made = await asyncio.gather(*(servers[n % 3].create(service(f"s{n}")) for n in range(32)), return_exceptions=True)
-    refused = [each for each in made if isinstance(each, Exception)]
+    results = await asyncio.gather(
+        *(servers[n % 3].create(service(f"s{n}")) for n in range(32)), return_exceptions=True
+    )
+    refused = [each for each in results if isinstance(each, Exception)]
     assert len(refused) == 4 and all("is full" in str(each) for each in refused)  # 30, less those of the API and DNS
     await check_addresses(servers[0])
     await servers[1].create(ServiceCIDR(metadata={"name": "more"}, spec={"cidrs": ["10.97.0.0/28"]}))
@@ -132,9 +134,9 @@ async def test_the_last_piece_of_a_quota_is_given_once(servers: list[Registry]) 
     quota = core.ResourceQuota(metadata={"name": "few", "namespace": "default"})
     quota.spec.hard["pods"].string = "1"
     await servers[0].create(quota)
-    made = await asyncio.gather(*(servers[n % 3].create(pod(f"p{n}")) for n in range(12)), return_exceptions=True)
-    assert sum(isinstance(each, core.Pod) for each in made) == 1
-    assert all(isinstance(each, core.Pod | errors.Forbidden) for each in made)
+    results = await asyncio.gather(*(servers[n % 3].create(pod(f"p{n}")) for n in range(12)), return_exceptions=True)
+    assert sum(isinstance(each, core.Pod) for each in results) == 1
+    assert all(isinstance(each, core.Pod | errors.Forbidden) for each in results)
 
 
 async def test_nothing_is_created_in_a_namespace_that_ends(servers: list[Registry]) -> None:
@@ -142,8 +144,12 @@ async def test_nothing_is_created_in_a_namespace_that_ends(servers: list[Registr
         name = f"n{number}"
         await servers[0].create(core.Namespace(metadata={"name": name}))
         later = [servers[n % 3].create(core.ConfigMap(metadata={"name": f"c{n}", "namespace": name})) for n in range(9)]
-        made = await asyncio.gather(*later, servers[1].delete(by_name("namespaces"), "", name), return_exceptions=True)
-        assert all(isinstance(each, core.ConfigMap | errors.Forbidden | errors.NotFound | tuple) for each in made), made
+        results = await asyncio.gather(
+            *later, servers[1].delete(by_name("namespaces"), "", name), return_exceptions=True
+        )
+        assert all(isinstance(each, core.ConfigMap | errors.Forbidden | errors.NotFound | tuple) for each in results), (
+            results
+        )
 
     async with asyncio.timeout(20):
         names = by_name("namespaces")
@@ -179,11 +185,11 @@ async def test_what_earlier_releases_stored_is_repaired(servers: list[Registry],
     async with Etcd([store.url]) as etcd:
         storage = Storage(etcd)
         for name in ("old", "twin"):
-            found = await servers[0].create(service(name, type="ClusterIP", clusterIP="None"))
-            found.spec.clusterIP, found.spec.clusterIPs[:] = "10.96.0.9", ["10.96.0.9"]
-            found.spec.type, found.spec.ports[0].nodePort = "NodePort", 30009
+            created = await servers[0].create(service(name, type="ClusterIP", clusterIP="None"))
+            created.spec.clusterIP, created.spec.clusterIPs[:] = "10.96.0.9", ["10.96.0.9"]
+            created.spec.type, created.spec.ports[0].nodePort = "NodePort", 30009
             key = key_of(SERVICES, "default", name)
-            await storage.replace(SERVICES, key, found, int(found.metadata.resourceVersion))
+            await storage.replace(SERVICES, key, created, int(created.metadata.resourceVersion))
         left = {"labels": {"ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io"}, "name": "10.96.0.8"}
         parent = {"resource": "services", "namespace": "default", "name": "gone"}
         await servers[0].create(IPAddress(metadata=left, spec={"parentRef": parent}))
@@ -191,10 +197,10 @@ async def test_what_earlier_releases_stored_is_repaired(servers: list[Registry],
     await repair(servers[1])
     names = {each.metadata.name for each in await listed(servers[0], ADDRESSES)}
     assert "10.96.0.9" in names and "10.96.0.8" not in names
-    told = {each.reason: each for each in await listed(servers[0], EVENTS)}
-    assert told.keys() == {"ClusterIPAlreadyAllocated", "PortAlreadyAllocated"}
-    assert "belongs to the service default/old too" in told["PortAlreadyAllocated"].message
-    assert told["PortAlreadyAllocated"].involvedObject.name == "twin"
+    events = {each.reason: each for each in await listed(servers[0], EVENTS)}
+    assert events.keys() == {"ClusterIPAlreadyAllocated", "PortAlreadyAllocated"}
+    assert "belongs to the service default/old too" in events["PortAlreadyAllocated"].message
+    assert events["PortAlreadyAllocated"].involvedObject.name == "twin"
 
 
 async def test_the_service_kubernetes_has_every_living_server(store: Any, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -226,8 +232,8 @@ async def test_the_service_kubernetes_has_every_living_server(store: Any, monkey
                 await etcd.put(presence.PREFIX + b"192.0.2.4", to_envelope(dead), lease)
             await shown(first, *(f"192.0.2.{n}:6443" for n in (1, 2, 4)), "192.0.2.3:7443")
             await shown(first, "192.0.2.1:6443", "192.0.2.2:6443", "192.0.2.3:7443")
-        found = await first.get(by_name("endpoints"), "default", "kubernetes")  # gone at once, not with a lease
-        assert [each.ip for subset in found.subsets for each in subset.addresses] == ["192.0.2.1"]
+        stored = await first.get(by_name("endpoints"), "default", "kubernetes")  # gone at once, not with a lease
+        assert [each.ip for subset in stored.subsets for each in subset.addresses] == ["192.0.2.1"]
         await shown(first, "192.0.2.1:6443")
 
 

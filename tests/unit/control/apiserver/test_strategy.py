@@ -50,11 +50,11 @@ def test_a_volume_tells_since_when_it_is_in_its_phase() -> None:
     kind = by_message(volume)
     prepare_create(kind, volume, Time(seconds=1))
     seen = [volume.status.lastPhaseTransitionTime.seconds]
-    for now, phase, told in ((2, "Bound", None), (3, "Bound", None), (4, "Released", 9)):
+    for now, phase, given_time in ((2, "Bound", None), (3, "Bound", None), (4, "Released", 9)):
         new = copy_of(volume)
         new.status.phase = phase
-        if told:
-            new.status.lastPhaseTransitionTime.seconds = told
+        if given_time:
+            new.status.lastPhaseTransitionTime.seconds = given_time
         prepare(kind, new, volume, "status", Time(seconds=now))
         seen.append(new.status.lastPhaseTransitionTime.seconds)
         volume = new

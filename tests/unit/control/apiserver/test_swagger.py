@@ -29,19 +29,19 @@ def with_tabs(kinds: Kinds, schema: dict[str, Any]) -> dict[str, Any]:
     names = {"plural": "crontabs", "kind": "CronTab"}
     spec = {"group": "stable.example.com", "scope": "Cluster", "names": names, "versions": [version]}
     status = {"acceptedNames": names, "conditions": [{"type": "Established", "status": "True"}]}
-    made = {"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "spec": spec, "status": status}
-    kinds.define("crontabs", kinds_of(from_json(made)))
-    found: dict[str, Any] = json.loads(swagger.document(kinds).json)["definitions"]
-    return found
+    crd = {"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "spec": spec, "status": status}
+    kinds.define("crontabs", kinds_of(from_json(crd)))
+    definitions: dict[str, Any] = json.loads(swagger.document(kinds).json)["definitions"]
+    return definitions
 
 
 def test_a_custom_kind_has_its_schema_until_it_goes() -> None:
     kinds = Kinds()
-    found = with_tabs(kinds, {"type": "object", "properties": {"spec": SPEC}})[TAB]
-    assert found["properties"]["spec"] == SPEC
-    metadata = found["properties"]["metadata"]
+    schema = with_tabs(kinds, {"type": "object", "properties": {"spec": SPEC}})[TAB]
+    assert schema["properties"]["spec"] == SPEC
+    metadata = schema["properties"]["metadata"]
     assert metadata["$ref"] == "#/definitions/io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"
-    assert found["x-kubernetes-group-version-kind"] == [
+    assert schema["x-kubernetes-group-version-kind"] == [
         {"group": "stable.example.com", "version": "v1", "kind": "CronTab"}
     ]
     before = swagger.document(kinds)
@@ -56,20 +56,20 @@ def test_kubectl_finds_no_members_where_others_are_allowed() -> None:
     unknown = {"x-kubernetes-preserve-unknown-fields": True}
     inner = {"open": {"type": "object", **unknown, **members}, "null": {"type": "object", "nullable": True, **members}}
     junctors = {"type": "string", "anyOf": [{"minLength": 1}], "not": {"enum": ["x"]}}
-    found = with_tabs(Kinds(), {"type": "object", "properties": {**inner, "either": junctors}})[TAB]["properties"]
-    assert (found["open"], found["null"], found["either"]) == ({"type": "object", **unknown}, {}, {"type": "string"})
-    found = with_tabs(Kinds(), {"type": "object", **unknown, **members})[TAB]
-    assert found.keys() == {"type", "x-kubernetes-group-version-kind"}
+    schema = with_tabs(Kinds(), {"type": "object", "properties": {**inner, "either": junctors}})[TAB]["properties"]
+    assert (schema["open"], schema["null"], schema["either"]) == ({"type": "object", **unknown}, {}, {"type": "string"})
+    schema = with_tabs(Kinds(), {"type": "object", **unknown, **members})[TAB]
+    assert schema.keys() == {"type", "x-kubernetes-group-version-kind"}
 
 
 def test_the_binary_form_says_the_same() -> None:
     kinds = Kinds()
     known = with_tabs(kinds, {"type": "object", "properties": {"spec": SPEC}})
     message = pb.Document.FromString(swagger.document(kinds).protobuf)
-    found = {each.name: each.value for each in message.definitions.additional_properties}
-    assert message.swagger == "2.0" and found.keys() == known.keys()
+    definitions = {each.name: each.value for each in message.definitions.additional_properties}
+    assert message.swagger == "2.0" and definitions.keys() == known.keys()
     assert len(message.definitions.additional_properties) == len(known), "none occurs twice"
-    (spec,) = (each.value for each in found[TAB].properties.additional_properties if each.name == "spec")
+    (spec,) = (each.value for each in definitions[TAB].properties.additional_properties if each.name == "spec")
     assert (spec.description, list(spec.required)) == (SPEC["description"], ["when"])
     inner = {each.name: each.value for each in spec.properties.additional_properties}
     when, sizes = inner["when"], inner["sizes"]

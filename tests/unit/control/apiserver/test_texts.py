@@ -19,10 +19,10 @@ from protos.k8s.core_v1_pb2 import ConfigMap, Node, Pod
 
 
 def pod(version: str, uid: str = "u", **labels: str) -> Any:
-    made = Pod()
-    made.metadata.name, made.metadata.uid, made.metadata.resourceVersion = "web", uid, version
-    made.metadata.labels.update(labels)
-    return made
+    obj = Pod()
+    obj.metadata.name, obj.metadata.uid, obj.metadata.resourceVersion = "web", uid, version
+    obj.metadata.labels.update(labels)
+    return obj
 
 
 def test_a_text_is_that_of_the_object() -> None:
@@ -61,8 +61,8 @@ def test_what_is_kept_is_limited() -> None:
 async def test_an_object_that_leaves_a_selection_is_read_as_it_is_now() -> None:
     before, now = pod("7", app="web"), pod("8", app="other")
     event = Event("DELETED", 8, Change("/registry/pods/default/web", 8, now, before))
-    told = json.loads(await Renderer(by_name("pods"), Form(), "").render(event))["object"]["metadata"]
-    assert (told["resourceVersion"], told["labels"]) == ("8", {"app": "web"})
+    metadata = json.loads(await Renderer(by_name("pods"), Form(), "").render(event))["object"]["metadata"]
+    assert (metadata["resourceVersion"], metadata["labels"]) == ("8", {"app": "web"})
     assert json.loads(STORED.whole(now)) == to_json(now)
 
 
@@ -79,16 +79,16 @@ async def test_others_get_turns_while_a_long_list_is_made(form: Form, monkeypatc
             await asyncio.sleep(0)
 
     waiting = asyncio.create_task(others())
-    made = (await listing(kind, Listing(items, 7, "next", 3), form, "", Texts())).body
+    body = (await listing(kind, Listing(items, 7, "next", 3), form, "", Texts())).body
     waiting.cancel()
-    assert turns >= 4 and isinstance(made, bytes)
+    assert turns >= 4 and isinstance(body, bytes)
     if form.encoding == PROTOBUF:
-        found = from_envelope(made)
-        assert [*found.items] == items
-        assert (found.metadata.resourceVersion, found.metadata.remainingItemCount) == ("7", 3)
+        decoded = from_envelope(body)
+        assert [*decoded.items] == items
+        assert (decoded.metadata.resourceVersion, decoded.metadata.remainingItemCount) == ("7", 3)
     else:
-        found = json.loads(made)
-        assert found["metadata"] == {"resourceVersion": "7", "continue": "next", "remainingItemCount": 3}
-        parts = [row["object"] for row in found["rows"]] if form.transform else found["items"]
+        decoded = json.loads(body)
+        assert decoded["metadata"] == {"resourceVersion": "7", "continue": "next", "remainingItemCount": 3}
+        parts = [row["object"] for row in decoded["rows"]] if form.transform else decoded["items"]
         assert [part["metadata"] for part in parts] == [to_json(item)["metadata"] for item in items]
         assert not form.transform or parts[0] == partial(items[0])

@@ -118,11 +118,11 @@ async def test_a_browser_signs_in_once_and_can_do_what_its_user_may(client: Clie
 
         assert (await ask("POST", "/ui/session", invited.secret, Origin="http://attacker.test"))[0] == 403
         assert (await ask("POST", "/ui/session", other.secret))[0] == 403, "it is for the browser of another user"
-        status, told = await ask("POST", "/ui/session", invited.secret)
+        status, body = await ask("POST", "/ui/session", invited.secret)
         assert status == 200
         assert (await ask("POST", "/ui/session", invited.secret))[0] == 401, "it works once"
 
-        token = json.loads(told)["token"]
+        token = json.loads(body)["token"]
         status, pods = await ask("GET", PODS, Authorization=f"Bearer {token}")
         assert status == 200 and json.loads(pods)["kind"] == "PodList"
         await _watches(http, token, json.loads(pods)["metadata"]["resourceVersion"])

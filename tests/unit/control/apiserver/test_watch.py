@@ -20,58 +20,58 @@ def config_map(name: str, namespace: str = "default", **labels: str) -> core.Con
 
 async def take(events: Any, count: int) -> list[WatchEvent[Any]]:
     """The first ``count`` events."""
-    found: list[WatchEvent[Any]] = []
+    taken: list[WatchEvent[Any]] = []
     async with asyncio.timeout(60), aclosing(events) as stream:
         async for event in stream:
-            found.append(event)
-            if len(found) == count:
+            taken.append(event)
+            if len(taken) == count:
                 break
-    return found
+    return taken
 
 
-def told(events: list[WatchEvent[Any]]) -> list[tuple[str, str]]:
+def types_and_names(events: list[WatchEvent[Any]]) -> list[tuple[str, str]]:
     return [(event.type, event.object.metadata.name) for event in events]
 
 
 async def test_a_watch_tells_every_change_after_its_version_in_order(client: Client) -> None:
     start = (await client.list(core.ConfigMap)).resource_version
-    made = await client.create(config_map("a"))
-    made.data["x"] = "1"
-    await client.update(made)
+    created = await client.create(config_map("a"))
+    created.data["x"] = "1"
+    await client.update(created)
     await client.create(config_map("b"))
     await client.delete(core.ConfigMap, "a", namespace="default")
     events = await take(client.watch(core.ConfigMap, resource_version=start), 4)
-    assert told(events) == [("ADDED", "a"), ("MODIFIED", "a"), ("ADDED", "b"), ("DELETED", "a")]
+    assert types_and_names(events) == [("ADDED", "a"), ("MODIFIED", "a"), ("ADDED", "b"), ("DELETED", "a")]
     versions = [int(event.resource_version) for event in events]
     assert versions == sorted(versions) and int(start) < versions[0]
     assert events[3].object.data == {"x": "1"}
     assert events[3].object.metadata.resourceVersion == events[3].resource_version
     middle = await take(client.watch(core.ConfigMap, resource_version=str(versions[1])), 2)
-    assert told(middle) == [("ADDED", "b"), ("DELETED", "a")]
+    assert types_and_names(middle) == [("ADDED", "b"), ("DELETED", "a")]
 
 
 async def test_a_watch_without_version_begins_with_what_exists(client: Client) -> None:
     await client.create(config_map("a"))
     await client.create(config_map("b"))
-    assert told(await take(client.watch(core.ConfigMap), 2)) == [("ADDED", "a"), ("ADDED", "b")]
+    assert types_and_names(await take(client.watch(core.ConfigMap), 2)) == [("ADDED", "a"), ("ADDED", "b")]
     events = await take(client.watch(core.ConfigMap, send_initial_events=True), 3)
-    assert told(events[:2]) == [("ADDED", "a"), ("ADDED", "b")]
+    assert types_and_names(events[:2]) == [("ADDED", "a"), ("ADDED", "b")]
     assert events[2].type == "BOOKMARK" and events[2].initial_events_end
 
 
 async def test_objects_enter_and_leave_a_selection(client: Client) -> None:
     start = (await client.list(core.ConfigMap)).resource_version
-    made = await client.create(config_map("a", color="red"))
+    stored = await client.create(config_map("a", color="red"))
     for color in ("blue", "red", "red"):
-        made.metadata.labels["color"] = color
-        made.data["n"] = made.data["n"] + "i"
-        made = await client.update(made)
+        stored.metadata.labels["color"] = color
+        stored.data["n"] = stored.data["n"] + "i"
+        stored = await client.update(stored)
     events = await take(client.watch(core.ConfigMap, label_selector="color=red", resource_version=start), 4)
     assert [event.type for event in events] == ["ADDED", "DELETED", "ADDED", "MODIFIED"]
     named = client.watch(core.ConfigMap, field_selector="metadata.name=b", resource_version=start)
     watching = asyncio.create_task(take(named, 1))
     await client.create(config_map("b"))
-    assert told(await watching) == [("ADDED", "b")]
+    assert types_and_names(await watching) == [("ADDED", "b")]
 
 
 async def test_namespaces_are_apart(client: Client) -> None:
@@ -80,7 +80,7 @@ async def test_namespaces_are_apart(client: Client) -> None:
     await client.create(config_map("b", namespace="default-2"))
     assert [c.metadata.name for c in (await client.list(core.ConfigMap, namespace="default")).items] == ["a"]
     assert len((await client.list(core.ConfigMap)).items) == 2
-    assert told(await take(client.watch(core.ConfigMap, namespace="default-2"), 1)) == [("ADDED", "b")]
+    assert types_and_names(await take(client.watch(core.ConfigMap, namespace="default-2"), 1)) == [("ADDED", "b")]
 
 
 async def test_pages_are_pinned_to_the_first_ones_version(client: Client) -> None:
@@ -150,7 +150,7 @@ async def test_a_watch_ends_by_itself_when_its_time_is_over(client: Client) -> N
 async def test_a_restarted_server_knows_everything_and_watches_go_on(
     client: Client, server: Any, make_server: Any
 ) -> None:
-    made = await client.create(config_map("a"))
+    created = await client.create(config_map("a"))
     before = await client.list(core.ConfigMap)
     await server.stop()
     other = make_server(server.store_url)
@@ -159,9 +159,9 @@ async def test_a_restarted_server_knows_everything_and_watches_go_on(
         assert (await again.list(core.ConfigMap)).items == before.items
         watching = asyncio.create_task(take(again.watch(core.ConfigMap, resource_version=before.resource_version), 1))
         await again.create(config_map("b"))
-        assert told(await watching) == [("ADDED", "b")]
-        since = str(int(made.metadata.resourceVersion) - 1)
-        assert told(await take(again.watch(core.ConfigMap, resource_version=since), 2)) == [
+        assert types_and_names(await watching) == [("ADDED", "b")]
+        since = str(int(created.metadata.resourceVersion) - 1)
+        assert types_and_names(await take(again.watch(core.ConfigMap, resource_version=since), 2)) == [
             ("ADDED", "a"),
             ("ADDED", "b"),
         ]
@@ -183,15 +183,15 @@ async def test_a_store_that_went_away_is_found_again(client: Client, store: Any)
                 continue
             except errors.AlreadyExists:
                 break
-    assert told(await watching) == [("ADDED", "b")]
+    assert types_and_names(await watching) == [("ADDED", "b")]
 
 
 async def test_a_watch_goes_on_between_events_of_one_revision(client: Client, server: Any) -> None:
-    made = [await client.create(config_map(name)) for name in "abc"]
-    since = made[-1].metadata.resourceVersion
+    created = [await client.create(config_map(name)) for name in "abc"]
+    since = created[-1].metadata.resourceVersion
     async with Etcd([server.store_url]) as store:
         await store.delete_range(b"/registry/configmaps/", b"/registry/configmaps0")
     events = await take(client.watch(core.ConfigMap, "default", resource_version=since), 3)
-    assert told(events) == [("DELETED", name) for name in "abc"]
+    assert types_and_names(events) == [("DELETED", name) for name in "abc"]
     gone = events[-1].object.metadata.resourceVersion
     assert [event.resource_version for event in events] == [since, since, gone]

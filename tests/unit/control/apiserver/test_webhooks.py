@@ -72,16 +72,16 @@ async def hook(authority: Any) -> AsyncIterator[Hook]:
     context.load_cert_chain(tls.cert, tls.key)
     app = web.Application()
     runner = web.AppRunner(app, shutdown_timeout=0)
-    found = Hook(0, authority.ca.read_bytes())
-    app.router.add_post("/{path}", found.serve)
+    instance = Hook(0, authority.ca.read_bytes())
+    app.router.add_post("/{path}", instance.serve)
     await runner.setup()
 
     async def listen(address: str) -> None:
-        await web.TCPSite(runner, address, found.port, ssl_context=context).start()
+        await web.TCPSite(runner, address, instance.port, ssl_context=context).start()
 
     await listen("127.0.0.1")
-    found.port, found.listen = runner.addresses[0][1], listen
-    yield found
+    instance.port, instance.listen = runner.addresses[0][1], listen
+    yield instance
     await runner.cleanup()
 
 
@@ -91,7 +91,7 @@ def configuration(kind: str, *hooks: dict[str, Any]) -> Any:
 
 
 def config_map(name: str, labels: dict[str, str] | None = None, **data: str) -> core.ConfigMap:
-    made: core.ConfigMap = from_json(
+    obj: core.ConfigMap = from_json(
         {
             "apiVersion": "v1",
             "kind": "ConfigMap",
@@ -99,7 +99,7 @@ def config_map(name: str, labels: dict[str, str] | None = None, **data: str) -> 
             "data": data,
         }
     )
-    return made
+    return obj
 
 
 def patching(*operations: dict[str, Any]) -> Answer:
@@ -135,10 +135,10 @@ async def test_mutating_webhooks_change_objects_in_turn(client: Client, hook: Ho
     second = patching({"op": "add", "path": "/data/two", "value": "2"})
     again = hook.at("/first", first, reinvocationPolicy="IfNeeded")
     await client.create(configuration("Mutating", again, hook.at("/second", second)))
-    made = await client.create(config_map("a", x="y"))
-    assert dict(made.data) == {"x": "y", "one": "1", "two": "2"}
+    created = await client.create(config_map("a", x="y"))
+    assert dict(created.data) == {"x": "y", "one": "1", "two": "2"}
     assert [("two" in each["object"]["data"]) for each in hook.asked] == [False, False, True]
-    assert made.metadata.uid
+    assert created.metadata.uid
     hook.answers["/first"] = patching({"op": "replace", "path": "/metadata/uid", "value": "mine"})
     assert (await client.create(config_map("b", x="y"))).metadata.uid != "mine"
     hook.answers["/first"] = patching({"op": "remove", "path": "/nowhere"})
@@ -152,18 +152,18 @@ async def test_defaults_apply_to_what_a_webhook_adds(client: Client, hook: Hook)
     await client.create(configuration("Mutating", hook.at("/pods", added, rules=rules)))
     containers = [{"name": "c", "image": "x"}]
     head = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a", "namespace": "default"}}
-    made = await client.create(from_json({**head, "spec": {"containers": containers}}))
-    assert to_json(made)["spec"]["initContainers"][0]["terminationMessagePolicy"] == "File"
+    created = await client.create(from_json({**head, "spec": {"containers": containers}}))
+    assert to_json(created)["spec"]["initContainers"][0]["terminationMessagePolicy"] == "File"
 
 
 async def test_a_silent_webhook_refuses_or_is_ignored(client: Client, hook: Hook) -> None:
     slow = hook.at("/slow", lambda request: {}, timeoutSeconds=1)
-    made = await client.create(configuration("Validating", slow))
+    created = await client.create(configuration("Validating", slow))
     url = rf"https://127.0.0.1:{hook.port}/slow\?timeout=1s"
     with pytest.raises(errors.InternalError, match=rf"failed calling webhook .*{url}.*deadline exceeded"):
         await client.create(config_map("a"))
-    made.Webhooks[0].failurePolicy = "Ignore"
-    await client.update(made)
+    created.Webhooks[0].failurePolicy = "Ignore"
+    await client.update(created)
     assert (await client.create(config_map("a"))).metadata.uid
 
 

@@ -60,10 +60,10 @@ class Server:
 
 @pytest.fixture
 async def server(authority: Any) -> AsyncIterator[Server]:
-    made = Server(authority.issue("kube-apiserver"))
-    await made.start()
-    yield made
-    await made.stop()
+    instance = Server(authority.issue("kube-apiserver"))
+    await instance.start()
+    yield instance
+    await instance.stop()
 
 
 @pytest.fixture(params=[True, False], ids=["blocking", "in a loop"])
@@ -107,11 +107,11 @@ async def test_whom_one_of_us_does_not_know_is_not_spoken_to(
     server: Server, authority: Any, tmp_path: Path, blocking: bool
 ) -> None:
     ours, other = authority.issue("admin"), type(authority)(tmp_path).issue("mallory")
-    told = {
+    messages = {
         TLS(ours.cert, ours.key, other.ca): "SSL",
         TLS(other.cert, other.key, ours.ca): "do not accept our certificate" if blocking else "cannot be reached",
     }
-    for tls, why in told.items():
+    for tls, why in messages.items():
         client = Client(server.address, tls, blocking=blocking)
         with pytest.raises(errors.Unavailable, match=why):
             await wait_for(blocking, client.version())

@@ -35,7 +35,7 @@ def test_a_context_names_server_files_and_namespace(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "context", "told"),
+    ("text", "context", "message"),
     [
         (CONFIG, "other", "contexts has no entry named 'other'"),
         (CONFIG, "broken", "clusters has no entry named 'nowhere'"),
@@ -44,9 +44,9 @@ def test_a_context_names_server_files_and_namespace(tmp_path: Path) -> None:
         (CONFIG.replace(", certificate-authority: pki/ca.crt", ""), None, "mutual TLS needs"),
     ],
 )
-def test_a_bad_config_is_told_with_its_file(tmp_path: Path, text: str, context: str | None, told: str) -> None:
+def test_a_bad_config_is_told_with_its_file(tmp_path: Path, text: str, context: str | None, message: str) -> None:
     path = tmp_path / "config"
     path.write_text(text)
-    with pytest.raises(ConfigError, match=told) as caught:
+    with pytest.raises(ConfigError, match=message) as caught:
         read_target(path, context)
     assert str(path) in str(caught.value)

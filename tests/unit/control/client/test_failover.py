@@ -39,9 +39,9 @@ class Apiserver:
 
 @pytest.fixture
 async def servers(store: Any, tmp_path: Path) -> AsyncIterator[list[Apiserver]]:
-    found = [Apiserver(store.url, tmp_path / "log") for _ in range(3)]
+    instances = [Apiserver(store.url, tmp_path / "log") for _ in range(3)]
     try:
-        for each in found:
+        for each in instances:
             async with Client(each.address) as client, asyncio.timeout(60):
                 while True:
                     try:
@@ -49,9 +49,9 @@ async def servers(store: Any, tmp_path: Path) -> AsyncIterator[list[Apiserver]]:
                         break
                     except errors.ApiError:
                         await asyncio.sleep(0.1)
-        yield found
+        yield instances
     finally:
-        for each in found:
+        for each in instances:
             each.process.kill()
             each.process.wait()
 
@@ -79,7 +79,7 @@ async def test_informers_and_watches_miss_nothing(servers: list[Apiserver]) -> N
     watched: list[str] = []
     longest_s = 0.0
 
-    def told(old: Any | None, new: Any | None) -> None:
+    def on_change(old: Any | None, new: Any | None) -> None:
         seen.append(new.metadata.name if new is not None else f"-{old.metadata.name}")
 
     async def watch(client: Client) -> None:
@@ -101,7 +101,7 @@ async def test_informers_and_watches_miss_nothing(servers: list[Apiserver]) -> N
 
     async with Client(addresses, timeout_s=10) as client, asyncio.TaskGroup() as tasks:
         informer = Informer(client, core.ConfigMap, "default")
-        informer.add_handler(told)
+        informer.add_handler(on_change)
         running = [tasks.create_task(informer.run()), tasks.create_task(watch(client))]
         await informer.synced()
         losses: dict[int, Callable[[], None]] = {20: lambda: silence(servers[0]), 60: lambda: stop(servers[1])}
@@ -147,12 +147,12 @@ def test_a_command_uses_the_server_that_answers(stores: dict[str, Any], tmp_path
     deadline = time.monotonic() + 60
     while True:
         try:
-            found = finish(client.get(core.Namespace, "default"))
+            namespace = finish(client.get(core.Namespace, "default"))
             break
         except errors.ApiError:
             assert time.monotonic() < deadline
             time.sleep(0.1)
-    assert found.metadata.name == "default"
+    assert namespace.metadata.name == "default"
     finish(client.aclose())
     server.process.kill()
     server.process.wait()

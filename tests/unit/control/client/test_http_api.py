@@ -70,8 +70,8 @@ async def test_a_request_is_repeated_when_the_server_asks_for_it() -> None:
     async with client_on(carrier) as client:
         assert (await client.list(core.Node)).resource_version == "7"
         assert carrier.paused_s == 3
-        for told, times in (("1", REPEATS + 1), ("", 1)):  # a budget that forbids an eviction names no time
-            carrier.answers, carrier.calls = [busy(told)] * times, []
+        for retry_after, times in (("1", REPEATS + 1), ("", 1)):  # a budget that forbids an eviction names no time
+            carrier.answers, carrier.calls = [busy(retry_after)] * times, []
             with pytest.raises(errors.TooManyRequests):
                 await client.list(core.Node)
             assert len(carrier.calls) == times

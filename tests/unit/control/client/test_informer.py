@@ -53,11 +53,11 @@ async def test_an_informer_follows_and_tells_in_order(client: Client) -> None:
     running = asyncio.create_task(informer.run())
     await informer.synced()
     assert informer.get("default/a") is not None and len(informer.list()) == 1
-    made = await client.create(config_map("b", color="red"))
+    created = await client.create(config_map("b", color="red"))
     assert await recorder.until(2) == [(None, "a"), (None, "b")]
     assert [obj.metadata.name for obj in informer.by_index("color", "red")] == ["a", "b"]
-    made.metadata.labels["color"] = "blue"
-    await client.update(made)
+    created.metadata.labels["color"] = "blue"
+    await client.update(created)
     await client.delete(core.ConfigMap, "a", namespace="default")
     assert (await recorder.until(4))[2:] == [("b", "b"), ("a", None)]
     assert informer.by_index("color", "red") == []
@@ -297,5 +297,5 @@ async def test_a_permission_that_is_missing_for_long_is_told_once(caplog: pytest
     async with asyncio.timeout(60):
         await asked.wait()
     running.cancel()
-    told = [vars(record).get("cause") for record in caplog.records if record.levelno >= logging.INFO]
-    assert told == ["nodes may not list them"]
+    causes = [vars(record).get("cause") for record in caplog.records if record.levelno >= logging.INFO]
+    assert causes == ["nodes may not list them"]

@@ -98,12 +98,12 @@ async def test_each_login_of_a_kubeconfig_works(
     ]
     for user, shown in users:
         path = config(tmp_path / "config", server, user, **{"certificate-authority": str(authority.ca)})
-        login, told = read_target(path).login, []
+        login, warnings = read_target(path).login, []
         assert login is not None
-        async with Client("", login=login, blocking=blocking, warn=told.append) as client:
+        async with Client("", login=login, blocking=blocking, warn=warnings.append) as client:
             await _off_the_loop(client, blocking)
         assert requests[-1] == shown
-        assert told == ['say "please"']
+        assert warnings == ['say "please"']
 
 
 @pytest.mark.parametrize("blocking", [False, True])
@@ -189,8 +189,8 @@ async def test_a_login_that_fails_says_why(asked: tuple[str, list[tuple[str, str
         ({"command": "sh", "args": ["-c", "echo expired; exit 3", "secret"]}, "sh ended with exit code 3: expired$"),
         ({"command": "echo", "args": ["hello"]}, "echo printed no ExecCredential"),
     ]
-    for told, expected in ways:
-        path = config(tmp_path / "config", asked[0], {"exec": told}, **{"insecure-skip-tls-verify": True})
+    for settings, expected in ways:
+        path = config(tmp_path / "config", asked[0], {"exec": settings}, **{"insecure-skip-tls-verify": True})
         async with Client.from_config(path) as client:
             with pytest.raises(errors.Unauthorized, match=expected):
                 await _off_the_loop(client, False)

@@ -70,19 +70,19 @@ def pod() -> Callable[..., core.Pod]:
             "ports": [{"name": port, "containerPort": number} for port, number in ports],
         }
         metadata = {"name": name, "namespace": "default", "uid": f"uid-{name}", "labels": labels or {"app": "web"}}
-        made: core.Pod = from_json(
+        obj: core.Pod = from_json(
             {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {"containers": [container], **spec}}
         )
-        made.metadata.creationTimestamp.seconds = int(NOW) - age
-        made.spec.nodeName, made.status.phase, made.status.podIP = on, phase, ip
-        condition = made.status.conditions.add(type="Ready", status="True" if ready else "False")
+        obj.metadata.creationTimestamp.seconds = int(NOW) - age
+        obj.spec.nodeName, obj.status.phase, obj.status.podIP = on, phase, ip
+        condition = obj.status.conditions.add(type="Ready", status="True" if ready else "False")
         condition.lastTransitionTime.seconds = int(NOW) - ready_for
         if owner is not None:
-            reference = made.metadata.ownerReferences.add(kind="ReplicationController", apiVersion="v1")
+            reference = obj.metadata.ownerReferences.add(kind="ReplicationController", apiVersion="v1")
             reference.name, reference.uid, reference.controller = owner.metadata.name, owner.metadata.uid, True
         if deleting:
-            made.metadata.deletionTimestamp.seconds = int(NOW)
-        return made
+            obj.metadata.deletionTimestamp.seconds = int(NOW)
+        return obj
 
     return build
 
@@ -91,7 +91,7 @@ def pod() -> Callable[..., core.Pod]:
 def rc() -> core.ReplicationController:
     """A ReplicationController that wants three pods labelled app=web."""
     template = {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}}
-    made: core.ReplicationController = from_json(
+    obj: core.ReplicationController = from_json(
         {
             "apiVersion": "v1",
             "kind": "ReplicationController",
@@ -99,7 +99,7 @@ def rc() -> core.ReplicationController:
             "spec": {"replicas": 3, "selector": {"app": "web"}, "template": template},
         }
     )
-    return made
+    return obj
 
 
 @pytest.fixture
@@ -114,8 +114,8 @@ def service() -> Callable[..., core.Service]:
             **spec,
         }
         metadata = {"name": "web", "namespace": "default", "uid": "uid-svc", "labels": {"tier": "front"}}
-        made: core.Service = from_json({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": body})
-        return made
+        obj: core.Service = from_json({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": body})
+        return obj
 
     return build
 
@@ -191,8 +191,8 @@ def until() -> Callable[..., Any]:
         async with asyncio.timeout(timeout_s):
             while True:
                 with contextlib.suppress(errors.NotFound):
-                    if found := await check():
-                        return found
+                    if result := await check():
+                        return result
                 await asyncio.sleep(0.02)
 
     return wait

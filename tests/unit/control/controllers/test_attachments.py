@@ -46,18 +46,18 @@ def test_what_a_node_attaches_and_detaches() -> None:
     def wanted(*volumes: core.PersistentVolume) -> dict[str, core.PersistentVolume]:
         return {attachment_name(NAME, each.metadata.name, "n1"): each for each in volumes}
 
-    found = plan("n1", wanted(volume("a")), [], ())
-    assert [(each.metadata.name, each.spec.source.persistentVolumeName) for each in found.attach] == [
+    actions = plan("n1", wanted(volume("a")), [], ())
+    assert [(each.metadata.name, each.spec.source.persistentVolumeName) for each in actions.attach] == [
         (attachment_name(NAME, "a", "n1"), "a")
     ]
-    found = plan("n1", wanted(volume("a")), [attachment("a", "n2")], ())
-    assert (found.attach, found.refused) == ((), {"a": "n2"})
+    actions = plan("n1", wanted(volume("a")), [attachment("a", "n2")], ())
+    assert (actions.attach, actions.refused) == ((), {"a": "n2"})
     assert plan("n1", wanted(volume("a", "ReadWriteMany")), [attachment("a", "n2")], ()).attach
     there = attachment("a", "n1", attached=True)
     assert plan("n1", wanted(volume("a")), [there], ()).attached == (name_on_node(NAME, "a"),)
     assert plan("n1", {}, [there], ()).detach == (there.metadata.name,)
-    found = plan("n1", {}, [there], [name_on_node(NAME, "a")])
-    assert (found.detach, found.in_use) == ((), (there.metadata.name,))
+    actions = plan("n1", {}, [there], [name_on_node(NAME, "a")])
+    assert (actions.detach, actions.in_use) == ((), (there.metadata.name,))
     by_hand = VolumeAttachment(metadata={"name": "mine"}, spec={"nodeName": "n1"})
     assert plan("n1", {}, [by_hand], ()).detach == ()
 
@@ -78,9 +78,9 @@ def test_new_volumes_are_where_topologies_and_free_storage_allow() -> None:
     limited = StorageClass(metadata={"name": "fast"}, provisioner=NAME)
     limited.allowedTopologies.add().matchLabelExpressions.add(key=ZONE, values=["a", "b"])
     reporting, free = CSIDriver(spec={"storageCapacity": True}), [capacity("a", "1Gi"), capacity("b", "9Gi")]
-    found = provisioning_of(claim, limited, [], reporting, lambda: free)
-    assert found is not None
-    assert [found.refusal({ZONE: zone}, zone) for zone in ("a", "b", "c")] == [
+    provisioning = provisioning_of(claim, limited, [], reporting, lambda: free)
+    assert provisioning is not None
+    assert [provisioning.refusal({ZONE: zone}, zone) for zone in ("a", "b", "c")] == [
         "node(s) did not have enough free storage",
         "",
         "node(s) didn't find available persistent volumes to bind",
@@ -168,7 +168,7 @@ async def test_a_volume_is_made_attached_mounted_grown_and_detached(
     mounter = Mounter(client, "n2", plugins, tmp_path / "pods", tmp_path / "stages")
     reporting = asyncio.create_task(mounter.in_use.run())
     place = Path((await mounter.mount(pod, {"data": volume}))["data"])
-    published = next(request for call, request in driver.told if call == "publish")
+    published = next(request for call, request in driver.received if call == "publish")
     assert published.publish_context == {"device": "/dev/made-up"}
     assert published.volume_context["csi.storage.k8s.io/pod.name"] == "web"
     assert place.stat().st_gid == 4321
@@ -181,13 +181,13 @@ async def test_a_volume_is_made_attached_mounted_grown_and_detached(
     await client.patch(core.PersistentVolumeClaim, "data", request, namespace="default")
 
     async def grown() -> core.PersistentVolume | None:
-        found = await client.get(core.PersistentVolumeClaim, "data", "default")
-        pending = meta.condition_is(found.status.conditions, "FileSystemResizePending")
+        current = await client.get(core.PersistentVolumeClaim, "data", "default")
+        pending = meta.condition_is(current.status.conditions, "FileSystemResizePending")
         return await client.get(core.PersistentVolume, volume.metadata.name) if pending else None
 
     await mounter.mount(pod, {"data": await until(grown)})
     assert driver.calls()[-2:] == ["publish", "expand"]  # the driver wants to hear of each volume regularly
-    assert driver.told[-1][1].capacity_range.required_bytes == 3 << 30
+    assert driver.received[-1][1].capacity_range.required_bytes == 3 << 30
     status = (await client.get(core.PersistentVolumeClaim, "data", "default")).status
     assert (status.capacity["storage"].string, list(status.conditions)) == ("3Gi", [])
     with pytest.raises(errors.Invalid, match=r"can not be less than status\.capacity"):

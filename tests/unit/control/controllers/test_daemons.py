@@ -25,17 +25,17 @@ def daemons(surge: Any = 0, unavailable: Any = 1, pod: dict[str, Any] | None = N
     strategy = {"type": "RollingUpdate", "rollingUpdate": rolling}
     body = {"selector": {"matchLabels": {"app": "log"}}, "template": template, "updateStrategy": strategy, **spec}
     metadata = {"name": "log", "namespace": "default", "uid": "u", "generation": 1}
-    made: apps.DaemonSet = from_json({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": metadata, "spec": body})
-    set_defaults(made)
-    return made
+    obj: apps.DaemonSet = from_json({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": metadata, "spec": body})
+    set_defaults(obj)
+    return obj
 
 
 def node(name: str, labels: dict[str, str] | None = None, **taints: str) -> core.Node:
     """``node("n1", {"disk": "ssd"}, dedicated="NoSchedule")``"""
-    made = core.Node(metadata={"name": name, "labels": labels or {}})
+    obj = core.Node(metadata={"name": name, "labels": labels or {}})
     for key, effect in taints.items():
-        made.spec.taints.add(key=key.replace("_", "-"), effect=effect)
-    return made
+        obj.spec.taints.add(key=key.replace("_", "-"), effect=effect)
+    return obj
 
 
 class World:
@@ -89,9 +89,9 @@ class World:
     @property
     def placed(self) -> dict[str, str]:
         """Node to the template of its pod."""
-        found = {node_of(pod): pod.metadata.labels["controller-revision-hash"] for pod in self.pods}
-        assert len(found) == len(self.pods), "two pods on one node"
-        return found
+        hashes = {node_of(pod): pod.metadata.labels["controller-revision-hash"] for pod in self.pods}
+        assert len(hashes) == len(self.pods), "two pods on one node"
+        return hashes
 
 
 def mark(pod: core.Pod, ready: bool = True, phase: str = "Running") -> None:

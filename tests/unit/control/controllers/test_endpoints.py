@@ -49,12 +49,12 @@ def test_endpoints_carry_the_service_labels(service: Any, pod: Any) -> None:
 
 def endpoints(*subsets: dict[str, Any], **labels: str) -> core.Endpoints:
     """Endpoints that a user made."""
-    made = core.Endpoints(metadata={"name": "web", "namespace": "default", "uid": "e", "labels": labels})
-    made.metadata.annotations["kubectl.kubernetes.io/last-applied-configuration"] = "{}"
-    made.metadata.annotations["note"] = "x"
+    obj = core.Endpoints(metadata={"name": "web", "namespace": "default", "uid": "e", "labels": labels})
+    obj.metadata.annotations["kubectl.kubernetes.io/last-applied-configuration"] = "{}"
+    obj.metadata.annotations["note"] = "x"
     for subset in subsets:
-        made.subsets.add(**subset)
-    return made
+        obj.subsets.add(**subset)
+    return obj
 
 
 def test_endpoints_that_a_user_made_are_copied_into_slices(service: Any) -> None:
@@ -66,11 +66,11 @@ def test_endpoints_that_a_user_made_are_copied_into_slices(service: Any) -> None
         team="a",
     )
     slices = _apply(mirroring.plan(mirroring.mirrored(by_hand), []), [])
-    found = {
+    by_group = {
         (item.addressType, item.ports[0].port): [(e.addresses[0], e.conditions.ready) for e in item.endpoints]
         for item in slices
     }
-    assert found == {
+    assert by_group == {
         ("IPv4", 80): [("192.0.2.1", True), ("192.0.2.2", False)],
         ("IPv6", 80): [("2001:db8::1", True)],
         ("IPv4", 53): [("192.0.2.1", True)],
@@ -98,17 +98,18 @@ def test_only_endpoints_of_services_without_selector_are_copied(service: Any) ->
 def test_slice_conditions(service: Any, pod: Any) -> None:
     pods = [pod("a"), pod("b", ready=False), pod("c", deleting=True), pod("d", ready=False, deleting=True)]
     plan = plan_slices(service(), pods, [], {"n1": "zone-1"})
-    (made,) = plan.create
-    found = {
-        e.targetRef.name: (e.conditions.ready, e.conditions.serving, e.conditions.terminating) for e in made.endpoints
+    (created,) = plan.create
+    states = {
+        e.targetRef.name: (e.conditions.ready, e.conditions.serving, e.conditions.terminating)
+        for e in created.endpoints
     }
-    assert found == {
+    assert states == {
         "a": (True, True, False), "b": (False, False, False), "c": (False, True, True), "d": (False, False, True),
     }  # fmt: skip
-    assert made.endpoints[0].zone == "zone-1"
-    assert made.metadata.labels["kubernetes.io/service-name"] == "web"
-    assert made.metadata.ownerReferences[0].uid == "uid-svc"
-    assert made.addressType == "IPv4"
+    assert created.endpoints[0].zone == "zone-1"
+    assert created.metadata.labels["kubernetes.io/service-name"] == "web"
+    assert created.metadata.ownerReferences[0].uid == "uid-svc"
+    assert created.addressType == "IPv4"
 
 
 def test_endpoints_tell_for_whom_they_are(service: Any, pod: Any) -> None:

@@ -79,6 +79,6 @@ async def test_a_missing_value_says_why(make: Make) -> None:
         (Server(**{path: {"items": []}}), "External", {"metric": LENGTH}, "has no value for it now"),
         (Server(**{path: {"items": [{}]}}), "External", {"metric": LENGTH}, "value"),
     ):
-        found = await read(make, server, type_, **source)
-        assert isinstance(found, Unmeasured) and words in str(found)
-        assert found.reason == f"FailedGet{type_}Metric"
+        values = await read(make, server, type_, **source)
+        assert isinstance(values, Unmeasured) and words in str(values)
+        assert values.reason == f"FailedGet{type_}Metric"

@@ -109,8 +109,8 @@ async def test_a_pod_that_lost_its_owner_is_adopted_again(
     await client.create(make({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec}))
 
     async def pods(owned: bool = True) -> list[core.Pod]:
-        found = (await client.list(core.Pod, "default")).items
-        return [pod for pod in found if bool(pod.metadata.ownerReferences) == owned]
+        listed = (await client.list(core.Pod, "default")).items
+        return [pod for pod in listed if bool(pod.metadata.ownerReferences) == owned]
 
     (before,) = await until(pods)
     for _ in range(5):

@@ -39,7 +39,7 @@ class World:
     def __init__(self, **spec: Any) -> None:
         self.job, self.now = new_job(**spec), NOW
         self.pods: dict[str, core.Pod] = {}
-        self.made = 0
+        self.created_count = 0
         self.look_again_s: float | None = None
 
     def step(self, writes: int = 4) -> None:
@@ -64,17 +64,17 @@ class World:
         return self
 
     def _create(self, pod: core.Pod) -> None:
-        made = meta.copy_of(pod)
-        made.metadata.name = made.metadata.uid = f"p{self.made}"
-        made.metadata.creationTimestamp.seconds = int(self.now)
-        made.status.phase = "Running"
-        self.pods[made.metadata.name] = made
-        self.made += 1
+        created = meta.copy_of(pod)
+        created.metadata.name = created.metadata.uid = f"p{self.created_count}"
+        created.metadata.creationTimestamp.seconds = int(self.now)
+        created.status.phase = "Running"
+        self.pods[created.metadata.name] = created
+        self.created_count += 1
 
     def _let_go(self, pod: core.Pod) -> None:
-        found = self.pods[pod.metadata.name]
-        found.metadata.finalizers.remove(TRACKING)
-        if meta.is_deleting(found) and not found.metadata.deletionGracePeriodSeconds:
+        stored = self.pods[pod.metadata.name]
+        stored.metadata.finalizers.remove(TRACKING)
+        if meta.is_deleting(stored) and not stored.metadata.deletionGracePeriodSeconds:
             del self.pods[pod.metadata.name]
 
     def delete(self, name: str, grace_s: int = 30) -> None:

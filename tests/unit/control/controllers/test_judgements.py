@@ -16,9 +16,9 @@ UNREACHABLE = "node.kubernetes.io/unreachable"
 
 
 def node(ready: str = "True") -> core.Node:
-    made = core.Node(metadata={"name": "n1"})
-    made.status.conditions.add(type="Ready", status=ready)
-    return made
+    obj = core.Node(metadata={"name": "n1"})
+    obj.status.conditions.add(type="Ready", status=ready)
+    return obj
 
 
 def test_node_is_silent_after_its_grace_period(now: float) -> None:
@@ -67,9 +67,9 @@ def test_evictions(pod: Any, now: float) -> None:
         pod("forever", tolerations=[{"operator": "Exists"}]),
         pod("leaving", deleting=True),
     ]
-    found = evictions([taint], pods, now)
-    assert [p.metadata.name for p in found.now] == ["hasty"]
-    assert found.look_again_s == 50
+    due = evictions([taint], pods, now)
+    assert [p.metadata.name for p in due.now] == ["hasty"]
+    assert due.look_again_s == 50
     assert [p.metadata.name for p in evictions([taint], pods, now, timeout_s=60).now] == ["default", "hasty"]
     custom = core.Taint(key="example.com/drain", effect="NoExecute")
     assert [p.metadata.name for p in evictions([custom], pods, now).now] == ["default", "patient", "hasty"]
@@ -103,22 +103,22 @@ def test_pod_garbage(pod: Any) -> None:
         pod("oldest", phase="Succeeded", age=900),
         pod("newer", phase="Failed", age=100),
     ]
-    found = plan_garbage(pods, {"n1"}, {"n2"}, finished_max=1)
-    assert [garbage.pod.metadata.name for garbage in found] == ["lost", "unplaced", "oldest"]
+    planned = plan_garbage(pods, {"n1"}, {"n2"}, finished_max=1)
+    assert [garbage.pod.metadata.name for garbage in planned] == ["lost", "unplaced", "oldest"]
 
 
 def owner(uid: str, *finalizers: str, deleting: bool = False) -> core.ReplicationController:
-    made = core.ReplicationController(metadata={"name": uid, "uid": uid, "finalizers": finalizers})
+    obj = core.ReplicationController(metadata={"name": uid, "uid": uid, "finalizers": finalizers})
     if deleting:
-        made.metadata.deletionTimestamp.seconds = 1
-    return made
+        obj.metadata.deletionTimestamp.seconds = 1
+    return obj
 
 
 def dependent(*uids: str) -> core.Pod:
-    made = core.Pod(metadata={"name": "p", "uid": "p"})
+    obj = core.Pod(metadata={"name": "p", "uid": "p"})
     for uid in uids:
-        made.metadata.ownerReferences.add(uid=uid, blockOwnerDeletion=True)
-    return made
+        obj.metadata.ownerReferences.add(uid=uid, blockOwnerDeletion=True)
+    return obj
 
 
 def test_dependents_of_gone_owners_go(rc: Any) -> None:
@@ -156,5 +156,5 @@ def test_foreground_and_blocking() -> None:
 )
 def test_who_waits_for_itself_may_go(owned: dict[str, list[str]], going: set[str]) -> None:
     waiting = {uid: owner(uid, "foregroundDeletion", deleting=True) for uid in owned}
-    find = lambda found: [waiting.get(uid) or owner(uid) for uid in owned[found.metadata.uid]]  # noqa: E731
+    find = lambda match: [waiting.get(uid) or owner(uid) for uid in owned[match.metadata.uid]]  # noqa: E731
     assert {uid for uid, obj in waiting.items() if may_go(obj, find)} == going

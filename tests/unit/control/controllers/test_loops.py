@@ -78,17 +78,17 @@ async def test_scheduler_places_waits_and_tells_why(client: Client, pod: Any, un
         fresh.spec.containers[0].resources.requests["cpu"].string = "2"
         await client.create(fresh)
 
-        async def told(text: str) -> bool:
+        async def has_event(text: str) -> bool:
             events = (await client.list(core.Event, "default")).items
             return any(e.reason == "FailedScheduling" and e.message == text for e in events)
 
-        await until(lambda: told("no nodes available to schedule pods"))
+        await until(lambda: has_event("no nodes available to schedule pods"))
         node = await client.create(core.Node(metadata={"name": "n1"}))
         for name, amount in (("cpu", "1"), ("memory", "1Gi"), ("pods", "10")):
             node.status.allocatable[name].string = amount
         meta.set_condition(node.status.conditions, "Ready", "True")
         await write_status(client, node)
-        await until(lambda: told("0/1 nodes are available: 1 Insufficient cpu."))
+        await until(lambda: has_event("0/1 nodes are available: 1 Insufficient cpu."))
         condition = meta.find_condition((await client.get(core.Pod, "p1", "default")).status.conditions, "PodScheduled")
         assert condition is not None and condition.reason == "Unschedulable"
         node.status.allocatable["cpu"].string = "2"

@@ -80,7 +80,7 @@ async def test_endpoints_that_a_user_made_stay_and_serve(
 
     async def left() -> bool:
         slices = (await client.list(discovery.EndpointSlice, "default")).items
-        names = [found.metadata.name for found in (await client.list(core.Endpoints, "default")).items]
+        names = [each.metadata.name for each in (await client.list(core.Endpoints, "default")).items]
         return "web" not in names and "alone" in names and not [s for s in slices if s.metadata.name != "kubernetes"]
 
     await until(left)
@@ -97,8 +97,8 @@ async def test_an_ingress_gets_its_address_and_that_of_another_class_keeps_its_o
         return await client.create(make(body))
 
     async def addresses(name: str) -> list[str]:
-        found = await client.get(networking.Ingress, name, "default")
-        return [each.ip for each in found.status.loadBalancer.ingress]
+        stored = await client.get(networking.Ingress, name, "default")
+        return [each.ip for each in stored.status.loadBalancer.ingress]
 
     other = networking.IngressClass(metadata={"name": "other"}, spec={"controller": "example.com/other"})
     await client.create(other)

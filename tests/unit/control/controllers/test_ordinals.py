@@ -24,9 +24,9 @@ def stateful(image: str = "app:1", replicas: int = 3, **spec: Any) -> apps.State
     body = {"replicas": replicas, "serviceName": "nginx", "selector": selector, "template": template, **spec}
     metadata = {"name": "web", "namespace": "default", "uid": "u", "generation": 1}
     data = {"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": metadata, "spec": body}
-    made: apps.StatefulSet = from_json(data)
-    set_defaults(made)
-    return made
+    obj: apps.StatefulSet = from_json(data)
+    set_defaults(obj)
+    return obj
 
 
 def claim_template(name: str = "www") -> dict[str, Any]:

@@ -43,7 +43,7 @@ async def test_an_owner_of_a_kind_that_is_not_served_counts_as_alive(
     await client.create(config_map("b-gone", {"name": "never", "uid": "u2"}))
 
     async def collected() -> bool:
-        return [found.metadata.name for found in (await client.list(core.ConfigMap, "default")).items] == ["a-kept"]
+        return [each.metadata.name for each in (await client.list(core.ConfigMap, "default")).items] == ["a-kept"]
 
     await until(collected)
 
@@ -162,8 +162,8 @@ async def test_foreground_deletion_ends_when_its_last_dependent_stays_with_anoth
     await client.delete(core.ConfigMap, "going", "default", propagation="Foreground")
 
     async def left() -> bool:
-        found = {item.metadata.name: item for item in (await client.list(core.ConfigMap, "default")).items}
-        kept = [reference.name for reference in found["shared"].metadata.ownerReferences]
-        return sorted(found) == ["shared", "staying"] and kept == ["staying"]
+        remaining = {item.metadata.name: item for item in (await client.list(core.ConfigMap, "default")).items}
+        kept = [reference.name for reference in remaining["shared"].metadata.ownerReferences]
+        return sorted(remaining) == ["shared", "staying"] and kept == ["staying"]
 
     await until(left)

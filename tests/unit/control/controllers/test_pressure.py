@@ -10,10 +10,10 @@ from protos.k8s import core_v1_pb2 as core
 
 
 def node(**conditions: str) -> core.Node:
-    found = core.Node()
+    obj = core.Node()
     for type_, status in {"Ready": "True", **conditions}.items():
-        meta.set_condition(found.status.conditions, type_, status)
-    return found
+        meta.set_condition(obj.status.conditions, type_, status)
+    return obj
 
 
 @pytest.mark.parametrize(

@@ -35,8 +35,8 @@ async def test_no_two_nodes_get_the_same_range(client: Client, until: Any) -> No
             return len([node for node in (await client.list(core.Node)).items if node.spec.podCIDR]) == 4
 
         await until(given)
-        found = {node.spec.podCIDR for node in (await client.list(core.Node)).items}
-        assert found == {f"10.1.{number}.0/24" for number in range(4)}
+        cidrs = {node.spec.podCIDR for node in (await client.list(core.Node)).items}
+        assert cidrs == {f"10.1.{number}.0/24" for number in range(4)}
         await client.create(core.Node(metadata={"name": "late"}))
         await client.delete(core.Node, "old")
 

@@ -90,10 +90,10 @@ def test_counts_and_availability(rc: Any, pod: Any, now: float) -> None:
 
 
 def test_new_pod_is_the_template_with_an_owner(rc: Any) -> None:
-    made = pod_from(rc, rc.spec.template)
-    assert made.metadata.generateName == "web-"
-    assert dict(made.metadata.labels) == {"app": "web"}
-    owner = made.metadata.ownerReferences[0]
+    new_pod = pod_from(rc, rc.spec.template)
+    assert new_pod.metadata.generateName == "web-"
+    assert dict(new_pod.metadata.labels) == {"app": "web"}
+    owner = new_pod.metadata.ownerReferences[0]
     assert (owner.kind, owner.uid, owner.controller, owner.blockOwnerDeletion) == (
         "ReplicationController", "uid-rc", True, True,
     )  # fmt: skip
@@ -134,12 +134,12 @@ def test_after_its_actions_the_controller_has_what_it_wants(replicas: int, kinds
     rc.spec.selector["app"] = "web"
 
     def build(name: str, kind: str) -> core.Pod:
-        made = core.Pod(metadata={"name": name, "uid": name, "labels": {"app": "web"}})
-        made.metadata.ownerReferences.add(uid="uid-rc", controller=True)
-        made.status.phase = "Failed" if kind == "over" else "Running"
+        obj = core.Pod(metadata={"name": name, "uid": name, "labels": {"app": "web"}})
+        obj.metadata.ownerReferences.add(uid="uid-rc", controller=True)
+        obj.status.phase = "Failed" if kind == "over" else "Running"
         if kind == "gone":
-            made.metadata.deletionTimestamp.seconds = 1
-        return made
+            obj.metadata.deletionTimestamp.seconds = 1
+        return obj
 
     pods = [build(f"p{n}", kind) for n, kind in enumerate(kinds)]
     actions = reconcile(rc, pods, True, 0)

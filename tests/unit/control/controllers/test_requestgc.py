@@ -22,8 +22,8 @@ def test_an_open_request_has_a_day_and_a_decided_one_an_hour() -> None:
 
 
 async def test_what_is_over_is_deleted(client: Client, until: Any) -> None:
-    made = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
-    pem = made.sign(ec.generate_private_key(ec.SECP256R1()), hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+    csr = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
+    pem = csr.sign(ec.generate_private_key(ec.SECP256R1()), hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
     spec = {"request": pem, "signerName": "example.com/ours", "usages": ["client auth"]}
     for name in ("open", "decided"):
         request = await client.create(CertificateSigningRequest(metadata={"name": name}, spec=spec))

@@ -19,11 +19,11 @@ def daemons(image: str = "app:1", kind: str = "DaemonSet", **spec: Any) -> Any:
 
 def lived(*images: str, **spec: Any) -> list[apps.ControllerRevision]:
     """The revisions after the templates with these images."""
-    found: dict[str, apps.ControllerRevision] = {}
+    revisions: dict[str, apps.ControllerRevision] = {}
     for image in images:
-        present = trace(daemons(image, **spec), found.values()).present
-        found[present.metadata.name] = present
-    return list(found.values())
+        present = trace(daemons(image, **spec), revisions.values()).present
+        revisions[present.metadata.name] = present
+    return list(revisions.values())
 
 
 def test_a_template_is_kept_once_and_a_rollback_is_a_new_revision() -> None:

@@ -18,10 +18,10 @@ def deployment(image: str = "app:1", replicas: int = 3, **spec: Any) -> apps.Dep
     template = {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": image}]}}
     body = {"replicas": replicas, "selector": {"matchLabels": {"app": "web"}}, "template": template, **spec}
     metadata = {"name": "web", "namespace": "default", "uid": "u", "generation": 1}
-    made: apps.Deployment = from_json(
+    obj: apps.Deployment = from_json(
         {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata, "spec": body}
     )
-    return made
+    return obj
 
 
 class World:
@@ -164,8 +164,12 @@ def test_what_keeps_a_replica_set_from_its_pods_is_told() -> None:
     (rs,) = world.sets.values()
     rs.status.conditions.add(type="ReplicaFailure", status="True", reason="FailedCreate", message="exceeded quota")
     world.step(web)
-    told = meta.find_condition(web.status.conditions, "ReplicaFailure")
-    assert told is not None and (told.status, told.reason, told.message) == ("True", "FailedCreate", "exceeded quota")
+    condition = meta.find_condition(web.status.conditions, "ReplicaFailure")
+    assert condition is not None and (condition.status, condition.reason, condition.message) == (
+        "True",
+        "FailedCreate",
+        "exceeded quota",
+    )
     del rs.status.conditions[:]
     world.step(web)
     assert meta.find_condition(web.status.conditions, "ReplicaFailure") is None

@@ -34,24 +34,24 @@ def web(pod: Make, now: float) -> Make:
     """``web("a", started=1000, **pod)``: a pod that requests 200m and 100Mi, and began so many seconds ago."""
 
     def build(name: str, started: int = 1000, **more: Any) -> Any:
-        made = pod(name, **more)
-        made.status.startTime.seconds = int(now) - started
+        obj = pod(name, **more)
+        obj.status.startTime.seconds = int(now) - started
         for resource, text in (("cpu", "200m"), ("memory", "100Mi")):
-            made.spec.containers[0].resources.requests[resource].string = text
-        return made
+            obj.spec.containers[0].resources.requests[resource].string = text
+        return obj
 
     return build
 
 
 def using(now: float, **used: str) -> dict[str, PodMetrics]:
     """Each pod's usage, of cpu and of memory alike."""
-    found = {}
+    usage = {}
     for name, text in used.items():
-        found[name] = metrics = PodMetrics()
+        usage[name] = metrics = PodMetrics()
         metrics.timestamp.seconds, metrics.window.duration = int(now), 5 * 10**9
         container = metrics.containers.add(name="c")
         container.usage["cpu"].string = container.usage["memory"].string = text
-    return found
+    return usage
 
 
 def asked(scaler: Any, pods: list[Any], usage: dict[str, PodMetrics], now: float) -> Proposal:
@@ -65,9 +65,9 @@ def test_replicas_follow_use_beyond_a_tolerance(
     autoscaler: Make, web: Make, now: float, used: str, replicas: int
 ) -> None:
     pods, usage = [web("a"), web("b")], using(now, a=used, b=used)
-    found = asked(autoscaler(("cpu", HALF_REQUESTED)), pods, usage, now)
-    assert found.replicas == replicas
-    assert found.measured.resource.current.averageValue.string == used
+    proposal = asked(autoscaler(("cpu", HALF_REQUESTED)), pods, usage, now)
+    assert proposal.replicas == replicas
+    assert proposal.measured.resource.current.averageValue.string == used
     amount = {"type": "AverageValue", "averageValue": "100m"}
     assert asked(autoscaler(("cpu", amount)), pods, usage, now).replicas == replicas
 
@@ -102,8 +102,8 @@ def test_processor_time_of_pods_that_start_does_not_count(autoscaler: Make, web:
 def test_memory_counts_from_the_start(autoscaler: Make, web: Make, now: float) -> None:
     usage = using(now, a="100Mi", b="100Mi")
     pods = [web("a"), web("b", started=60, ready=False), web("c", deleting=True), web("d", phase="Failed")]
-    found = propose(autoscaler().spec, autoscaler(("memory", HALF_REQUESTED)).spec.metrics[0], 2, pods, usage, now)
-    assert (found.replicas, found.measured.resource.current.averageUtilization) == (4, 100)
+    proposal = propose(autoscaler().spec, autoscaler(("memory", HALF_REQUESTED)).spec.metrics[0], 2, pods, usage, now)
+    assert (proposal.replicas, proposal.measured.resource.current.averageUtilization) == (4, 100)
 
 
 def test_a_metric_that_tells_nothing_says_why(autoscaler: Make, web: Make, pod: Make, now: float) -> None:
@@ -128,16 +128,16 @@ def test_one_container_can_count_alone(autoscaler: Make, web: Make, now: float) 
     scaler = autoscaler(metrics=[{"type": "ContainerResource", "containerResource": source}])
     usage = using(now, a="200m")
     usage["a"].containers.add(name="proxy").usage["cpu"].string = "2"
-    found = asked(scaler, [web("a")], usage, now)
-    assert (found.replicas, found.metric) == (2, "cpu container resource utilization (percentage of request)")
-    assert found.measured.containerResource.current.averageUtilization == 100
+    proposal = asked(scaler, [web("a")], usage, now)
+    assert (proposal.replicas, proposal.metric) == (2, "cpu container resource utilization (percentage of request)")
+    assert proposal.measured.containerResource.current.averageUtilization == 100
 
 
 AVERAGE, TOTAL = {"type": "AverageValue", "averageValue": "10"}, {"type": "Value", "value": "10"}
 
 
 @pytest.mark.parametrize(
-    ("type_", "target", "found", "replicas", "shown"),
+    ("type_", "target", "amounts", "replicas", "shown"),
     [
         ("Pods", AVERAGE, {"a": 30, "b": 10}, 4, "20"),
         ("Pods", AVERAGE, {"a": 40}, 4, "40"),  # the silent pod counts as idle
@@ -150,14 +150,14 @@ AVERAGE, TOTAL = {"type": "AverageValue", "averageValue": "10"}, {"type": "Value
     ],
 )
 def test_replicas_follow_what_other_programs_measure(
-    autoscaler: Make, web: Make, now: float, type_: str, target: Any, found: Any, replicas: int, shown: str
+    autoscaler: Make, web: Make, now: float, type_: str, target: Any, amounts: Any, replicas: int, shown: str
 ) -> None:
     source = {"metric": {"name": "length"}, "target": target}
     if type_ == "Object":
         source["describedObject"] = {"kind": "Service", "name": "web", "apiVersion": "v1"}
     scaler = autoscaler(metrics=[{"type": type_, type_.lower(): source}])
     pods = [web("a", phase="Running"), web("b", phase="Running", ready=type_ == "Pods")]
-    measured = {name: Fraction(value) for name, value in found.items()}
+    measured = {name: Fraction(value) for name, value in amounts.items()}
     proposal = propose(scaler.spec, scaler.spec.metrics[0], 2, pods, {}, now, measured)
     assert proposal.replicas == replicas
     current = getattr(proposal.measured, type_.lower()).current
@@ -168,9 +168,9 @@ def test_each_metric_gets_its_own_values(autoscaler: Make, web: Make, now: float
     queues = [{"metric": {"name": name}, "target": AVERAGE} for name in ("mails", "orders")]
     scaler = autoscaler(metrics=[{"type": "External", "external": queue} for queue in queues])
     values = {0: Unmeasured("FailedGetExternalMetric", "no such queue"), 1: {"": Fraction(30)}}
-    found = decide(scaler, Scale(spec={"replicas": 1}), [web("a")], {}, History(), now, values)
-    assert (found.replicas, found.reason) == (3, "external metric orders above target")
-    assert [str(trouble) for trouble in found.troubles] == ["no such queue"]
+    decision = decide(scaler, Scale(spec={"replicas": 1}), [web("a")], {}, History(), now, values)
+    assert (decision.replicas, decision.reason) == (3, "external metric orders above target")
+    assert [str(trouble) for trouble in decision.troubles] == ["no such queue"]
 
 
 def conditions(status: Any) -> dict[str, str]:
@@ -182,10 +182,12 @@ def test_the_metric_that_asks_for_most_decides(autoscaler: Make, web: Make, now:
     usage = using(now, a="150m")
     usage["a"].containers[0].usage["memory"].string = "140Mi"
     past = History()
-    found = decide(scaler, Scale(spec={"replicas": 1}, status={"replicas": 1}), [web("a")], usage, past, now)
-    assert found.replicas == 3 and found.reason == "memory resource utilization (percentage of request) above target"
+    decision = decide(scaler, Scale(spec={"replicas": 1}, status={"replicas": 1}), [web("a")], usage, past, now)
+    assert (
+        decision.replicas == 3 and decision.reason == "memory resource utilization (percentage of request) above target"
+    )
     assert past.proposals == [(now, 3)]
-    assert conditions(found.status) == {
+    assert conditions(decision.status) == {
         "AbleToScale": "ReadyForNewScale",
         "ScalingActive": "ValidMetricFound",
         "ScalingLimited": "DesiredWithinRange",
@@ -198,9 +200,9 @@ def test_a_metric_without_an_answer_forbids_only_to_shrink(autoscaler: Make, web
     for one in pods:
         del one.spec.containers[0].resources.requests["memory"]
     assert decide(scaler, scale, pods, using(now, a="200m", b="200m"), History(), now).replicas == 4
-    found = decide(scaler, scale, pods, using(now, a="10m", b="10m"), History(), now)
-    assert (found.replicas, len(found.troubles)) == (2, 1)
-    active = meta.find_condition(found.status.conditions, "ScalingActive")
+    decision = decide(scaler, scale, pods, using(now, a="10m", b="10m"), History(), now)
+    assert (decision.replicas, len(decision.troubles)) == (2, 1)
+    active = meta.find_condition(decision.status.conditions, "ScalingActive")
     assert active is not None and (active.status, active.reason) == ("False", "FailedGetResourceMetric")
 
 

@@ -20,23 +20,23 @@ def cron_job(last: str = "", **spec: Any) -> Any:
     template = {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}}
     body = {"schedule": "*/10 * * * *", "timeZone": "UTC", "jobTemplate": {"spec": {"template": template}}, **spec}
     metadata = {"name": "tick", "namespace": "default", "uid": "u1"}
-    made = from_json({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": metadata, "spec": body})
-    set_defaults(made)
-    made.metadata.creationTimestamp.seconds = at("08:01:00")
+    obj = from_json({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": metadata, "spec": body})
+    set_defaults(obj)
+    obj.metadata.creationTimestamp.seconds = at("08:01:00")
     if last:
-        made.status.lastScheduleTime.seconds = at(last)
-    return made
+        obj.status.lastScheduleTime.seconds = at(last)
+    return obj
 
 
 def job(owner: Any, due: str, end: str = "") -> Any:
-    made = new_job(owner, at(due))
-    made.metadata.uid = f"uid-{due}"
-    made.status.startTime.seconds = at(due)
+    obj = new_job(owner, at(due))
+    obj.metadata.uid = f"uid-{due}"
+    obj.status.startTime.seconds = at(due)
     if end:
-        meta.set_condition(made.status.conditions, end, "True")
+        meta.set_condition(obj.status.conditions, end, "True")
     if end == "Complete":
-        made.status.completionTime.seconds = at(due) + 5
-    return made
+        obj.status.completionTime.seconds = at(due) + 5
+    return obj
 
 
 def test_a_job_is_made_when_it_is_due_and_named_after_the_minute() -> None:
@@ -69,11 +69,11 @@ def test_a_start_past_its_deadline_is_not_made() -> None:
     assert late.create is None and [news.reason for news in late.news] == ["MissSchedule"]
 
 
-@pytest.mark.parametrize(("policy", "made", "deleted"), [("Allow", 1, 0), ("Forbid", 0, 0), ("Replace", 1, 1)])
-def test_a_job_that_still_runs_stays_holds_up_or_goes(policy: str, made: int, deleted: int) -> None:
+@pytest.mark.parametrize(("policy", "created", "deleted"), [("Allow", 1, 0), ("Forbid", 0, 0), ("Replace", 1, 1)])
+def test_a_job_that_still_runs_stays_holds_up_or_goes(policy: str, created: int, deleted: int) -> None:
     owner = cron_job(last="08:10:00", concurrencyPolicy=policy)
     actions = reconcile(owner, [job(owner, "08:10:00")], at("08:20:00"))
-    assert (actions.create is not None, len(actions.delete)) == (made, deleted)
+    assert (actions.create is not None, len(actions.delete)) == (created, deleted)
     assert [reference.name for reference in actions.status.active] == [f"tick-{at('08:10:00') // 60}"]
 
 

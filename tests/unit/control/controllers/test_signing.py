@@ -34,9 +34,9 @@ def spec(signer: str, user: str, *groups: str) -> CertificateSigningRequestSpec:
 
 
 def node(name: str, address: str) -> core.Node:
-    made = core.Node(metadata={"name": name})
-    made.status.addresses.add(type="InternalIP", address=address)
-    return made
+    obj = core.Node(metadata={"name": name})
+    obj.status.addresses.add(type="InternalIP", address=address)
+    return obj
 
 
 NODES = [node("a", "192.0.2.1"), node("b", "192.0.2.2")]
@@ -127,11 +127,11 @@ def test_a_certificate_has_what_was_asked_and_no_more(
     (tmp_path / "ca.key").write_bytes(key.private_bytes(*pem))
     authority = Authority.read(tmp_path / "ca.crt", tmp_path / "ca.key")
     asked = request("system:node:c", hosts=("c",))
-    made = x509.load_pem_x509_certificate(authority.sign(asked, ["server auth"], datetime.timedelta(days=365)))
-    made.verify_directly_issued_by(ca)
-    assert made.subject == asked.subject and made.not_valid_after_utc <= ca.not_valid_after_utc
-    assert list(made.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value) == [
+    certificate = x509.load_pem_x509_certificate(authority.sign(asked, ["server auth"], datetime.timedelta(days=365)))
+    certificate.verify_directly_issued_by(ca)
+    assert certificate.subject == asked.subject and certificate.not_valid_after_utc <= ca.not_valid_after_utc
+    assert list(certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value) == [
         ExtendedKeyUsageOID.SERVER_AUTH
     ]
-    assert not made.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
-    assert made.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier == b"mine"
+    assert not certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
+    assert certificate.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier == b"mine"

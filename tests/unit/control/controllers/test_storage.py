@@ -34,11 +34,11 @@ def claim(name: str = "data", storage: str = "1Gi", uid: str = "uid-c", **spec: 
 
 def volume(name: str, storage: str = "1Gi", on: str = "", **spec: Any) -> core.PersistentVolume:
     body = {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": storage}, "hostPath": {"path": "/v"}, **spec}
-    made = from_json({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": body})
+    obj = from_json({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": body})
     if on:
-        term = made.spec.nodeAffinity.required.nodeSelectorTerms.add()
+        term = obj.spec.nodeAffinity.required.nodeSelectorTerms.add()
         term.matchExpressions.add(key="host", operator="In", values=[on])
-    return made
+    return obj
 
 
 def everywhere(_: core.PersistentVolume) -> bool:
@@ -75,8 +75,8 @@ def test_the_smallest_volume_that_fits_is_chosen() -> None:
     ],
 )
 def test_a_claim_says_what_it_waits_for(wish: Any, storage_class: Any, phase: str, reason: str) -> None:
-    found = plan(wish, [], storage_class, everywhere)
-    assert (found.volume, found.phase, found.reason) == (None, phase, reason)
+    actions = plan(wish, [], storage_class, everywhere)
+    assert (actions.volume, actions.phase, actions.reason) == (None, phase, reason)
 
 
 def test_a_claim_whose_volume_is_gone_is_lost() -> None:
@@ -142,8 +142,8 @@ def pod_with(*names: str) -> core.Pod:
 async def test_a_claim_gets_a_directory_of_the_node_that_its_pod_runs_on(
     client: Client, cluster: Path, until: Until
 ) -> None:
-    made = await client.create(claim(uid=""))
-    assert (made.spec.storageClassName, list(made.metadata.finalizers)) == ("standard", [claims.CLAIM_PROTECTION])
+    created = await client.create(claim(uid=""))
+    assert (created.spec.storageClassName, list(created.metadata.finalizers)) == ("standard", [claims.CLAIM_PROTECTION])
     await client.create(pod_with("data"))
 
     async def placed() -> core.Pod | None:
@@ -182,11 +182,11 @@ async def test_a_volume_made_by_hand_is_kept_when_its_claim_goes(client: Client,
     await until(lambda: phase("Released"))
     await client.create(claim("next", uid="", storageClassName="manual"))
 
-    async def told() -> bool:
+    async def has_event() -> bool:
         events = (await client.list(core.Event, "default")).items
         return any(event.involvedObject.name == "next" for event in events)
 
-    await until(told)
+    await until(has_event)
     assert (await client.get(core.PersistentVolumeClaim, "next", "default")).status.phase == "Pending"
     await client.delete(core.PersistentVolume, "disk")
 

@@ -36,10 +36,10 @@ async def test_no_address_and_no_range_is_given_twice(client: Client, until: Any
             return all(given(each) for each in await services())
 
         await until(all_served)
-        found = {address for each in await services() for address in given(each)}
-        assert found == {f"10.98.0.{number}" for number in range(1, 7)}
+        addresses = {address for each in await services() for address in given(each)}
+        assert addresses == {f"10.98.0.{number}" for number in range(1, 7)}
         claims = [each.metadata.name for each in (await client.list(IPAddress)).items]
-        assert found <= {*claims}
+        assert addresses <= {*claims}
 
         async def all_ranged() -> bool:
             return all(node.spec.podCIDR for node in (await client.list(core.Node)).items)

@@ -47,18 +47,18 @@ async def test_an_autoscaler_scales_and_says_what_it_sees(
     scaler = make({**manifest, "spec": {"scaleTargetRef": target, "minReplicas": 4, "maxReplicas": 6}})
     await client.create(scaler, namespace="default")
 
-    async def told(type_: str, reason: str) -> Any:
-        found = await client.get(autoscaling.HorizontalPodAutoscaler, "web", "default")
-        condition = meta.find_condition(found.status.conditions, type_)
-        return found if condition is not None and condition.reason == reason else None
+    async def with_condition(type_: str, reason: str) -> Any:
+        stored = await client.get(autoscaling.HorizontalPodAutoscaler, "web", "default")
+        condition = meta.find_condition(stored.status.conditions, type_)
+        return stored if condition is not None and condition.reason == reason else None
 
-    await until(lambda: told("AbleToScale", "FailedGetScale"))
+    await until(lambda: with_condition("AbleToScale", "FailedGetScale"))
     rc.metadata.ClearField("uid")
     await client.create(rc)
     assert len(await until(lambda: exactly(client, 4))) == 4
-    found = await until(lambda: told("ScalingActive", "FailedGetResourceMetric"))
-    assert (found.status.desiredReplicas, found.spec.metrics[0].resource.target.averageUtilization) == (4, 80)
-    assert meta.condition_is(found.status.conditions, "AbleToScale")
+    current = await until(lambda: with_condition("ScalingActive", "FailedGetResourceMetric"))
+    assert (current.status.desiredReplicas, current.spec.metrics[0].resource.target.averageUtilization) == (4, 80)
+    assert meta.condition_is(current.status.conditions, "AbleToScale")
 
 
 async def test_a_budget_lets_pods_go_singly(client: Client, controllers: Environment, rc: Any, until: Until) -> None:
@@ -124,15 +124,15 @@ async def test_replica_set_and_orphaning(client: Client, controllers: Environmen
             }
         )
     )
-    made = await until(lambda: exactly(client, 2))
+    created = await until(lambda: exactly(client, 2))
     await client.delete(apps.ReplicaSet, "rs", "default", propagation="Orphan")
 
     async def set_free() -> bool:
-        found = await pods(client)
-        return len(found) == 2 and not any(pod.metadata.ownerReferences for pod in found)
+        listed = await pods(client)
+        return len(listed) == 2 and not any(pod.metadata.ownerReferences for pod in listed)
 
     await until(set_free)
-    assert {p.metadata.name for p in await pods(client)} == {p.metadata.name for p in made}
+    assert {p.metadata.name for p in await pods(client)} == {p.metadata.name for p in created}
 
 
 async def test_deployment_rolls_from_one_image_to_the_next(
@@ -148,9 +148,9 @@ async def test_deployment_rolls_from_one_image_to_the_next(
             if not meta.pod_is_ready(pod):
                 await mark_running(client, pod, f"10.0.0.{number + 1}")
         deployment = await client.get(apps.Deployment, "d", "default")
-        found = {pod.spec.containers[0].image for pod in await pods(client)}
+        images = {pod.spec.containers[0].image for pod in await pods(client)}
         status = deployment.status
-        return found == {image} and status.updatedReplicas == status.replicas == status.availableReplicas == 2
+        return images == {image} and status.updatedReplicas == status.replicas == status.availableReplicas == 2
 
     await until(lambda: rolled("app:1"))
     containers = [{"name": "c", "image": "app:2"}]
@@ -199,14 +199,14 @@ def workload(make: Any, kind: str, **spec: Any) -> Any:
 
 async def play_kubelet(client: Client) -> dict[str, str]:
     """Remove the terminating pods and run the others. Returns the images by pod."""
-    found = (await client.list(core.Pod, "default")).items
-    for number, pod in enumerate(found):
+    listed = (await client.list(core.Pod, "default")).items
+    for number, pod in enumerate(listed):
         with contextlib.suppress(errors.NotFound):
             if meta.is_deleting(pod):
                 await client.delete(core.Pod, pod.metadata.name, "default", grace_period_seconds=0)
             elif not meta.pod_is_ready(pod):
                 await mark_running(client, pod, f"10.0.0.{number + 1}")
-    return {pod.metadata.name: pod.spec.containers[0].image for pod in found}
+    return {pod.metadata.name: pod.spec.containers[0].image for pod in listed}
 
 
 async def test_a_stateful_set_rolls_out_and_its_successor_takes_over_what_it_leaves(
@@ -218,10 +218,10 @@ async def test_a_stateful_set_rolls_out_and_its_successor_takes_over_what_it_lea
     await client.create(owner)
 
     async def rolled(image: str) -> bool:
-        found = await play_kubelet(client)
+        images = await play_kubelet(client)
         status = (await client.get(apps.StatefulSet, "s", "default")).status
         done = status.currentRevision == status.updateRevision and status.updatedReplicas == status.readyReplicas == 2
-        return done and found == {"s-0": image, "s-1": image}
+        return done and images == {"s-0": image, "s-1": image}
 
     await until(lambda: rolled("app:1"))
     containers = [{"name": "c", "image": "app:2"}]
@@ -253,9 +253,9 @@ async def test_a_daemon_set_follows_the_nodes_and_its_template(
     await client.create(workload(make, "DaemonSet"))
 
     async def rolled(image: str, number: int) -> bool:
-        found = await play_kubelet(client)
+        images = await play_kubelet(client)
         status = (await client.get(apps.DaemonSet, "s", "default")).status
-        return list(found.values()) == [image] * number and status.numberAvailable == number
+        return list(images.values()) == [image] * number and status.numberAvailable == number
 
     await until(lambda: rolled("app:1", 2))
     containers = [{"name": "c", "image": "app:2"}]

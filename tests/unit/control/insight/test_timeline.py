@@ -50,8 +50,8 @@ def test_what_lies_between_two_writes_is_the_work_of_a_component() -> None:
 
 def test_the_form_of_opentelemetry() -> None:
     span = pb.Span(service="kubelet", name="PullImage", begin="2026-01-01T00:00:00.500000Z", seconds=0.25, detail="a")
-    [found] = request_of(pb.TraceResponse(spans=[span], trace_id="0" * 31 + "1"))["resourceSpans"]
-    assert found["resource"]["attributes"] == [{"key": "service.name", "value": {"stringValue": "knarr-kubelet"}}]
-    [told] = found["scopeSpans"][0]["spans"]
-    assert int(told["endTimeUnixNano"]) - int(told["startTimeUnixNano"]) == 250_000_000
-    assert (len(told["traceId"]), len(told["spanId"])) == (32, 16)
+    [resource] = request_of(pb.TraceResponse(spans=[span], trace_id="0" * 31 + "1"))["resourceSpans"]
+    assert resource["resource"]["attributes"] == [{"key": "service.name", "value": {"stringValue": "knarr-kubelet"}}]
+    [exported] = resource["scopeSpans"][0]["spans"]
+    assert int(exported["endTimeUnixNano"]) - int(exported["startTimeUnixNano"]) == 250_000_000
+    assert (len(exported["traceId"]), len(exported["spanId"])) == (32, 16)

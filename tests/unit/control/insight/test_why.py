@@ -33,8 +33,10 @@ def flat(reasons: Any) -> Iterator[str]:
         yield from flat(reason.because)
 
 
-def told(found: pb.WhyResponse) -> str:
-    return "\n".join([found.summary, *flat(found.reasons), *(f"{s.command} # {s.purpose}" for s in found.next)])
+def text_of(response: pb.WhyResponse) -> str:
+    return "\n".join(
+        [response.summary, *flat(response.reasons), *(f"{s.command} # {s.purpose}" for s in response.next)]
+    )
 
 
 def explain(world: World, plural: str, name: str, **more: Any) -> pb.WhyResponse:
@@ -51,17 +53,17 @@ def test_each_node_has_its_reason(make_world: MakeWorld, node: Callable[..., str
     nodes = [node("n1"), node("n2", spec="unschedulable: true"), node("n3", spec=taint), node("n4")]
     used = pod(container=", resources: {requests: {memory: 3Gi}}", spec=", nodeName: n4").replace("web-1", "other")
     text = "---".join(nodes) + used + pod(container=", resources: {requests: {memory: 5Gi}}")
-    found = explain(make_world(text), "pods", "default/web-1")
-    assert found.is_problem
-    assert told(found).splitlines()[:4] == [
+    response = explain(make_world(text), "pods", "default/web-1")
+    assert response.is_problem
+    assert text_of(response).splitlines()[:4] == [
         "Pod web-1 is pending: no node can take it. "
         "Node n1 has not enough memory: the pod asks for 5Gi, and 4Gi of 4Gi is free.",
         "Node n2 is closed for new pods (cordoned).",
         "Node n3 has the taint gpu=only, which the pod does not tolerate.",
         "Node n4 has not enough memory: the pod asks for 5Gi, and 1Gi of 4Gi is free.",
     ]
-    assert found.next[0].command.endswith("--requests=memory=1Gi -o yaml | ctl replace --force -f -")
-    assert [(n.node, n.refused_by) for n in found.nodes] == [
+    assert response.next[0].command.endswith("--requests=memory=1Gi -o yaml | ctl replace --force -f -")
+    assert [(n.node, n.refused_by) for n in response.nodes] == [
         ("n1", "fit"),
         ("n2", "unschedulable"),
         ("n3", "taints"),
@@ -71,8 +73,8 @@ def test_each_node_has_its_reason(make_world: MakeWorld, node: Callable[..., str
 
 def test_the_label_that_is_missing_is_named(make_world: MakeWorld, node: Callable[..., str]) -> None:
     text = node("n1", "disk: hdd") + pod(spec=", nodeSelector: {disk: ssd}")
-    found = explain(make_world(text), "pods", "default/web-1")
-    assert found.summary.endswith("Node n1 lacks the label disk=ssd, which the pod's nodeSelector asks for.")
+    response = explain(make_world(text), "pods", "default/web-1")
+    assert response.summary.endswith("Node n1 lacks the label disk=ssd, which the pod's nodeSelector asks for.")
 
 
 def test_who_may_not_see_nodes_gets_the_summary_only(make_world: MakeWorld, node: Callable[..., str]) -> None:
@@ -80,20 +82,20 @@ def test_who_may_not_see_nodes_gets_the_summary_only(make_world: MakeWorld, node
         "conditions: [{type: PodScheduled, status: 'False', message: '0/1 nodes are available: 1 Insufficient cpu.'}]"
     )
     world = make_world(node("secret-node") + pod(status=status), hidden=("nodes",))
-    found = explain(world, "pods", "default/web-1")
-    assert "0/1 nodes are available" in found.summary
-    assert "secret-node" not in told(found)
-    assert not found.nodes
+    response = explain(world, "pods", "default/web-1")
+    assert "0/1 nodes are available" in response.summary
+    assert "secret-node" not in text_of(response)
+    assert not response.nodes
 
 
 def test_a_pod_is_where_it_has_the_most_points(make_world: MakeWorld, node: Callable[..., str]) -> None:
     ready = "phase: Running, podIP: 10.0.0.1, conditions: [{type: Ready, status: 'True'}]"
     busy = pod(container=", resources: {requests: {memory: 3Gi}}", spec=", nodeName: n1").replace("web-1", "busy")
     world = make_world(f"{node('n1')}---{node('n2')}" + busy + pod(spec=", nodeName: n2", status=ready))
-    found = explain(world, "pods", "default/web-1", then=world)
-    assert "It has the most points of 2 nodes that fit." in told(found)
-    assert [(n.node, n.is_chosen) for n in found.nodes] == [("n1", False), ("n2", True)]
-    assert found.nodes[1].total > found.nodes[0].total
+    response = explain(world, "pods", "default/web-1", then=world)
+    assert "It has the most points of 2 nodes that fit." in text_of(response)
+    assert [(n.node, n.is_chosen) for n in response.nodes] == [("n1", False), ("n2", True)]
+    assert response.nodes[1].total > response.nodes[0].total
 
 
 # -- containers -------------------------------------------------------------------------------------------------------
@@ -124,8 +126,8 @@ CRASH = (
     ],
 )
 def test_the_state_of_a_container(make_world: MakeWorld, node: Callable[..., str], status: str, words: str) -> None:
-    found = explain(make_world(node("n1") + pod(spec=", nodeName: n1", status=status)), "pods", "default/web-1")
-    assert words in told(found)
+    response = explain(make_world(node("n1") + pod(spec=", nodeName: n1", status=status)), "pods", "default/web-1")
+    assert words in text_of(response)
 
 
 # -- services ---------------------------------------------------------------------------------------------------------
@@ -153,7 +155,7 @@ def test_why_a_service_has_no_endpoints(
     make_world: MakeWorld, selector: str, port: str, ready: str, words: str
 ) -> None:
     world = make_world(pod(status=READY % ready) + SERVICE % (selector, port))
-    assert words in told(explain(world, "services", "default/web"))
+    assert words in text_of(explain(world, "services", "default/web"))
 
 
 # -- others -----------------------------------------------------------------------------------------------------------
@@ -214,7 +216,7 @@ status: {conditions: [{type: ScalingActive, status: "False", message: "missing r
 def test_why_other_objects_do_not_do_what_they_should(
     make_world: MakeWorld, plural: str, name: str, words: str
 ) -> None:
-    assert words in told(explain(make_world(OTHERS), plural, name, namespaced=["configmaps", "pods"]))
+    assert words in text_of(explain(make_world(OTHERS), plural, name, namespaced=["configmaps", "pods"]))
 
 
 # -- what nodes observe -----------------------------------------------------------------------------------------------
@@ -241,7 +243,7 @@ def test_a_service_is_judged_by_the_sockets_of_its_pods(
     explain(world, "services", "default/web")
     assert SOCKETS in world.questions
     world.answers[SOCKETS] = sockets and [Socket(protocol=p, address=a, port=n) for p, a, n in sockets]
-    assert words in told(explain(world, "services", "default/web"))
+    assert words in text_of(explain(world, "services", "default/web"))
 
 
 def test_callers_are_named_only_by_pods_that_the_user_may_see(make_world: MakeWorld) -> None:
@@ -249,7 +251,7 @@ def test_callers_are_named_only_by_pods_that_the_user_may_see(make_world: MakeWo
         world = make_world(pod(status=RUNS) + SERVICE % ("app: web", "8080"), hidden)
         callers = [Caller(address="10.0.0.1", connections=number) for number in (2, 3)]
         world.answers[Question("callers", "default", "web", "")] = callers
-        assert words in told(explain(world, "services", "default/web"))
+        assert words in text_of(explain(world, "services", "default/web"))
 
 
 REFUSAL = 'User "system:serviceaccount:%s" cannot get resource "%s" in API group "apps" at the cluster scope'
@@ -269,9 +271,9 @@ def test_a_log_suggests_only_a_right_that_the_own_account_lacks(
 ) -> None:
     world = make_world(node("n1") + pod(spec=", nodeName: n1", status=RUNS))
     world.answers[LOG], world.allows = [line, "trying again"], lambda *_: is_allowed
-    found = explain(world, "pods", "default/web-1")
-    assert (found.is_problem, len(found.next)) == ((True, 2) if command else (False, 0))
-    assert command in told(found)
+    response = explain(world, "pods", "default/web-1")
+    assert (response.is_problem, len(response.next)) == ((True, 2) if command else (False, 0))
+    assert command in text_of(response)
 
 
 WAITS = "phase: Running, containerStatuses: [{name: main, state: {waiting: {reason: %s, message: '%s'}}}]"
@@ -292,7 +294,7 @@ def test_after_a_restore_a_pod_without_containers_does_not_count_as_running(
 ) -> None:
     world = make_world(node("n1") + pod(spec=", nodeName: n1", status=status).replace("image: a", "image: 'kubia:v1'"))
     world.answers[SOCKETS] = ABSENT
-    assert words in told(explain(world, "pods", "default/web-1"))
+    assert words in text_of(explain(world, "pods", "default/web-1"))
 
 
 # -- steps, and all problems ------------------------------------------------------------------------------------------
@@ -334,8 +336,8 @@ def test_a_taint_that_the_node_sets_itself_leads_to_the_nodes_condition(
 ) -> None:
     full = node("n1", spec="taints: [{key: node.kubernetes.io/disk-pressure, effect: NoSchedule}]")
     full = full.replace("conditions: [", "conditions: [{type: DiskPressure, status: 'True'}, ")
-    found = explain(make_world(full + pod()), "pods", "default/web-1")
-    assert "Node n1 is short of disk" in found.summary and "taint" not in told(found)
+    response = explain(make_world(full + pod()), "pods", "default/web-1")
+    assert "Node n1 is short of disk" in response.summary and "taint" not in text_of(response)
 
 
 def test_the_overview_has_a_workload_for_its_pods_with_their_last_line(
@@ -345,12 +347,12 @@ def test_the_overview_has_a_workload_for_its_pods_with_their_last_line(
     text = node("n1") + SERVICE % ("app: web", "80") + crashing + owners("ReplicaSet", "Deployment")
     world = make_world(text, hidden=("ingresses",))
     world.answers[LOG] = ["\x1b[31mno\x07database\x1b[0m", " "]
-    found = overview(world, "default")
-    assert [(each.object.kind, each.cause.name, each.last_line) for each in found.problems] == [
+    response = overview(world, "default")
+    assert [(each.object.kind, each.cause.name, each.last_line) for each in response.problems] == [
         ("Deployment", "web-1", "no database"),
         ("Service", "web-1", "no database"),
     ]
-    assert found.reasons[0].text == "You may not list ingresses, so they are left out."
+    assert response.reasons[0].text == "You may not list ingresses, so they are left out."
 
 
 def test_an_ingress_without_its_certificate_names_the_secret(make_world: MakeWorld) -> None:
@@ -365,7 +367,7 @@ kind: Ingress
 metadata: {name: shop}
 spec: {ingressClassName: knarr, tls: [{hosts: [shop.test], secretName: shop-tls}]}
 """
-    found = explain(make_world(text), "ingresses", "default/shop")
-    assert found.is_problem and found.summary.endswith("its secret shop-tls does not exist.")
-    assert found.next[0].command.startswith("ctl create secret tls shop-tls")
+    response = explain(make_world(text), "ingresses", "default/shop")
+    assert response.is_problem and response.summary.endswith("its secret shop-tls does not exist.")
+    assert response.next[0].command.startswith("ctl create secret tls shop-tls")
     assert not explain(make_world(text, hidden=("secrets",)), "ingresses", "default/shop").is_problem

@@ -22,11 +22,11 @@ def pod() -> Callable[..., core.Pod]:
         body = {"containers": [_spec(c) for c in containers or ("main",)], **spec}
         if init:
             body["initContainers"] = [_spec(c) for c in init]
-        made: core.Pod = from_json({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": body})
+        obj: core.Pod = from_json({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": body})
         if deleting is not None:
-            made.metadata.deletionTimestamp.seconds = int(NOW) + deleting
-            made.metadata.deletionGracePeriodSeconds = deleting
-        return made
+            obj.metadata.deletionTimestamp.seconds = int(NOW) + deleting
+            obj.metadata.deletionGracePeriodSeconds = deleting
+        return obj
 
     return make
 

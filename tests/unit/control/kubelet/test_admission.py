@@ -31,8 +31,8 @@ def asking(port: int = 0, ip: str = "", protocol: str = "TCP", **requests: str) 
     ],
 )
 def test_what_other_pods_hold_is_not_given_again(pod: Any, held: Any, new: Any, reason: str) -> None:
-    found = rejection(pod(new), [pod(held)], OFFER)
-    assert (found.reason if found is not None else "") == reason
+    refusal = rejection(pod(new), [pod(held)], OFFER)
+    assert (refusal.reason if refusal is not None else "") == reason
 
 
 def test_the_message_has_numbers_and_critical_pods_go_first(pod: Any) -> None:

@@ -181,10 +181,10 @@ def test_no_link_leads_out_of_the_directory_of_logs(tmp_path: Path) -> None:
     assert logfiles.open_log("", root) == (
         '<pre>\n<a href="a%26b/">a&amp;b/</a>\n<a href="in">in</a>\n<a href="out">out</a>\n</pre>\n'
     )
-    found = logfiles.open_log("in", root)
-    assert not isinstance(found, str)
-    with found:
-        assert found.read() == b"own"
+    opened = logfiles.open_log("in", root)
+    assert not isinstance(opened, str)
+    with opened:
+        assert opened.read() == b"own"
     for path in ("out", "../secret", "/../secret"):
         with pytest.raises(FileNotFoundError):
             logfiles.open_log(path, root)

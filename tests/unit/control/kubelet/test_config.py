@@ -33,11 +33,11 @@ def inputs(**more: Any) -> Inputs:
 
 
 def service(name: str, ip: str = "10.96.0.7", namespace: str = "default", *ports: tuple[str, int]) -> core.Service:
-    made = core.Service(metadata={"name": name, "namespace": namespace})
-    made.spec.clusterIP = ip
+    obj = core.Service(metadata={"name": name, "namespace": namespace})
+    obj.spec.clusterIP = ip
     for port_name, number in ports or (("", 80),):
-        made.spec.ports.add(name=port_name, port=number, protocol="TCP")
-    return made
+        obj.spec.ports.add(name=port_name, port=number, protocol="TCP")
+    return obj
 
 
 def test_an_image_is_a_volume(pod: Any) -> None:
@@ -45,9 +45,9 @@ def test_an_image_is_a_volume(pod: Any) -> None:
     one = pod({"name": "main", "image": "i", "volumeMounts": mounts})
     tools = cri.ImageSpec(image="sha256:def", user_specified_image="tools:1")
     given = inputs(images={"tools": tools}, volumes={"data": "/host/data"})
-    found = container_config(one, one.spec.containers[0], 0, 0.0, NODE, given).mounts
-    assert found[0] == cri.Mount(container_path="/tools", image=tools, image_sub_path="bin", readonly=True)
-    assert (found[1].host_path, found[1].readonly) == ("/host/data", False)
+    actual = container_config(one, one.spec.containers[0], 0, 0.0, NODE, given).mounts
+    assert actual[0] == cri.Mount(container_path="/tools", image=tools, image_sub_path="bin", readonly=True)
+    assert (actual[1].host_path, actual[1].readonly) == ("/host/data", False)
 
 
 def test_expansion() -> None:
@@ -77,8 +77,8 @@ def test_environment_in_order_with_references(pod: Any) -> None:
         secrets={"s": core.Secret(data={"k": b"\xff"})},
         pod_ips=("10.0.0.5",),
     )
-    found = environment(web, web.spec.containers[0], sources)
-    assert found == {
+    variables = environment(web, web.spec.containers[0], sources)
+    assert variables == {
         "FROM_MAP": "m", "NAME": "web", "IP": "10.0.0.5", "CPU": "1500", "KEY": b"\xff", "BOTH": "web/m",
     }  # fmt: skip
 
@@ -91,12 +91,12 @@ def test_service_variables(pod: Any) -> None:
         service("other", "10.96.0.8", "elsewhere"),
         service("headless", "None"),
     ]
-    found = environment(web, web.spec.containers[0], Sources(services=services))
-    assert found["KUBERNETES_SERVICE_HOST"] == "10.96.0.1"
-    assert found["KUBERNETES_SERVICE_PORT_HTTPS"] == "443"
-    assert found["MY_DB_PORT"] == "tcp://10.96.0.7:5432"
-    assert found["MY_DB_PORT_5432_TCP_ADDR"] == "10.96.0.7"
-    assert not any(name.startswith(("OTHER", "HEADLESS")) for name in found)
+    variables = environment(web, web.spec.containers[0], Sources(services=services))
+    assert variables["KUBERNETES_SERVICE_HOST"] == "10.96.0.1"
+    assert variables["KUBERNETES_SERVICE_PORT_HTTPS"] == "443"
+    assert variables["MY_DB_PORT"] == "tcp://10.96.0.7:5432"
+    assert variables["MY_DB_PORT_5432_TCP_ADDR"] == "10.96.0.7"
+    assert not any(name.startswith(("OTHER", "HEADLESS")) for name in variables)
     web.spec.enableServiceLinks = False
     lean = environment(web, web.spec.containers[0], Sources(services=services))
     assert "KUBERNETES_SERVICE_HOST" in lean and "MY_DB_PORT" not in lean
@@ -121,9 +121,9 @@ def test_qos_classes(pod: Any) -> None:
 def test_resources_become_kernel_numbers(pod: Any) -> None:
     resources = {"requests": {"cpu": "250m", "memory": "1Gi"}, "limits": {"cpu": "500m", "memory": "2Gi"}}
     web = pod({"name": "main", "image": "i", "resources": resources})
-    found = qos.container_resources(web, web.spec.containers[0], 8 << 30)
-    assert (found.cpu_shares, found.cpu_quota, found.cpu_period) == (256, 50_000, 100_000)
-    assert (found.memory_limit_in_bytes, found.oom_score_adj) == (2 << 30, 875)
+    actual = qos.container_resources(web, web.spec.containers[0], 8 << 30)
+    assert (actual.cpu_shares, actual.cpu_quota, actual.cpu_period) == (256, 50_000, 100_000)
+    assert (actual.memory_limit_in_bytes, actual.oom_score_adj) == (2 << 30, 875)
     assert qos.cgroup_parent(web) == "/kubepods/burstable/podu1"
     assert qos.cgroup_parent(web, systemd=True) == "kubepods-burstable-podu1.slice"
 
@@ -138,11 +138,11 @@ def test_the_cgroups_of_pods_are_below_the_root_that_is_given(pod: Any) -> None:
 
 def test_out_of_memory_ends_a_whole_container_where_the_kernel_can(pod: Any) -> None:
     web = pod({"name": "main", "image": "i"})
-    made = [
+    configs = [
         container_config(web, web.spec.containers[0], 0, 0.0, replace(NODE, unified_cgroups=unified), inputs())
         for unified in (True, False)
     ]
-    assert [dict(config.linux.resources.unified) for config in made] == [{"memory.oom.group": "1"}, {}]
+    assert [dict(config.linux.resources.unified) for config in configs] == [{"memory.oom.group": "1"}, {}]
 
 
 def test_two_nodes_of_one_machine_have_no_cgroup_in_common() -> None:
@@ -222,10 +222,10 @@ def test_mounts(pod: Any) -> None:
     ]
     volumes = [{"name": "data", "emptyDir": {}}, {"name": "conf", "configMap": {"name": "c"}}]
     web = pod({"name": "main", "image": "i", "volumeMounts": mounts}, volumes=volumes)
-    made = inputs(volumes={"data": "/v", "conf": "/c"}, subpaths={1: "/held/1"})
-    config = container_config(web, web.spec.containers[0], 0, 0.0, NODE, made)
-    found = [(mount.container_path, mount.host_path, mount.readonly) for mount in config.mounts]
-    assert found == [("/data", "/v", True), ("/part", "/held/1", False), ("/conf", "/c", True)]
+    prepared = inputs(volumes={"data": "/v", "conf": "/c"}, subpaths={1: "/held/1"})
+    config = container_config(web, web.spec.containers[0], 0, 0.0, NODE, prepared)
+    actual = [(mount.container_path, mount.host_path, mount.readonly) for mount in config.mounts]
+    assert actual == [("/data", "/v", True), ("/part", "/held/1", False), ("/conf", "/c", True)]
     with pytest.raises(ConfigError, match="no volume conf"):
         container_config(web, web.spec.containers[0], 0, 0.0, NODE, inputs(volumes={"data": "/v"}))
 
@@ -254,8 +254,8 @@ def test_dns_policies(pod: Any) -> None:
 
 
 def test_hostname_is_cut_to_what_the_kernel_takes() -> None:
-    made = from_json({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a" * 62 + "-" + "b" * 20}})
-    assert hostname_of(made) == "a" * 62
+    obj = from_json({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a" * 62 + "-" + "b" * 20}})
+    assert hostname_of(obj) == "a" * 62
 
 
 def test_a_pod_may_see_its_whole_name(pod: Any) -> None:

@@ -62,9 +62,9 @@ async def test_http_probe_follows_a_real_server(pod: Any, container: Any) -> Non
     probe = {"httpGet": {"path": "/ok", "port": port}, "periodSeconds": 1, "failureThreshold": 1, "timeoutSeconds": 30}
     spec = {"name": "main", "image": "i", "readinessProbe": probe, "livenessProbe": probe}
     changed = asyncio.Event()
-    told: list[str] = []
+    messages: list[str] = []
     async with aiohttp.ClientSession() as session:
-        prober = Prober(None, session, changed.set, lambda s, kind, message: told.append(message))  # type: ignore[arg-type]
+        prober = Prober(None, session, changed.set, lambda s, kind, message: messages.append(message))  # type: ignore[arg-type]
         running = {"main": container("main", "running")}
         async with asyncio.timeout(60), asyncio.TaskGroup() as tasks:
             prober.sync(pod(spec), running, "127.0.0.1", tasks)
@@ -79,7 +79,7 @@ async def test_http_probe_follows_a_real_server(pod: Any, container: Any) -> Non
             assert not prober.results["main-0"].ready and not prober.results["main-0"].failed
             prober.sync(pod(spec), {}, "127.0.0.1", tasks)
             assert prober.results == {}
-    assert told[0] == "HTTP probe failed with statuscode: 503"
+    assert messages[0] == "HTTP probe failed with statuscode: 503"
     await runner.cleanup()
 
 
@@ -108,7 +108,7 @@ async def test_a_host_or_header_that_cannot_be_fails_the_probe_and_the_hook_not_
     spec = {"name": "main", "livenessProbe": {**handler, "failureThreshold": 1}, "lifecycle": {"preStop": handler}}
     changed = asyncio.Event()
     async with server, Http() as client, asyncio.timeout(60), asyncio.TaskGroup() as tasks:
-        prober = Prober(None, client, changed.set, lambda *told: None)  # type: ignore[arg-type]
+        prober = Prober(None, client, changed.set, lambda *message: None)  # type: ignore[arg-type]
         prober.sync(pod(spec), {"main": container("main", "running")}, "127.0.0.1", tasks)
         await changed.wait()
         assert prober.results["main-0"].failed == "liveness"
@@ -133,8 +133,8 @@ def test_pull_secrets() -> None:
         "https://index.docker.io/v1/": {"username": "hub", "password": "x"},
     }
     secret = core.Secret(data={".dockerconfigjson": json.dumps({"auths": auths}).encode()})
-    (found,) = credentials("registry.example/a/b:1", [secret])
-    assert (found.username, found.password) == ("u", "p")
+    (login,) = credentials("registry.example/a/b:1", [secret])
+    assert (login.username, login.password) == ("u", "p")
     assert [auth.username for auth in credentials("nginx", [secret])] == ["hub"]
     assert credentials("other.example/x", [secret]) == []
 
@@ -198,7 +198,7 @@ def test_runtime_health() -> None:
 def test_liveness_answer_survives_unknown_fields() -> None:
     """A manifest with every probe kind decodes into what the prober reads."""
     probe = {"grpc": {"port": 1}, "timeoutSeconds": 2}
-    made = from_json(
+    obj = from_json(
         {
             "apiVersion": "v1",
             "kind": "Pod",
@@ -206,4 +206,4 @@ def test_liveness_answer_survives_unknown_fields() -> None:
             "spec": {"containers": [{"name": "c", "image": "i", "livenessProbe": probe}]},
         }
     )
-    assert made.spec.containers[0].livenessProbe.handler.grpc.port == 1
+    assert obj.spec.containers[0].livenessProbe.handler.grpc.port == 1

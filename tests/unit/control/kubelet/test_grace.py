@@ -20,13 +20,13 @@ class FakeRuntime:
 
     def __init__(self) -> None:
         self.up = True
-        self.told: list[str] = []
+        self.cidrs: list[str] = []
         self.refusal: RuntimeFailed | None = None
 
     async def call(self, name: str, request: cri.UpdateRuntimeConfigRequest) -> None:
         if self.refusal is not None:
             raise self.refusal
-        self.told.append(request.runtime_config.network_config.pod_cidr)
+        self.cidrs.append(request.runtime_config.network_config.pod_cidr)
 
     async def version(self) -> cri.VersionResponse:
         if not self.up:
@@ -97,11 +97,11 @@ async def test_the_runtime_is_told_the_range_that_the_node_was_given(tmp_path: P
     api, runtime = OneNode(), FakeRuntime()
     reporter: Any = NodeReporter(api, runtime, Identity("n", "192.0.2.1"), read_machine(tmp_path))  # type: ignore[arg-type]
     await reporter._report()
-    assert runtime.told == []
+    assert runtime.cidrs == []
     api.node.spec.podCIDR = "10.1.2.0/24"
     await reporter._report()
     await reporter._report()
-    assert runtime.told == ["10.1.2.0/24"]
+    assert runtime.cidrs == ["10.1.2.0/24"]
 
 
 async def test_a_node_is_not_ready_while_its_runtime_refuses_its_range(tmp_path: Path) -> None:

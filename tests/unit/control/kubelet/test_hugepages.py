@@ -20,19 +20,19 @@ def pod(*limits: dict[str, str], **requests: str) -> core.Pod:
         {"name": f"c{index}", "image": "i", "resources": {"limits": each, "requests": requests}}
         for index, each in enumerate(limits)
     ]
-    made: core.Pod = from_json(
+    obj: core.Pod = from_json(
         {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {"containers": containers}}
     )
-    return made
+    return obj
 
 
 def test_the_node_offers_its_pages_instead_of_their_memory(tmp_path: Path) -> None:
     for kilobytes, number in ((2048, 512), (1048576, 0)):
         (tmp_path / f"hugepages-{kilobytes}kB").mkdir()
         (tmp_path / f"hugepages-{kilobytes}kB/nr_hugepages").write_text(f"{number}\n")
-    found = hugepages.read_hugepages(tmp_path)
-    assert found == (("2Mi", 1 << 30), ("1Gi", 0))
-    machine = Machine(**{**vars(MACHINE), "hugepages": found})
+    pages = hugepages.read_hugepages(tmp_path)
+    assert pages == (("2Mi", 1 << 30), ("1Gi", 0))
+    machine = Machine(**{**vars(MACHINE), "hugepages": pages})
     status = node_status(core.NodeStatus(), Identity("n1", "10.0.0.1"), machine, (), RuntimeHealth(), 0.0)
     shown = {name: amount.string for name, amount in status.allocatable.items()}
     assert (shown["hugepages-2Mi"], shown["hugepages-1Gi"], shown["memory"]) == ("1Gi", "0", "7Gi")
@@ -41,8 +41,8 @@ def test_the_node_offers_its_pages_instead_of_their_memory(tmp_path: Path) -> No
 
 def test_a_container_gets_the_pages_that_it_asks_for_and_no_others() -> None:
     spec = pod({"hugepages-2Mi": "4Mi", "cpu": "1"}).spec.containers[0]
-    found = {each.page_size: each.limit for each in hugepages.limits(spec, ("2Mi", "1Gi"))}
-    assert found == {"2MB": 4 << 20, "1GB": 0}
+    limits = {each.page_size: each.limit for each in hugepages.limits(spec, ("2Mi", "1Gi"))}
+    assert limits == {"2MB": 4 << 20, "1GB": 0}
     assert hugepages.limits(pod({}).spec.containers[0], ()) == []
 
 

@@ -28,7 +28,7 @@ class Node:
         return cri.PullImageResponse(image_ref="sha256:1")
 
 
-async def told(images: Images, policy: str = "", backoffs: Backoffs | None = None) -> list[tuple[str, str, str]]:
+async def pull_events(images: Images, policy: str = "", backoffs: Backoffs | None = None) -> list[tuple[str, str, str]]:
     """The events of one container's start."""
     events: list[tuple[str, str, str]] = []
     spec = core.Container(image="web:v1", imagePullPolicy=policy)
@@ -42,7 +42,7 @@ async def told(images: Images, policy: str = "", backoffs: Backoffs | None = Non
 async def test_a_pull_is_told_when_it_begins_and_with_its_time_when_it_ends() -> None:
     node = Node()
     images = Images(cast(Runtime, node), lambda: node.now)
-    assert await told(images) == [
+    assert await pull_events(images) == [
         ("Normal", "Pulling", 'Pulling image "web:v1"'),
         (
             "Normal",
@@ -50,7 +50,7 @@ async def test_a_pull_is_told_when_it_begins_and_with_its_time_when_it_ends() ->
             'Successfully pulled image "web:v1" in 2.000s (2.000s including waiting). Image size: 7 bytes.',
         ),
     ]
-    assert await told(images) == [("Normal", "Pulled", 'Container image "web:v1" already present on machine')]
+    assert await pull_events(images) == [("Normal", "Pulled", 'Container image "web:v1" already present on machine')]
 
 
 @pytest.mark.parametrize("policy", ["", "Always"])
@@ -58,20 +58,20 @@ async def test_a_failed_pull_is_told_once_and_tried_again_later(policy: str) -> 
     node = Node("no such image")
     images = Images(cast(Runtime, node), lambda: node.now)
     failed: Backoffs = {}
-    assert await told(images, policy, failed) == [
+    assert await pull_events(images, policy, failed) == [
         ("Normal", "Pulling", 'Pulling image "web:v1"'),
         ("Warning", "Failed", 'Failed to pull image "web:v1": no such image'),
         ("Warning", "Failed", "Error: ErrImagePull"),
         ("", "ErrImagePull", "no such image"),
     ]
-    assert await told(images, policy, failed) == [("", "ErrImagePull", "no such image")]  # it is too early
-    assert len(await told(images, policy)) == 4, "another pod tries at once"
+    assert await pull_events(images, policy, failed) == [("", "ErrImagePull", "no such image")]  # it is too early
+    assert len(await pull_events(images, policy)) == 4, "another pod tries at once"
     node.now += 10
-    assert len(await told(images, policy, failed)) == 4
+    assert len(await pull_events(images, policy, failed)) == 4
 
 
 async def test_an_image_that_may_not_be_pulled_is_told() -> None:
-    [event, problem] = await told(Images(cast(Runtime, Node())), "Never")
+    [event, problem] = await pull_events(Images(cast(Runtime, Node())), "Never")
     assert event[:2] == ("Warning", "ErrImageNeverPull") and problem[1] == "ErrImageNeverPull"
 
 
@@ -84,6 +84,6 @@ async def test_an_image_that_another_node_has_is_copied_from_there() -> None:
         return "b" if node.here else ""
 
     images = Images(cast(Runtime, node), fetch=fetch)
-    assert await told(images) == [("Normal", "Pulled", 'Container image "web:v1" copied from node b')]
-    assert (await told(images, "Always"))[0][1] == "Pulling"  # the registry may have a newer one
+    assert await pull_events(images) == [("Normal", "Pulled", 'Container image "web:v1" copied from node b')]
+    assert (await pull_events(images, "Always"))[0][1] == "Pulling"  # the registry may have a newer one
     assert asked == ["web:v1"]

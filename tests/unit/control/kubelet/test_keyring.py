@@ -68,5 +68,5 @@ def test_all_that_match_are_tried_the_most_particular_first() -> None:
 def test_a_broken_entry_does_not_hide_the_others() -> None:
     auths = {"a.test": {"auth": 5}, "b.test": {"auth": "dTpw"}}
     secret = core.Secret(data={".dockerconfigjson": json.dumps({"auths": auths}).encode()})
-    (found,) = credentials("b.test/x", [secret, secret])
-    assert (found.username, found.password) == ("u", "p")
+    (auth,) = credentials("b.test/x", [secret, secret])
+    assert (auth.username, auth.password) == ("u", "p")

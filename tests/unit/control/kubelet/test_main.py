@@ -25,8 +25,8 @@ def test_the_resolver_is_read_anew_for_each_pod(tmp_path: Path, monkeypatch: pyt
     assert read_dns(args).missing
     mine.write_text("nameserver 127.0.0.53\n")
     behind.write_text("nameserver 192.0.2.1\n")
-    found = read_dns(args)
-    assert (found.servers, found.cluster, found.missing) == (("192.0.2.1",), ("10.96.0.10",), "")
-    assert found.shared is not None and found.shared.servers == ("127.0.0.53",)
+    dns = read_dns(args)
+    assert (dns.servers, dns.cluster, dns.missing) == (("192.0.2.1",), ("10.96.0.10",), "")
+    assert dns.shared is not None and dns.shared.servers == ("127.0.0.53",)
     behind.write_text("nameserver 192.0.2.2\n")  # another network
     assert read_dns(args).servers == ("192.0.2.2",)

@@ -59,7 +59,7 @@ async def test_pods_of_others_do_not_appear(monkeypatch: pytest.MonkeyPatch) -> 
         return cri.ListContainersResponse(containers=containers)
 
     monkeypatch.setattr(Runtime, "call", call)
-    for owner, found in (("/a", {"ours"}), ("", {"ours", "theirs", "another", "lost"})):
+    for owner, expected in (("/a", {"ours"}), ("", {"ours", "theirs", "another", "lost"})):
         runtime = Runtime("unix:///nowhere", owner)
-        assert {*await runtime.fingerprint()} == found
+        assert {*await runtime.fingerprint()} == expected
         await runtime.aclose()

@@ -57,8 +57,8 @@ async def test_redirects(
     failures: list[str] = []
     warnings: list[str] = []
 
-    def heard(told: list[str]) -> Any:
-        return lambda spec, kind, message: (told.append(message), asked.set())
+    def heard(messages: list[str]) -> Any:
+        return lambda spec, kind, message: (messages.append(message), asked.set())
 
     async with Http() as client, asyncio.timeout(60), asyncio.TaskGroup() as tasks:
         prober = Prober(None, client, asked.set, heard(failures), heard(warnings))  # type: ignore[arg-type]

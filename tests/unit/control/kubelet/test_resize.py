@@ -45,17 +45,17 @@ def test_a_running_container_gets_what_its_spec_says_now(pod: Any, runs: Any, no
     web, before = pod(sized("1", "1Gi")), runs("1", "1Gi")
     assert not plan_pod(web, before, View(), now).actions
     web.status.CopyFrom(pod_status(web, before, View(), now))
-    (told,) = web.status.containerStatuses
-    assert told.resources == web.spec.containers[0].resources
-    assert told.allocatedResources["cpu"].string == "1"
+    (reported,) = web.status.containerStatuses
+    assert reported.resources == web.spec.containers[0].resources
+    assert reported.allocatedResources["cpu"].string == "1"
     assert not meta.find_condition(web.status.conditions, "PodResizeInProgress")
 
     asked(web, cpu="2")
     (action,) = plan_pod(web, before, View(), now).actions
     assert action == ResizeContainer("main-0", "main", qos.limits_of(web.spec.containers[0]))
     web.status.CopyFrom(pod_status(web, before, View(resize_error="no"), now))
-    (told,) = web.status.containerStatuses
-    assert (told.resources.limits["cpu"].string, told.allocatedResources["cpu"].string) == ("1", "2")
+    (reported,) = web.status.containerStatuses
+    assert (reported.resources.limits["cpu"].string, reported.allocatedResources["cpu"].string) == ("1", "2")
     condition = meta.find_condition(web.status.conditions, "PodResizeInProgress")
     assert condition is not None and (condition.reason, condition.message) == ("Error", "no")
 
@@ -92,8 +92,8 @@ def test_what_the_node_does_not_have_waits(pod: Any, runs: Any, state: Any, sand
     view = View(refusal=deferred)
     assert not plan_pod(web, before, view, now).actions
     status = pod_status(web, before, view, now)
-    (told,) = status.containerStatuses
-    assert (told.resources.limits["cpu"].string, told.allocatedResources["cpu"].string) == ("1", "1")
+    (reported,) = status.containerStatuses
+    assert (reported.resources.limits["cpu"].string, reported.allocatedResources["cpu"].string) == ("1", "1")
     condition = meta.find_condition(status.conditions, "PodResizePending")
     assert condition is not None and condition.reason == "Deferred" and "cpu" in condition.message
     assert allotted(web, web.spec.containers[0]).resources.limits["cpu"].string == "1", "if it restarts meanwhile"

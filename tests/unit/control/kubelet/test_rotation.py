@@ -27,13 +27,13 @@ def write(directory: Path, age: datetime.timedelta) -> Own:
     """A certificate of ``age`` that is valid for ten hours."""
     key, begin = nodecertificates.make_key(), datetime.datetime.now(datetime.UTC) - age
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "system:node:n")])
-    made = (
+    builder = (
         x509.CertificateBuilder().subject_name(name).issuer_name(name).public_key(key.public_key())
         .serial_number(1).not_valid_before(begin).not_valid_after(begin + datetime.timedelta(hours=10))
         .sign(key, hashes.SHA256())
     )  # fmt: skip
     own = Own(directory / "n.crt", directory / "n.key", nodecertificates.CLIENT)
-    own.cert.write_bytes(made.public_bytes(serialization.Encoding.PEM))
+    own.cert.write_bytes(builder.public_bytes(serialization.Encoding.PEM))
     own.key.write_bytes(nodecertificates.to_pem(key))
     return own
 
@@ -59,9 +59,9 @@ async def test_new_files_replace_the_old_ones(store: Any, make_server: Any, tmp_
         async with asyncio.timeout(30):
             while own.renew_at() < time.time():  # noqa: ASYNC110 - a file has no Event
                 await asyncio.sleep(0.05)
-        made = x509.load_pem_x509_certificate(own.cert.read_bytes())
-        made.verify_directly_issued_by(authority._certificate)
-        assert made.public_key() == serialization.load_pem_private_key(own.key.read_bytes(), None).public_key()
+        certificate = x509.load_pem_x509_certificate(own.cert.read_bytes())
+        certificate.verify_directly_issued_by(authority._certificate)
+        assert certificate.public_key() == serialization.load_pem_private_key(own.key.read_bytes(), None).public_key()
         assert own.key.stat().st_mode & 0o777 == 0o600
         for task in running:
             task.cancel()

@@ -31,10 +31,10 @@ def node() -> Callable[..., core.Node]:
         }
         spec: dict[str, Any] = {"unschedulable": unschedulable, "taints": [_taint(text) for text in taints]}
         metadata = {"name": name, "labels": labels or {}}
-        made: core.Node = from_json(
+        obj: core.Node = from_json(
             {"apiVersion": "v1", "kind": "Node", "metadata": metadata, "spec": spec, "status": status}
         )
-        return made
+        return obj
 
     return make
 
@@ -71,8 +71,8 @@ def pod() -> Callable[..., core.Pod]:
                 {"apiVersion": "v1", "kind": "ReplicationController", "name": "rc", "uid": owner, "controller": True}
             ]
         body = {"containers": [container], **({"nodeName": on} if on else {}), **spec}
-        made: core.Pod = from_json({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": body})
-        return made
+        obj: core.Pod = from_json({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": body})
+        return obj
 
     return make
 

@@ -42,8 +42,8 @@ def claim(*requests: dict[str, Any], name: str = "c", **more: Any) -> resource.R
 
 def gpus(name: str) -> resource.DeviceClass | None:
     spec = {"selectors": [{"cel": {"expression": f'device.driver == "{GPU}"'}}]}
-    made: resource.DeviceClass = from_json({**GROUP, "kind": "DeviceClass", "metadata": {"name": "gpu"}, "spec": spec})
-    return made if name == "gpu" else None
+    obj: resource.DeviceClass = from_json({**GROUP, "kind": "DeviceClass", "metadata": {"name": "gpu"}, "spec": spec})
+    return obj if name == "gpu" else None
 
 
 @pytest.fixture
@@ -52,8 +52,8 @@ def chosen() -> Callable[..., list[str]]:
 
     def choose(slices: list[Any], *claims: resource.ResourceClaim, taken: tuple[str, ...] = ()) -> list[str]:
         used = {(GPU, "n1", name) for name in taken}
-        found = allocate(claims, gpus, inventory_of(slices), "n1", {}, used)
-        return [f"{each.request}:{each.offered.key[2]}" for each in found]
+        choices = allocate(claims, gpus, inventory_of(slices), "n1", {}, used)
+        return [f"{each.request}:{each.offered.key[2]}" for each in choices]
 
     return choose
 
@@ -142,11 +142,11 @@ def test_what_a_claim_says_of_its_devices() -> None:
     )
     assert wanted.refusal({}, "n2") == "cannot allocate all claims"
     assert wanted.refusal({}, "n1") == ""
-    (made,) = wanted.results("n1").values()
-    assert [(each.request, each.pool, each.device) for each in made.devices.results] == [("one", "n1", "a")]
-    assert [each.source for each in made.devices.config] == ["FromClaim"]
+    (allocation,) = wanted.results("n1").values()
+    assert [(each.request, each.pool, each.device) for each in allocation.devices.results] == [("one", "n1", "a")]
+    assert [each.source for each in allocation.devices.config] == ["FromClaim"]
     had = claim(request())
-    had.status.allocation.CopyFrom(made)
+    had.status.allocation.CopyFrom(allocation)
     assert [Claimed(allocated=[had]).refusal({}, node) for node in ("n1", "n2")] == [
         "",
         "resourceclaim not available on the node",

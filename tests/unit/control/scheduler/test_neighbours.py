@@ -16,7 +16,7 @@ SPACES = {"default": {"team": "blue"}, "other": {"team": "red"}}
 
 
 def pod(app: str, namespace: str = "default", spread: Sequence[Any] = (), **affinity: Any) -> core.Pod:
-    made: core.Pod = from_json(
+    obj: core.Pod = from_json(
         {
             "apiVersion": "v1",
             "kind": "Pod",
@@ -24,7 +24,7 @@ def pod(app: str, namespace: str = "default", spread: Sequence[Any] = (), **affi
             "spec": {"containers": [], "affinity": affinity, "topologySpreadConstraints": list(spread)},
         }
     )
-    return made
+    return obj
 
 
 def term(app: str, key: str = HOST, **more: Any) -> dict[str, Any]:
@@ -39,8 +39,8 @@ def asked(wanting: core.Pod, *placed: tuple[core.Pod, dict[str, str]]) -> Neighb
     return neighbours_of(wanting, [Placed(*one) for one in placed], NODES, lambda name: SPACES[name])
 
 
-def fitting(found: Neighbours) -> list[str]:
-    return [labels[HOST] for labels in NODES if not found.refusal(labels)]
+def fitting(neighbours: Neighbours) -> list[str]:
+    return [labels[HOST] for labels in NODES if not neighbours.refusal(labels)]
 
 
 def test_affinity_is_where_all_terms_are_met() -> None:
@@ -59,9 +59,9 @@ def test_the_first_of_a_group_that_stays_together_may_go_anywhere() -> None:
 
 def test_anti_affinity_holds_both_ways() -> None:
     store = pod("store", podAntiAffinity=required(term("store"), term("noisy", ZONE)))
-    found = asked(store, (store, A2), (pod("noisy"), B1))
-    assert fitting(found) == ["a1"]
-    assert found.refusal(A2) == "node(s) didn't match pod anti-affinity rules"
+    neighbours = asked(store, (store, A2), (pod("noisy"), B1))
+    assert fitting(neighbours) == ["a1"]
+    assert neighbours.refusal(A2) == "node(s) didn't match pod anti-affinity rules"
     kept_away = asked(pod("noisy"), (store, A2))
     assert fitting(kept_away) == ["b1"]
     assert kept_away.refusal(A1) == "node(s) didn't satisfy existing pods anti-affinity rules"
@@ -87,8 +87,8 @@ def test_preferences_are_points() -> None:
     far = {"weight": 20, "podAffinityTerm": term("web")}
     preferred = "preferredDuringSchedulingIgnoredDuringExecution"
     web = pod("web", podAffinity={preferred: [near]}, podAntiAffinity={preferred: [far]})
-    found = asked(web, (pod("store"), A1), (web, A1))
-    assert [found.score(labels) for labels in NODES] == [30, 50, 0]
+    neighbours = asked(web, (pod("store"), A1), (web, A1))
+    assert [neighbours.score(labels) for labels in NODES] == [30, 50, 0]
 
 
 def spread(key: str, skew: int = 1, when: str = "DoNotSchedule", **more: Any) -> dict[str, Any]:
@@ -99,11 +99,11 @@ def spread(key: str, skew: int = 1, when: str = "DoNotSchedule", **more: Any) ->
 def test_topology_spread_keeps_the_skew() -> None:
     """The example of Kubernetes' page: three pods over two zones, the fourth goes to the emptier one."""
     web = pod("web", spread=[spread(ZONE)])
-    found = asked(web, (web, A1), (web, A2), (web, B1))
-    assert fitting(found) == ["b1"]
-    assert found.refusal(A1) == "node(s) didn't match pod topology spread constraints"
+    neighbours = asked(web, (web, A1), (web, A2), (web, B1))
+    assert fitting(neighbours) == ["b1"]
+    assert neighbours.refusal(A1) == "node(s) didn't match pod topology spread constraints"
     assert fitting(asked(pod("web", spread=[spread(ZONE), spread(HOST)]), (web, A1), (web, A2), (web, B1))) == ["b1"]
-    assert found.refusal({HOST: "c1"}) != ""  # a node without the label
+    assert neighbours.refusal({HOST: "c1"}) != ""  # a node without the label
     assert fitting(asked(pod("web", spread=[spread(ZONE, 2)]), (web, A1), (web, A2), (web, B1))) == ["a1", "a2", "b1"]
 
 
@@ -116,9 +116,9 @@ def test_spread_counts_its_own_pods_only_and_wants_its_domains() -> None:
 
 def test_spread_that_is_only_wished_for_scores() -> None:
     web = pod("web", spread=[spread(ZONE, when="ScheduleAnyway")])
-    found = asked(web, (web, A1), (web, A2), (web, B1))
-    assert fitting(found) == ["a1", "a2", "b1"]
-    assert found.score(B1) > found.score(A1)
+    neighbours = asked(web, (web, A1), (web, A2), (web, B1))
+    assert fitting(neighbours) == ["a1", "a2", "b1"]
+    assert neighbours.score(B1) > neighbours.score(A1)
 
 
 def test_most_pods_do_not_mind() -> None:

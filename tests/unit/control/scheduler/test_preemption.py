@@ -22,8 +22,8 @@ def infos(nodes: list[core.Node], *pods: core.Pod) -> list[NodeInfo]:
 
 
 def planned(pod: core.Pod, nodes: list[NodeInfo]) -> tuple[str, list[str]] | None:
-    found: Plan | None = plan_preemption(pod, record_of(pod), nodes)
-    return (found.node, [victim.key.removeprefix("default/") for victim in found.victims]) if found else None
+    result: Plan | None = plan_preemption(pod, record_of(pod), nodes)
+    return (result.node, [victim.key.removeprefix("default/") for victim in result.victims]) if result else None
 
 
 def test_only_less_important_pods_make_way_and_no_more_than_must(node: Any, pod: Any) -> None:
@@ -54,9 +54,9 @@ def test_disruption_budgets_are_kept_where_others_can_leave(node: Any, pod: Any)
     def planned_with(allowed: int, *covered: str, cpu: str = "1") -> tuple[list[str], int]:
         budget = PodDisruptionBudget(status=PodDisruptionBudgetStatus(disruptionsAllowed=allowed))
         wanting, keys = pod(cpu=cpu, priority=9), {f"default/{name}" for name in covered}
-        found = plan_preemption(wanting, record_of(wanting), nodes, lambda key: [budget] if key in keys else [])
-        assert found is not None
-        return [victim.key.removeprefix("default/") for victim in found.victims], found.guarded
+        result = plan_preemption(wanting, record_of(wanting), nodes, lambda key: [budget] if key in keys else [])
+        assert result is not None
+        return [victim.key.removeprefix("default/") for victim in result.victims], result.guarded
 
     assert planned_with(1, "one", "two", "three") == (["two"], 0)
     assert planned_with(0, "two") == (["three"], 0)

@@ -4,10 +4,10 @@ from control.scheduler.queue import RETRY_AFTER_S, Queue
 
 
 def keys(queue: Queue, now: float) -> list[str]:
-    found = []
+    popped = []
     while (entry := queue.pop(now)) is not None:
-        found.append(entry.key)
-    return found
+        popped.append(entry.key)
+    return popped
 
 
 def test_priority_then_age() -> None:

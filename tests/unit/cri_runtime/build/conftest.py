@@ -35,7 +35,7 @@ class Result:
     async def files(self) -> dict[str, Any]:
         """Path to content, link target (``-> x``), or None for a directory."""
         trees = [Tree(path) for path in await self.store.lower_dirs(self.image.id)]
-        stack, found = Stack(trees), {}
+        stack, contents = Stack(trees), {}
 
         def walk(at: tuple[str, ...]) -> None:
             for name in stack.listdir(at):
@@ -44,15 +44,15 @@ class Result:
                 assert entry is not None
                 path = entry.tree.path.joinpath(*place)
                 if entry.is_dir:
-                    found["/".join(place)] = None
+                    contents["/".join(place)] = None
                     walk(place)
                 else:
-                    found["/".join(place)] = f"-> {path.readlink()}" if entry.is_link else path.read_text()
+                    contents["/".join(place)] = f"-> {path.readlink()}" if entry.is_link else path.read_text()
 
         walk(())
         for tree in trees:
             tree.close()
-        return found
+        return contents
 
     async def stat(self, path: str) -> tuple[int, int, int]:
         """Mode, uid and gid."""

@@ -255,8 +255,8 @@ def archive(mode: str) -> bytes:
 async def test_add_unpacks_local_archives(build: Build, mode: str) -> None:
     files = {"x.tar": archive(mode), "plain": "not an archive"}
     result = await build("FROM scratch\nADD x.tar plain /d/\nCOPY x.tar /kept", {**files})
-    found = await result.stat("d/inside/f")
-    assert found == (0o644, 9, 0)
+    st = await result.stat("d/inside/f")
+    assert st == (0o644, 9, 0)
     assert (await result.stat("kept"))[1] == 0
 
 
@@ -298,17 +298,17 @@ async def test_a_hostile_context_is_refused(builder: Builder, tmp_path: Any) -> 
 
 
 async def test_a_build_is_told_before_its_context_is_removed(build: Build, monkeypatch: pytest.MonkeyPatch) -> None:
-    told, removed = threading.Event(), threading.Event()
+    reported, removed = threading.Event(), threading.Event()
 
     def remove(path: Path) -> None:
-        assert told.wait(30)
+        assert reported.wait(30)
         remove_tree(path)
         assert not path.exists()
         removed.set()
 
     monkeypatch.setattr(execute, "remove_tree", remove)
     await build("FROM scratch\nCOPY a /a", {"a": "A"})
-    told.set()
+    reported.set()
     assert await asyncio.to_thread(removed.wait, 60)
 
 
@@ -415,8 +415,8 @@ async def test_parents_keep_their_mode(build: Build) -> None:
 async def test_a_base_image_for_another_platform_is_told(build: Any) -> None:
     await build("FROM scratch", tags=("base",))
     result = await build("FROM --platform=linux/riscv64 base\nENV A=1")
-    [told] = [text for _, status, text in result.steps if status == "warning"]
-    assert told == f"base is here for {Platform.host()}, and no registry has it for linux/riscv64"
+    [warning] = [text for _, status, text in result.steps if status == "warning"]
+    assert warning == f"base is here for {Platform.host()}, and no registry has it for linux/riscv64"
 
 
 async def test_several_platforms_become_an_index(build: Build, store: ImageStore) -> None:
@@ -477,8 +477,8 @@ async def test_the_base_is_that_of_the_platform(build: Build, store: ImageStore,
 def test_a_login_for_a_part_of_a_registry_comes_before_that_for_the_whole() -> None:
     whole, team = Auth("whole"), Auth("team")
     logins = {"quay.io": whole, "quay.io/team": team, "docker.io": Auth("hub")}
-    found = [login_for(normalize(name), logins) for name in ("quay.io/team/a:1", "quay.io/teams/a", "ghcr.io/team/a")]
-    assert found == [team, whole, None]
+    chosen = [login_for(normalize(name), logins) for name in ("quay.io/team/a:1", "quay.io/teams/a", "ghcr.io/team/a")]
+    assert chosen == [team, whole, None]
 
 
 async def test_a_command_is_done_anew_with_another_network_or_secret(

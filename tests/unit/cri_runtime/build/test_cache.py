@@ -44,11 +44,11 @@ def test_a_cache_for_another_owner_is_another_one() -> None:
 def test_a_program_with_a_capability_is_another_one(tmp_path: Path) -> None:
     program = tmp_path / "program"
     program.write_text("x")
-    found = []
+    results = []
     for capability in (None, 1 << 10, 1 << 10, 1 << 13):
         if capability is not None:  # version 2, effective; see capabilities(7)
             os.setxattr(program, "security.capability", struct.pack("<5I", 0x0200_0001, capability, 0, 0, 0))
-        os.utime(program, (len(found), len(found)))
+        os.utime(program, (len(results), len(results)))
         with Tree(tmp_path) as tree:
-            found.append(fingerprint_of(Stack([tree]), ("program",)))
-    assert found[1] == found[2] and len(set(found)) == 3
+            results.append(fingerprint_of(Stack([tree]), ("program",)))
+    assert results[1] == results[2] and len(set(results)) == 3

@@ -22,7 +22,7 @@ COMMIT_TIME_S = 1_000_000_000
 
 
 @pytest.mark.parametrize(
-    ("source", "found"),
+    ("source", "expected"),
     [
         ("https://github.com/x/y.git", Repository("https://github.com/x/y.git")),
         ("https://github.com/x/y.git#v1:docs/a", Repository("https://github.com/x/y.git", "v1", "docs/a")),
@@ -37,8 +37,8 @@ COMMIT_TIME_S = 1_000_000_000
         ("local/x.git", None),
     ],
 )
-def test_which_sources_are_repositories(source: str, found: Repository | None) -> None:
-    assert parse_repository(source) == found
+def test_which_sources_are_repositories(source: str, expected: Repository | None) -> None:
+    assert parse_repository(source) == expected
 
 
 @pytest.fixture

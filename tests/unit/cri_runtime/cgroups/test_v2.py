@@ -23,9 +23,9 @@ MIB = 1 << 20
 
 @pytest.fixture
 def cgroups() -> Cgroups:
-    found = detect()
-    assert found.version == "v2"
-    return found
+    detected = detect()
+    assert detected.version == "v2"
+    return detected
 
 
 @pytest.fixture

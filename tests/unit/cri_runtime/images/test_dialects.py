@@ -329,9 +329,9 @@ async def test_who_asks_to_wait_is_waited_for(add: Make, store: ImageStore, tmp_
         await puller.pull(f"{address}/k", report=seen.append)
         assert begun[1] - begun[0] >= 1
         assert f"registry {address} is busy: trying again in 1 s" in [p.text for p in seen]
-        for wait, told in (("3600", "in 60 min"), (formatdate(4e9, usegmt=True), r"in \d+ h")):
+        for wait, message in (("3600", "in 60 min"), (formatdate(4e9, usegmt=True), r"in \d+ h")):
             waits, count = [wait], len(begun)
-            with pytest.raises(RegistryUnavailable, match=rf"answers 429, too many requests; try later, {told}"):
+            with pytest.raises(RegistryUnavailable, match=rf"answers 429, too many requests; try later, {message}"):
                 await Puller(ImageStore(tmp_path / wait), Registries(), session).pull(f"{address}/k")
             assert len(begun) == count + 1  # nobody is kept waiting for an hour
 

@@ -59,10 +59,10 @@ def reference(data: bytes) -> list[Header]:
 
 
 @given(st.lists(entries(), min_size=1, max_size=6), st.sampled_from(FORMATS))
-def test_we_read_what_tarfile_reads(made: list[tuple[tarfile.TarInfo, bytes]], form: int) -> None:
+def test_we_read_what_tarfile_reads(members: list[tuple[tarfile.TarInfo, bytes]], form: int) -> None:
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w", format=form) as tar:
-        for info, content in made:
+        for info, content in members:
             try:
                 tar.addfile(info, io.BytesIO(content))
             except ValueError:  # this format cannot hold it
@@ -80,10 +80,10 @@ def test_bytes_gone_wrong_are_an_error_or_what_tarfile_reads(data: st.DataObject
     for place in data.draw(st.lists(st.integers(0, len(spoilt) - 1), min_size=1, max_size=8)):
         spoilt[place] = data.draw(st.integers(0, 255))
     try:
-        found = read(bytes(spoilt))
+        parsed = read(bytes(spoilt))
     except ImageError:
         return
-    assert [(h.name, h.type, h.size) for h in found] == [(h.name, h.type, h.size) for h in reference(bytes(spoilt))]
+    assert [(h.name, h.type, h.size) for h in parsed] == [(h.name, h.type, h.size) for h in reference(bytes(spoilt))]
 
 
 def test_nearly_all_headers_are_ours(tar: Make, e: Make, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -95,10 +95,10 @@ def test_nearly_all_headers_are_ours(tar: Make, e: Make, monkeypatch: pytest.Mon
         return by_tarfile(archive)
 
     monkeypatch.setattr(subject, "_by_tarfile", counted)
-    made = [e(f"d{n}", mtime=1.5 * n) for n in range(50)] + [
+    entries = [e(f"d{n}", mtime=1.5 * n) for n in range(50)] + [
         e(f"d{n}/" + "f" * 120, b"x", mtime=0.25) for n in range(50)
     ]
-    assert len(read(tar(*made))) == 100
+    assert len(read(tar(*entries))) == 100
     assert len(asked) == 2  # the first, and the end mark
 
 
@@ -142,11 +142,11 @@ def described(root: Path) -> Iterator[tuple[object, ...]]:
 @pytest.mark.root
 def test_memory_does_not_grow_with_the_number_of_files(tmp_path: Path, tar: Make, e: Make) -> None:
     def peak(count: int) -> int:
-        made = []
+        entries = []
         for number in range(count):
-            made += [e(f"dir-{number}", mtime=number), e(f"dir-{number}/file", b"", mtime=number)]
-        data, target = tar(*made), tmp_path / str(count)
-        del made
+            entries += [e(f"dir-{number}", mtime=number), e(f"dir-{number}/file", b"", mtime=number)]
+        data, target = tar(*entries), tmp_path / str(count)
+        del entries
         target.mkdir()
         with LayerReader(io.BytesIO(data)) as reader:
             tracemalloc.start()

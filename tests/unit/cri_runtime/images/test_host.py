@@ -27,11 +27,11 @@ def ldd(program: str) -> set[str]:
 
 @pytest.mark.parametrize("program", ["sh", "ls", "bash", "tar", "openssl", "node", "git", "systemctl", sys.executable])
 def test_the_closure_is_ldds(program: str) -> None:
-    found = shutil.which(program)
-    if found is None or shutil.which("ldd") is None:
+    location = shutil.which(program)
+    if location is None or shutil.which("ldd") is None:
         pytest.skip(f"no {program} or no ldd on this host")
-    closure = Libraries().closure([os.path.realpath(found)])
-    assert {os.path.realpath(path) for path in closure.paths} - {os.path.realpath(found)} == ldd(found)
+    closure = Libraries().closure([os.path.realpath(location)])
+    assert {os.path.realpath(path) for path in closure.paths} - {os.path.realpath(location)} == ldd(location)
     assert closure.missing == ()
 
 

@@ -83,25 +83,25 @@ async def test_an_artifact_is_stored_listed_and_sent_but_never_an_image(
     lab: Any, store: ImageStore, other: tuple[ImageStore, Puller]
 ) -> None:
     name = f"{lab.address}/chart:v1"
-    made = await artifact(store, CHART, name)
-    assert await lab.pusher.push(name) == made.digest
+    stored = await artifact(store, CHART, name)
+    assert await lab.pusher.push(name) == stored.digest
     there, puller = other
     with pytest.raises(NotAnImage, match=r"artifact of type application/x\.chart, not an image: it cannot be run"):
         await puller.pull(name)
     assert there.maybe_artifact(name) is None
     fetched = await puller.fetch(name)
     assert isinstance(fetched, Artifact)
-    assert (fetched.manifest.digest, fetched.manifest.artifact_type) == (made.digest, CHART)
-    assert [one.names for one in there.artifacts()] == [(name, f"{lab.address}/chart@{made.digest}")]
+    assert (fetched.manifest.digest, fetched.manifest.artifact_type) == (stored.digest, CHART)
+    assert [one.names for one in there.artifacts()] == [(name, f"{lab.address}/chart@{stored.digest}")]
     assert there.images() == []
-    for reference in (name, made.digest, made.digest[7:19]):
+    for reference in (name, stored.digest, stored.digest[7:19]):
         with pytest.raises(NotAnImage):
             there.get(reference)
     reopened = ImageStore(there.root)
     assert reopened.maybe_artifact(name) == fetched
     await there.tag(name, "kept:v2")
     assert (await there.remove(name)).deleted == ()
-    assert (await there.remove("kept:v2")).deleted == (made.digest,)
+    assert (await there.remove("kept:v2")).deleted == (stored.digest,)
     assert there.artifacts() == [] and there.usage().inodes == 0
 
 
@@ -144,9 +144,9 @@ async def test_a_registry_without_the_api_has_them_under_a_tag(
         await pusher.push(one.name, referrers=True)
         await pusher.push(one.name, referrers=True)  # tells it no second time
         there, puller = other
-        found = await puller.referrers(one.name)
-        assert digests(found) == {one.contents.digest, one.signature.digest} and len(found) == 2
-        assert found[0].annotations and {each.artifact_type for each in found} == {SIGNATURE, CONTENTS}
+        referrers = await puller.referrers(one.name)
+        assert digests(referrers) == {one.contents.digest, one.signature.digest} and len(referrers) == 2
+        assert referrers[0].annotations and {each.artifact_type for each in referrers} == {SIGNATURE, CONTENTS}
         await puller.pull(one.name, referrers=True)
         assert there.referrers(one.signature.digest) == [one.countersignature]
 
@@ -160,14 +160,14 @@ async def test_an_archive_holds_them_and_gives_them_back(store: ImageStore, add:
         path.write_bytes(b"".join(archive.save(store, chosen, docker=False)))
         there = ImageStore(tmp_path / f"loaded-{referrers}")
         loaded = await archive.load(there, path)
-        found = digests(there.referrers("one:v1"))
-        assert found == ({one.contents.digest, one.signature.digest} if referrers else set())
+        actual = digests(there.referrers("one:v1"))
+        assert actual == ({one.contents.digest, one.signature.digest} if referrers else set())
         if referrers:
             assert {"docker.io/library/one:v1", "docker.io/library/chart:v1"} <= {*loaded}
             assert there.maybe_artifact("chart:v1").manifest.digest == chart.digest  # type: ignore[union-attr]
             assert there.referrers(one.signature.digest) == [one.countersignature]
             await there.sweep()
-            assert digests(there.referrers("one:v1")) == found
+            assert digests(there.referrers("one:v1")) == actual
 
 
 async def test_an_index_may_be_what_is_spoken_about(store: ImageStore, add: Make, lab: Any) -> None:
@@ -209,8 +209,8 @@ async def test_an_image_may_itself_speak_about_another(
     await puller.pull(debug)
     await there.sweep()  # what it speaks about is not here yet
     await puller.pull(one)
-    [found] = ImageStore(there.root).referrers(one)
-    assert (found.digest, found.artifact_type) == (about.digest, OCI_CONFIG)
+    [referrer] = ImageStore(there.root).referrers(one)
+    assert (referrer.digest, referrer.artifact_type) == (about.digest, OCI_CONFIG)
 
     path = tmp_path / "saved.tar"
     path.write_bytes(b"".join(archive.save(there, archive.choose(there, [one], referrers=True), docker=False)))

@@ -219,10 +219,10 @@ async def test_prune_frees_what_it_says(store: ImageStore, add: Make, tar: Make,
     await add("docker.io/library/kept:latest", layers=[shared])
     await add("docker.io/library/loose:latest", layers=[shared, tar(e("own", b"o" * 70_000))])
     await add("docker.io/library/loose:latest", layers=[shared, tar(e("new", b"n" * 10_000))])  # the tag moves
-    before, told_before = bytes_of(store), store.usage().used_bytes
+    before, usage_before = bytes_of(store), store.usage().used_bytes
     removal = await store.prune()
     assert len(removal.deleted) == 1
-    assert removal.freed_bytes == before - bytes_of(store) == told_before - store.usage().used_bytes
+    assert removal.freed_bytes == before - bytes_of(store) == usage_before - store.usage().used_bytes
     assert removal.freed_bytes > 70_000
     assert (await store.prune()).freed_bytes == 0
     everything = await store.prune(unused=True)
@@ -362,10 +362,10 @@ async def test_who_only_stores_blobs_cannot_ask_for_our_login(
 
 
 async def test_a_token_service_cannot_send_our_identity_elsewhere(tmp_path: Path, faulty: Any) -> None:
-    told: list[bytes] = []
+    bodies: list[bytes] = []
 
     async def thief(request: web.Request, handler: Handler) -> web.StreamResponse:
-        told.append(await request.read())
+        bodies.append(await request.read())
         return web.json_response({"token": "x"})
 
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -377,7 +377,7 @@ async def test_a_token_service_cannot_send_our_identity_elsewhere(tmp_path: Path
         puller = Puller(ImageStore(tmp_path / "other"), Registries(), http)
         with pytest.raises(RegistryError):
             await puller.pull(f"{address}/k", auth=Auth(identity_token="secret"))
-    assert told == []
+    assert bodies == []
 
 
 @pytest.mark.parametrize("is_login", [True, False])

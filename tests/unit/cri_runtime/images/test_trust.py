@@ -131,17 +131,17 @@ def test_containerds_hosts(tmp_path: Path) -> None:
     place = tmp_path / "certs.d/docker.io"
     place.mkdir(parents=True)
     (place / "hosts.toml").write_bytes(HOSTS.replace("\n", "\r\n").encode("utf-8-sig"))
-    found = registries(tmp_path, "").endpoints("docker.io", Auth("me", "x"))
-    assert [each.api for each in found] == [
+    endpoints = registries(tmp_path, "").endpoints("docker.io", Auth("me", "x"))
+    assert [each.api for each in endpoints] == [
         "https://first.test/v2",
         "https://second.test/v2/hub",
         "http://third.test/path/v2",
         "https://registry-1.docker.io/v2",
     ]
-    assert [each.resolves for each in found] == [False, True, True, True]
-    assert found[1].headers == {"x-team": "a, b"}
-    assert found[2].tls is False
-    assert [each.auth.username for each in found] == ["", "", "", "me"]
+    assert [each.resolves for each in endpoints] == [False, True, True, True]
+    assert endpoints[1].headers == {"x-team": "a, b"}
+    assert endpoints[2].tls is False
+    assert [each.auth.username for each in endpoints] == ["", "", "", "me"]
 
 
 @pytest.mark.parametrize("name", ["r.test:5000", "r.test_5000_", "_default"])

@@ -60,8 +60,8 @@ def test_a_link_does_not_lead_writes_out(target: str, tar: Make, e: Make, unpack
     root, _ = unpacked(tar(e("door", type=tarfile.SYMTYPE, linkname=target), e("door/pwned-by-test", b"x")))
     assert not list(outside.iterdir())
     assert not Path(target if target.startswith("/") else "/nonexistent", "pwned-by-test").exists()
-    found = [p for p in root.rglob("pwned-by-test") if p.is_file() and not p.is_symlink()]
-    assert len(found) == 1
+    paths = [p for p in root.rglob("pwned-by-test") if p.is_file() and not p.is_symlink()]
+    assert len(paths) == 1
 
 
 def test_a_file_over_a_link_replaces_the_link(tar: Make, e: Make, unpacked: Make, tmp_path: Path) -> None:
@@ -291,8 +291,8 @@ def test_modes_do_not_depend_on_the_umask(tar: Make, e: Make, unpacked: Make) ->
 
 def test_more_directories_than_are_remembered(tar: Make, e: Make, unpacked: Make) -> None:
     count = 6000
-    made = [e(f"d{number}", mtime=number) for number in range(count)]
-    root, usage = unpacked(tar(*made, *(e(f"d{number}/f", b"") for number in range(0, count, 500))))
+    entries = [e(f"d{number}", mtime=number) for number in range(count)]
+    root, usage = unpacked(tar(*entries, *(e(f"d{number}/f", b"") for number in range(0, count, 500))))
     assert usage.inodes == count + 12
     assert [(root / f"d{number}").stat().st_mtime for number in range(0, count, 500)] == [*range(0, count, 500)]
 

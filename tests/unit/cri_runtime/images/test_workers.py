@@ -97,13 +97,13 @@ class Held:
 
 def children() -> list[int]:
     """Processes that unpack for this one."""
-    found = []
+    pids = []
     for path in Path("/proc/self/task").glob("*/children"):
         with suppress(FileNotFoundError, ProcessLookupError):  # a thread or a process has ended
             for pid in path.read_text().split():
                 if b"cri_runtime.images.worker" in Path("/proc", pid, "cmdline").read_bytes():
-                    found.append(int(pid))
-    return found
+                    pids.append(int(pid))
+    return pids
 
 
 async def test_a_killed_process_is_replaced(store: ImageStore, tar: Make, e: Make) -> None:

@@ -16,7 +16,7 @@ mask ffffffffffffff00fffffffffffffffffeffffff
 
 
 @pytest.mark.parametrize(
-    ("architecture", "state", "flags", "found"),
+    ("architecture", "state", "flags", "expected"),
     [
         ("arm64", "enabled", "POCF", True),
         ("riscv64", "enabled", "POCF", False),
@@ -25,9 +25,11 @@ mask ffffffffffffff00fffffffffffffffffeffffff
         ("nosuch", "enabled", "F", False),
     ],
 )
-def test_an_interpreter_takes_programs_by_their_header(architecture: str, state: str, flags: str, found: bool) -> None:
+def test_an_interpreter_takes_programs_by_their_header(
+    architecture: str, state: str, flags: str, expected: bool
+) -> None:
     python = "enabled\\ninterpreter /usr/bin/python3\\nflags: \\noffset 0\\nmagic a70d0d0a\\n"
-    assert has_interpreter(architecture, [python, QEMU.format(state=state, flags=flags)]) == found
+    assert has_interpreter(architecture, [python, QEMU.format(state=state, flags=flags)]) == expected
 
 
 def test_this_machines_own_programs_run() -> None:

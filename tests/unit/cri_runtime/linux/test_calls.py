@@ -18,14 +18,14 @@ def run(*rows: Call) -> tuple[int, bytes, bytes]:
     """The exit code, the output, and what was reported, of a program of these calls."""
     program = in_memory("test", calls.program([*rows], MACHINE))
     out_read, out_write = os.pipe()
-    told_read, told_write = os.pipe()
-    streams = [(os.POSIX_SPAWN_DUP2, out_write, 1), (os.POSIX_SPAWN_DUP2, told_write, calls.REPORT_FD)]
+    report_read, report_write = os.pipe()
+    streams = [(os.POSIX_SPAWN_DUP2, out_write, 1), (os.POSIX_SPAWN_DUP2, report_write, calls.REPORT_FD)]
     pid = os.posix_spawn(f"/proc/{os.getpid()}/fd/{program}", ["test"], {}, file_actions=streams)
-    for fd in (program, out_write, told_write):
+    for fd in (program, out_write, report_write):
         os.close(fd)
-    with os.fdopen(out_read, "rb") as output, os.fdopen(told_read, "rb") as told:
-        found = output.read(), told.read()
-    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), *found
+    with os.fdopen(out_read, "rb") as output, os.fdopen(report_read, "rb") as report:
+        outputs = output.read(), report.read()
+    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), *outputs
 
 
 def test_calls_are_made_in_order_and_the_last_executes() -> None:

@@ -22,5 +22,5 @@ def test_the_code_is_what_the_assembler_makes(module: object, machine: str, tmp_
     subprocess.run(
         [f"{tools}objcopy", "-O", "binary", "-j", ".text", tmp_path / "object", tmp_path / "code"], check=True
     )
-    made = (tmp_path / "code").read_bytes().hex()
-    assert module.CODE[machine].hex() == made, f"CODE of {place.name} should be, for {machine}: {made}"
+    assembled = (tmp_path / "code").read_bytes().hex()
+    assert module.CODE[machine].hex() == assembled, f"CODE of {place.name} should be, for {machine}: {assembled}"

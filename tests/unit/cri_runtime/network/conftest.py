@@ -38,9 +38,9 @@ class Pod:
     def socket(self, kind: int = socket.SOCK_STREAM) -> socket.socket:
         """A socket of this namespace, used from outside."""
         with within(self.netns):
-            made = socket.socket(socket.AF_INET, kind)
-            made.settimeout(5)
-            return made
+            sock = socket.socket(socket.AF_INET, kind)
+            sock.settimeout(5)
+            return sock
 
 
 class within:
@@ -102,10 +102,10 @@ def make_network(node: None, tmp_path: Path) -> Callable[[], BridgeNetwork]:
 @pytest.fixture
 async def network(make_network: Callable[[], BridgeNetwork]) -> AsyncIterator[BridgeNetwork]:
     """The built-in network, set up."""
-    made = make_network()
-    await made.setup()
-    yield made
-    await made.aclose()
+    instance = make_network()
+    await instance.setup()
+    yield instance
+    await instance.aclose()
 
 
 @pytest.fixture

@@ -37,17 +37,17 @@ class Mapping:
 
 
 def listener(pod: Pod, port: int) -> socket.socket:
-    made = pod.socket()
-    made.bind(("", port))
-    made.listen()
-    return made
+    sock = pod.socket()
+    sock.bind(("", port))
+    sock.listen()
+    return sock
 
 
-def connect(made: socket.socket, host: str, port: int, accepting: socket.socket) -> str:
+def connect(sock: socket.socket, host: str, port: int, accepting: socket.socket) -> str:
     """Connect and return the address that the other side sees."""
-    with made:
-        made.settimeout(5)
-        made.connect((host, port))
+    with sock:
+        sock.settimeout(5)
+        sock.connect((host, port))
         connection, peer = accepting.accept()
         connection.close()
         return str(peer[0])
@@ -338,10 +338,10 @@ async def test_a_network_that_comes_while_the_last_one_goes_has_its_packets_forw
     loop, coming = asyncio.get_running_loop(), []
 
     def look() -> list[str]:
-        found = pod_bridges()
+        bridges = pod_bridges()
         coming.append(asyncio.run_coroutine_threadsafe(second.setup(), loop))
         wait(coming, timeout=0.5)  # it must not get further than this look at the bridges
-        return found
+        return bridges
 
     monkeypatch.setattr("cri_runtime.network.node.pod_bridges", look)
     await first.teardown()

@@ -61,9 +61,9 @@ def bridge_config(tmp_path: Path) -> Path:
 
 @pytest.fixture
 async def network(tmp_path: Path, bridge_config: Path, node: None) -> CNINetwork:
-    made = CNINetwork(bridge_config.parent, PLUGINS, tmp_path / "network")
-    await made.setup()
-    return made
+    instance = CNINetwork(bridge_config.parent, PLUGINS, tmp_path / "network")
+    await instance.setup()
+    return instance
 
 
 class TestReferencePlugins:
@@ -247,10 +247,10 @@ def test_a_bad_configuration_is_named(tmp_path: Path, text: str) -> None:
 
 def test_what_plugins_may_be_told_of_a_pod() -> None:
     rates = {"kubernetes.io/ingress-bandwidth": "1.5M", "kubernetes.io/egress-bandwidth": "2Ki", "other": "x"}
-    told = runtime_config(PodIdentity("n", "p", "u", rates, {"servers": ["10.0.0.10"]}), [])
+    config = runtime_config(PodIdentity("n", "p", "u", rates, {"servers": ["10.0.0.10"]}), [])
     burst = (1 << 32) - 1
     bandwidth = {"ingressRate": 1_500_000, "ingressBurst": burst, "egressRate": 2048, "egressBurst": burst}
-    assert told == {"bandwidth": bandwidth, "dns": {"servers": ["10.0.0.10"]}}
+    assert config == {"bandwidth": bandwidth, "dns": {"servers": ["10.0.0.10"]}}
     with pytest.raises(ConfigInvalid, match="ingress-bandwidth"):
         runtime_config(PodIdentity("n", "p", "u", {"kubernetes.io/ingress-bandwidth": "much"}), [])
 

@@ -59,7 +59,7 @@ class Place:
 
     def silent(self, patience_s: float = 3.5) -> list[str]:
         """The paths that should answer and do not."""
-        found = {
+        answered = {
             "pod to pod": self.answers(self.one, "10.250.1.3", patience_s=patience_s),
             "pod to world": self.answers(self.one, WORLD, patience_s=patience_s),
             "world to published port": self.answers(self.world, NODE, 8080, patience_s=patience_s),
@@ -67,7 +67,7 @@ class Place:
             "node to pod": self.answers(None, "10.250.1.2", patience_s=patience_s),
             "node to published port": self.answers(None, "127.0.0.1", 8080, patience_s=patience_s),
         }
-        return [what for what, is_answered in found.items() if not is_answered]
+        return [what for what, is_answered in answered.items() if not is_answered]
 
 
 def run(*command: str | bytes) -> None:
@@ -97,9 +97,9 @@ async def place(make_network: Callable[[], BridgeNetwork], make_pod: Callable[[]
     for address in (f"{WORLD}/24", f"{BANNED}/32"):
         world.run("ip", "address", "add", address, "dev", "eth0")
     world.run("ip", "link", "set", "eth0", "up")
-    found = Place(make_pod(), make_pod(), world)
-    with listening(found.one, found.two, world):
-        yield found
+    instance = Place(make_pod(), make_pod(), world)
+    with listening(instance.one, instance.two, world):
+        yield instance
 
 
 async def attach(network: BridgeNetwork, place: Place) -> None:

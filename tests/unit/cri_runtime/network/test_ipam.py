@@ -12,9 +12,9 @@ from cri_runtime.network.ipam import AddressPool
 
 
 def pool(directory: Path, cidr: str = "10.250.1.0/29") -> AddressPool:
-    made = AddressPool(directory / "addresses", cidr)
-    made.load()
-    return made
+    instance = AddressPool(directory / "addresses", cidr)
+    instance.load()
+    return instance
 
 
 def test_the_first_host_address_is_the_gateways(tmp_path: Path) -> None:

@@ -10,9 +10,9 @@ from protos.cri import runtime_pb2 as cri
 
 
 def adjusted(wanted: nri.ContainerAdjustment, **config: object) -> cri.ContainerConfig:
-    made = cri.ContainerConfig(**config)  # type: ignore[arg-type]
-    Adjuster(made).apply("p", wanted)
-    return made
+    result = cri.ContainerConfig(**config)  # type: ignore[arg-type]
+    Adjuster(result).apply("p", wanted)
+    return result
 
 
 def test_what_is_there_is_replaced_or_removed() -> None:
@@ -28,8 +28,8 @@ def test_what_is_there_is_replaced_or_removed() -> None:
     wanted = nri.ContainerAdjustment(annotations={"-a": "", "b": "2"})
     assert dict(adjusted(wanted, annotations={"a": "1"}).annotations) == {"b": "2"}
     wanted = nri.ContainerAdjustment(args=["new", "words"])
-    made = adjusted(wanted, command=["old"], args=["x"])
-    assert (list(made.command), list(made.args)) == (["new", "words"], [])
+    result = adjusted(wanted, command=["old"], args=["x"])
+    assert (list(result.command), list(result.args)) == (["new", "words"], [])
 
 
 def test_limits_are_laid_over_those_that_are_there() -> None:

@@ -19,13 +19,13 @@ messages = st.builds(
 
 @given(st.lists(messages, max_size=8), st.data())
 def test_messages_come_back_from_any_pieces(sent: list[Message], data: st.DataObject) -> None:
-    decoder, found = Decoder(), []
+    decoder, decoded = Decoder(), []
     stream = b"".join(map(encode, sent))
     while stream:
         size = data.draw(st.integers(1, len(stream)))
-        found += decoder.feed(stream[:size])
+        decoded += decoder.feed(stream[:size])
         stream = stream[size:]
-    assert found == sent
+    assert decoded == sent
 
 
 @given(messages, st.data())

@@ -88,8 +88,8 @@ def sleeper() -> Iterator[subprocess.Popen[bytes]]:
 def world(tmp_path: Path) -> Iterator[World]:
     """A world whose kernel is empty."""
     records = Records(tmp_path)
-    made: Any = World(tmp_path, tmp_path, records, NoCgroups(), NoImages(), NoNetwork(), None)  # type: ignore[arg-type]
-    yield made
+    instance: Any = World(tmp_path, tmp_path, records, NoCgroups(), NoImages(), NoNetwork(), None)  # type: ignore[arg-type]
+    yield instance
     records.close()
 
 

@@ -136,8 +136,8 @@ def test_links_lead_from_layer_to_layer_and_not_out(tmp_path: Path) -> None:
     (bottom / "a").symlink_to(tmp_path)  # hidden by the directory above it
     (bottom / "out").symlink_to(tmp_path / "node")
     (tmp_path / "node").write_text("the node's")
-    found = {name: read_from_layers([top, bottom], name) for name in ("lib/new", "passwd", "loop", "a/node", "out")}
-    assert found == {"lib/new": "new", "passwd": "real", "loop": "", "a/node": "", "out": ""}
+    contents = {name: read_from_layers([top, bottom], name) for name in ("lib/new", "passwd", "loop", "a/node", "out")}
+    assert contents == {"lib/new": "new", "passwd": "real", "loop": "", "a/node": "", "out": ""}
 
 
 def test_the_images_user_and_the_configs() -> None:
@@ -174,8 +174,8 @@ def test_nothing_to_run() -> None:
 
 def test_environment_layers_win_from_outside_in() -> None:
     config = cri.ContainerConfig(envs=[cri.KeyValue(key="A", value=b"3"), cri.KeyValue(key="B", value=b"\xff")])
-    made = spec.environment(config, ImageConfig(env=("A=1", "PATH=/x")), User(0, 0, (0,), "/root"), "host")
-    assert made == ["PATH=/x", "HOSTNAME=host", "HOME=/root", "A=3", "B=\udcff"]
+    variables = spec.environment(config, ImageConfig(env=("A=1", "PATH=/x")), User(0, 0, (0,), "/root"), "host")
+    assert variables == ["PATH=/x", "HOSTNAME=host", "HOME=/root", "A=3", "B=\udcff"]
 
 
 def test_merged_resources() -> None:
@@ -394,8 +394,8 @@ def test_networks_beyond_cri_need_a_pod_of_their_own() -> None:
 
 def test_a_limit_that_the_kernel_refuses_names_its_field_and_other_failures_stay_what_they_are() -> None:
     refused = CgroupError(errno.EINVAL, 'cannot write "4000"', "/sys/fs/cgroup/cpuset/a/cpuset.cpus")
-    found = spec.refused_limit(refused)
-    assert isinstance(found, InvalidConfig) and found.field == "config.linux.resources.cpuset_cpus"
+    refusal = spec.refused_limit(refused)
+    assert isinstance(refusal, InvalidConfig) and refusal.field == "config.linux.resources.cpuset_cpus"
     absent = CgroupError(errno.ENOENT, 'cannot write "1"', "/sys/fs/cgroup/a/hugetlb.7MB.max")
     with pytest.raises(InvalidConfig, match=r"hugepage_limits: .*7MB"):
         raise spec.refused_limit(absent)

@@ -168,5 +168,5 @@ async def test_a_blob_that_is_said_to_be_compressed(tmp_path: Path, pushes: Any,
 async def test_the_login_of_docker_hub_is_found_by_its_name(tmp_path: Path) -> None:
     (tmp_path / "registries.toml").write_text('["docker.io"]\nusername = "me"\npassword = "x"\n')
     options = Options(mirror="https://registry-1.docker.io/", registries=load_registries(tmp_path / "registries.toml"))
-    found = upstream(options)
-    assert (found.auth, found.api) == (Auth("me", "x"), "https://registry-1.docker.io/v2")
+    result = upstream(options)
+    assert (result.auth, result.api) == (Auth("me", "x"), "https://registry-1.docker.io/v2")

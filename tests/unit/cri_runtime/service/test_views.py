@@ -18,5 +18,5 @@ ID = "sha256:" + "5" * 64
     ],
 )
 def test_an_image_has_the_name_that_the_user_knows(image: str, called: str, shown: str) -> None:
-    told = named(ImageSpec(image=image, user_specified_image=called))
-    assert (told.image, told.user_specified_image) == (shown, called)
+    view = named(ImageSpec(image=image, user_specified_image=called))
+    assert (view.image, view.user_specified_image) == (shown, called)

@@ -14,15 +14,15 @@ def test_a_cgroup_that_somebody_removed_first_holds_nobody(tmp_path: Path) -> No
 
 
 def test_an_end_noticed_before_the_start_leaves_the_exit_on_disk(tmp_path: Path) -> None:
-    told: list[str] = []
+    reports: list[str] = []
     container = container_in(tmp_path)
     ours, theirs = socket.socketpair()
     container._watch(
-        ours, (-1, -1, -1), lambda answer: told.extend(answer), lambda status: told.append(status["state"])
+        ours, (-1, -1, -1), lambda answer: reports.extend(answer), lambda status: reports.append(status["state"])
     )
     theirs.close()  # what exec does; and before we hear of it, the process is killed
     container.reaped(137)
-    assert told == ["ok", "exited"]
+    assert reports == ["ok", "exited"]
     status = json.loads((tmp_path / "status.json").read_text())
     assert (status["state"], status["exit_code"]) == ("exited", 137)
 

@@ -41,9 +41,9 @@ def test_capabilities_are_dropped_and_kept() -> None:
     masks = {"bounding": CHOWN | KILL, "permitted": CHOWN | KILL, "effective": CHOWN, "inheritable": KILL}
     _, status, _ = run(["cat", "/proc/self/status"], uid=1234, ambient=KILL, **masks)
     rows = dict(line.split(":\t") for line in status.splitlines() if ":\t" in line)
-    found = {name: int(rows[name], 16) for name in ("CapBnd", "CapPrm", "CapEff", "CapInh", "CapAmb")}
+    actual = {name: int(rows[name], 16) for name in ("CapBnd", "CapPrm", "CapEff", "CapInh", "CapAmb")}
     # Executing leaves a user who is not root what is ambient, and that is effective then.
-    assert found == {"CapBnd": CHOWN | KILL, "CapPrm": KILL, "CapEff": KILL, "CapInh": KILL, "CapAmb": KILL}
+    assert actual == {"CapBnd": CHOWN | KILL, "CapPrm": KILL, "CapEff": KILL, "CapInh": KILL, "CapAmb": KILL}
 
 
 @pytest.mark.parametrize("no_new_privs", [False, True])

@@ -47,8 +47,8 @@ def test_the_processes_of_others_come_from_them_unless_a_volume_does() -> None:
 
 def test_volumes_of_the_image_yield_to_mounts_and_hold_others() -> None:
     declared = spec(("/a", "/data"), ("/b", "/vol/deep")) | {"volumes": ["/data", "/data/deeper", "/vol"]}
-    made = volumes.plan(declared)
-    assert [operation.target for operation in made if isinstance(operation, volumes.Volume)] == ["/vol"]
+    planned = volumes.plan(declared)
+    assert [operation.target for operation in planned if isinstance(operation, volumes.Volume)] == ["/vol"]
     assert targets(declared)[-3:] == ["/vol", "/data", "/vol/deep"]
 
 

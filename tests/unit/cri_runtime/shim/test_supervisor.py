@@ -64,14 +64,14 @@ def test_an_end_is_that_of_all_for_whom_the_process_passes(supervisor: Superviso
 @pytest.mark.parametrize("said", [b"", messages.BORN])
 def test_an_exec_that_is_killed_before_it_says_who_it_is_has_ended(said: bytes) -> None:
     """Whatever somebody else says, who is no child of the supervisor."""
-    told: list[dict] = []
+    reports: list[dict] = []
     ours, theirs = status_socket()
     theirs.sendall(said)
-    running = Exec(Loop(), {"exec": "x", "seq": 1}, (FIRST, ours), lambda message, *_: told.append(message), ())
+    running = Exec(Loop(), {"exec": "x", "seq": 1}, (FIRST, ours), lambda message, *_: reports.append(message), ())
     theirs.close()
     assert not running.ended(OTHER, 137)
     assert running.ended(FIRST, 0)
-    assert told[1:] == [{"event": "exec_exited", "exec": "x", "exit_code": 137}]
+    assert reports[1:] == [{"event": "exec_exited", "exec": "x", "exit_code": 137}]
 
 
 @pytest.mark.parametrize(
@@ -79,12 +79,12 @@ def test_an_exec_that_is_killed_before_it_says_who_it_is_has_ended(said: bytes) 
 )
 def test_who_says_something_else_on_the_socket_of_an_exec_is_heard_no_longer(said: bytes) -> None:
     """A process that may trace others can get hold of it."""
-    told: list[dict] = []
+    reports: list[dict] = []
     ours, theirs = status_socket()
-    running = Exec(Loop(), {"exec": "x", "seq": 1}, (FIRST, ours), lambda message, *_: told.append(message), ())
+    running = Exec(Loop(), {"exec": "x", "seq": 1}, (FIRST, ours), lambda message, *_: reports.append(message), ())
     theirs.sendall(said)
     running._hearing.hear()
-    assert [answer["seq"] for answer in told] == [1]
+    assert [answer["seq"] for answer in reports] == [1]
 
 
 @pytest.mark.root

@@ -13,16 +13,16 @@ from ctl.container.errors import DaemonError
 
 def archive(*entries: tuple[str, bytes, str]) -> io.BytesIO:
     """An archive of names, types and targets of links; each file holds its name."""
-    made = io.BytesIO()
-    with tarfile.open(fileobj=made, mode="w") as tar:
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w") as tar:
         for name, kind, target in entries:
             entry = tarfile.TarInfo(name)
             entry.type, entry.linkname, entry.mode = kind, target, 0o4755
             data = name.encode() if kind == tarfile.REGTYPE else b""
             entry.size = len(data)
             tar.addfile(entry, io.BytesIO(data))
-    made.seek(0)
-    return made
+    buffer.seek(0)
+    return buffer
 
 
 def test_an_archive_is_unpacked_into_the_container(tmp_path: Path) -> None:

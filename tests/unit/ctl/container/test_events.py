@@ -31,8 +31,8 @@ def event(kind: Any, container: str, sandbox: str = "", attempt: int = 0, code: 
 
 def test_a_restarted_container_is_created_and_destroyed_once() -> None:
     story = Story([], lambda spec: spec)
-    told = [
-        story.told(each)
+    documents = [
+        story.translate(each)
         for each in (
             event(CREATED, "s0", "s0"),
             event(CREATED, "c0", "s0"),
@@ -48,27 +48,27 @@ def test_a_restarted_container_is_created_and_destroyed_once() -> None:
             event(DELETED, "s1"),
         )
     ]
-    found = [each for each in told if each]
-    assert [each["Action"] for each in found] == ["create", "start", "die", "start", "destroy"]
-    assert found[2]["Actor"]["Attributes"] == {"exitCode": "3", "image": "busybox:1", "name": "web", "tier": "a"}
+    reported = [each for each in documents if each]
+    assert [each["Action"] for each in reported] == ["create", "start", "die", "start", "destroy"]
+    assert reported[2]["Actor"]["Attributes"] == {"exitCode": "3", "image": "busybox:1", "name": "web", "tier": "a"}
 
 
 def test_pods_of_a_cluster_have_no_events_here() -> None:
     foreign = event(STARTED, "c0", "s0")
     del foreign.pod_sandbox_status.annotations[SPEC_ANNOTATION]
-    assert Story([], lambda spec: spec).told(foreign) is None
+    assert Story([], lambda spec: spec).translate(foreign) is None
 
 
 def test_filters_and_formats() -> None:
-    found = Story([], lambda spec: spec).told(event(STARTED, "c0", "s0"))
-    assert found
+    document = Story([], lambda spec: spec).translate(event(STARTED, "c0", "s0"))
+    assert document
     for text in ("container=web", "container=cccc", "event=start", "image=busybox", "label=tier", "label=tier=a"):
-        assert matches(found, parse_filters([text])), text
+        assert matches(document, parse_filters([text])), text
     for text in ("container=we", "event=die", "image=busy", "label=tier=b", "type=image"):
-        assert not matches(found, parse_filters([text])), text
+        assert not matches(document, parse_filters([text])), text
     with pytest.raises(CtlError, match="KEY one of container, event"):
         parse_filters(["name=web"])
-    assert shown(found, "{{.Status}} {{.Actor.Attributes.name}} {{.TimeNano}}") == "start web 1000000005"
-    assert json.loads(shown(found, "json"))["id"] == WEB.id
-    line = shown(found, "")
+    assert shown(document, "{{.Status}} {{.Actor.Attributes.name}} {{.TimeNano}}") == "start web 1000000005"
+    assert json.loads(shown(document, "json"))["id"] == WEB.id
+    line = shown(document, "")
     assert ".000000005" in line and line.endswith(f"container start {WEB.id} (image=busybox:1, name=web, tier=a)")

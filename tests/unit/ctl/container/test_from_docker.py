@@ -47,20 +47,20 @@ def first_cells() -> list[list[str]]:
     return [re.findall(r"`([^`]+)`", cell) for cell in rows]
 
 
-def told() -> set[str]:
-    found: set[str] = set()
+def advised_names() -> set[str]:
+    advised: set[str] = set()
     for names in first_cells():
         group = ""
         for name in names:
             first, _, rest = name.partition(" ")
             group = first if rest and first in GROUPS else group
-            found |= {name, f"{group} {name}" if group and not rest else name}
-    return found
+            advised |= {name, f"{group} {name}" if group and not rest else name}
+    return advised
 
 
 @pytest.mark.parametrize("name", DOCKER.split())
 def test_every_command_is_there(name: str) -> None:
-    assert name in told() or any(name in words.split() for words in told())
+    assert name in advised_names() or any(name in words.split() for words in advised_names())
 
 
 @pytest.mark.skipif(shutil.which("docker") is None, reason="docker's client is not installed")
@@ -81,7 +81,7 @@ def commands_of(*words: str) -> set[str]:
 
 @pytest.mark.parametrize("group", GROUPS)
 def test_every_command_of_every_group_is_there(group: str) -> None:
-    known = told()
+    known = advised_names()
     assert [name for name in GROUPS[group].split() if f"{group} {name}" not in known] == []
     assert group in {name.partition(" ")[0] for name in known}
 

@@ -86,17 +86,17 @@ def node(runtime: Runtime, tmp_path: Path) -> Node:
 
 @pytest.mark.timeout(20)
 async def test_what_cannot_be_started_is_removed_if_that_was_asked(node: Node, runtime: Runtime) -> None:
-    made = await node.create(Spec(id="1" * 64, name="a", command=["x"], auto_remove=True))
+    created = await node.create(Spec(id="1" * 64, name="a", command=["x"], auto_remove=True))
     runtime.failing = "StartContainer"
     with pytest.raises(DaemonError, match="no such program"):
-        await start_again(node, made)
-    assert await node.containers() == [] and not node.folder(made.spec.id).exists()
+        await start_again(node, created)
+    assert await node.containers() == [] and not node.folder(created.spec.id).exists()
 
 
 async def test_a_start_makes_directories_that_are_gone_since_the_last(node: Node, tmp_path: Path) -> None:
     source = tmp_path / "run/made"
-    made = await node.create(Spec(id="1" * 64, name="a", command=["x"], mounts=[Mount("bind", "/a", str(source))]))
-    await start_again(node, made)
+    created = await node.create(Spec(id="1" * 64, name="a", command=["x"], mounts=[Mount("bind", "/a", str(source))]))
+    await start_again(node, created)
     await node.stop(await node.find("a"), 0)
     source.rmdir()  # as a reboot does
     await start_again(node, await node.find("a"))
@@ -104,13 +104,13 @@ async def test_a_start_makes_directories_that_are_gone_since_the_last(node: Node
 
 
 async def test_a_start_goes_on_where_another_was_killed(node: Node, runtime: Runtime) -> None:
-    made = await node.create(Spec(id="1" * 64, name="a", command=["x"]))
-    await start_again(node, made)
+    created = await node.create(Spec(id="1" * 64, name="a", command=["x"]))
+    await start_again(node, created)
     await node.stop(await node.find("a"), 0)
     pod = await node.next_attempt(await node.find("a"))
     runtime.inside = {k: v for k, v in runtime.inside.items() if k != pod.cri_id}
     runtime.pods["old"] = pb.PodSandbox()
-    runtime.pods["old"].CopyFrom(made.now.sandbox)
+    runtime.pods["old"].CopyFrom(created.now.sandbox)
     runtime.pods["old"].id, runtime.pods["old"].state = "old", pb.SANDBOX_NOTREADY
     runtime.inside["old"] = pb.Container(id="old", pod_sandbox_id="old", state=pb.CONTAINER_EXITED)
     await start_again(node, await node.find("a"))

@@ -302,18 +302,25 @@ def test_changes_of_a_layer(tmp_path: Path) -> None:
         (upper / path).write_text("")
     os.mknod(upper / "etc/gone", stat.S_IFCHR | 0o600, os.makedev(0, 0))
     os.setxattr(upper / "dir", "trusted.overlay.opaque", b"y")
-    found = list(changes(upper, [lower]))
-    assert found == [
+    differences = list(changes(upper, [lower]))
+    assert differences == [
         *(("C", "/dir"), ("D", "/dir/hidden"), ("A", "/dir/again")),
         *(("C", "/etc"), ("D", "/etc/gone"), ("A", "/etc/hosts"), ("A", "/etc/new"), ("C", "/etc/old")),
     ]
-    assert ("A", "/etc/hosts") not in visible(found, {"/etc/hosts"})
+    assert ("A", "/etc/hosts") not in visible(differences, {"/etc/hosts"})
     assert visible([("C", "/etc"), ("A", "/etc/hosts")], {"/etc/hosts"}) == []
 
 
 def test_directories_made_for_a_mount_are_no_change() -> None:
-    found = [("A", "/deep"), ("A", "/deep/er"), ("A", "/deep/er/x"), ("C", "/srv"), ("A", "/srv/f"), ("A", "/srv/own")]
-    assert visible(found, {"/deep/er/x", "/srv/f"}) == [("C", "/srv"), ("A", "/srv/own")]
+    differences = [
+        ("A", "/deep"),
+        ("A", "/deep/er"),
+        ("A", "/deep/er/x"),
+        ("C", "/srv"),
+        ("A", "/srv/f"),
+        ("A", "/srv/own"),
+    ]
+    assert visible(differences, {"/deep/er/x", "/srv/f"}) == [("C", "/srv"), ("A", "/srv/own")]
     assert visible([("C", "/a"), ("D", "/a/gone"), ("A", "/a/mnt")], {"/a/mnt"}) == [("C", "/a"), ("D", "/a/gone")]
 
 

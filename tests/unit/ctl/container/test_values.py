@@ -23,8 +23,8 @@ def test_bind_mounts_from_here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.chdir(tmp_path)
     (tmp_path / "d").mkdir()
     assert flags.parse_mount("type=bind,src=./d,dst=/d", VOLUMES) == Mount("bind", "/d", f"{tmp_path}/d")
-    made = flags.parse_mount("type=bind,src=./new,dst=/d,bind-create-src,bind-recursive=enabled", VOLUMES)
-    assert made == Mount("bind", "/d", f"{tmp_path}/new")
+    mount = flags.parse_mount("type=bind,src=./new,dst=/d,bind-create-src,bind-recursive=enabled", VOLUMES)
+    assert mount == Mount("bind", "/d", f"{tmp_path}/new")
 
 
 @pytest.mark.parametrize(

@@ -16,10 +16,10 @@ def test_volumes_are_made_once_found_and_removed(tmp_path: Path) -> None:
     assert volumes.all() == []
     (tmp_path / "volumes/old/_data").mkdir(parents=True)  # as earlier versions left them
     (tmp_path / f"volumes/{'ab' * 32}/_data").mkdir(parents=True)
-    made = volumes.create("data", {"a": "b"})
-    (made.place / "_data/file").write_text("kept")
+    created = volumes.create("data", {"a": "b"})
+    (created.place / "_data/file").write_text("kept")
     assert volumes.create("data", {"other": ""}) == volumes.get("data")
-    assert volumes.get("data").labels == {"a": "b"} and (made.place / "_data/file").read_text() == "kept"
+    assert volumes.get("data").labels == {"a": "b"} and (created.place / "_data/file").read_text() == "kept"
     nameless = volumes.create()
     assert [each.is_anonymous for each in volumes.all()].count(True) == 2 and ANONYMOUS in nameless.labels
     assert {"old", "data"} == {each.name for each in volumes.all() if not each.is_anonymous}
@@ -50,15 +50,15 @@ def test_filters(tmp_path: Path) -> None:
     volumes.create("data", {"a": "b", "c": ""})
     volumes.create("logs", {"a": "x"})
 
-    def found(**filters: list[str]) -> list[str]:
+    def names(**filters: list[str]) -> list[str]:
         return [volume.name for volume in matching(volumes.all(), filters, {"logs"})]
 
-    assert found(label=["a"]) == ["data", "logs"] and found(label=["a=b", "c"]) == ["data"]
-    assert found(name=["dat", "og"]) == ["data", "logs"] and found(driver=["nfs"]) == []
-    assert found(dangling=["true"]) == ["data"] and found(dangling=["0"]) == ["logs"]
-    assert found(**{"label!": ["c"]}) == ["logs"]
+    assert names(label=["a"]) == ["data", "logs"] and names(label=["a=b", "c"]) == ["data"]
+    assert names(name=["dat", "og"]) == ["data", "logs"] and names(driver=["nfs"]) == []
+    assert names(dangling=["true"]) == ["data"] and names(dangling=["0"]) == ["logs"]
+    assert names(**{"label!": ["c"]}) == ["logs"]
     with pytest.raises(DaemonError, match="dangling=x"):
-        found(dangling=["x"])
+        names(dangling=["x"])
 
 
 def test_users_are_those_who_mount_it() -> None:

@@ -158,8 +158,8 @@ def pod(ctl: Callable[..., Any], configs: Path) -> str:
 @pytest.fixture(scope="session")
 def container(ctl: Callable[..., Any], configs: Path, pod: str) -> str:
     """A running container in it."""
-    made = ctl("create", pod, str(configs / "ctr.yaml"), str(configs / "pod.json")).stdout.strip()
-    assert ctl("start", made).stdout.strip() == made
-    while "oops" not in ctl("logs", made).stderr:  # its last word; tests read both
+    container_id = ctl("create", pod, str(configs / "ctr.yaml"), str(configs / "pod.json")).stdout.strip()
+    assert ctl("start", container_id).stdout.strip() == container_id
+    while "oops" not in ctl("logs", container_id).stderr:  # its last word; tests read both
         time.sleep(0.01)
-    return str(made)
+    return str(container_id)

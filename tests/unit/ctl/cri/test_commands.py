@@ -144,16 +144,16 @@ def test_attach_takes_what_comes_from_now_on(ctl: Ctl, argv: list[str], configs:
     )
     text = config.read_text().splitlines()
     config.write_text("\n".join('command: ["cat"]' if line.startswith("command") else line for line in text))
-    made = ctl("create", pod, str(config), str(configs / "pod.json")).stdout.strip()
-    ctl("start", made)
-    process = subprocess.Popen([*argv, "attach", "-i", made], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    container_id = ctl("create", pod, str(config), str(configs / "pod.json")).stdout.strip()
+    ctl("start", container_id)
+    process = subprocess.Popen([*argv, "attach", "-i", container_id], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     assert process.stdin is not None and process.stdout is not None
     process.stdin.write(b"attached\n")
     process.stdin.flush()
     assert process.stdout.readline() == b"attached\n"
-    ctl("stop", made)
+    ctl("stop", container_id)
     process.communicate(timeout=20)
-    ctl("rm", made)
+    ctl("rm", container_id)
 
 
 def test_port_forward_reaches_the_pods_localhost(argv: list[str], container: str, pod: str) -> None:
@@ -201,8 +201,8 @@ def test_what_the_runtime_lacks_is_said(ctl: Ctl, runtime: str) -> None:
 
 
 def test_running_things_are_not_removed_by_accident(ctl: Ctl, configs: Path) -> None:
-    made = ctl("run", str(configs / "run.yaml"), str(configs / "run.json"), code=1)
-    assert "not found" in made.stderr
+    result = ctl("run", str(configs / "run.yaml"), str(configs / "run.json"), code=1)
+    assert "not found" in result.stderr
     (configs / "run.json").write_text((configs / "pod.json").read_text().replace('"web"', '"other"'))
     (configs / "run.yaml").write_text((configs / "ctr.yaml").read_text().replace("main/0", "main/2"))
     container = ctl("run", str(configs / "run.yaml"), str(configs / "run.json")).stdout.strip()
@@ -232,24 +232,24 @@ def test_logs_follows_to_the_containers_end_over_rotations(
     config = configs / "count.yaml"
     config.write_text("\n".join(text).replace("name: main", "name: count").replace("main/0", "count.log"))
     config.write_text(config.read_text() + "\nstdin: true\nstdin_once: true\n")
-    made = ctl("create", pod, str(config), str(configs / "pod.json")).stdout.strip()
-    ctl("start", made)
-    log = Path(json.loads(ctl("inspect", made).stdout)["status"]["logPath"])
-    following = subprocess.Popen([*argv, "logs", "-f", made], stdout=subprocess.PIPE)
+    container_id = ctl("create", pod, str(config), str(configs / "pod.json")).stdout.strip()
+    ctl("start", container_id)
+    log = Path(json.loads(ctl("inspect", container_id).stdout)["status"]["logPath"])
+    following = subprocess.Popen([*argv, "logs", "-f", container_id], stdout=subprocess.PIPE)
     assert following.stdout is not None
-    attached = subprocess.Popen([*argv, "attach", "-i", made], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL)
+    attached = subprocess.Popen([*argv, "attach", "-i", container_id], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL)
     assert attached.stdin is not None
     attached.stdin.write(b"go\n")
     attached.stdin.flush()
     assert following.stdout.readline() == b"before\n"
     log.rename(log.with_suffix(".1"))
-    ctl("logs", "--reopen", made)
+    ctl("logs", "--reopen", container_id)
     attached.stdin.write(b"go\n")
     attached.stdin.flush()
     assert following.wait(20) == 0
     assert following.stdout.read() == b"after\n"
     attached.communicate(timeout=20)
-    ctl("rm", made)
+    ctl("rm", container_id)
 
 
 def test_events_tell_what_happens(ctl: Ctl, argv: list[str], configs: Path, runtime: str) -> None:

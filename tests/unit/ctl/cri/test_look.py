@@ -87,8 +87,8 @@ def test_go_templates_of_statuses(ctl: Ctl, container: str, pod: str) -> None:
     template = "{{.status.metadata.name}} {{.status.state}}"
     assert ctl("inspect", "-o", "go-template", "--template", template, container).stdout == "main CONTAINER_RUNNING\n"
     assert ctl("inspectp", "--template", "{{.status.id}}", "-o", "go-template", pod).stdout.strip() == pod
-    found = ctl("info", "-o", "go-template", "--template", "{{range .status.conditions}}{{.type}} {{end}}").stdout
-    assert found.split()[:2] == ["RuntimeReady", "NetworkReady"]
+    result = ctl("info", "-o", "go-template", "--template", "{{range .status.conditions}}{{.type}} {{end}}").stdout
+    assert result.split()[:2] == ["RuntimeReady", "NetworkReady"]
     path = "{{range .status.imageFilesystems}}{{.fsId.mountpoint}}{{end}}"
     assert ctl("imagefsinfo", "-o", "go-template", "--template", path).stdout.startswith("/")
 

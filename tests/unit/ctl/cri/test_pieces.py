@@ -228,10 +228,10 @@ async def test_a_port_forwards_both_ways_until_the_pod_ends_it() -> None:
         writer.close()
 
     async def dial(port: int) -> socket.socket:
-        made = socket.socket()
-        made.setblocking(False)
-        await asyncio.get_running_loop().sock_connect(made, ("127.0.0.1", port))
-        return made
+        sock = socket.socket()
+        sock.setblocking(False)
+        await asyncio.get_running_loop().sock_connect(sock, ("127.0.0.1", port))
+        return sock
 
     async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await forward_connection(server.port_forward_url(dial, [remote]), reader, writer, StreamTLS())

@@ -53,7 +53,7 @@ DROPS = Obstacle("pods do not reach the world", "chain FORWARD of table ip filte
 SHORT = Certificate("store", 0, 40 * 86400)
 
 
-def made(**facts: Any) -> Any:
+def facts_with(**facts: Any) -> Any:
     return SimpleNamespace(ctl="ctl", **facts)
 
 
@@ -263,7 +263,7 @@ def disk_with(**changes: Any) -> Any:
     ],
 )
 def test_facts_lead_to_a_finding_with_its_remedy(check: Any, facts: Any, level: Level, text: str, remedy: str) -> None:
-    [finding] = check(made(**facts))
+    [finding] = check(facts_with(**facts))
     assert finding.level is level and text in finding.text and remedy in finding.remedy
     assert bool(finding.remedy) == bool(remedy)
     assert "secret" not in finding.text + finding.remedy
@@ -304,7 +304,7 @@ def test_what_cannot_be_seen_is_said_and_stops_nothing() -> None:
         Check("lab", fails(LabError("all networks are taken: stop one"))),
         Check("good", lambda facts: [ok("fine")]),
     ]
-    results = examine(checks, made(as_root="sudo /v/bin/ctl doctor"))
+    results = examine(checks, facts_with(as_root="sudo /v/bin/ctl doctor"))
     assert [each.finding for each in results] == [
         Finding(NOTE, "not checked, as that needs root (/secret)", "sudo /v/bin/ctl doctor", is_unseen=True),
         Finding(NOTE, "not checked: there is no such file", is_unseen=True),
@@ -314,8 +314,8 @@ def test_what_cannot_be_seen_is_said_and_stops_nothing() -> None:
     ]
     assert not report.is_ready(results) and report.is_ready(results[:2])
     assert report.warnings(results) == "warning: all networks are taken: stop one\n"
-    told = json.loads(report.as_json(results))
-    assert told["ready"] is False and told["findings"][0]["remedy"] == "sudo /v/bin/ctl doctor"
+    document = json.loads(report.as_json(results))
+    assert document["ready"] is False and document["findings"][0]["remedy"] == "sudo /v/bin/ctl doctor"
     assert "\n  root: sudo /v/bin/ctl doctor\n" in report.as_text(results)
     verdict = "This machine is not ready for a cluster: 1 error, no warnings, 3 checks not made."
     assert report.verdict(results) == verdict

@@ -109,8 +109,8 @@ def test_podmans_files_and_the_order(config: Any, tmp_path: Path, monkeypatch: p
     for directory, servers in (("run", ("a.test", "b.test")), ("config", ("b.test", "docker.io"))):
         (tmp_path / directory / "containers").mkdir(parents=True)
         (tmp_path / directory / "containers/auth.json").write_text(entries(*servers))
-    found = {name: find_login(name) for name in ("a.test/x", "b.test/x", "busybox", "c.test/x")}
-    assert {name: login and login.username for name, login in found.items()} == {
+    logins = {name: find_login(name) for name in ("a.test/x", "b.test/x", "busybox", "c.test/x")}
+    assert {name: login and login.username for name, login in logins.items()} == {
         "a.test/x": "docker",
         "b.test/x": "b.test",
         "busybox": "docker.io",

@@ -37,7 +37,7 @@ def test_the_output_is_kubectls(name: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "message"),
     [
         ("", "kustomization.yaml is empty"),
         ("vars: []", "vars: this field of kustomize is not supported here"),
@@ -65,10 +65,10 @@ def test_the_output_is_kubectls(name: str, tmp_path: Path) -> None:
         ),
     ],
 )
-def test_what_cannot_be_built_is_told_with_its_field(text: str, told: str, tmp_path: Path) -> None:
+def test_what_cannot_be_built_is_told_with_its_field(text: str, message: str, tmp_path: Path) -> None:
     objects = "## one.yaml\n{apiVersion: v1, kind: ConfigMap, metadata: {name: one}}\n## two.yaml\n"
     write(f"{text}\n{objects}{{apiVersion: v1, kind: Secret, metadata: {{name: two}}}}\n", tmp_path)
-    with pytest.raises(KustomizeError, match=told):
+    with pytest.raises(KustomizeError, match=message):
         build(tmp_path)
 
 
@@ -81,10 +81,10 @@ def test_files_may_be_at_urls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
         thread = Thread(target=serving.serve_forever)
         thread.start()
         write(f"resources: ['http://127.0.0.1:{serving.server_port}/a.yaml']\nnamePrefix: b-\n", tmp_path)
-        made = build(tmp_path)
+        built = build(tmp_path)
         serving.shutdown()
         thread.join()
-    assert made == "apiVersion: v1\nkind: Pod\nmetadata:\n  name: b-a\n"
+    assert built == "apiVersion: v1\nkind: Pod\nmetadata:\n  name: b-a\n"
 
 
 @pytest.mark.parametrize(
@@ -99,8 +99,8 @@ def test_a_port_without_a_protocol_is_one_of_tcp(patch: str, ports: list[tuple[s
     head = "apiVersion: v1\nkind: Service\nmetadata: {name: s}\nspec: {ports: "
     files = f"## s.yaml\n{head}[{{port: 80, name: http}}]}}\n## p.yaml\n{head}[{patch}]}}\n"
     write(f"resources: [s.yaml]\npatches: [{{path: p.yaml}}]\n{files}", tmp_path)
-    [made] = yaml_documents(build(tmp_path))
-    assert [(port["name"], port["port"]) for port in made["spec"]["ports"]] == ports
+    [built] = yaml_documents(build(tmp_path))
+    assert [(port["name"], port["port"]) for port in built["spec"]["ports"]] == ports
 
 
 def test_a_kustomization_may_be_saved_as_people_do(tmp_path: Path) -> None:

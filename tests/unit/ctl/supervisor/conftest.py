@@ -15,10 +15,10 @@ from ctl.lab.layout import Layout
 def layout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Layout]:
     """A prepared state directory; what was started in it is killed afterwards."""
     monkeypatch.setattr(reservations, "TABLE", tmp_path / "networks")
-    made = Layout(tmp_path)
-    prepare(made, SETTINGS)
-    yield made
-    supervision.stop(made)
-    for path in made.run.glob("*.pid"):
+    instance = Layout(tmp_path)
+    prepare(instance, SETTINGS)
+    yield instance
+    supervision.stop(instance)
+    for path in instance.run.glob("*.pid"):
         if process := processes.recorded(path):
             kill(process)

@@ -48,11 +48,11 @@ def part(folder: Path) -> Callable[..., Part]:
 def server(folder: Path) -> Iterator[ForkServer]:
     argv = [sys.executable, "-P", "-m", "knarr.forks", "shared", "." * 1000]
     path = os.pathsep.join((str(folder), str(Path(__file__).parents[4])))
-    made = ForkServer(argv, {"PYTHONPATH": path})
-    assert made.hear()
-    made.env = {"PYTHONPATH": str(folder)}
-    yield made
-    made.close()
+    instance = ForkServer(argv, {"PYTHONPATH": path})
+    assert instance.hear()
+    instance.env = {"PYTHONPATH": str(folder)}
+    yield instance
+    instance.close()
 
 
 def test_a_forked_program_is_a_process_of_its_own(server: ForkServer, part: Callable[..., Part]) -> None:

@@ -6,7 +6,7 @@ from ctl.lab.status import ends, stopped
 
 
 @pytest.mark.parametrize(
-    ("past", "status", "told"),
+    ("past", "status", "expected"),
     [
         ({}, "Stopped", ("0", "")),
         (
@@ -22,7 +22,7 @@ from ctl.lab.status import ends, stopped
     ],
 )
 def test_a_component_that_ended_says_how_and_whether_it_comes_back(
-    past: dict[str, object], status: str, told: tuple[str, str]
+    past: dict[str, object], status: str, expected: tuple[str, str]
 ) -> None:
     assert stopped(past) == status
-    assert ends(past, now=1_000.0) == told
+    assert ends(past, now=1_000.0) == expected

@@ -52,8 +52,8 @@ def start(layout: Layout, component: Component, settings: Settings = SETTINGS) -
 
 def successor(layout: Layout, component: Component, of: processes.Process) -> processes.Process:
     def look() -> processes.Process | None:
-        found = processes.recorded(layout.pid_file(component.name))
-        return found if found != of else None
+        process = processes.recorded(layout.pid_file(component.name))
+        return process if process != of else None
 
     return until(look, f"{component.name} runs again")
 
@@ -165,9 +165,9 @@ def test_a_component_waits_for_what_it_needs(layout: Layout) -> None:
     first = supervision.launch(top, layout)
     first.release()
     supervision.keep(layout, SETTINGS, [base, top])
-    found = processes.recorded(layout.pid_file("base"))
-    assert found is not None
-    kill(found)
+    process = processes.recorded(layout.pid_file("base"))
+    assert process is not None
+    kill(process)
     kill(first.process)
     successor(layout, top, first.process)
     started = [line.split()[3] for line in layout.log("supervisor").read_text().splitlines() if "started" in line]

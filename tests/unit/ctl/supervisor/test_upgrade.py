@@ -26,8 +26,8 @@ def run(layout: Layout, *names: str, without: str = "") -> None:
             processes.start(replace(each, argv=[sys.executable, "-c", SLEEP, *words]), layout)
 
 
-def names(found: list[Component]) -> list[str]:
-    return [each.name for each in found]
+def names(members: list[Component]) -> list[str]:
+    return [each.name for each in members]
 
 
 def test_flags_of_another_version_make_all_that_runs_outdated(layout: Layout) -> None:

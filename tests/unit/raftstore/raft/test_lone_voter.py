@@ -124,9 +124,9 @@ def test_committed_index_is_the_highest_that_a_majority_holds(match: dict[int, i
     def held(index: int) -> bool:
         return sum(1 for at in match.values() if at >= index) >= majority(match)
 
-    found = committed_index(match, match)
-    assert held(found)
-    assert not held(found + 1)
+    committed = committed_index(match, match)
+    assert held(committed)
+    assert not held(committed + 1)
 
 
 @pytest.mark.parametrize(

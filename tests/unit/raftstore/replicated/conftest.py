@@ -68,8 +68,8 @@ class Cluster:
 
 @pytest.fixture
 async def cluster(settings: Configuration) -> AsyncIterator[Cluster]:
-    made = Cluster(free_addresses(3), settings)
-    await made.start()
-    yield made
-    for name in list(made.nodes):
-        await made.stop(name)
+    instance = Cluster(free_addresses(3), settings)
+    await instance.start()
+    yield instance
+    for name in list(instance.nodes):
+        await instance.stop(name)

@@ -135,13 +135,13 @@ async def cluster(
     if is_kubernetes and shutil.which("kube-apiserver") is None:
         pytest.skip("kube-apiserver is not on PATH")
     async with aiohttp.ClientSession(f"https://127.0.0.1:{port}") as http:
-        made = Cluster(http, authority, is_kubernetes)
+        instance = Cluster(http, authority, is_kubernetes)
         if not is_kubernetes:
             server = make_server(store.url, tls, rest_listen=f"127.0.0.1:{port}", signing_key=tls.key)
             await server.start()
             try:
-                await made.fill()
-                yield made
+                await instance.fill()
+                yield instance
             finally:
                 await server.stop()
             return
@@ -154,8 +154,8 @@ async def cluster(
         with (tmp_path / "log").open("wb") as log:
             process = subprocess.Popen(["kube-apiserver", *flags.split()], stdout=log, stderr=log)  # noqa: ASYNC220
         try:
-            await prepare_kubernetes(made)
-            yield made
+            await prepare_kubernetes(instance)
+            yield instance
         finally:
             process.kill()
             process.wait()
@@ -183,7 +183,7 @@ async def test_each_request_gets_its_code(cluster: Cluster) -> None:
     wrong = []
     for row in rows("requests.txt"):
         codes, user, method, path, rest = [*row.split(maxsplit=4), ""][:5]
-        path = re.sub(f"^({'|'.join(PATHS)})", lambda found: PATHS[found[0]], path)
+        path = re.sub(f"^({'|'.join(PATHS)})", lambda match: PATHS[match[0]], path)
         if method == "GET":
             code, text = await cluster.send(user, method, path, **dict(each.split("=") for each in rest.split()))
         else:
@@ -197,15 +197,15 @@ async def test_each_request_gets_its_code(cluster: Cluster) -> None:
 
 def routes() -> dict[str, list[tuple[str, str, str]]]:
     """For each resource and subresource, its verbs with their methods and paths. No object has the name."""
-    found: dict[str, list[tuple[str, str, str]]] = {}
+    by_resource: dict[str, list[tuple[str, str, str]]] = {}
     for kind in SERVED:
         for (method, level), (verb, _) in gateway.ROUTES.items():
             is_part = level in kind.subresources
             if (is_part or level in ("collection", "object")) and method not in ("HEAD", "OPTIONS"):
                 path = paths.path_of(kind, "a", "" if level == "collection" else "none") + is_part * f"/{level}"
                 if (verb, kind.native) not in gateway.NOT_SERVED:
-                    found.setdefault(kind.resource + is_part * f"/{level}", []).append((verb, method, path))
-    return found
+                    by_resource.setdefault(kind.resource + is_part * f"/{level}", []).append((verb, method, path))
+    return by_resource
 
 
 async def verbs_of(cluster: Cluster, user: str, ways: list[tuple[str, str, str]]) -> str:
@@ -222,9 +222,9 @@ async def test_each_user_has_the_listed_verbs_on_each_resource(cluster: Cluster)
     table = {resource: cells for resource, *cells in map(str.split, rows("resources.txt"))}
     wrong = []
     for resource, ways in routes().items():
-        found = await asyncio.gather(*(verbs_of(cluster, user, ways) for user in COLUMNS))
-        if found != [cluster.expected(cell) for cell in table.get(resource, ())]:
-            wrong.append(" ".join((resource, *found)))
+        allowed = await asyncio.gather(*(verbs_of(cluster, user, ways) for user in COLUMNS))
+        if allowed != [cluster.expected(cell) for cell in table.get(resource, ())]:
+            wrong.append(" ".join((resource, *allowed)))
     assert not wrong, "these rows are missing in resources.txt, or differ from it:\n" + "\n".join(wrong)
 
 

@@ -25,6 +25,6 @@ async def client(way: str, store: Any, make_server: Any, free_port: int) -> Asyn
     server = make_server(store.url, rest_listen=f"127.0.0.1:{free_port}" if is_http else "")
     await server.start()
     login = Login(f"http://127.0.0.1:{free_port}") if is_http else None
-    async with Client(server.address, login=login) as found:
-        yield found
+    async with Client(server.address, login=login) as connected:
+        yield connected
     await server.stop()

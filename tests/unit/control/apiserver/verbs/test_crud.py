@@ -17,15 +17,15 @@ from raftstore.client import Client as Etcd
 
 
 async def test_a_created_pod_is_read_back_with_identity_and_defaults(client: Client) -> None:
-    made = await client.create(pod())
-    assert made.metadata.uid and made.metadata.resourceVersion and made.metadata.creationTimestamp.seconds
-    assert made.status.phase == "Pending" and made.status.qosClass == "BestEffort"
-    assert made.spec.containers[0].imagePullPolicy == "Always"
-    assert {t.key for t in made.spec.tolerations} == {
+    created = await client.create(pod())
+    assert created.metadata.uid and created.metadata.resourceVersion and created.metadata.creationTimestamp.seconds
+    assert created.status.phase == "Pending" and created.status.qosClass == "BestEffort"
+    assert created.spec.containers[0].imagePullPolicy == "Always"
+    assert {t.key for t in created.spec.tolerations} == {
         "node.kubernetes.io/not-ready",
         "node.kubernetes.io/unreachable",
     }
-    assert await client.get(core.Pod, "web", namespace="default") == made
+    assert await client.get(core.Pod, "web", namespace="default") == created
 
 
 async def test_names_are_unique_missing_is_told_and_invalid_is_told_by_field(client: Client) -> None:
@@ -60,44 +60,46 @@ async def test_generated_names_differ_and_dry_run_stores_nothing(client: Client)
 
 
 async def test_a_stale_update_conflicts_and_an_empty_one_changes_nothing(client: Client) -> None:
-    made = await client.create(config_map("c", a="1"))
-    made.data["a"] = "2"
-    newer = await client.update(made)
-    assert int(newer.metadata.resourceVersion) > int(made.metadata.resourceVersion)
+    created = await client.create(config_map("c", a="1"))
+    created.data["a"] = "2"
+    newer = await client.update(created)
+    assert int(newer.metadata.resourceVersion) > int(created.metadata.resourceVersion)
     with pytest.raises(errors.Conflict, match="the object has been modified"):
-        await client.update(made)
+        await client.update(created)
     same = await client.update(newer)
     assert same.metadata.resourceVersion == newer.metadata.resourceVersion
-    made.metadata.resourceVersion = ""
-    made.data["a"] = "3"
-    assert (await client.update(made)).data["a"] == "3"
+    created.metadata.resourceVersion = ""
+    created.data["a"] = "3"
+    assert (await client.update(created)).data["a"] == "3"
 
 
 async def test_what_identifies_an_object_cannot_be_changed(client: Client) -> None:
-    made = await client.create(pod())
-    made.spec.containers[0].image = "other"
-    assert (await client.update(made)).spec.containers[0].image == "other"
-    made = await client.get(core.Pod, "web", namespace="default")
-    made.spec.containers[0].command.append("x")
+    stored = await client.create(pod())
+    stored.spec.containers[0].image = "other"
+    assert (await client.update(stored)).spec.containers[0].image == "other"
+    stored = await client.get(core.Pod, "web", namespace="default")
+    stored.spec.containers[0].command.append("x")
     with pytest.raises(errors.Invalid, match="pod updates may not change fields"):
-        await client.update(made)
-    made = await client.get(core.Pod, "web", namespace="default")
-    made.metadata.uid = "other"
+        await client.update(stored)
+    stored = await client.get(core.Pod, "web", namespace="default")
+    stored.metadata.uid = "other"
     with pytest.raises(errors.Conflict, match="UID in precondition"):
-        await client.update(made)
+        await client.update(stored)
 
 
 async def test_an_object_without_namespaces_loses_the_one_that_its_manifest_has(client: Client) -> None:
     named = {"name": "high", "namespace": "shop"}
     manifest = {"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": named, "value": 1}
-    made = await client.create(from_json(manifest))
-    made.metadata.namespace, made.description = "shop", "new"
-    assert (await client.update(made)).description == "new"
+    created = await client.create(from_json(manifest))
+    created.metadata.namespace, created.description = "shop", "new"
+    assert (await client.update(created)).description == "new"
     for patch_type in ("merge", "apply"):
         patch = {**manifest, "metadata": {**named, "labels": {patch_type: "yes"}}}
-        found = await client.patch(type(made), "high", patch, patch_type=patch_type, field_manager="me", force=True)
-        assert found.metadata.labels[patch_type] == "yes" and not found.metadata.namespace
-    assert [each.metadata.namespace for each in (await client.list(type(made))).items if each.value == 1] == [""]
+        patched = await client.patch(
+            type(created), "high", patch, patch_type=patch_type, field_manager="me", force=True
+        )
+        assert patched.metadata.labels[patch_type] == "yes" and not patched.metadata.namespace
+    assert [each.metadata.namespace for each in (await client.list(type(created))).items if each.value == 1] == [""]
 
 
 async def test_a_name_may_be_taken_only_until_its_object_is_gone(client: Client) -> None:
@@ -153,11 +155,11 @@ async def test_services_get_addresses_and_ports_that_nobody_else_has(client: Cli
             }
         )
 
-    made = await asyncio.gather(*(client.create(service(f"s{i}", "NodePort")) for i in range(6)))
-    assert len({s.spec.clusterIP for s in made}) == 6 and len({s.spec.ports[0].nodePort for s in made}) == 6
-    assert all(s.spec.ports[0].targetPort.intVal == 80 and 30000 <= s.spec.ports[0].nodePort < 32768 for s in made)
+    created = await asyncio.gather(*(client.create(service(f"s{i}", "NodePort")) for i in range(6)))
+    assert len({s.spec.clusterIP for s in created}) == 6 and len({s.spec.ports[0].nodePort for s in created}) == 6
+    assert all(s.spec.ports[0].targetPort.intVal == 80 and 30000 <= s.spec.ports[0].nodePort < 32768 for s in created)
     with pytest.raises(errors.Invalid, match="already allocated"):
-        await client.create(service("twin", clusterIP=made[0].spec.clusterIP))
+        await client.create(service("twin", clusterIP=created[0].spec.clusterIP))
     with pytest.raises(errors.Invalid, match="not in the service range"):
         await client.create(service("far", clusterIP="192.168.1.1"))
     headless = await client.create(service("headless", clusterIP="None"))
@@ -169,8 +171,8 @@ async def test_services_get_addresses_and_ports_that_nobody_else_has(client: Cli
     with pytest.raises(errors.Invalid, match=r"spec.clusterIP"):
         await client.patch(core.Service, "s0", {"spec": {"clusterIP": "10.96.9.9"}}, namespace="default")
     await client.delete(core.Service, "s0", namespace="default")
-    again = await client.create(service("again", clusterIP=made[0].spec.clusterIP))
-    assert again.spec.clusterIP == made[0].spec.clusterIP
+    again = await client.create(service("again", clusterIP=created[0].spec.clusterIP))
+    assert again.spec.clusterIP == created[0].spec.clusterIP
     assert (await client.get(core.Service, "kubernetes", namespace="default")).spec.clusterIP == "10.96.0.1"
 
 
@@ -179,8 +181,8 @@ async def test_each_cluster_ip_has_an_object_of_its_own(client: Client) -> None:
         async with asyncio.timeout(20):
             async for event in client.watch(IPAddress, resource_version=since):
                 if event.type == type_ and event.object.metadata.name == name:
-                    found: IPAddress = event.object
-                    return found
+                    address: IPAddress = event.object
+                    return address
         raise AssertionError("the watch ended")
 
     async def service(name: str, ip: str) -> core.Service:
@@ -194,10 +196,10 @@ async def test_each_cluster_ip_has_an_object_of_its_own(client: Client) -> None:
                 break
     assert (await until("10.96.0.1", "ADDED")).spec.parentRef.name == "kubernetes"
     await service("web", "10.96.7.7")
-    made = await until("10.96.7.7", "ADDED")
-    assert made.spec.parentRef.name == "web"
+    added = await until("10.96.7.7", "ADDED")
+    assert added.spec.parentRef.name == "web"
     await client.delete(core.Service, "web", namespace="default")
-    await until("10.96.7.7", "DELETED", since=made.metadata.resourceVersion)
+    await until("10.96.7.7", "DELETED", since=added.metadata.resourceVersion)
     parent = {"resource": "routers", "name": "ours"}
     await client.create(IPAddress(metadata={"name": "10.96.7.8"}, spec={"parentRef": parent}))
     with pytest.raises(errors.Invalid, match="already allocated"):
@@ -213,8 +215,8 @@ async def test_what_the_store_cannot_hold_or_has_damaged_is_told(client: Client,
         await client.create(big)
     await client.create(config_map("c"))
     async with Etcd([store.url]) as etcd:
-        found = await etcd.range(b"/registry/configmaps/default/c")
-        assert found.kvs[0].value.startswith(b"k8s\0") and b"resourceVersion" not in found.kvs[0].value
+        response = await etcd.range(b"/registry/configmaps/default/c")
+        assert response.kvs[0].value.startswith(b"k8s\0") and b"resourceVersion" not in response.kvs[0].value
         await etcd.put(b"/registry/configmaps/default/c", b"garbage")
     with pytest.raises(errors.InternalError, match="the store's bytes at /registry/configmaps/default/c"):
         await client.get(core.ConfigMap, "c", namespace="default")
@@ -242,7 +244,7 @@ async def test_the_server_tells_its_kinds_and_version(client: Client) -> None:
     assert resources["Deployment"].type.api_version == "apps/v1" and "po" in resources["Pod"].short_names
     assert resources["PodMetrics"].plural == "pods"
     assert (await client.version()).kubernetes.startswith("v1.")
-    made = await client.create(
+    created = await client.create(
         from_json(
             {
                 "apiVersion": "apps/v1",
@@ -258,7 +260,7 @@ async def test_the_server_tells_its_kinds_and_version(client: Client) -> None:
             }
         )
     )
-    assert isinstance(made, apps.Deployment) and made.spec.strategy.rollingUpdate.maxSurge.strVal == "25%"
+    assert isinstance(created, apps.Deployment) and created.spec.strategy.rollingUpdate.maxSurge.strVal == "25%"
 
 
 async def test_events_live_for_an_hour(client: Client, store: Any) -> None:
@@ -273,8 +275,8 @@ async def test_events_live_for_an_hour(client: Client, store: Any) -> None:
         }
     )
     await client.create(event)
-    found = await client.list(core.Event, field_selector="involvedObject.name=web,reason=Tested")
-    assert len(found.items) == 1
+    page = await client.list(core.Event, field_selector="involvedObject.name=web,reason=Tested")
+    assert len(page.items) == 1
     async with Etcd([store.url]) as etcd:
         stored = (await etcd.range(b"/registry/events/default/e")).kvs[0]
         lease = await etcd.lease_time_to_live(stored.lease)
@@ -284,20 +286,20 @@ async def test_events_live_for_an_hour(client: Client, store: Any) -> None:
 async def test_a_deprecated_kind_is_warned_of_whether_it_is_read_or_written(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    told: list[str] = []
+    warnings: list[str] = []
     warned = "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"
-    monkeypatch.setattr(client, "_warn", told.append)
+    monkeypatch.setattr(client, "_warn", warnings.append)
     await client.list(core.ConfigMap)
-    assert told == []
-    made = await client.create(core.Endpoints(metadata={"name": "old", "namespace": "default"}))
+    assert warnings == []
+    created = await client.create(core.Endpoints(metadata={"name": "old", "namespace": "default"}))
     calls = (
         client.get(core.Endpoints, "old", namespace="default"),
         client.list(core.Endpoints),
-        client.update(made),
+        client.update(created),
         client.patch(core.Endpoints, "old", {"metadata": {"labels": {"a": "b"}}}, namespace="default"),
         client.delete(core.Endpoints, "old", namespace="default"),
         client.delete_collection(core.Endpoints, namespace="default"),
     )
     for call in calls:
         await call
-    assert told == [warned] * 7
+    assert warnings == [warned] * 7

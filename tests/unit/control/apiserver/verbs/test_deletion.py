@@ -40,10 +40,10 @@ async def test_a_second_deletion_that_names_no_time_leaves_the_pod_its_own(clien
 
 
 async def test_an_unscheduled_pod_goes_at_once_and_preconditions_hold(client: Client) -> None:
-    made = await client.create(pod())
+    created = await client.create(pod())
     with pytest.raises(errors.Conflict):
         await client.delete(core.Pod, "web", namespace="default", uid="other")
-    await client.delete(core.Pod, "web", namespace="default", uid=made.metadata.uid)
+    await client.delete(core.Pod, "web", namespace="default", uid=created.metadata.uid)
     with pytest.raises(errors.NotFound):
         await client.delete(core.Pod, "web", namespace="default")
 
@@ -99,21 +99,23 @@ async def test_a_terminating_namespace_deletes_pods_first_and_says_what_is_left(
         await client.create(late)
     assert refused.value.details.causes[0].reason == "NamespaceTerminating"  # what clients in Go look for
 
-    async def told(type_: str, message: str) -> None:
+    async def has_condition(type_: str, message: str) -> None:
         async with asyncio.timeout(30):
             async for event in client.watch(core.Namespace, field_selector="metadata.name=held"):
                 conditions = event.object.status.conditions
-                if (found := meta.find_condition(conditions, type_)) is not None and found.message == message:
-                    assert found.status == "True" and len(conditions) == 5
+                if (condition := meta.find_condition(conditions, type_)) is not None and condition.message == message:
+                    assert condition.status == "True" and len(conditions) == 5
                     return
 
-    await told("NamespaceContentRemaining", "Some resources are remaining: pods. has 2 resource instances")
+    await has_condition("NamespaceContentRemaining", "Some resources are remaining: pods. has 2 resource instances")
     finalizers = "Some content in the namespace has finalizers remaining: example.com/hold in {} resource instances"
-    await told("NamespaceFinalizersRemaining", finalizers.format(2))
+    await has_condition("NamespaceFinalizersRemaining", finalizers.format(2))
     assert not meta.is_deleting(await client.get(core.ConfigMap, "c", namespace="held"))
     for name in "ab":
         await client.patch(core.Pod, name, {"metadata": {"finalizers": None}}, namespace="held")
-    await told("NamespaceContentRemaining", "Some resources are remaining: configmaps. has 1 resource instances")
+    await has_condition(
+        "NamespaceContentRemaining", "Some resources are remaining: configmaps. has 1 resource instances"
+    )
     listed = await client.list(core.Namespace)
     await client.patch(core.ConfigMap, "c", {"metadata": {"finalizers": None}}, namespace="held")
     async with asyncio.timeout(30):
@@ -143,14 +145,14 @@ async def test_a_disruption_budget_says_not_now(client: Client) -> None:
     budget = policy.PodDisruptionBudget()
     budget.metadata.name, budget.metadata.namespace = "b", "default"
     budget.spec.selector.SetInParent()  # an empty one selects all
-    made = await client.create(budget)
+    created = await client.create(budget)
     with pytest.raises(errors.TooManyRequests, match="disruption budget") as caught:
         await client.evict("default", "web")
     assert caught.value.details.retry_after_seconds == 10
     assert "still being processed" in caught.value.details.causes[0].message
-    made.status.observedGeneration, made.status.disruptionsAllowed = made.metadata.generation, 1
-    made.status.currentHealthy, made.status.desiredHealthy = 2, 1
-    await client.update_status(made)
+    created.status.observedGeneration, created.status.disruptionsAllowed = created.metadata.generation, 1
+    created.status.currentHealthy, created.status.desiredHealthy = 2, 1
+    await client.update_status(created)
     tried = pb.EvictRequest(namespace="default", pod="web", options=pb.DeleteOptions(dry_run=True))
     await client._call(client._stub.Evict, tried)
     await client.evict("default", "web")
@@ -184,8 +186,8 @@ async def test_a_pod_that_is_not_ready_goes_if_the_others_suffice(
     budget.spec.selector.SetInParent()  # an empty one selects all
     if policy_:
         budget.spec.unhealthyPodEvictionPolicy = policy_
-    made = await client.create(budget)
-    made.status.observedGeneration, made.status.currentHealthy, made.status.desiredHealthy = 1, healthy, 1
-    await client.update_status(made)
+    created = await client.create(budget)
+    created.status.observedGeneration, created.status.currentHealthy, created.status.desiredHealthy = 1, healthy, 1
+    await client.update_status(created)
     with contextlib.nullcontext() if goes else pytest.raises(errors.TooManyRequests):
         await client.evict("default", "web")

@@ -11,11 +11,11 @@ from raftstore.client import Client as Etcd
 
 
 async def test_spec_and_status_are_written_apart_and_generation_counts_the_spec(client: Client) -> None:
-    made = await client.create(controller("rc"))
-    assert made.metadata.generation == 1 and made.spec.selector == {"app": "rc"}
-    made.status.replicas = 5
-    made.spec.replicas = 3
-    changed = await client.update(made)
+    created = await client.create(controller("rc"))
+    assert created.metadata.generation == 1 and created.spec.selector == {"app": "rc"}
+    created.status.replicas = 5
+    created.spec.replicas = 3
+    changed = await client.update(created)
     assert (changed.spec.replicas, changed.status.replicas, changed.metadata.generation) == (3, 0, 2)
     changed.status.replicas = 3
     changed.spec.replicas = 9
@@ -34,7 +34,7 @@ async def test_a_subresource_that_is_no_part_of_an_object_changes_none(client: C
 
 
 async def test_ephemeral_containers_are_added_to_a_pod_and_stay(client: Client) -> None:
-    made = await client.create(pod())
+    created = await client.create(pod())
 
     async def add(**fields: Any) -> core.Pod:
         patch = {"spec": {"ephemeralContainers": [{"image": "busybox", **fields}]}}
@@ -43,23 +43,23 @@ async def test_ephemeral_containers_are_added_to_a_pod_and_stay(client: Client) 
 
     assert [c.ephemeralContainerCommon.name for c in (await add(name="d1")).spec.ephemeralContainers] == ["d1"]
     added = await add(name="d2", targetContainerName="c")
-    assert len(added.spec.ephemeralContainers) == 2 and added.metadata.generation > made.metadata.generation
+    assert len(added.spec.ephemeralContainers) == 2 and added.metadata.generation > created.metadata.generation
     assert added.spec.ephemeralContainers[1].ephemeralContainerCommon.imagePullPolicy == "Always"
-    for wrong, told in (
+    for wrong, message in (
         ({"name": "d1", "image": "other"}, 'existing ephemeral containers "d1" may not be changed'),
         ({"name": "c"}, 'Duplicate value: "c"'),
         ({"name": "d3", "targetContainerName": "x"}, "targetContainerName: Not found"),
         ({"name": "d3", "ports": [{"containerPort": 80}]}, "cannot be set for an Ephemeral Container"),
     ):
-        with pytest.raises(errors.Invalid, match=told):
+        with pytest.raises(errors.Invalid, match=message):
             await add(**wrong)
 
 
 async def test_the_resources_of_containers_are_resized(client: Client) -> None:
-    made = pod()
-    made.spec.containers[0].resources.requests["cpu"].string = "100m"
-    made.spec.containers[0].resources.limits["cpu"].string = "200m"
-    made = await client.create(made)
+    obj = pod()
+    obj.spec.containers[0].resources.requests["cpu"].string = "100m"
+    obj.spec.containers[0].resources.limits["cpu"].string = "200m"
+    obj = await client.create(obj)
 
     async def resize(container: dict[str, Any], **spec: Any) -> core.Pod:
         patch = {"spec": {"containers": [{"name": "c", **container}], **spec}}
@@ -70,9 +70,9 @@ async def test_the_resources_of_containers_are_resized(client: Client) -> None:
     after = await resize({"resources": {"limits": {"cpu": "300m"}}, "image": "other"}, nodeName="elsewhere")
     changed = after.spec.containers[0]
     assert (changed.resources.limits["cpu"].string, changed.resources.requests["cpu"].string) == ("300m", "100m")
-    assert (changed.image, after.spec.nodeName) == (made.spec.containers[0].image, made.spec.nodeName)
-    assert after.metadata.generation == made.metadata.generation + 1
-    for wrong, told in (
+    assert (changed.image, after.spec.nodeName) == (obj.spec.containers[0].image, obj.spec.nodeName)
+    assert after.metadata.generation == obj.metadata.generation + 1
+    for wrong, message in (
         ({"limits": {"cpu": "50m"}}, "must be less than or equal to cpu limit of 50m"),
         (
             {"limits": {"cpu": None}},
@@ -81,7 +81,7 @@ async def test_the_resources_of_containers_are_resized(client: Client) -> None:
         ({"limits": {"ephemeral-storage": "1Gi"}}, "only cpu and memory can be resized"),
         ({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "1", "memory": "1Gi"}}, "QoS class may not"),
     ):
-        with pytest.raises(errors.Invalid, match=told):
+        with pytest.raises(errors.Invalid, match=message):
             await resize({"resources": wrong})
     with pytest.raises(errors.Invalid, match="a resize may not add, remove, rename or reorder containers"):
         await resize({"name": "another", "image": "busybox"})
@@ -113,13 +113,13 @@ async def test_scale_is_read_written_and_patched(client: Client) -> None:
 
 @pytest.mark.parametrize("way", ["etcd"])
 async def test_a_binding_comes_with_its_event(client: Client, store: Any) -> None:
-    made = await client.create(pod())
+    created = await client.create(pod())
     assert await client.bind("default", "web", "n1", with_event=True)
     assert (await client.get(core.Pod, "web", namespace="default")).spec.nodeName == "n1"
     (event,) = (await client.list(core.Event, namespace="default")).items
     assert (event.reason, event.source.component, event.count) == ("Scheduled", "default-scheduler", 1)
     assert event.message == "Successfully assigned default/web to n1"
-    assert event.involvedObject.uid == made.metadata.uid and event.metadata.uid and event.metadata.creationTimestamp
+    assert event.involvedObject.uid == created.metadata.uid and event.metadata.uid and event.metadata.creationTimestamp
     async with Etcd([store.url]) as etcd:
         assert (await etcd.range(f"/registry/events/default/{event.metadata.name}".encode())).kvs[0].lease
 
@@ -133,10 +133,10 @@ async def test_a_binding_comes_with_its_event(client: Client, store: Any) -> Non
 
 @pytest.mark.parametrize("way", ["etcd"])
 async def test_a_status_written_over_grpc_leaves_labels_and_annotations_alone(client: Client) -> None:
-    made = await client.create(pod())
-    made.metadata.labels.clear()
-    made.metadata.annotations["a"] = "b"
-    made.status.message = "hello"
-    after = await client.update_status(made)
+    created = await client.create(pod())
+    created.metadata.labels.clear()
+    created.metadata.annotations["a"] = "b"
+    created.status.message = "hello"
+    after = await client.update_status(created)
     assert after.status.message == "hello"
     assert after.metadata.labels == {"app": "web"} and not after.metadata.annotations

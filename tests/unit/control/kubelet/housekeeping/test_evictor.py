@@ -26,13 +26,13 @@ def workers(pod: Make) -> dict[str, PodWorker]:
     """Workers of two pods with a limit of local storage, ``ends`` and ``stays``."""
     recorder = SimpleNamespace(event=lambda *_, **__: None)
     services: Any = SimpleNamespace(runtime=None, http=None, recorder=recorder)
-    found = {}
+    by_uid = {}
     for uid in ("ends", "stays"):
-        worker = found[uid] = PodWorker(services, uid)
+        worker = by_uid[uid] = PodWorker(services, uid)
         one = pod({"name": "main", "image": "i", "resources": {"limits": {"ephemeral-storage": "1Mi"}}})
         one.metadata.uid = uid
         worker.subject.pod = one
-    return found
+    return by_uid
 
 
 def evictor(workers: dict[str, PodWorker], while_measuring: Callable[[], None]) -> Evictor:
@@ -40,9 +40,9 @@ def evictor(workers: dict[str, PodWorker], while_measuring: Callable[[], None]) 
         pass
 
     async def measure(subjects: Any, alone: bool = False) -> dict[str, PodUsage]:
-        found = {subject.uid: FULL for subject in subjects}
+        usage = {subject.uid: FULL for subject in subjects}
         while_measuring()
-        return found
+        return usage
 
     levels = {"memory.available": Level(1, 1 << 30)}
     gauge: Any = SimpleNamespace(find_images=find_images, read=lambda: levels, has_image_disk=False)

@@ -7,17 +7,21 @@ NOW = 1_767_225_600.0  # 2026-01-01T00:00:00Z
 
 def test_the_last_rotated_file_stays_plain_and_older_ones_are_compressed() -> None:
     files = ["0.log", "0.log.20251231-000001.gz", "0.log.20251231-000002", "10.log", "0.log.bak"]
-    found = plan_rotation("0.log", files, 5, NOW)
-    assert found is not None
-    assert (found.remove, found.compress, found.target) == ((), ("0.log.20251231-000002",), "0.log.20260101-000000")
+    actions = plan_rotation("0.log", files, 5, NOW)
+    assert actions is not None
+    assert (actions.remove, actions.compress, actions.target) == (
+        (),
+        ("0.log.20251231-000002",),
+        "0.log.20260101-000000",
+    )
 
 
 def test_the_oldest_go_and_so_does_what_a_crash_left() -> None:
     days = [f"0.log.2025120{day}-000000.gz" for day in range(1, 5)]
     crash = ["0.log.20251209-000000.tmp", "0.log.20251204-000000"]
-    found = plan_rotation("0.log", ["0.log", *days, *crash], 3, NOW)
-    assert found is not None
-    assert found.remove == tuple(sorted([*days[:3], *crash]))
+    actions = plan_rotation("0.log", ["0.log", *days, *crash], 3, NOW)
+    assert actions is not None
+    assert actions.remove == tuple(sorted([*days[:3], *crash]))
     assert plan_rotation("0.log", ["0.log", *days], 2, NOW).remove == tuple(days)  # type: ignore[union-attr]
 
 

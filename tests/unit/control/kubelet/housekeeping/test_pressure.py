@@ -17,8 +17,8 @@ def memory(left: float) -> Mapping[str, Level]:
     return {"memory.available": Level(int(left * GI), 8 * GI)}
 
 
-def signals(found: Judgement) -> list[str]:
-    return [threshold.signal for threshold in found.due]
+def signals(judgement: Judgement) -> list[str]:
+    return [threshold.signal for threshold in judgement.due]
 
 
 def test_a_hard_threshold_acts_at_once_and_its_condition_outlasts_it() -> None:
@@ -56,6 +56,6 @@ def test_a_threshold_stays_met_until_the_minimum_reclaim_is_free_too() -> None:
 def test_memory_comes_before_disks_and_what_is_not_measured_is_never_met() -> None:
     rules = policy()
     disk = {"imagefs.available": Level(1, 100), "nodefs.inodesFree": Level(1, 100)}
-    found = judge(rules, {**disk, **memory(0)}, State(), 0)
-    assert signals(found) == ["memory.available", "nodefs.inodesFree", "imagefs.available"]
-    assert found.conditions == {"MemoryPressure", "DiskPressure"}
+    judgement = judge(rules, {**disk, **memory(0)}, State(), 0)
+    assert signals(judgement) == ["memory.available", "nodefs.inodesFree", "imagefs.available"]
+    assert judgement.conditions == {"MemoryPressure", "DiskPressure"}

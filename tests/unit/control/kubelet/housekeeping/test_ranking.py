@@ -16,8 +16,8 @@ def pod(name: str, priority: int = 0, volumes: Any = (), **resources: Any) -> co
     spec = {"containers": [{"name": "main", "image": "i", "resources": resources}], "priority": priority}
     metadata = {"name": name, "namespace": "default", "uid": name}
     body = {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {**spec, "volumes": list(volumes)}}
-    made: core.Pod = from_json(body)
-    return made
+    obj: core.Pod = from_json(body)
+    return obj
 
 
 def memory(mebibytes: int) -> PodUsage:
@@ -41,8 +41,8 @@ def test_order_for_memory() -> None:
         "modest": memory(90), "important": memory(900), "greedy": memory(80), "small": memory(5), "vital": memory(999),
         "over-request": memory(130),
     }  # fmt: skip
-    found = rank(pods, usage, threshold("memory.available", "1Gi"))
-    assert [each.metadata.name for each in found] == ["greedy", "over-request", "small", "important", "modest"]
+    ranked = rank(pods, usage, threshold("memory.available", "1Gi"))
+    assert [each.metadata.name for each in ranked] == ["greedy", "over-request", "small", "important", "modest"]
 
 
 def test_order_for_disks_counts_what_is_on_that_disk() -> None:
@@ -78,7 +78,7 @@ def test_messages() -> None:
 
 def test_memory_is_no_local_storage() -> None:
     usage = PodUsage({"main": ContainerUsage()}, {"scratch": Space(2 * MI)})
-    found = {
+    excesses = {
         medium: excess(
             pod(
                 "a", volumes=[{"name": "scratch", "emptyDir": {"medium": medium}}], limits={"ephemeral-storage": "1Mi"}
@@ -87,7 +87,7 @@ def test_memory_is_no_local_storage() -> None:
         )
         for medium in ("", "Memory")
     }
-    assert "exceeds the total limit" in found[""] and not found["Memory"]
+    assert "exceeds the total limit" in excesses[""] and not excesses["Memory"]
 
 
 def test_limits_of_local_storage() -> None:

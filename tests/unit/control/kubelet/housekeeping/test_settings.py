@@ -29,8 +29,8 @@ def test_defaults_are_kubernetes() -> None:
     settings = settings_of({}, {})
     assert (settings.logs.bytes_max, settings.logs.files_max, settings.logs.every_s) == (10 << 20, 5, 10)
     assert (settings.images.high_percent, settings.images.low_percent, settings.images.age_min_s) == (85, 80, 120)
-    found = {each.signal: each.amount.of(1000 << 20) for each in settings.eviction.thresholds}
-    assert found == {
+    amounts = {each.signal: each.amount.of(1000 << 20) for each in settings.eviction.thresholds}
+    assert amounts == {
         "memory.available": 100 << 20,
         "nodefs.available": 100 << 20,
         "nodefs.inodesFree": 50 << 20,
