@@ -1,9 +1,16 @@
-"""The kubelet reads listening sockets from the kernel's tables."""
+"""The kubelet reads listening sockets from the kernel's tables, and tells only the API server about traffic."""
 
 import os
 import socket
+from types import SimpleNamespace
+from typing import Any
 
+import grpc
+import pytest
+
+from control.kubelet.server import NodeService
 from control.kubelet.traffic import sockets
+from protos.knarr import node_pb2, node_pb2_grpc, stream_pb2
 
 
 def test_sockets_that_listen_are_found_and_connections_are_not() -> None:
@@ -21,3 +28,18 @@ def test_sockets_that_listen_are_found_and_connections_are_not() -> None:
         assert ("UDP", *datagrams.getsockname()) in listening
         assert ("TCP", "127.0.0.3", mapped.getsockname()[1]) in listening
         assert ("TCP", *client.getsockname()) not in listening
+
+
+async def test_a_client_without_the_api_servers_certificate_learns_nothing() -> None:
+    without_pods: Any = SimpleNamespace(services=SimpleNamespace(runtime=None))
+    server = grpc.aio.server()
+    node_pb2_grpc.add_NodeServicer_to_server(NodeService(without_pods, without_pods, secure=True), server)
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
+        stub = node_pb2_grpc.NodeStub(channel)
+        for rpc, request in ((stub.Sockets, stream_pb2.ContainerRef()), (stub.Callers, node_pb2.CallersRequest())):
+            with pytest.raises(grpc.aio.AioRpcError) as refusal:
+                await rpc(request)
+            assert refusal.value.code() is grpc.StatusCode.PERMISSION_DENIED
+    await server.stop(None)
