@@ -77,7 +77,7 @@ class DataPlane:
         self._entries: dict[int, Entry] = {}
         self._failing: dict[int, Entry] = {}  # those whose address is taken
         self._keys = itertools.count(1)
-        self._workers = Workers(self._greet, self._on_message, processes)
+        self.workers = Workers(self._greet, self._on_message, processes)
         self.started = asyncio.Event()
         self.on_refusal: Callable[[Listener, str], None] | None = None
         """Called with a listener and the address of a client whose connection no backend has taken."""
@@ -118,10 +118,10 @@ class DataPlane:
         Each is then open or has an error, because a process handles messages in order.
         """
         entries = list(self._entries.values())
-        report = await self._workers.report()
+        report = await self.workers.report()
         counts = await asyncio.to_thread(self.kernel_counts)
-        found = [_with(counts, _status(entry, report.get(str(entry.key)))) for entry in entries]
-        return sorted(found, key=lambda s: (s.listener.namespace, s.listener.service, s.listener.endpoint))
+        states = [_with(counts, _status(entry, report.get(str(entry.key)))) for entry in entries]
+        return sorted(states, key=lambda s: (s.listener.namespace, s.listener.service, s.listener.endpoint))
 
     def _add(self, entries: dict[tuple[str, str, int], Entry], listener: Listener) -> None:
         entry = entries[listener.endpoint] = Entry(next(self._keys), listener)
@@ -164,11 +164,11 @@ class DataPlane:
             "sources": listener.sources,
             "by_kernel": listener.by_kernel,
         }
-        self._workers.open(message)
+        self.workers.open(message)
 
     def _close(self, entry: Entry) -> None:
         entry.sent = False  # close it in any case: a late response may have misled us about its state
-        self._workers.close(entry.key)
+        self.workers.close(entry.key)
         for other in list(self._failing.values()):  # its address is free again: others may need it
             if other.listener.port == entry.listener.port:
                 self._apply(other)
@@ -225,25 +225,13 @@ class DataPlane:
         for entry in self._entries.values():
             if (entry.listener.address, entry.listener.port) == asked:
                 message = {"op": "avoid", "id": entry.key, "address": str(backend[0]), "port": backend[1]}
-                self._workers.tell(message)
-
-    async def supervise(self) -> None:
-        """Keep the processes running and handle their messages, until cancelled or ``stop_accepting``."""
-        await self._workers.run()
+                self.workers.tell(message)
 
     def _greet(self) -> None:
         for entry in self._entries.values():
             entry.sent = False
             self._apply(entry)
         self.started.set()
-
-    def stop_accepting(self, grace_s: float) -> None:
-        """Close every listener now. Open connections have ``grace_s`` seconds to finish."""
-        self._workers.stop(grace_s)
-
-    async def drained(self, grace_s: float) -> None:
-        """Wait until the last connection has ended, or the time is up."""
-        await self._workers.drained(grace_s)
 
 
 @asynccontextmanager
@@ -253,13 +241,13 @@ async def running(
     """Run a data plane for the length of the block. Afterwards open connections have ``grace_s`` seconds to finish."""
     plane = DataPlane(on_address, processes)
     async with asyncio.TaskGroup() as tasks:
-        supervisor = tasks.create_task(plane.supervise(), name="data-plane")
+        supervisor = tasks.create_task(plane.workers.run(), name="data-plane")
         try:
             await plane.started.wait()
             yield plane
         finally:
-            plane.stop_accepting(grace_s)
-            await plane.drained(grace_s)
+            plane.workers.stop(grace_s)
+            await plane.workers.drained(grace_s)
             supervisor.cancel()
 
 

@@ -1,4 +1,4 @@
-"""Tell when a pod has got its first connection, by an event about it: the time line of ``ctl trace`` ends with it.
+"""Report when a pod has got its first connection, by an event about it: the time line of ``ctl trace`` ends with it.
 
 The data plane and the ingress notice the first connection of each backend. A pod may have several services, and gets
 connections from many nodes, but has one event, whose name follows from the pod. Pods that were there before this proxy
@@ -20,7 +20,7 @@ from protos.k8s.discovery_v1_pb2 import EndpointSlice
 
 log = logging.getLogger(__name__)
 
-TOLD_MAX = 4096
+REPORTED_MAX = 4096
 QUEUE_MAX = 100
 PAUSE_S = 0.2
 """Between two events, seconds. Where many pods start at once, most get none: nobody follows them one by one."""
@@ -30,34 +30,34 @@ LATER_S = 1.0
 
 
 class FirstConnections:
-    """Queues first connections; ``run`` tells them. ``slices_at`` looks up the endpoints of an address."""
+    """Queues first connections; ``run`` reports them. ``slices_at`` looks up the endpoints of an address."""
 
     def __init__(self, client: Client, node: str, slices_at: Callable[[str], Iterable[EndpointSlice]]) -> None:
         self._client, self._node, self._slices_at = client, node, slices_at
         self._old: frozenset[str] | None = None
-        self._told: OrderedDict[str, None] = OrderedDict()
+        self._reported: OrderedDict[str, None] = OrderedDict()
         self._queue: deque[core.Event] = deque()
         self._wake = asyncio.Event()
 
     def begin(self, slices: Iterable[EndpointSlice]) -> None:
-        """Tell no connections to the pods of these, which were there before."""
+        """Report no connections to the pods of these, which were there before."""
         self._old = frozenset(end.targetRef.uid for each in slices for end in each.endpoints)
 
     def note(self, address: str, time_s: float = 0) -> None:
         """A connection to the pod at ``address`` was made just now, or at ``time_s``; perhaps its first."""
         if self._old is None:
             return
-        found = (
+        targets = (
             end.targetRef for each in self._slices_at(address) for end in each.endpoints if address in end.addresses
         )
-        pod = next((each for each in found if each.kind == "Pod" and each.uid), None)
+        pod = next((each for each in targets if each.kind == "Pod" and each.uid), None)
         if pod is None and not time_s:  # the backend is known from Endpoints, which may come before the slices
             asyncio.get_running_loop().call_later(LATER_S, self.note, address, time.time())
-        if pod is None or pod.uid in self._old or pod.uid in self._told or len(self._queue) >= QUEUE_MAX:
+        if pod is None or pod.uid in self._old or pod.uid in self._reported or len(self._queue) >= QUEUE_MAX:
             return
-        self._told[pod.uid] = None
-        if len(self._told) > TOLD_MAX:
-            self._told.popitem(last=False)
+        self._reported[pod.uid] = None
+        if len(self._reported) > REPORTED_MAX:
+            self._reported.popitem(last=False)
         self._queue.append(_event(pod, self._node, time_s or time.time()))
         self._wake.set()
 
@@ -70,7 +70,7 @@ class FirstConnections:
                 try:
                     await self._client.create(self._queue.popleft())
                 except errors.ApiError as err:  # most likely another node was first
-                    log.debug("first connection is not told", extra={"cause": err.message})
+                    log.debug("first connection is not reported", extra={"cause": err.message})
                 await asyncio.sleep(PAUSE_S)
 
 

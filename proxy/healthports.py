@@ -65,10 +65,10 @@ class HealthPorts:
 
 
 def response(service: str, pods: int) -> bytes:
-    """What a load balancer gets. Pure."""
+    """Return the HTTP response to a load balancer's check. Pure."""
     namespace, _, name = service.partition("/")
-    told = {"service": {"namespace": namespace, "name": name}, "localEndpoints": pods, "serviceProxyHealthy": True}
-    body = json.dumps(told, indent="\t").encode()
+    report = {"service": {"namespace": namespace, "name": name}, "localEndpoints": pods, "serviceProxyHealthy": True}
+    body = json.dumps(report, indent="\t").encode()
     status = HTTPStatus.OK if pods else HTTPStatus.SERVICE_UNAVAILABLE
     head = (
         f"HTTP/1.1 {status.value} {status.phrase}",

@@ -137,12 +137,12 @@ class LanAddresses:
 
     def _candidates(self, address: str) -> list[str]:
         """The machines that may answer for an address."""
-        found = [machine for machine in self._machines if machine not in self._lost]
+        candidates = [machine for machine in self._machines if machine not in self._lost]
         for holders in self._holders.values():
             if address in holders:
                 having = {self._homes.get(node) for node in holders[address]}
-                found = [machine for machine in found if machine in having]
-        return found
+                candidates = [machine for machine in candidates if machine in having]
+        return candidates
 
     def _settle(self, abandoned: Collection[str] = ()) -> None:
         """Take the addresses for which it is our turn, and let go of the others. Nobody answers for ``abandoned``."""

@@ -34,8 +34,8 @@ def split(nodes: Iterable[Node], is_local: Callable[[str], bool], own: str = "")
     for node in nodes:
         address = machine_of(node)
         if address and node.spec.podCIDR:
-            door = node.metadata.annotations.get(TUNNEL, "")
-            (here if address == home or is_local(address) else others).append(Machine(address, node.spec.podCIDR, door))
+            machine = Machine(address, node.spec.podCIDR, node.metadata.annotations.get(TUNNEL, ""))
+            (here if address == home or is_local(address) else others).append(machine)
     return here, others
 
 
@@ -127,7 +127,7 @@ def _site(node: Node) -> Site:
 
 
 def _facts(node: Node | None) -> tuple[str, str, str, str, bool] | None:
-    """What the routes depend on; None for a node that is gone, or has no machine."""
+    """The fields of a node that the routes depend on; None for a node that is gone, or has no machine."""
     if node is None or not (machine := machine_of(node)):
         return None
     is_ready = meta.condition_is(node.status.conditions, "Ready")

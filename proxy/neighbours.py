@@ -37,7 +37,7 @@ FRAME_BYTES = 1500
 
 
 class View(NamedTuple):
-    """What this machine concludes about the machines on the link, itself included."""
+    """The state of the machines on the link, this one included, as this machine sees it."""
 
     lost: frozenset[str] = frozenset()
     """Those that must not answer for service addresses."""
@@ -50,7 +50,7 @@ class View(NamedTuple):
 
 
 class Hearsay:
-    """Whom this machine hears, and whom those hear. Pure: the caller passes the time."""
+    """Tracks the machines that this one hears, and those that they hear. Pure: the caller passes the time."""
 
     def __init__(self) -> None:
         self._heard: dict[str, tuple[float, frozenset[str]]] = {}
@@ -173,9 +173,9 @@ class Neighbours:
 
 def encode(cluster: int, sender: str, heard: Collection[str] | None) -> bytes:
     """A message: ``sender`` hears these machines, or leaves (None). Raises OSError for an IPv6 address. Pure."""
-    told = [socket.inet_aton(each) for each in list(heard or ())[:HEARD_MAX]]
-    count = LEAVING if heard is None else len(told)
-    return HEAD.pack(MAGIC, VERSION, cluster, socket.inet_aton(sender), count) + b"".join(told)
+    packed = [socket.inet_aton(each) for each in list(heard or ())[:HEARD_MAX]]
+    count = LEAVING if heard is None else len(packed)
+    return HEAD.pack(MAGIC, VERSION, cluster, socket.inet_aton(sender), count) + b"".join(packed)
 
 
 def decode(frame: bytes, cluster: int) -> tuple[str, list[str] | None] | None:
@@ -187,6 +187,6 @@ def decode(frame: bytes, cluster: int) -> tuple[str, list[str] | None] | None:
         return None
     if count == LEAVING:
         return socket.inet_ntoa(sender), None
-    told = frame[HEAD.size : HEAD.size + 4 * count]  # short frames are padded
-    whole = range(0, len(told) - len(told) % 4, 4)
-    return socket.inet_ntoa(sender), [socket.inet_ntoa(told[at : at + 4]) for at in whole]
+    packed = frame[HEAD.size : HEAD.size + 4 * count]  # short frames are padded
+    whole = range(0, len(packed) - len(packed) % 4, 4)
+    return socket.inet_ntoa(sender), [socket.inet_ntoa(packed[at : at + 4]) for at in whole]

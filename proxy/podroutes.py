@@ -25,17 +25,17 @@ VXLAN_PORT = 8472
 NTF_SELF = 2
 """The forwarding entry is one of the tunnel, not of a bridge that it may be in."""
 OVERHEAD_BYTES = 50
-"""What a tunnel adds to each packet."""
+"""VXLAN adds so many bytes to each packet."""
 
 
 @dataclass(frozen=True)
 class Machine:
-    """Another machine: its address, and the range of the pods of one of its nodes. ``door``: its public key and port
-    if it encrypts, as ``KEY:PORT``."""
+    """Another machine: its address, and the range of the pods of one of its nodes. ``wireguard``: its public key and
+    port if it encrypts, as ``KEY:PORT``."""
 
     address: str
     pod_cidr: str
-    door: str = ""
+    wireguard: str = ""
 
     @property
     def tunnel_ip(self) -> str:
@@ -120,21 +120,21 @@ class PodRoutes:
 
     def _lead_encrypted(self, kernel: Any, tunnel: Tunnel, here: list[Machine], others: list[Machine]) -> list[Machine]:
         """Send the packets for all pods into the encrypted tunnel. Return the machines that it reaches."""
-        reached = [machine for machine in others if machine.door] if here else []
+        reached = [machine for machine in others if machine.wireguard] if here else []
         for machine in others:
             if machine not in reached:
                 facts = {"machine": machine.address, "remedy": "let it join the cluster again"}
                 log.warning("a machine does not encrypt: its pods are not reached", extra=facts)
         own = here[0].tunnel_ip if here else ""
-        index = tunnel.match(kernel, own, peers_of([(each.door, each.address, each.pod_cidr) for each in reached]))
+        index = tunnel.match(kernel, own, peers_of([(each.wireguard, each.address, each.pod_cidr) for each in reached]))
         for machine in reached:
             kernel.route("replace", dst=machine.pod_cidr, oif=index, prefsrc=own, proto=RTPROT_PODS)
         return reached
 
     def _is_far(self, kernel: Any, address: str) -> bool:
         """Whether packets to an address pass a router."""
-        found = kernel.route("get", dst=address)[0]
-        return found.get_attr("RTA_GATEWAY") is not None
+        route = kernel.route("get", dst=address)[0]
+        return route.get_attr("RTA_GATEWAY") is not None
 
     def _tunnel(self, kernel: Any, own: Machine, far: Machine) -> int:
         """Make or adopt our end of the tunnel, and return its index. One with old addresses is replaced."""

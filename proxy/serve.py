@@ -128,7 +128,7 @@ async def serve(
                         log.info("proxy is up", extra={"listen": listen, "services": len(plane.services())})
                 finally:
                     kernel.close()
-                    plane.stop_accepting(drain_s)  # at once: the gRPC server may wait for running calls
+                    plane.workers.stop(drain_s)  # at once: the gRPC server may wait for running calls
 
 
 async def _follow_apiserver(

@@ -163,8 +163,8 @@ def count_ready(
     service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None, nodes: Collection[str]
 ) -> int:
     """Return how many pods on ``nodes`` are ready. Those that terminate do not count, though they may still serve."""
-    found = (each for port in service.spec.ports for each in _candidates(service, port, slices, endpoints))
-    return len({each.backend.address for each in found if each.ready and each.backend.node in nodes})
+    candidates = (each for port in service.spec.ports for each in _candidates(service, port, slices, endpoints))
+    return len({each.backend.address for each in candidates if each.ready and each.backend.node in nodes})
 
 
 def addresses_of(service: Service, port: ServicePort) -> list[tuple[str, int]]:
@@ -200,14 +200,14 @@ def _sources(ranges: Iterable[str]) -> tuple[str, ...]:
 def _addresses(service: Service, port: ServicePort) -> list[tuple[str, str, int]]:
     """Return (role, address, port) for every address of one service port, each address once."""
     spec = service.spec
-    found = [("ClusterIP", ip, port.port) for ip in (spec.clusterIPs or [spec.clusterIP]) if ip]
-    found += [("ExternalIP", ip, port.port) for ip in spec.externalIPs]
+    listed = [("ClusterIP", ip, port.port) for ip in (spec.clusterIPs or [spec.clusterIP]) if ip]
+    listed += [("ExternalIP", ip, port.port) for ip in spec.externalIPs]
     if spec.type == "LoadBalancer":
         ingress = service.status.loadBalancer.ingress
-        found += [("LoadBalancer", each.ip, port.port) for each in ingress if each.ip and each.ipMode != "Proxy"]
+        listed += [("LoadBalancer", each.ip, port.port) for each in ingress if each.ip and each.ipMode != "Proxy"]
     if spec.type in ("NodePort", "LoadBalancer") and port.nodePort:
-        found.append(("NodePort", ANY_IPV4, port.nodePort))
-    usable = [each for each in reversed(found) if is_ip(each[1]) and is_port(each[2])]
+        listed.append(("NodePort", ANY_IPV4, port.nodePort))
+    usable = [each for each in reversed(listed) if is_ip(each[1]) and is_port(each[2])]
     unique = {(address, number): (role, address, number) for role, address, number in usable}
     return list(reversed(unique.values()))
 
@@ -266,8 +266,8 @@ def _meant_for(place: Place, ready: list[Endpoint]) -> list[Endpoint]:
         (place.node, [e.for_nodes for e in ready]),
         (place.zone, [e.for_zones for e in ready]),
     ):
-        if all(meant) and (found := [e for e, names in zip(ready, meant, strict=True) if name in names]):
-            return found
+        if all(meant) and (preferred := [e for e, names in zip(ready, meant, strict=True) if name in names]):
+            return preferred
     return ready
 
 
@@ -280,7 +280,7 @@ def _candidates(
 ) -> list[Endpoint]:
     everyone = service.spec.publishNotReadyAddresses
     if slices or endpoints is None:
-        return [found for each in slices for found in _of_slice(each, port, everyone)]
+        return [endpoint for each in slices for endpoint in _of_slice(each, port, everyone)]
     return _of_endpoints(endpoints, port, everyone)
 
 
@@ -301,14 +301,14 @@ def _of_slice(slice_: EndpointSlice, port: ServicePort, everyone: bool) -> Itera
 
 
 def _of_endpoints(endpoints: Endpoints, port: ServicePort, everyone: bool) -> list[Endpoint]:
-    found = []
+    candidates = []
     for subset in endpoints.subsets:
         numbers = [each.port for each in subset.ports if _serves(each, port) and is_port(each.port)]
         for ready, addresses in ((True, subset.addresses), (everyone, subset.notReadyAddresses)):
             for address in filter(lambda each: is_ip(each.ip), addresses):
                 pod, node = _pod(address.targetRef), address.nodeName
-                found += [Endpoint(Backend(address.ip, n, pod, node), ready, ready, False) for n in numbers]
-    return found
+                candidates += [Endpoint(Backend(address.ip, n, pod, node), ready, ready, False) for n in numbers]
+    return candidates
 
 
 def _serves(endpoint_port: Any, port: ServicePort) -> bool:

@@ -52,7 +52,7 @@ RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
 
 class DataPath:
-    """What all connections share: the loop, the buffer, the pipes, and the count of what is open."""
+    """State that all connections share: the loop, the buffer, the pipes, and the count of what is open."""
 
     def __init__(self, reactor: Reactor, connections_max: int) -> None:
         """``connections_max``: when so many are open, new ones wait in the kernel's backlog."""

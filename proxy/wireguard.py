@@ -15,7 +15,7 @@ from typing import Any
 log = logging.getLogger(__name__)
 
 OVERHEAD_BYTES = {socket.AF_INET: 60, socket.AF_INET6: 80}
-"""What the tunnel adds to each packet, by the version of IP between the machines."""
+"""The tunnel adds so many bytes to each packet, by the version of IP between the machines."""
 
 
 @dataclass(frozen=True)
@@ -41,14 +41,14 @@ def peers_of(machines: Sequence[tuple[str, str, str]]) -> list[Peer]:
 
     A node without a key is left out: its packets would not be encrypted.
     """
-    found: dict[tuple[str, str], list[str]] = {}
-    for door, address, pod_cidr in machines:
-        if door:
-            found.setdefault((door, address), []).append(pod_cidr)
+    by_machine: dict[tuple[str, str], list[str]] = {}
+    for wireguard, address, pod_cidr in machines:
+        if wireguard:
+            by_machine.setdefault((wireguard, address), []).append(pod_cidr)
     return [
-        Peer(door.partition(":")[0], address, int(door.partition(":")[2]), tuple(sorted(pod_cidrs)))
-        for (door, address), pod_cidrs in sorted(found.items())
-        if door.partition(":")[2].isdecimal()
+        Peer(wireguard.partition(":")[0], address, int(wireguard.partition(":")[2]), tuple(sorted(pod_cidrs)))
+        for (wireguard, address), pod_cidrs in sorted(by_machine.items())
+        if wireguard.partition(":")[2].isdecimal()
     ]
 
 
@@ -62,19 +62,19 @@ class Tunnel:
     def match(self, kernel: Any, own: str, peers: Sequence[Peer]) -> int:
         """Make the device and its peers match; ``own`` is our address in the tunnel. Return the device's index, 0 for
         none. Raises NetlinkError, OSError."""
-        found = kernel.link_lookup(ifname=self._device)
+        links = kernel.link_lookup(ifname=self._device)
         if not peers or not own:
-            for old in found:
+            for old in links:
                 kernel.link("del", index=old)
             self._peers = None
             return 0
-        if not found:
+        if not links:
             self._peers = {}
             overhead = OVERHEAD_BYTES[socket.AF_INET6 if ":" in peers[0].address else socket.AF_INET]
             mtu = mtu_towards(kernel, peers[0].address) - overhead
             kernel.link("add", ifname=self._device, kind="wireguard", mtu=mtu)
-            found = kernel.link_lookup(ifname=self._device)
-        index: int = found[0]
+            links = kernel.link_lookup(ifname=self._device)
+        index: int = links[0]
         self._match_peers({peer.key: peer for peer in peers})
         kernel.addr("replace", index=index, address=own, prefixlen=32)
         kernel.link("set", index=index, state="up")
@@ -100,11 +100,11 @@ class Tunnel:
 
 def _keys(answers: Any) -> list[str]:
     """The public keys of the peers that the device has."""
-    found = []
+    keys = []
     for answer in answers:
         for peer in answer.get_attr("WGDEVICE_A_PEERS") or ():
-            found.append(peer.get_attr("WGPEER_A_PUBLIC_KEY").decode())
-    return found
+            keys.append(peer.get_attr("WGPEER_A_PUBLIC_KEY").decode())
+    return keys
 
 
 def mtu_towards(kernel: Any, address: str) -> int:

@@ -232,13 +232,13 @@ class Workers:
 
 def sum_up(reports: Iterable[Message]) -> Message:
     """Add the counters of further processes to those of the first."""
-    found, *others = [*reports] or [{}]
-    for key, counts in ((key, counts) for other in others for key, counts in other.items() if key in found):
-        found[key]["accepted"] += counts["accepted"]
-        known = {(address, port): backend for backend in found[key]["backends"] for address, port in [backend[:2]]}
+    sums, *others = [*reports] or [{}]
+    for key, counts in ((key, counts) for other in others for key, counts in other.items() if key in sums):
+        sums[key]["accepted"] += counts["accepted"]
+        known = {(address, port): backend for backend in sums[key]["backends"] for address, port in [backend[:2]]}
         for backend in counts["backends"]:
             if (same := known.get((backend[0], backend[1]))) is None:
-                found[key]["backends"].append(backend)
+                sums[key]["backends"].append(backend)
             else:
                 same[5:] = [mine + its for mine, its in zip(same[5:], backend[5:], strict=True)]
-    return found
+    return sums

@@ -62,16 +62,16 @@ def connections(kernel: Netlink) -> list[Connection]:
     return [_parse(message) for message in kernel.request(_request(GET, NLM_F_DUMP, b"", "list connections"))]
 
 
-def forget(kernel: Netlink, found: Iterable[Connection]) -> None:
+def forget(kernel: Netlink, stale: Iterable[Connection]) -> None:
     """Delete connections; ignore those that no longer exist. Raises NetlinkError."""
-    for connection in found:
+    for connection in stale:
         kernel.request(_request(DELETE, 0, connection.identity, "delete a connection", GONE))
 
 
-def mark(kernel: Netlink, found: Iterable[Connection], number: int) -> None:
+def mark(kernel: Netlink, chosen: Iterable[Connection], number: int) -> None:
     """Set the mark of connections to ``number``; ignore those that no longer exist. Raises NetlinkError."""
     value = attr(CTA_MARK, struct.pack("!I", number))
-    for connection in found:
+    for connection in chosen:
         kernel.request(_request(SET, 0, connection.identity + value, "mark a connection", GONE))
 
 
@@ -126,17 +126,17 @@ def forget_unanswered(
     for message in kernel.request(_request(GET, 0, pattern, "find a connection", GONE)):
         status = int.from_bytes(parse_attrs(message.payload[4:]).get(CTA_STATUS, b""))
         if protocol == UDP or not status & SEEN_REPLY:
-            found = _parse(message)
-            forget(kernel, [found])
-            return found
+            connection = _parse(message)
+            forget(kernel, [connection])
+            return connection
     return None
 
 
 def _forget(kernel: Netlink, pattern: bytes, original_by: int, reply_by: int, but: int = 0) -> int:
     """Delete the connections that match the pattern, but for those with the status bit ``but``."""
     by = nested(CTA_FILTER, attr(1, original_by), attr(2, reply_by))
-    found = kernel.request(_request(GET, NLM_F_DUMP, pattern + by, "list connections"))
-    attributes = [parse_attrs(message.payload[4:]) for message in found]
+    matches = kernel.request(_request(GET, NLM_F_DUMP, pattern + by, "list connections"))
+    attributes = [parse_attrs(message.payload[4:]) for message in matches]
     deletions = [
         _request(DELETE, 0, _identity(one), "delete a connection", GONE)
         for one in attributes

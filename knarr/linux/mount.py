@@ -76,9 +76,9 @@ def move_mount(tree: int, target: int, subject: str = "") -> None:
 
 def type_of(fd: int) -> int:
     """The type of the file system that ``fd`` is on, as statfs(2) has it. Raises OSError."""
-    found = (ctypes.c_uint64 * 15)()
-    syscall("fstatfs", fd, ctypes.byref(found), subject=fd)
-    return int(found[0])
+    statfs = (ctypes.c_uint64 * 15)()
+    syscall("fstatfs", fd, ctypes.byref(statfs), subject=fd)
+    return int(statfs[0])
 
 
 def make_readonly(tree: int) -> None:

@@ -81,14 +81,14 @@ def nested(kind: int, *attributes: bytes) -> bytes:
 
 def parse_attrs(buf: bytes) -> dict[int, bytes]:
     """Decode attributes into a dictionary by kind, without its flag bits. If a kind repeats, the last one counts."""
-    found = {}
+    attributes = {}
     while len(buf) >= 4:
         length, kind = struct.unpack_from("=HH", buf)
         if length < 4:
             break
-        found[kind & 0x3FFF] = buf[4:length]
+        attributes[kind & 0x3FFF] = buf[4:length]
         buf = buf[(length + 3) & ~3 :]
-    return found
+    return attributes
 
 
 def text(value: bytes) -> str:

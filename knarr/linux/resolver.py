@@ -45,8 +45,8 @@ def servers(text: str) -> list[str]:
 
 def searches(text: str) -> list[str]:
     """The search domains: those of the last ``search`` or ``domain`` line."""
-    found = [line.split() for line in text.splitlines()]
-    named = [words[1:] for words in found if len(words) > 1 and words[0] in ("search", "domain")]
+    lines = [line.split() for line in text.splitlines()]
+    named = [words[1:] for words in lines if len(words) > 1 and words[0] in ("search", "domain")]
     return named[-1] if named else []
 
 

@@ -72,8 +72,8 @@ def resolve(name: str, kind: int, zone: str, directory: Directory) -> Answer | N
         case [address, _, "pod"]:
             return _pod(name, address, kind)
         case [*front, service, namespace, "svc"]:
-            found = directory.service(f"{namespace}/{service}")
-            return NO_NAME if found is None else _service(name, front, kind, found, zone, directory)
+            match = directory.service(f"{namespace}/{service}")
+            return NO_NAME if match is None else _service(name, front, kind, match, zone, directory)
     return NO_NAME
 
 
@@ -143,8 +143,8 @@ def _service(name: str, front: list[str], kind: int, service: Service, zone: str
             own = [address for address, known in hosts.items() if known == host]
             return Answer(_addresses(name, kind, own)) if own else NO_NAME
         case [port, protocol] if port.startswith("_") and protocol.startswith("_"):
-            found = _ports(name, service, zone, directory.slices(key), port[1:], protocol[1:])
-            return found if not found.records or kind == QTYPE.SRV else NO_DATA
+            srv = _ports(name, service, zone, directory.slices(key), port[1:], protocol[1:])
+            return srv if not srv.records or kind == QTYPE.SRV else NO_DATA
     return NO_NAME
 
 
@@ -197,7 +197,7 @@ def _ports(
     weight = 100 // len(targets)
     records = tuple(_record(name, QTYPE.SRV, SRV(0, weight, number, target)) for number, target in targets)
     hosts = {target: addresses for (_, target), addresses in targets.items()}
-    every = (_addresses(target, kind, found) for target, found in hosts.items() for kind in (QTYPE.A, QTYPE.AAAA))
+    every = (_addresses(target, kind, hosts[target]) for target in hosts for kind in (QTYPE.A, QTYPE.AAAA))
     return Answer(records, tuple(record for group in every for record in group))
 
 
@@ -221,7 +221,7 @@ def _reverse(name: str, kind: int, zone: str, directory: Directory) -> Answer | 
     ]
     if not names:
         return None
-    return Answer(tuple(_record(name, QTYPE.PTR, PTR(found)) for found in names) if kind == QTYPE.PTR else ())
+    return Answer(tuple(_record(name, QTYPE.PTR, PTR(target)) for target in names) if kind == QTYPE.PTR else ())
 
 
 def _address_of(name: str) -> str:

@@ -47,10 +47,10 @@ class Resolver:
             return b""  # a response: responding to it could go on for ever
         if query.header.opcode != OPCODE.QUERY or len(query.questions) != 1:
             return _failed(query, RCODE.NOTIMP if query.header.opcode != OPCODE.QUERY else RCODE.FORMERR)
-        found = self._find(query)
-        if found is None or (found.alias and query.q.qtype != QTYPE.CNAME):
+        answer = self._find(query)
+        if answer is None or (answer.alias and query.q.qtype != QTYPE.CNAME):
             return None
-        return _packed(self._reply(query, found), query, tcp)
+        return _packed(self._reply(query, answer), query, tcp)
 
     async def ask(self, message: bytes, tcp: bool = False) -> bytes:
         """Return the response, with the help of other servers."""
@@ -59,10 +59,10 @@ class Resolver:
             return _failed(query, RCODE.REFUSED)
         self._pending += 1
         try:
-            found = self._find(query)
-            if found is None:
+            answer = self._find(query)
+            if answer is None:
                 return await self.upstream.ask(message, tcp)
-            return _packed(await self._follow(query, found), query, tcp)
+            return _packed(await self._follow(query, answer), query, tcp)
         except (NoAnswer, DNSError):
             return _failed(query, RCODE.SERVFAIL)
         finally:
@@ -75,21 +75,21 @@ class Resolver:
         except UnicodeError:  # bytes that no name of ours has
             return NO_NAME
 
-    def _reply(self, query: DNSRecord, found: Answer) -> DNSRecord:
+    def _reply(self, query: DNSRecord, answer: Answer) -> DNSRecord:
         reply = query.reply(ra=1, aa=1)
-        records = list(found.records)
+        records = list(answer.records)
         random.shuffle(records)  # clients use the first
         reply.add_answer(*records)
-        reply.add_ar(*found.additional)
+        reply.add_ar(*answer.additional)
         if not records:
             reply.add_auth(authority(self.zone))
-        reply.header.rcode = RCODE.NOERROR if found.exists else RCODE.NXDOMAIN
+        reply.header.rcode = RCODE.NOERROR if answer.exists else RCODE.NXDOMAIN
         return reply
 
-    async def _follow(self, query: DNSRecord, found: Answer) -> DNSRecord:
+    async def _follow(self, query: DNSRecord, local: Answer) -> DNSRecord:
         """Return the alias of an ExternalName service, with the records of the name that it points to."""
-        reply = self._reply(query, found)
-        further = DNSRecord(DNSHeader(id=random.getrandbits(16), rd=1), q=DNSQuestion(found.alias, query.q.qtype))
+        reply = self._reply(query, local)
+        further = DNSRecord(DNSHeader(id=random.getrandbits(16), rd=1), q=DNSQuestion(local.alias, query.q.qtype))
         inside = self.answer(further.pack(), tcp=True)
         answer = DNSRecord.parse(inside or await self.upstream.ask(further.pack()))
         if answer.header.tc:

@@ -1,4 +1,4 @@
-"""Who answers at the address of the cluster DNS: this proxy, or pods such as CoreDNS's."""
+"""Hand the address of the cluster DNS over between this proxy and pods such as CoreDNS's."""
 
 import asyncio
 from collections.abc import Callable, Coroutine

@@ -39,8 +39,8 @@ class Upstream:
         except OSError:
             return self._servers
         if changed_at != self._read_at:
-            found = resolver.servers(resolver.read(self._path))
-            self._servers, self._read_at = [server for server in found if server not in self._but], changed_at
+            configured = resolver.servers(resolver.read(self._path))
+            self._servers, self._read_at = [server for server in configured if server not in self._but], changed_at
         return self._servers
 
     async def ask(self, query: bytes, tcp: bool = False) -> bytes:

@@ -10,7 +10,7 @@ from proxy.ingress.routes import host_rank, is_host
 log = logging.getLogger("proxy.ingress")
 
 PROTOCOLS = ["h2", "http/1.1"]
-"""What we speak, best first (ALPN)."""
+"""The protocols that we offer, best first (ALPN)."""
 
 
 class Certificates:

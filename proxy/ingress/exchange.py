@@ -22,7 +22,7 @@ REPEATABLE = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"
 
 
 class Client(Protocol):
-    """What an exchange uses of the client's connection."""
+    """The client's connection, as an exchange uses it."""
 
     gateway: Gateway
     scheme: bytes
@@ -30,7 +30,7 @@ class Client(Protocol):
 
 
 class Upstream(Protocol):
-    """What an exchange uses of the connection to a backend."""
+    """The connection to a backend, as an exchange uses it."""
 
     is_used: bool
     """Whether it has carried a request before: the backend may be about to close it."""
@@ -88,13 +88,13 @@ class Exchange:
             return self._refuse(self._why)
         request, client = self.request, self.client
         host, path = value_of(request.headers, b"host") or b"", request.target.partition(b"?")[0]
-        said = host.decode(errors="replace"), unquote_to_bytes(path).decode(errors="replace")
-        route = client.gateway.router.route(*said)
+        location = host.decode(errors="replace"), unquote_to_bytes(path).decode(errors="replace")
+        route = client.gateway.router.route(*location)
         self._name = route.target
         if not self._name:
-            return self._refuse(Refusal(404, f"no ingress has a path for {''.join(said)}"))
+            return self._refuse(Refusal(404, f"no ingress has a path for {''.join(location)}"))
         if route.only_tls and client.scheme == b"http":
-            there = b"https://%b%b" % (without_port(said[0]).encode(), request.target)
+            there = b"https://%b%b" % (without_port(location[0]).encode(), request.target)
             return self._refuse(Refusal(308, "this site needs TLS", there))
         self._balancer = client.gateway.balancers[self._name]
         target = route.rewritten(request.target)

@@ -16,7 +16,7 @@ SWEEP_S = 15.0
 
 
 class Client(Protocol):
-    """What the gateway uses of a client's connection: ``client.ClientConnection``, ``http2.client.ClientSession``."""
+    """A client's connection, as the gateway uses it: ``client.ClientConnection``, ``http2.client.ClientSession``."""
 
     transport: Any
     heard_at: float
@@ -36,7 +36,7 @@ class Gateway:
         self.router = Router()
         self.balancers: dict[str, Balancer] = {}
         self.protocols: dict[str, str] = {}
-        """What the backends of a target speak, see ``upstream.Address``."""
+        """The protocol of each target's backends, see ``upstream.Address``."""
         self.pool = Pool()
         self.clients: set[Client] = set()
         self.clock = time.monotonic

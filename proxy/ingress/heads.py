@@ -16,7 +16,7 @@ HEAD_BYTES_MAX = 2048
 
 
 class Known(dict[bytes, T], Generic[T]):
-    """What heads mean. When there are too many, it starts anew."""
+    """A cache of parsed heads. When there are too many, it starts anew."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -56,10 +56,10 @@ class Requests(Known[tuple[Request, int]]):
     def find(self, data: bytes) -> tuple[Request, bytes] | None:
         """Return the request and the body if ``data`` is one whole request with known headers."""
         start, end = data.find(b"\r\n") + 2, data.find(b"\r\n\r\n") + 4
-        found = self.get(data[start:end])
-        if found is None or found[1] != len(data) - end:
+        entry = self.get(data[start:end])
+        if entry is None or entry[1] != len(data) - end:
             return None
-        known, first = found[0], FIRST_LINE.match(data)
+        known, first = entry[0], FIRST_LINE.match(data)
         if first is None:
             return None
         method, target = first.groups()

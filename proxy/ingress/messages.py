@@ -58,8 +58,8 @@ class Answer:
     def __init__(self, status: int, reason: bytes, headers: Sequence[Header]) -> None:
         self.status, self.reason, self.headers = status, reason, headers
         self._lines: bytes | None = None
-        said = None if value_of(headers, b"transfer-encoding") else value_of(headers, b"content-length")
-        self.length = int(said) if said is not None and said.isdigit() else None
+        declared = None if value_of(headers, b"transfer-encoding") else value_of(headers, b"content-length")
+        self.length = int(declared) if declared is not None and declared.isdigit() else None
         """The bytes of the body; None if the head does not say it."""
 
     @property
@@ -72,7 +72,7 @@ class Answer:
 
 
 class Refusal(NamedTuple):
-    """What the proxy itself answers: a status and a sentence, and for a redirect the new URL."""
+    """A response of the proxy itself: a status and a sentence, and for a redirect the new URL."""
 
     status: int
     text: str
@@ -113,18 +113,18 @@ def can_switch(request: Request) -> bool:
 
 def without_upgrade(request: Request) -> bytes:
     """Return the head without the request for another protocol."""
-    lines = (b"%b: %b\r\n" % (said, value) for said, value, name in request.headers if name != b"upgrade")
+    lines = (b"%b: %b\r\n" % (spelling, value) for spelling, value, name in request.headers if name != b"upgrade")
     return b"%b %b HTTP/1.%d\r\n%b\r\n" % (request.method, request.target, request.is_modern, b"".join(lines))
 
 
 def from_whole_url(request: Request) -> Request:
     """Convert a request for a whole URL, as clients send it to a proxy, to the form for a server. Its host is then that
     of the URL (RFC 9112, 3.2.2)."""
-    found = WHOLE_URL.fullmatch(request.target)
-    if found is None:
+    url = WHOLE_URL.fullmatch(request.target)
+    if url is None:
         return request
-    host, target = found.groups()
-    headers = [(said, host if name == b"host" else value, name) for said, value, name in request.headers]
+    host, target = url.groups()
+    headers = [(spelling, host if name == b"host" else value, name) for spelling, value, name in request.headers]
     return request._replace(target=target if target.startswith(b"/") else b"/" + target, headers=headers)
 
 
@@ -162,7 +162,7 @@ def response_head(status: int, reason: bytes, headers: Sequence[Header], more: b
 
 def _lines(headers: Sequence[Header], but: frozenset[bytes], upgrades: bool) -> bytes:
     """Return the headers that are meant for the other end, with "upgrade" if the connection switches protocols."""
-    kept = b"".join([b"%b: %b\r\n" % (said, value) for said, value, _ in _kept(headers, but, upgrades)])
+    kept = b"".join([b"%b: %b\r\n" % (spelling, value) for spelling, value, _ in _kept(headers, but, upgrades)])
     return kept + UPGRADE if upgrades else kept
 
 

@@ -48,14 +48,14 @@ class Pattern:
         before = signal.signal(signal.SIGVTALRM, _stop)
         try:
             signal.setitimer(signal.ITIMER_VIRTUAL, MATCH_S)
-            found = self._expression.match(path)
+            match = self._expression.match(path)
             signal.setitimer(signal.ITIMER_VIRTUAL, 0)
         except TooSlow:
             log.warning("regular expression takes too long: request refused", extra={"path": self.text})
             return None
         finally:
             signal.signal(signal.SIGVTALRM, before)
-        return found
+        return match
 
 
 def _stop(_: int, __: FrameType | None) -> Any:

@@ -28,10 +28,10 @@ NGINX = "nginx.ingress.kubernetes.io/"
 """The annotations of ingress-nginx that are understood, as people's manifests have them: ``ssl-redirect`` (for hosts
 with a certificate), ``force-ssl-redirect``, ``rewrite-target``, ``use-regex`` and ``backend-protocol``."""
 EXPRESSION = re.compile(r"[()\[\]*+?{}|^$\\]")
-"""What makes a path a regular expression, if the ingress may have some."""
+"""These characters make a path a regular expression, if the ingress may have some."""
 
 PROTOCOLS = {"HTTPS": "https", "GRPC": "h2c", "GRPCS": "h2"}
-"""What backends speak, by ``backend-protocol``; by default it is HTTP/1.1. For the values see ``upstream.Address``."""
+"""The protocol of backends, by ``backend-protocol``; the default is HTTP/1.1. See ``upstream.Address``."""
 H2C = "kubernetes.io/h2c"
 """``appProtocol`` of a service port whose pods speak HTTP/2 without TLS."""
 
@@ -92,7 +92,7 @@ def plan(
         ],
         "routes": routes,
         "default": next(iter(defaults), ""),
-        "targets": targets.found,
+        "targets": targets.by_name,
         "certificates": [pair for ingress in ours for pair in _certificates(ingress, secrets)],
     }
 
@@ -140,18 +140,18 @@ class _Targets:
 
     def __init__(self, directory: Directory) -> None:
         self._directory = directory
-        self.found: dict[str, Plan] = {}
+        self.by_name: dict[str, Plan] = {}
 
     def name(self, ingress: Ingress, backend: IngressBackend) -> str:
-        """Return the name of a backend, which is its key in ``found``."""
+        """Return the name of a backend, which is its key in ``by_name``."""
         wanted = backend.service.port
         key = f"{ingress.metadata.namespace}/{backend.service.name}"
         name = f"{key}:{wanted.name or wanted.number}"
         protocol = PROTOCOLS.get(ingress.metadata.annotations.get(f"{NGINX}backend-protocol", "").upper(), "")
         if protocol:
             name += f" ({protocol})"
-        if name not in self.found:
-            self.found[name] = self._describe(key, wanted, protocol)
+        if name not in self.by_name:
+            self.by_name[name] = self._describe(key, wanted, protocol)
         return name
 
     def _describe(self, key: str, wanted: Any, protocol: str) -> Plan:

@@ -27,9 +27,9 @@ class Route(NamedTuple):
     only_tls: bool = False
     """Whether requests without TLS are redirected."""
     rewrite: str = ""
-    """What the backend gets in place of ``path``; "" leaves it."""
+    """Replaces ``path`` in the request to the backend; "" leaves it."""
     whole_rewrite: str = ""
-    """What the backend gets in place of the whole path; "" leaves it. ``$1`` is the pattern's first group."""
+    """Replaces the whole path in the request to the backend; "" leaves it. ``$1`` is the pattern's first group."""
     pattern: Pattern | None = None
     """The regular expression that ``path`` is, for the beginning of a request's path, as in nginx."""
 
@@ -68,8 +68,8 @@ class Route(NamedTuple):
     def _replaced(self, path: bytes) -> bytes:
         """The new path of a request for ``path``, which is the template with the groups of the pattern."""
         text = unquote_to_bytes(path).decode(errors="surrogateescape")
-        found = self.pattern.match(text) if self.pattern is not None else None
-        groups = (text, *found.groups("")) if found is not None else (text,)
+        match = self.pattern.match(text) if self.pattern is not None else None
+        groups = (text, *match.groups("")) if match is not None else (text,)
         new = GROUP.sub(lambda each: groups[int(each[1])] if int(each[1]) < len(groups) else "", self.whole_rewrite)
         quoted = quote_from_bytes(new.encode(errors="surrogateescape"), safe=UNQUOTED).encode()
         return quoted if quoted.startswith(b"/") else b"/" + quoted
@@ -100,7 +100,7 @@ class Router:
         for route in sorted(map(_route, routes), key=lambda route: route.rank, reverse=True):
             self._by_host[route.host].append(route)
         self._default = Route("", "/", False, default)
-        self._of_name: dict[str, list[Route]] = {}  # what ``_of`` has found
+        self._of_name: dict[str, list[Route]] = {}  # the cache of ``_of``
 
     def find(self, host: str, path: str) -> str:
         """Return the target of a request; "" if there is none. ``host`` as the client sent it, with or without port."""
@@ -117,11 +117,11 @@ class Router:
         """The routes of a host, those of higher rank first."""
         name = without_port(host).lower().rstrip(".")
         patterns = (name, f"*.{name.partition('.')[2]}", "") if name else ("",)
-        found = [route for pattern in patterns for route in self._by_host.get(pattern, ())]
+        candidates = [route for pattern in patterns for route in self._by_host.get(pattern, ())]
         if len(self._of_name) >= HOSTS_MAX:  # clients may say what they like
             self._of_name.clear()
-        self._of_name[host] = found
-        return found
+        self._of_name[host] = candidates
+        return candidates
 
 
 def _route(members: Sequence[object]) -> Route:

@@ -74,8 +74,8 @@ class Listeners:
     async def _listen(self, host: str, port: int, is_tls: bool, is_shared: bool) -> asyncio.Server:
         context, scheme = (self._certificates.context, b"https") if is_tls else (None, b"http")
         loop = asyncio.get_running_loop()
-        made = lambda: ClientConnection(self._gateway, scheme)  # noqa: E731
-        return await loop.create_server(made, sock=listen(host, port, is_shared), ssl=context, backlog=BACKLOG)
+        factory = lambda: ClientConnection(self._gateway, scheme)  # noqa: E731
+        return await loop.create_server(factory, sock=listen(host, port, is_shared), ssl=context, backlog=BACKLOG)
 
 
 class Load:

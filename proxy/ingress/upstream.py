@@ -1,4 +1,4 @@
-"""Connections to backends, which are kept for the next request, and what is said on them in HTTP/1.1."""
+"""HTTP/1.1 connections to backends, which are kept for the next request."""
 
 import asyncio
 import socket
@@ -248,8 +248,8 @@ class Pool:
         """Open a new connection. Raises OSError, TimeoutError."""
         if address[2] in HTTP2:
             return await self._shared.connect(address)
-        made: Upstream = await _open(address, lambda: Upstream(self, address))
-        return made
+        upstream: Upstream = await _open(address, lambda: Upstream(self, address))
+        return upstream
 
     def close(self) -> None:
         """Close all that are idle."""

@@ -23,13 +23,13 @@ all together, one less."""
 
 
 class Worker:
-    """A process and what it was told. Its ``load`` is the share of a processor that it uses."""
+    """A process and its last plan. Its ``load`` is the share of a processor that it uses."""
 
     def __init__(self, heard: Callable[["Worker", str], None]) -> None:
         self.process, self._socket = start_worker("proxy.ingress.server")
         self.ending = asyncio.create_task(ended(self.process))
         self.load = IDLE  # until it tells
-        self._told: Plan = {}
+        self._plan: Plan = {}
         self._writer: asyncio.StreamWriter | None = None
         self._listening = asyncio.create_task(self._listen(heard))
         log.info("HTTP server started", extra={"server_pid": self.process.pid})
@@ -43,13 +43,13 @@ class Worker:
 
     def tell(self, plan: Plan) -> None:
         """Make the process follow ``plan``."""
-        if plan != self._told:
-            self._told = plan
+        if plan != self._plan:
+            self._plan = plan
             self._send()
 
     def _send(self) -> None:
-        if self._writer is not None and self._told:
-            self._writer.write(json.dumps(self._told, separators=(",", ":")).encode() + b"\n")
+        if self._writer is not None and self._plan:
+            self._writer.write(json.dumps(self._plan, separators=(",", ":")).encode() + b"\n")
 
     async def leave(self) -> int:
         """Let the process finish running requests, and return its exit code."""

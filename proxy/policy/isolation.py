@@ -75,10 +75,10 @@ class Isolation:
     @cached_property
     def _senders(self) -> dict[int, Ranges]:
         """The pods that are isolated for egress, by their index in ``openings``."""
-        found = defaultdict(list)
+        by_place = defaultdict(list)
         for address, place in self.egress.items():
-            found[place].append((address, address))
-        return {place: ranges.union(addresses) for place, addresses in found.items()}
+            by_place[place].append((address, address))
+        return {place: ranges.union(addresses) for place, addresses in by_place.items()}
 
     @cached_property
     def _answers(self) -> dict[Any, Ranges]:
@@ -113,8 +113,8 @@ def isolate(
             for address, _ in targets:
                 egress[address].append(place)
     return Isolation(
-        ingress={address: places.together(found) for address, found in ingress.items()},
-        egress={address: places.together(found) for address, found in egress.items()},
+        ingress={address: places.together(allowed) for address, allowed in ingress.items()},
+        egress={address: places.together(allowed) for address, allowed in egress.items()},
         openings=tuple(places.openings),
         hosts=ranges.union((*own, *ranges.addresses(_addresses(nodes)))),
     )
@@ -170,8 +170,8 @@ class _Pods:
         """Return the addresses of a rule's peers. A rule without peers means every address."""
         if not peers:
             return EVERYWHERE
-        found = (_block(peer.ipBlock) if peer.HasField("ipBlock") else self._chosen(peer, namespace) for peer in peers)
-        return ranges.union(each for addresses in found for each in addresses)
+        blocks = (_block(peer.ipBlock) if peer.HasField("ipBlock") else self._chosen(peer, namespace) for peer in peers)
+        return ranges.union(each for addresses in blocks for each in addresses)
 
     def within(self, addresses: Ranges) -> Iterator[tuple[int, Pod]]:
         """Return the pods that have one of these addresses."""

@@ -19,8 +19,8 @@ def number(address: str) -> int:
 
 def network(cidr: str) -> Ranges:
     """Return the addresses of a network; none for an IPv6 network. Raises ValueError."""
-    found = ip_network(cidr, strict=False)
-    return NOWHERE if found.version == 6 else ((int(found.network_address), int(found.broadcast_address)),)
+    parsed = ip_network(cidr, strict=False)
+    return NOWHERE if parsed.version == 6 else ((int(parsed.network_address), int(parsed.broadcast_address)),)
 
 
 def addresses(texts: Iterable[str]) -> Ranges:
@@ -30,13 +30,13 @@ def addresses(texts: Iterable[str]) -> Ranges:
 
 def union(ranges: Iterable[tuple[int, int]]) -> Ranges:
     """All addresses of ``ranges``, which may overlap and come in any order."""
-    found: list[tuple[int, int]] = []
+    merged: list[tuple[int, int]] = []
     for first, last in sorted(ranges):
-        if found and first <= found[-1][1] + 1:
-            found[-1] = (found[-1][0], max(last, found[-1][1]))
+        if merged and first <= merged[-1][1] + 1:
+            merged[-1] = (merged[-1][0], max(last, merged[-1][1]))
         else:
-            found.append((first, last))
-    return tuple(found)
+            merged.append((first, last))
+    return tuple(merged)
 
 
 def invert(ranges: Ranges) -> Ranges:

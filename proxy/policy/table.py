@@ -46,14 +46,14 @@ class Table:
         """Return the name of the chain for ``content``. ``rules`` are evaluated only if it must be created."""
         if (kind, content) not in self._chains:
             name = self._chains[kind, content] = f"{kind}{len(self._chains) + 1}"
-            made = [nft.add_rule(self._name, name, *rule) for rule in rules]
-            self._requests += [nft.add_chain(self._name, name), *made]
+            added = [nft.add_rule(self._name, name, *rule) for rule in rules]
+            self._requests += [nft.add_chain(self._name, name), *added]
         return self._chains[kind, content]
 
     def base_chain(self, name: str, hook: int, rules: Iterable[Rule]) -> None:
         """Create a chain that every packet at ``hook`` enters."""
-        made = [nft.add_rule(self._name, name, *rule) for rule in rules]
-        self._requests += [nft.add_base_chain(self._name, name, "filter", hook, PRIORITY_FILTER), *made]
+        added = [nft.add_rule(self._name, name, *rule) for rule in rules]
+        self._requests += [nft.add_base_chain(self._name, name, "filter", hook, PRIORITY_FILTER), *added]
 
     def _number(self, name: str) -> int:
         return self._numbers.setdefault(name, len(self._numbers) + 1)

@@ -72,7 +72,7 @@ class Firewall:
     def __init__(self, owner: str, kernel: Netlink) -> None:
         self._owner = owner
         self._kernel = kernel
-        self._told: list[Obstacle] = []
+        self._logged: list[Obstacle] = []
         self._asked: set[tuple[str, int]] = set()  # Trust steps done: (bridge, table); a new table needs new ones
 
     def open(self, packets: Sequence[Packet]) -> list[Obstacle]:
@@ -86,9 +86,9 @@ class Firewall:
             tables = read(self._kernel)
         left = obstacles(tables, packets)
         for obstacle in left:
-            if obstacle not in self._told:
+            if obstacle not in self._logged:
                 log.warning("a firewall drops our packets", extra={"cause": str(obstacle)})
-        self._told = left
+        self._logged = left
         return left
 
     def close(self, bridge: str = "") -> None:

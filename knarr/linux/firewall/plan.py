@@ -99,13 +99,13 @@ def withdraw(tables: Iterable[Table], owner: str) -> list[Delete]:
 
 def obstacles(tables: Iterable[Table], packets: Sequence[Packet]) -> list[Obstacle]:
     """Return the chains that still drop any of ``packets``, which are marked. Rules of ours that exist are applied."""
-    found = (
+    blocking = (
         Obstacle(packet.consequence, f"chain {chain.name} of {table}", remedy(table, chain, packet))
         for table, chain in filters(tables)
         for packet in _entering(table, chain, packets)
         if first_drop(table, chain, packet, chain.rules) is not None
     )
-    return list(dict.fromkeys(found))
+    return list(dict.fromkeys(blocking))
 
 
 def remedy(table: Table, chain: Chain, packet: Packet) -> str:

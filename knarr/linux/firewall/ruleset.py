@@ -85,7 +85,7 @@ def tables(answers: Iterable[Message]) -> list[Table]:
 
 def chains(answers: Iterable[Message]) -> dict[Key, dict[str, Chain]]:
     """The chains of a dump, without their rules."""
-    found: dict[Key, dict[str, Chain]] = {}
+    by_table: dict[Key, dict[str, Chain]] = {}
     for answer in answers:
         attributes = parse_attrs(answer.payload[4:])
         name = text(attributes[3])
@@ -94,20 +94,20 @@ def chains(answers: Iterable[Message]) -> dict[Key, dict[str, Chain]]:
             where = parse_attrs(attributes[4])
             policy = number(attributes[5]) if 5 in attributes else nft.ACCEPT
             chain = Chain(name, number(where[1]), number(where[2], signed=True), policy)
-        found.setdefault((answer.payload[0], text(attributes[1])), {})[name] = chain
-    return found
+        by_table.setdefault((answer.payload[0], text(attributes[1])), {})[name] = chain
+    return by_table
 
 
 def rules(answers: Iterable[Message]) -> dict[str, list[Rule]]:
     """The rules of one table's dump, by chain."""
-    found: dict[str, list[Rule]] = {}
+    by_chain: dict[str, list[Rule]] = {}
     for answer in answers:
         attributes = parse_attrs(answer.payload[4:])
         steps = tuple(expressions(attributes.get(LISTS, b"")))
         comment = next((text(each.attributes[3]) for each in steps if is_match(each, "comment")), "")
         rule = Rule(number(attributes[3]), steps, comment or _comment(attributes.get(7, b"")))
-        found.setdefault(text(attributes[2]), []).append(rule)
-    return found
+        by_chain.setdefault(text(attributes[2]), []).append(rule)
+    return by_chain
 
 
 def expressions(listed: bytes) -> Iterable[Expression]:

@@ -64,8 +64,8 @@ def _follow(table: Table, rule: Rule, packet: Packet, depth: int) -> int | None:
     code, target = verdict
     if code not in (nft.JUMP, GOTO):
         return code
-    found = _walk(table, table.chains.get(target), packet, depth + 1)
-    return nft.RETURN if found is None and code == GOTO else found
+    outcome = _walk(table, table.chains.get(target), packet, depth + 1)
+    return nft.RETURN if outcome is None and code == GOTO else outcome
 
 
 def _walk(table: Table, chain: Chain | None, packet: Packet, depth: int) -> int | None:
@@ -149,10 +149,10 @@ def _payload(attributes: Attributes, registers: bytearray, packet: Packet) -> No
     if 1 not in attributes:
         return
     offset, length = number(attributes[3]), number(attributes[4])
-    found = _known(headers, number(attributes[2]))[offset : offset + length]
-    if len(found) < length:
+    content = _known(headers, number(attributes[2]))[offset : offset + length]
+    if len(content) < length:
         raise _NoMatch
-    _fill(registers, attributes[1], found)
+    _fill(registers, attributes[1], content)
 
 
 def _known(values: Mapping[int, bytes], key: int) -> bytes:

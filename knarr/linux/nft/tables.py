@@ -37,7 +37,7 @@ def request(
     tolerated: frozenset[int] = frozenset(),
     family: int = NFPROTO_INET,
 ) -> Request:
-    """One message of the subsystem. ``what`` it does is told if it fails, except with a ``tolerated`` errno."""
+    """One message of the subsystem. ``what`` names it in an error. A ``tolerated`` errno is no error."""
     header = struct.pack("=BBH", family, 0, 0)
     return Request(SUBSYSTEM << 8 | message, flags, header + body, what, tolerated)
 

@@ -1,4 +1,4 @@
-"""What the header blocks of HTTP/2 mean (RFC 9113, 8.2 and 8.3), and how ours are written. Pure.
+"""Read and write the header blocks of HTTP/2 (RFC 9113, 8.2 and 8.3). Pure.
 
 Backends may get a request in HTTP/1.1, where a line break in a header would begin another header or request. So names
 and values are checked strictly.

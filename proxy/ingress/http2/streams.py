@@ -5,7 +5,7 @@ from typing import Any, Protocol
 from knarr.rpc.http2 import core, frames
 
 STREAM_WINDOW_BYTES = 256 << 10
-"""What a peer may send on a stream before we have taken any of it."""
+"""A peer may send so many bytes on a stream before we have taken any."""
 QUEUE_BYTES = 64 << 10
 """When a stream has so much to send, its source has to wait."""
 

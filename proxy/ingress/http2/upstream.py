@@ -169,8 +169,8 @@ class Shared:
 
     def take(self, address: Any) -> Call | None:
         """Return a request on a connection that is open, or None."""
-        found = next((each for each in self._backends.get(address, ()) if each.has_room), None)
-        return Call(found) if found is not None else None
+        backend = next((each for each in self._backends.get(address, ()) if each.has_room), None)
+        return Call(backend) if backend is not None else None
 
     async def connect(self, address: Any) -> Call:
         """Open a connection, one for all who wait. Raises OSError, TimeoutError."""
@@ -185,9 +185,9 @@ class Shared:
 
     async def _join(self, address: Any) -> None:
         try:
-            made = await self._open(address, lambda: Backend(lambda gone: self._forget(address, gone)))
-            if not made.core.is_closed:
-                self._backends[address].append(made)
+            backend = await self._open(address, lambda: Backend(lambda gone: self._forget(address, gone)))
+            if not backend.core.is_closed:
+                self._backends[address].append(backend)
         finally:
             del self._joining[address]
 

@@ -40,7 +40,7 @@ async def asked(end: Any, address: str, port: int) -> bytes:
         return b""
 
 
-async def test_services_answer_and_nothing_else_does(
+async def test_a_foreign_firewall_lets_only_packets_for_services_pass(
     ns: Any, neighbour: Any, pods: Any, start_proxy: Any, service: Any, slices: Any, eventually: Any
 ) -> None:
     await pods("10.244.0.2", answer)

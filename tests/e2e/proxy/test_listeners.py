@@ -204,7 +204,7 @@ async def test_sctp_says_that_it_is_not_served(start_proxy, service, slices):
     assert (listener.protocol, listener.error) == ("SCTP", "SCTP is not served")
 
 
-async def test_bad_manifest_stops_the_start_with_a_sentence(start_proxy, service):
+async def test_a_bad_manifest_stops_the_start_with_an_error_message(start_proxy, service):
     broken = service()
     broken["spec"]["prots"] = []
     proxy = await start_proxy(broken, wait=False)
@@ -213,7 +213,7 @@ async def test_bad_manifest_stops_the_start_with_a_sentence(start_proxy, service
     assert "Traceback" not in proxy.output()
 
 
-async def test_port_of_the_window_taken_is_a_sentence_and_leaves_no_route(ns, start_proxy, service):
+async def test_a_taken_status_port_is_an_error_and_leaves_no_route(ns, start_proxy, service):
     holder = ns.listen("127.0.0.1", 10256)
     with contextlib.closing(holder):
         proxy = await start_proxy(service(), flags=("--listen", "127.0.0.1:10256"), wait=False)
@@ -260,7 +260,7 @@ async def test_drain_ends_with_its_grace_period(ns, pods, start_proxy, service, 
     writer.close()
 
 
-async def test_killed_control_half_leaves_connections_and_its_successor_takes_over(
+async def test_connections_survive_a_killed_control_process_and_its_successor_takes_over(
     ns, pods, start_proxy, service, slices, eventually
 ):
     await pods("10.244.0.2", echo)

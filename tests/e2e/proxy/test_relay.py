@@ -173,7 +173,7 @@ async def test_a_client_reset_reaches_the_pod(ns, pods, start_proxy, service, sl
     assert isinstance(await asyncio.wait_for(outcome, 20), ConnectionResetError)
 
 
-async def test_what_a_pod_said_before_it_went_is_delivered(ns, pods, start_proxy, service, slices):
+async def test_the_last_data_of_a_closing_pod_is_delivered(ns, pods, start_proxy, service, slices):
     """The pod answers and closes without reading all of the request: its kernel resets the connection."""
 
     async def rude(reader, writer):
@@ -192,7 +192,7 @@ async def test_what_a_pod_said_before_it_went_is_delivered(ns, pods, start_proxy
     assert set(answers) == {b"413 too large"}
 
 
-async def test_a_thousand_connections_at_once(ns, pods, start_proxy, service, slices):
+async def test_a_thousand_connections_are_served_at_once(ns, pods, start_proxy, service, slices):
     await pods("10.244.0.2", echo)
     await pods("10.244.0.3", echo)
     proxy = await start_proxy(service(), slices("10.244.0.2", "10.244.0.3"))

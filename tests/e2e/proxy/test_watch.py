@@ -104,7 +104,9 @@ async def add_nodes(client, *names):
         await client.update_status(node)
 
 
-async def test_follows_the_apiserver_and_serves_on_without_it(ns, pods, start_proxy, apiserver, client, eventually):
+async def test_the_proxy_follows_the_apiserver_and_serves_on_without_it(
+    ns, pods, start_proxy, apiserver, client, eventually
+):
     await pods("10.244.0.2", named("first"))
     await pods("10.244.0.3", named("second"))
     service = await client.create(web_service())
@@ -220,7 +222,7 @@ async def test_policies_that_the_kernel_refuses_are_tried_again(ns, start_proxy,
     await eventually(is_kept)
 
 
-async def test_what_other_software_does_to_the_network_is_repaired(ns, start_proxy, apiserver, client, eventually):
+async def test_network_changes_by_other_software_are_repaired(ns, start_proxy, apiserver, client, eventually):
     """The node ``here`` has an address that the machine has lost."""
     await add_nodes(client, "here", "there")
     await client.create(NetworkPolicy(metadata={"name": "deny", "namespace": "default"}, spec={"podSelector": {}}))

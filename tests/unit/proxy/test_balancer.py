@@ -44,7 +44,7 @@ def test_round_robin_begins_anywhere():
     assert {picks(make(POD_A, POD_B, POD_C, seed=seed)[0], 1)[0] for seed in range(20)} == {POD_A, POD_B, POD_C}
 
 
-def test_random_reaches_all():
+def test_random_policy_reaches_every_backend():
     balancer, _ = make(POD_A, POD_B, POD_C, policy=Policy.RANDOM)
     assert set(picks(balancer, 50)) == {POD_A, POD_B, POD_C}
 
@@ -60,7 +60,7 @@ def test_least_connections_fills_up_the_emptier_of_two():
 
 
 @pytest.mark.parametrize("policy", Policy)
-def test_no_backends_no_choice(policy):
+def test_pick_returns_none_without_backends(policy):
     balancer, _ = make(policy=policy)
     assert balancer.pick("c") is None
 
@@ -86,7 +86,7 @@ def test_backend_that_refused_is_avoided_for_a_moment(policy):
 
 
 @pytest.mark.parametrize("policy", Policy)
-def test_when_all_refused_they_are_tried_all_the_same(policy):
+def test_suspect_backends_are_chosen_when_no_other_is_left(policy):
     balancer, _ = make(POD_A, POD_B, policy=policy)
     for _ in range(4):
         balancer.failed(balancer.pick("c"))

@@ -10,7 +10,7 @@ from proxy import dataplane, workers
 from proxy.services import Backend, Listener
 
 
-async def test_who_is_told_of_a_listener_can_connect():
+async def test_a_listener_accepts_connections_once_its_status_is_reported():
     """Whoever else asked before, and has no answer yet."""
     with socket.create_server(("127.0.0.1", 0)) as pod:
         backends = (Backend(*pod.getsockname()),)
@@ -26,7 +26,7 @@ async def test_who_is_told_of_a_listener_can_connect():
             assert await early == []
 
 
-async def test_busy_processes_get_help(monkeypatch):
+async def test_another_process_starts_when_the_data_plane_is_busy(monkeypatch):
     """New connections are divided, each is counted once, and session affinity holds."""
     reports, sum_up = [], workers.sum_up
     monkeypatch.setattr(workers, "BUSY", 0.0)  # whoever accepts a connection is busy for a second

@@ -132,7 +132,7 @@ def ask(name: str, kind: str = "A") -> list[str] | str | None:
         ("notcluster.local", "A", None),
     ],
 )
-def test_what_names_mean(name: str, kind: str, answer: Any) -> None:
+def test_cluster_names_resolve_as_specified(name: str, kind: str, answer: Any) -> None:
     assert ask(name, kind) == answer
 
 
@@ -158,13 +158,13 @@ def in_pods(labels: list[bytes]) -> bytes:
 
 
 @given(st.text(alphabet="ab1-_.:", max_size=40), st.sampled_from(["", ".cluster.local", ".in-addr.arpa", ".ip6.arpa"]))
-def test_no_name_is_too_odd(front: str, end: str) -> None:
+def test_no_name_makes_the_resolver_fail(front: str, end: str) -> None:
     for kind in ("A", "AAAA", "SRV", "PTR"):
         ask(front + end, kind)
 
 
 @given(st.binary(max_size=60) | st.lists(st.binary(min_size=1, max_size=20), max_size=3).map(in_pods))
-def test_no_message_is_too_odd(message: bytes) -> None:
+def test_no_message_makes_the_resolver_fail(message: bytes) -> None:
     Resolver(ZONE, CLUSTER, Upstream(Path("/none"))).answer(message)
 
 
@@ -190,7 +190,7 @@ async def query(port: int, name: str, kind: str = "A", tcp: bool = False) -> DNS
 
 
 @pytest.mark.parametrize("tcp", [False, True])
-async def test_answers_over_udp_and_tcp(servers: int, tcp: bool) -> None:
+async def test_the_server_answers_over_udp_and_tcp(servers: int, tcp: bool) -> None:
     reply = await query(servers, "WEB.default.svc.cluster.local", tcp=tcp)
     assert [str(rr.rdata) for rr in reply.rr] == ["10.96.0.7"] and reply.header.aa
     assert str(reply.rr[0].rname).lower() == "web.default.svc.cluster.local."
@@ -205,13 +205,13 @@ async def test_an_external_name_is_followed(servers: int) -> None:
     assert [str(rr.rdata) for rr in reply.rr] == ["web.default.svc.cluster.local.", "10.96.0.7"]
 
 
-async def test_nobody_to_ask_is_told(tmp_path: Path) -> None:
+async def test_a_query_fails_when_no_upstream_server_answers(tmp_path: Path) -> None:
     resolver = Resolver(ZONE, CLUSTER, Upstream(tmp_path / "none"))
     async with serving(resolver, "127.0.0.1", 0) as port:
         assert (await query(port, "example.com")).header.rcode == RCODE.SERVFAIL
 
 
-async def test_what_is_too_long_for_udp_comes_over_tcp() -> None:
+async def test_a_response_too_long_for_udp_comes_over_tcp() -> None:
     many = Cluster([service("big")], [slice_of("big", *({"addresses": [f"10.244.1.{n}"]} for n in range(200)))])
     async with serving(Resolver(ZONE, many, Upstream(Path("/none"))), "127.0.0.1", 0) as port:
         short = await query(port, "big.default.svc.cluster.local")
@@ -242,7 +242,7 @@ def test_a_long_response_has_the_question_and_the_answers_that_fit(
     assert len(message) <= (1232 if offered else 512)
 
 
-async def test_a_silent_or_odd_client_harms_nobody(servers: int) -> None:
+async def test_a_silent_or_malformed_client_does_not_block_others(servers: int) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", servers)
     writer.write(struct.pack("!H", 3) + b"abc")
     assert await reader.read() == b""  # nothing to answer: closed

@@ -35,7 +35,7 @@ class Client:
             raise errors.AlreadyExists("another node was first")
 
 
-async def test_each_pod_that_is_new_is_told_once(monkeypatch: Any) -> None:
+async def test_the_first_connection_of_each_new_pod_is_reported_once(monkeypatch: Any) -> None:
     monkeypatch.setattr(firsts, "PAUSE_S", 0)
     client, slices = Client(), [slice_of("old", "web", "shop")]
     told = FirstConnections(client, "n1", lambda address: slices)  # type: ignore[arg-type]

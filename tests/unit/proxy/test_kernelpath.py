@@ -31,7 +31,7 @@ def header(protocol: int, source: str, size: int) -> bytes:
     )
 
 
-def test_logged_packets_are_understood() -> None:
+def test_logged_packets_decode_to_first_connections_and_silent_pods() -> None:
     def tcp(flags: int) -> bytes:
         return header(6, "10.244.0.2", 20) + struct.pack("!HHIIBBHHH", 5555, 80, 0, 0, 0x50, flags, 0, 0, 0)
 

@@ -39,9 +39,9 @@ except OSError as err:
 """
 TAKE = """
 import socket, sys
-door = socket.create_server((sys.argv[1], 7))
+wireguard = socket.create_server((sys.argv[1], 7))
 print("ready", flush=True)
-with door.accept()[0] as line:
+with wireguard.accept()[0] as line:
     print(sum(len(part) for part in iter(lambda: line.recv(65536), b"")))
 """
 GIVE = """
@@ -77,7 +77,9 @@ class Host:
         key = X25519PrivateKey.generate()
         self.key = folder / self.machine.address
         self.key.write_text(b64encode(key.private_bytes_raw()).decode())
-        self.machine = replace(self.machine, door=f"{b64encode(key.public_key().public_bytes_raw()).decode()}:51820")
+        self.machine = replace(
+            self.machine, wireguard=f"{b64encode(key.public_key().public_bytes_raw()).decode()}:51820"
+        )
 
     def reaches(self, other: "Host") -> bool:
         """Whether a connection from our pod gets to the other: nobody listens there, so it is refused."""
@@ -194,7 +196,7 @@ def test_the_route_to_a_bridge_of_this_machine_is_never_replaced(hosts: dict[str
         assert a.run("ip", "route", "show", b.machine.pod_cidr).split()[:5] == before.split()[:5] != []
 
 
-def test_a_machine_without_a_route_costs_the_others_nothing(hosts: dict[str, Host]) -> None:
+def test_an_unreachable_machine_does_not_prevent_routes_to_the_others(hosts: dict[str, Host]) -> None:
     a, b, c = hosts.values()
     a.run("ip", "route", "del", "default")
     with pytest.raises(AssertionError, match="the routes do not match"):
@@ -248,7 +250,7 @@ def node(name: str, address: str, pod_cidr: str, machine: str = "") -> Node:
     return made
 
 
-def test_nodes_belong_to_machines() -> None:
+def test_nodes_are_split_into_those_of_this_machine_and_of_others() -> None:
     nodes = [
         node("here", "127.0.0.1", "10.1.0.0/24"),
         node("here-2", "10.1.1.1", "10.1.1.0/24", machine="127.0.0.1"),

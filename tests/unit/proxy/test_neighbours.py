@@ -59,7 +59,7 @@ def test_a_machine_that_left_or_never_spoke_is_not_silent() -> None:
     assert a.view(A, LATER, [B, C]) == View(lost=frozenset({B, C})), "their pods may answer all the same"
 
 
-def test_who_leaves_is_lost_at_once_and_who_slept_blames_nobody() -> None:
+def test_a_leaving_machine_is_lost_at_once_and_a_paused_one_loses_no_others() -> None:
     a = Hearsay()
     a.hear(B, [A], 0)
     a.hear(C, [A], 0)
@@ -81,7 +81,7 @@ def test_a_machine_that_was_never_heard_is_lost_once_it_had_time_to_speak() -> N
     assert a.view(A, LATER, [A, B, C]).lost == frozenset(), "another one hears it"
 
 
-def test_messages_survive_the_link() -> None:
+def test_messages_decode_to_what_was_encoded() -> None:
     assert decode(encode(7, A, [B, C]), 7) == (A, [B, C])
     assert decode(encode(7, A, []) + bytes(30), 7) == (A, []), "short frames are padded"
     assert decode(encode(7, A, None), 7) == (A, None)

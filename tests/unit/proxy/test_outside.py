@@ -93,7 +93,7 @@ def test_clients_on_a_machine_use_all_pods_and_others_only_those_of_the_machine(
     assert plan_outside(web, slices, None, {"a"}) == []
 
 
-def test_load_balancers_get_what_kube_proxy_tells_them() -> None:
+def test_the_health_check_response_is_that_of_kube_proxy() -> None:
     for pods, status in ((2, "200 OK"), (0, "503 Service Unavailable")):
         head, _, body = response("default/web", pods).decode().partition("\r\n\r\n")
         assert head.startswith(f"HTTP/1.1 {status}\r\n") and f"X-Load-Balancing-Endpoint-Weight: {pods}\r\n" in head

@@ -50,7 +50,7 @@ def test_cluster_ip_leads_to_the_slice():
         'clusterIP: "10.96.0.1" ports { }',
     ],
 )
-def test_nothing_to_listen_on(text):
+def test_services_without_an_address_have_no_listeners(text):
     assert plan_listeners(service(text), [ONE]) == []
 
 
@@ -68,7 +68,7 @@ def test_slices_that_are_not_for_proxies_are_ignored():
     assert targets(plan_listeners(service(PLAIN), [headless], ready)) == [[]]
 
 
-def test_every_way_to_a_load_balancer():
+def test_a_load_balancer_has_a_listener_for_each_of_its_addresses():
     web = service(
         'type: "LoadBalancer" clusterIP: "10.96.0.1" externalIPs: "192.0.2.7" loadBalancerSourceRanges: "10.0.0.0/8" '
         "ports { port: 80 nodePort: 30080 }"
@@ -95,7 +95,7 @@ def test_every_way_to_a_load_balancer():
         (["everybody"], ("0.0.0.0/32",)),
     ],
 )
-def test_source_ranges(ranges, expected):
+def test_invalid_source_ranges_never_open_a_load_balancer(ranges, expected):
     web = service('type: "LoadBalancer" ports { port: 80 }')
     web.spec.loadBalancerSourceRanges.extend(ranges)
     web.status.loadBalancer.ingress.add(ip="10.98.0.1")
@@ -158,7 +158,7 @@ GONE = 'endpoints { addresses: "10.244.0.6" conditions { ready: false serving: f
         ([], []),
     ],
 )
-def test_conditions(endpoints, expected):
+def test_conditions_decide_which_endpoints_are_backends(endpoints, expected):
     text = " ".join([*endpoints, "ports { port: 8080 }"])
     assert targets(plan_listeners(service(PLAIN), [endpoint_slice(text)])) == [
         [f"10.244.0.{number}:8080" for number in expected]
@@ -170,7 +170,7 @@ def test_impossible_port_of_an_endpoint_is_left_out():
     assert targets(plan_listeners(service(PLAIN), [endpoint_slice(text)])) == [["10.244.0.2:8080"]]
 
 
-def test_publish_not_ready_addresses():
+def test_publish_not_ready_addresses_makes_unready_pods_backends():
     text = " ".join([READY, SICK, "ports { port: 8080 }"])
     web = service(PLAIN + " publishNotReadyAddresses: true")
     assert targets(plan_listeners(web, [endpoint_slice(text)])) == [["10.244.0.2:8080", "10.244.0.5:8080"]]
@@ -237,7 +237,7 @@ def test_endpoints_serve_when_there_are_no_slices():
     ]
 
 
-def test_affinity_and_policy():
+def test_affinity_and_policy_come_from_the_service():
     web = service(PLAIN + ' sessionAffinity: "ClientIP"')
     assert plan_listeners(web, [ONE])[0].affinity_s == 10_800
     web.spec.sessionAffinityConfig.clientIP.timeoutSeconds = 60

@@ -85,7 +85,7 @@ def test_backend_that_does_not_answer_is_given_up_for_another(stack, monkeypatch
         assert accept(stack, good).recv(5) == b"hello"
 
 
-def test_no_more_connections_than_allowed_the_others_wait(stack):
+def test_clients_beyond_the_connection_limit_wait(stack):
     server = backend(stack)
     running = Running(stack, connections_max=3)
     address = running.listen(server)
@@ -124,7 +124,7 @@ def test_out_of_descriptors_clients_wait_and_nothing_spins(stack, monkeypatch):
     assert tries[1] - tries[0] > tcp.RETRY_ACCEPT_S / 2
 
 
-def test_no_descriptor_for_the_backend_resets_the_client_and_blames_nobody(stack, monkeypatch):
+def test_lack_of_descriptors_resets_the_client_and_makes_no_backend_suspect(stack, monkeypatch):
     server = backend(stack)
     running = Running(stack)
     address = running.listen(server)
@@ -156,7 +156,7 @@ def test_without_pipes_bulk_is_copied(stack, monkeypatch):
     assert received == data
 
 
-def test_a_busy_direction_waits_for_one_turn_however_often_more_comes(stack, monkeypatch):
+def test_a_busy_direction_is_queued_only_once(stack, monkeypatch):
     monkeypatch.setattr(tcp, "TURN_READS", 1)
     turns = []
     monkeypatch.setattr(Reactor, "call_soon", lambda self, call, argument: turns.append((call, argument)))
@@ -178,7 +178,7 @@ def test_a_busy_direction_waits_for_one_turn_however_often_more_comes(stack, mon
     assert len(turns) == 1
 
 
-def test_books_are_empty_when_all_has_ended(stack):
+def test_ended_connections_leave_no_state_behind(stack):
     server = backend(stack)
     running = Running(stack)
     address = running.listen(server)

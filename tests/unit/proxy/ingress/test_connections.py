@@ -83,7 +83,7 @@ def saying(*answers: bytes, asked: list[bytes] | None = None) -> Respond:
     return respond
 
 
-async def test_a_head_cannot_take_away_where_its_body_ends() -> None:
+async def test_the_connection_header_cannot_remove_the_framing_of_a_body() -> None:
     asked: list[bytes] = []
     async with site(saying(OK, asked=asked)) as at:
         said = (
@@ -108,7 +108,7 @@ async def test_a_body_that_must_not_be_sent_reaches_no_other_client(method: byte
         assert (await at.talk(LAST_GET)).endswith(b"ok")
 
 
-async def test_a_response_says_once_how_its_body_ends() -> None:
+async def test_a_response_has_one_framing_header() -> None:
     chunked = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"
     counted = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: content-length\r\n\r\nok"
     async with site(saying(chunked, chunked, counted)) as at:
@@ -126,12 +126,12 @@ async def test_a_response_says_once_how_its_body_ends() -> None:
         b"POST / HTTP/1.0\r\nHost: a.test\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
     ],
 )
-async def test_what_backends_may_read_in_another_way_is_refused(said: bytes) -> None:
+async def test_ambiguous_requests_are_refused(said: bytes) -> None:
     async with site(saying(OK)) as at:
         assert b"HTTP/1.1 400 " in await at.talk(said)
 
 
-async def test_the_host_of_a_whole_url_counts() -> None:
+async def test_the_host_of_an_absolute_url_replaces_the_host_header() -> None:
     asked: list[bytes] = []
     async with site(saying(OK, asked=asked)) as at:
         tail = b" HTTP/1.1\r\nHost: b.test\r\nConnection: close\r\n\r\n"
@@ -154,7 +154,7 @@ async def test_the_body_of_a_request_that_would_switch_protocols_is_no_request()
     assert answer.endswith(b"ok") and bodies == [GET]
 
 
-async def test_a_tunnel_is_not_to_be_had_by_connect() -> None:
+async def test_connect_opens_no_tunnel() -> None:
     async with site(saying(OK)) as at:
         assert b"HTTP/1.1 501 " in await at.talk(b"CONNECT a.test:80 HTTP/1.1\r\nHost: a.test\r\n\r\n" + GET)
 
@@ -165,7 +165,7 @@ async def test_an_unasked_switch_of_protocols_is_an_error() -> None:
 
 
 @pytest.mark.parametrize("method", [b"GET", b"HEAD"])
-async def test_more_than_one_answer_reaches_nobody(method: bytes) -> None:
+async def test_a_surplus_response_reaches_no_client(method: bytes) -> None:
     async with site(saying(OK.replace(b"ok", b"") * (method == b"HEAD") + OK + OK, OK.replace(b"ok", b"me"))) as at:
         reader, writer = await at.open()
         writer.write(GET.replace(b"GET", method))
@@ -180,7 +180,7 @@ async def test_more_than_one_answer_reaches_nobody(method: bytes) -> None:
         writer.close()
 
 
-async def test_a_refused_head_has_no_body() -> None:
+async def test_the_refusal_of_a_head_request_has_no_body() -> None:
     async with site(saying(OK)) as at:
         wrong = b"HEAD / HTTP/1.1\r\nHost: b.test\r\n\r\n"
         answer = await at.talk(wrong + LAST_GET)
@@ -188,13 +188,13 @@ async def test_a_refused_head_has_no_body() -> None:
     assert (first[:12], second[:12], body) == (b"HTTP/1.1 404", b"HTTP/1.1 200", b"ok")
 
 
-async def test_what_came_before_nonsense_is_answered_first() -> None:
+async def test_requests_before_a_malformed_one_are_answered_first() -> None:
     async with site(saying(OK)) as at:
         answer = await at.talk(GET + b"nonsense\r\n\r\n")
     assert [part[:3] for part in answer.split(b"HTTP/1.1 ")] == [b"", b"200", b"400"]
 
 
-async def test_nothing_is_asked_after_the_last_request() -> None:
+async def test_requests_after_connection_close_reach_no_backend() -> None:
     asked: list[bytes] = []
     async with site(saying(OK, OK, asked=asked)) as at:
         assert (await at.talk(LAST_GET + GET)).endswith(b"ok")
@@ -273,7 +273,7 @@ async def test_a_client_that_asks_much_and_reads_nothing_does_not_fill_the_memor
 
 
 @pytest.mark.parametrize("first", [GET, SWITCHING_GET], ids=["get", "upgrade"])
-async def test_what_is_sent_before_its_turn_waits_at_the_client(first: bytes) -> None:
+async def test_pipelined_requests_are_not_buffered_without_limit(first: bytes) -> None:
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         await asyncio.Event().wait()
@@ -301,7 +301,7 @@ async def test_an_endless_head_is_refused() -> None:
         writer.close()
 
 
-async def test_the_kernel_looks_after_peers_that_vanish() -> None:
+async def test_connections_have_tcp_keepalive() -> None:
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.write(SWITCH)

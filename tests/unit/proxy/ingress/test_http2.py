@@ -231,7 +231,7 @@ class Raw:
         [("te", "gzip")],
     ],
 )
-async def test_what_http1_could_misunderstand_reaches_no_backend(more: list[tuple[str, str]]) -> None:
+async def test_requests_that_are_ambiguous_in_http1_reach_no_backend(more: list[tuple[str, str]]) -> None:
     async with web_server() as port, ingress(port) as at:
         client = Raw(*await asyncio.open_connection("127.0.0.1", at))
         client.ask(1, *more, end=True)
@@ -243,7 +243,7 @@ async def test_what_http1_could_misunderstand_reaches_no_backend(more: list[tupl
 
 
 @pytest.mark.parametrize("body", [b"abc", b"a"])
-async def test_a_body_is_as_long_as_it_says(body: bytes) -> None:
+async def test_a_body_must_match_its_content_length(body: bytes) -> None:
     asked = []
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

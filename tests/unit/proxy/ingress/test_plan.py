@@ -114,7 +114,7 @@ def annotated(name: str, path: str = "/a", host: str = "a.test", tls: Any = (), 
     return made
 
 
-def test_annotations_of_nginx_mean_the_same() -> None:
+def test_annotations_of_ingress_nginx_are_supported() -> None:
     tls = [{"hosts": ["*.b.test"], "secretName": "x"}]
     ingresses = [
         annotated("a", ssl_redirect="true"),  # without a certificate there would be nothing to redirect to

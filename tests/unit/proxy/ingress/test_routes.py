@@ -24,7 +24,7 @@ from proxy.ingress.routes import Route, Router, is_host
         ("/aaa/bbb", False, "/aaa/bbbxyz", False),
     ],
 )
-def test_paths(path: str, is_exact: bool, asked: str, matches: bool) -> None:
+def test_paths_match_by_their_type(path: str, is_exact: bool, asked: str, matches: bool) -> None:
     assert Router([["", path, is_exact, "found"]], "default").find("any", asked) == ("found" if matches else "default")
 
 
@@ -86,7 +86,7 @@ def test_the_path_of_a_rule_is_replaced(path: str, rewrite: str, asked: str, sen
         ("/(a+)+$", "/", f"/{'a' * 40}b", None),  # would take years
     ],
 )
-def test_regular_expressions_of_paths(path: str, template: str, asked: str, sent: str | None) -> None:
+def test_paths_may_be_regular_expressions(path: str, template: str, asked: str, sent: str | None) -> None:
     route = Router([["", path, False, "t", False, "", template, True]]).route("", unquote(asked.partition("?")[0]))
     assert (route.rewritten(asked.encode()).decode() if route.target else None) == sent
 

@@ -171,7 +171,7 @@ async def test_a_backend_that_refuses_is_replaced_and_errors_say_why(server: tup
         assert await until(503) == "web has no ready endpoints\n"
 
 
-async def test_web_sockets_are_joined(server: tuple[int, Tell]) -> None:
+async def test_web_sockets_pass_through(server: tuple[int, Tell]) -> None:
     async def shout(request: web.Request) -> web.WebSocketResponse:
         socket = web.WebSocketResponse(protocols=("loud",))
         await socket.prepare(request)
@@ -362,7 +362,7 @@ async def test_every_kind_of_response_ends_where_it_should(
         assert expected in await talk(port, request_line + b"\r\nHOSTConnection: close\r\n\r\n")
 
 
-async def test_a_response_that_breaks_off_is_seen_to(server: tuple[int, Tell]) -> None:
+async def test_the_client_notices_a_truncated_response(server: tuple[int, Tell]) -> None:
     port, tell = server
     async with raw_backend(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalfEND") as (at, _):
         await tell(at)
@@ -390,7 +390,9 @@ async def test_a_connection_that_the_backend_closed_meanwhile_costs_no_request(s
         (b"GET / HTTP/1.1\r\nHOSTX: " + b"x" * 70_000 + b"\r\n\r\n", 431),
     ],
 )
-async def test_what_backends_could_misunderstand_is_refused(server: tuple[int, Tell], said: bytes, status: int) -> None:
+async def test_requests_that_backends_could_misread_are_refused(
+    server: tuple[int, Tell], said: bytes, status: int
+) -> None:
     port, tell = server
     async with raw_backend() as (at, asked):
         await tell(at)

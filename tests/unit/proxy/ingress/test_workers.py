@@ -30,7 +30,7 @@ async def listeners(port: int, count: int) -> None:
     raise TimeoutError
 
 
-async def test_busy_servers_get_help_that_leaves_when_it_is_quiet(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_further_processes_start_under_load_and_end_when_idle(monkeypatch: pytest.MonkeyPatch) -> None:
     idle = 0.1
     monkeypatch.setattr(Processors, "idle", lambda _: idle)
     port, woken = free_port(), asyncio.Event()

@@ -140,7 +140,7 @@ def allows(found, type_, side, pod, other_address, other, target, protocol, numb
 
 @settings(max_examples=200, deadline=None)
 @given(policies)
-def test_who_is_shut_out_is_whom_the_reference_shuts_out(found):
+def test_the_blocked_clients_are_those_of_the_reference_model(found):
     isolation = isolate(*([from_json(each) for each in objects] for objects in (found, PODS, NAMESPACES)), [])
     by_address = {pod["status"]["podIP"]: pod for pod in PODS}
     for target in PODS:
@@ -155,7 +155,7 @@ def test_who_is_shut_out_is_whom_the_reference_shuts_out(found):
                 assert ranges.contains(shut, ranges.number(client)) is not open_, (client, address, protocol, number)
 
 
-def test_nodes_are_let_in_and_pods_that_share_their_address_or_are_over_do_not_count():
+def test_nodes_are_allowed_and_host_network_or_finished_pods_are_ignored():
     deny = from_json(
         {
             "apiVersion": "networking.k8s.io/v1",

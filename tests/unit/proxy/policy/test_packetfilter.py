@@ -14,7 +14,7 @@ CLIENT, NODE, ELSEWHERE = "10.244.0.2", "192.0.2.1", "198.51.100.1"
 @pytest.mark.parametrize(
     ("server", "port", "expected"), [(NODE, 30080, True), (NODE, 30081, False), (ELSEWHERE, 30080, False)]
 )
-def test_a_node_port_is_one_of_the_nodes_only(server: str, port: int, expected: bool) -> None:
+def test_a_node_port_is_filtered_only_at_addresses_of_nodes(server: str, port: int, expected: bool) -> None:
     isolation = Isolation({}, {}, (), hosts=ranges.addresses([NODE]))
     connection = Connection(ranges.number(CLIENT), ranges.number(server), 6, port, 0, b"")
     closed = Closed(ANY, "TCP", 30080, ranges.addresses([CLIENT]))

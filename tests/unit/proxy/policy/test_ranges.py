@@ -16,7 +16,7 @@ def numbers(found):
 
 
 @given(SETS, SETS)
-def test_they_behave_as_sets(one, other):
+def test_ranges_behave_as_sets(one, other):
     a, b = ranges.union(one), ranges.union(other)
     assert numbers(a) == numbers(one) and numbers(ranges.union(a + b)) == numbers(one) | numbers(other)
     assert all(last + 1 < first for (_, last), (first, _) in pairwise(a))
@@ -26,7 +26,7 @@ def test_they_behave_as_sets(one, other):
     assert {number for number in range(61) if ranges.contains(a, number)} == numbers(one)
 
 
-def test_networks_and_addresses():
+def test_networks_and_addresses_convert_to_ranges():
     assert ranges.network("10.0.0.5/30") == ((0x0A000004, 0x0A000007),)
     assert ranges.network("fd00::/8") == ranges.NOWHERE
     assert ranges.addresses(["10.0.0.2", "10.0.0.1", "10.0.0.4"]) == ((0x0A000001, 0x0A000002), (0x0A000004,) * 2)
