@@ -83,7 +83,7 @@ def test_the_story_of_the_page(kubectl: Kubectl) -> None:
 
 
 @pytest.mark.usefixtures("defined")
-def test_mistakes_are_told_as_kubernetes_does(kubectl: Kubectl) -> None:
+def test_mistakes_are_reported_as_kubernetes_does(kubectl: Kubectl) -> None:
     wrong = OBJECT.replace("* * * * */5", "x").replace("image: my", "replicas: 15, image: my")
     unknown = 'strict decoding error: unknown field "spec.imgae"'
     assert unknown in kubectl("create", "-f", "-", stdin=OBJECT.replace("image", "imgae"), code=1).stderr

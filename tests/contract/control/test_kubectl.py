@@ -84,7 +84,7 @@ def test_pods_run_are_shown_and_go(kubectl: Kubectl) -> None:
     kubectl("wait", "--for=delete", "pod/web", "--timeout=10s")
 
 
-def test_mistakes_are_told(kubectl: Kubectl) -> None:
+def test_mistakes_are_reported(kubectl: Kubectl) -> None:
     assert 'pods "nope" not found' in kubectl("get", "pod", "nope", code=1).stderr
     unknown = kubectl("create", "-f", "-", stdin=MANIFEST.replace("replicas", "replicsa"), code=1)
     assert 'unknown field "spec.replicsa"' in unknown.stderr
@@ -94,7 +94,7 @@ def test_mistakes_are_told(kubectl: Kubectl) -> None:
     assert "may not be deleted" in kubectl("delete", "namespace", "default", code=1).stderr
 
 
-def test_who_writes_is_warned_of_what_is_hardly_meant_so(kubectl: Kubectl, ctl: Kubectl) -> None:
+def test_a_write_of_unlikely_settings_gets_a_warning(kubectl: Kubectl, ctl: Kubectl) -> None:
     env = [{"name": "A", "value": "1"}, {"name": "A", "value": "2"}]
     container = {"name": "c", "image": "i", "env": env, "resources": {"requests": {"memory": "100m"}}}
     for name, command in (("warned-a", kubectl), ("warned-b", ctl)):

@@ -111,7 +111,7 @@ def test_a_profile_of_the_node_is_enforced(runtime: Any, sandbox: Any, read_only
 
 
 @pytest.mark.parametrize("form", ["field", "string", "empty", "nonsense"])
-def test_what_is_not_loaded_is_refused(runtime: Any, sandbox: Any, form: str) -> None:
+def test_a_profile_that_is_not_loaded_is_refused(runtime: Any, sandbox: Any, form: str) -> None:
     change = {
         "field": under(node("knarr-not-there")),
         "string": under(old="localhost/knarr-not-there"),

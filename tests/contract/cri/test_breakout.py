@@ -205,7 +205,7 @@ def test_masks_and_read_only_paths_follow_no_link_outside(runtime: Any, sandbox:
     assert (outside / "secret").read_text() == "kept"
 
 
-def test_what_cannot_be_masked_keeps_the_container_from_starting(runtime: Any, sandbox: Any) -> None:
+def test_a_path_that_cannot_be_masked_keeps_the_container_from_starting(runtime: Any, sandbox: Any) -> None:
     """Linux lets nobody mount anything there since 6.12."""
     path = "/proc/1/fdinfo/0"
     try:
@@ -351,7 +351,7 @@ def test_the_pods_first_process_is_closed_to_the_roots_of_its_containers(runtime
     assert all(answer in ("EPERM", "EACCES") for answer in result), result
 
 
-def test_who_may_trace_others_gets_nothing_by_the_pods_first_process(runtime: Any) -> None:
+def test_the_pods_first_process_has_no_rights_that_a_tracer_could_use(runtime: Any) -> None:
     """It belongs to the node: whatever it can do, a container with CAP_SYS_PTRACE can."""
     config = runtime.sandbox_config()
     config.linux.security_context.namespace_options.pid = cri.POD
@@ -376,7 +376,7 @@ while True:
 
 
 @pytest.mark.parametrize("way", ["exec", "pod", "target"])
-def test_who_may_trace_others_never_meets_one_who_may_more(runtime: Any, way: str) -> None:
+def test_a_tracing_container_never_meets_a_process_with_more_rights(runtime: Any, way: str) -> None:
     """A container with CAP_SYS_PTRACE could use all rights of a runtime's process that enters it."""
     config = runtime.sandbox_config()
     config.linux.security_context.namespace_options.pid = cri.POD if way == "pod" else cri.CONTAINER
@@ -393,7 +393,7 @@ def test_who_may_trace_others_never_meets_one_who_may_more(runtime: Any, way: st
     assert "caught" not in runtime.log_of(watcher)
 
 
-def test_who_joins_the_processes_of_another_shares_no_mounts_with_it(knarr: Any, sandbox: Any) -> None:
+def test_a_container_that_joins_the_processes_of_another_shares_no_mounts_with_it(knarr: Any, sandbox: Any) -> None:
     """Else it gets the masks of one, and one what it mounts on the other's /proc."""
     free = {"profile_type": cri.SecurityProfile.Unconfined}  # under AppArmor's default profile nobody mounts anything
     target = start(knarr, sandbox, name="target", capabilities={"add_capabilities": ["SYS_ADMIN"]}, apparmor=free)

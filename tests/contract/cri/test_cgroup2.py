@@ -87,7 +87,7 @@ def test_unified_names_reach_no_other_file(runtime: Any, sandbox: Any, name: str
     assert caught.value.code() is grpc.StatusCode.INVALID_ARGUMENT
 
 
-def test_out_of_memory_ends_the_group_and_is_told(runtime: Any, sandbox: Any) -> None:
+def test_out_of_memory_ends_the_group_and_is_reported(runtime: Any, sandbox: Any) -> None:
     """memory.oom.group: also the first process, which used nothing."""
     given = resources(
         memory_limit_in_bytes=32 * MIB, memory_swap_limit_in_bytes=32 * MIB, unified={"memory.oom.group": "1"}

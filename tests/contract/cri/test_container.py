@@ -309,7 +309,7 @@ def test_the_oom_score_of_what_runs_is_changed(runtime: Any, sandbox: Any) -> No
     assert runtime.sh(container, "cat /proc/2/oom_score_adj") == "700"
 
 
-def test_out_of_memory_is_told(runtime: Any, sandbox: Any) -> None:
+def test_out_of_memory_is_reported(runtime: Any, sandbox: Any) -> None:
     def limited(config: cri.ContainerConfig) -> None:
         config.linux.resources.memory_limit_in_bytes = 24 << 20
         config.linux.resources.memory_swap_limit_in_bytes = 24 << 20

@@ -126,9 +126,7 @@ def test_trees_of_any_depth_are_removed(runtime: Any, sandbox: Any) -> None:
 # --- the daemon: output of commands, clients that do not read, logs, watches
 
 
-def test_who_holds_a_commands_output_and_writes_for_ever_is_not_listened_to(
-    runtime: Any, sandbox: Any, neighbour: str
-) -> None:
+def test_the_output_of_a_process_that_writes_for_ever_is_bounded(runtime: Any, sandbox: Any, neighbour: str) -> None:
     container = runtime.run(sandbox)
     before = rss(runtime.process.pid)
     result = runtime.exec(container, "sh", "-c", "for n in 1 2 3 4; do cat /dev/zero & done; sleep 0.2")

@@ -52,7 +52,7 @@ def images(runtime: Any) -> Iterator[Images]:
         images.remove(name)
 
 
-def test_an_image_is_pulled_told_and_removed(images: Images, push: Push, registry: str) -> None:
+def test_an_image_is_pulled_reported_and_removed(images: Images, push: Push, registry: str) -> None:
     digest = push("test/one", "one")
     before, name = images.ids(), f"{registry}/test/one:v1"
     assert images.status(name) is None
@@ -101,13 +101,15 @@ def test_the_user_is_a_number_or_a_name(
     assert (image.uid.value if image.HasField("uid") else None, image.username) == (uid, name)
 
 
-def test_what_is_not_there(images: Images, push: Push, registry: str, runtime: Any) -> None:
+def test_a_missing_image_has_no_status_and_cannot_be_pulled(
+    images: Images, push: Push, registry: str, runtime: Any
+) -> None:
     images.remove(f"{registry}/test/nowhere:v1")
     assert images.status(f"{registry}/test/nowhere:v1") is None
     runtime.refuses(grpc.StatusCode.NOT_FOUND, lambda: images.pull(f"{registry}/test/nowhere:v1"))
 
 
-def test_the_file_system_is_told(images: Images) -> None:
+def test_the_file_system_is_reported(images: Images) -> None:
     (filesystem, *_) = images.stub.ImageFsInfo(cri.ImageFsInfoRequest()).image_filesystems
     assert filesystem.timestamp > 0 and Path(filesystem.fs_id.mountpoint).exists()
 
@@ -131,7 +133,7 @@ def test_a_pulled_image_runs(
     assert status.image.image in (name, ref) and status.image_ref
 
 
-def test_what_an_image_declares_is_there_in_a_read_only_root(
+def test_the_volumes_that_an_image_declares_are_there_in_a_read_only_root(
     images: Images, push: Push, registry: str, runtime: Any, sandbox: Any, programs_layer: Any
 ) -> None:
     push("test/declares", programs_layer(("sh",)), {"Volumes": {"/data": {}}, "WorkingDir": "/work/here"})

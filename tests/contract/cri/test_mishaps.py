@@ -111,7 +111,7 @@ def test_a_start_that_is_given_up_goes_on_alone(mortal: Any) -> None:
     assert mortal.log_of(container).count("begun") == 1
 
 
-def test_containers_that_cannot_start_are_told_to_have_stopped(mortal: Any) -> None:
+def test_containers_that_cannot_start_get_a_stopped_event(mortal: Any) -> None:
     stream = mortal.cri.GetContainerEvents(cri.GetEventsRequest())
     sandbox = mortal.run_sandbox()
     ended = set()

@@ -281,7 +281,7 @@ def test_adjustments_are_made(runtime: Any, plug: Any, tmp_path: Path) -> None:
         ),
     ],
 )
-def test_what_is_not_done_is_refused(runtime: Any, plug: Any, adjust: Any, says: str) -> None:
+def test_an_unsupported_adjustment_is_refused(runtime: Any, plug: Any, adjust: Any, says: str) -> None:
     plugin = plug(CreateContainer=adjusting(adjust))
     sandbox = runtime.run_sandbox()
     before = runtime.traces()
@@ -436,7 +436,7 @@ def test_garbage_ends_its_connection_only(runtime: Any, plug: Any, garbage: byte
     assert plugin.methods(pod=sandbox) == ["RunPodSandbox"]
 
 
-def test_who_registers_badly_is_told(runtime: Any) -> None:
+def test_a_plugin_with_a_bad_name_or_index_is_refused(runtime: Any) -> None:
     for name, index in (("", "10"), ("x", "1"), ("x", "ab")):
         with pytest.raises(Refused, match="index of two digits"):
             Plugin(runtime.base / "nri.sock", name, index).close()

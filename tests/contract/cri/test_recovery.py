@@ -203,7 +203,7 @@ def waiting_in(runtime: Any, sandbox_id: str) -> int:
     return int(pid)
 
 
-def test_what_waits_for_its_start_has_no_copy_of_its_supervisors_end(mortal: Any) -> None:
+def test_a_container_that_waits_for_its_start_has_no_copy_of_its_supervisors_end(mortal: Any) -> None:
     """Or it would not notice that a supervisor is gone which died before it could be asked for a signal."""
     sandbox = mortal.run_sandbox()
     mortal.create(sandbox, mortal.container_config("true"))

@@ -24,7 +24,7 @@ def test_status_has_both_conditions_true(runtime: Any) -> None:
     assert "config" in answer.info
 
 
-def test_the_default_handler_is_told(runtime: Any) -> None:
+def test_the_default_handler_is_reported(runtime: Any) -> None:
     answer = runtime.cri.Status(cri.StatusRequest())
     assert "" in [handler.name for handler in answer.runtime_handlers]
 

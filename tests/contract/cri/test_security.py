@@ -49,7 +49,7 @@ def test_users_and_groups(runtime: Any, sandbox: Any) -> None:
         runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, call)
 
 
-def test_the_user_is_told_and_its_groups_are_strict(runtime: Any, sandbox: Any) -> None:
+def test_the_user_is_reported_and_its_groups_are_strict(runtime: Any, sandbox: Any) -> None:
     container = start(runtime, sandbox, name="a", run_as_user={"value": 1234}, supplemental_groups=[7, 8])
     shown = runtime.status(container).user.linux
     assert (shown.uid, shown.gid, list(shown.supplemental_groups)) == (1234, 0, [0, 7, 8])
@@ -267,7 +267,7 @@ def rights_of(container: str) -> set[str]:
 
 
 @pytest.mark.parametrize("sealed", [False, True])
-def test_who_waits_for_the_start_has_the_rights_of_the_program(knarr: Any, sealed: bool) -> None:
+def test_a_process_that_waits_for_the_start_has_the_rights_of_the_program(knarr: Any, sealed: bool) -> None:
     sandbox = knarr.run_sandbox()
     security = {"no_new_privs": sealed, "seccomp": {"profile_type": 0}}
     running = start(knarr, sandbox, **security)
@@ -290,7 +290,7 @@ while not os.path.exists('/volume/over'):
 """
 
 
-def test_who_stops_the_first_processes_of_others_holds_up_nobody_else(mortal: Any, tmp_path: Path) -> None:
+def test_a_container_that_stops_the_first_processes_of_others_holds_up_nobody_else(mortal: Any, tmp_path: Path) -> None:
     config = mortal.sandbox_config()
     config.linux.security_context.namespace_options.pid = cri.POD
     sandbox = mortal.run_sandbox(config)

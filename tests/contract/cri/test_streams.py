@@ -106,7 +106,7 @@ def test_a_command_ends_with_the_daemon_that_ran_it(mortal: Any, end: str) -> No
     mortal.wait_for(lambda: not runs(), "the end of the command")
 
 
-def test_the_end_of_the_input_is_told(runtime: Any, sandbox: Any) -> None:
+def test_the_end_of_the_input_reaches_the_container(runtime: Any, sandbox: Any) -> None:
     container = runtime.run(sandbox)
     request = cri.ExecRequest(container_id=container, cmd=["cat"], stdin=True, stdout=True)
 
@@ -167,7 +167,7 @@ def test_attach_sees_what_comes_and_feeds_stdin_once(runtime: Any, sandbox: Any)
     assert "got one" in runtime.log_of(container)
 
 
-def test_who_brings_the_only_input_hears_what_was_said_before(runtime: Any, sandbox: Any) -> None:
+def test_the_client_with_the_only_input_gets_the_earlier_output(runtime: Any, sandbox: Any) -> None:
     """``run -i`` attaches when the program runs already."""
     container = runtime.run(sandbox, "sh", "-c", "echo early; read line; echo $line", stdin=True, stdin_once=True)
     runtime.wait_for(lambda: "early" in runtime.log_of(container), "the first word")
@@ -191,7 +191,7 @@ def test_detaching_leaves_the_container_running(runtime: Any, sandbox: Any) -> N
     assert runtime.status(container).state == cri.CONTAINER_RUNNING
 
 
-def test_who_attaches_before_the_start_gets_every_byte(runtime: Any, sandbox: Any) -> None:
+def test_a_client_that_attaches_before_the_start_gets_every_byte(runtime: Any, sandbox: Any) -> None:
     script = "import sys, os; os.write(2, b'oops'); sys.stdout.buffer.write(b'ab\\r\\n' * 200_000); sys.exit(3)"
     container = runtime.create(sandbox, runtime.container_config("python3", "-c", script))
     url = runtime.cri.Attach(cri.AttachRequest(container_id=container, stdout=True, stderr=True)).url
@@ -206,7 +206,7 @@ def test_who_attaches_before_the_start_gets_every_byte(runtime: Any, sandbox: An
     assert received[2] == b"oops"
 
 
-def test_who_attaches_before_the_start_of_a_terminal_sees_its_first_words(runtime: Any, sandbox: Any) -> None:
+def test_a_client_that_attaches_before_the_start_of_a_terminal_sees_its_first_words(runtime: Any, sandbox: Any) -> None:
     config = runtime.container_config("sh", "-c", "printf 'name? '; read name", tty=True, stdin=True)
     container = runtime.create(sandbox, config)
     url = runtime.cri.Attach(cri.AttachRequest(container_id=container, stdout=True, tty=True)).url
@@ -231,7 +231,7 @@ def test_a_client_that_waited_for_the_start_and_left_stops_nothing(runtime: Any,
     assert runtime.log_of(container).endswith("F done\n")
 
 
-def test_who_left_before_the_start_makes_room_for_another(runtime: Any, sandbox: Any) -> None:
+def test_a_client_that_left_before_the_start_makes_room_for_another(runtime: Any, sandbox: Any) -> None:
     container = runtime.create(sandbox, runtime.container_config("echo", "hello"))
     request = cri.AttachRequest(container_id=container, stdout=True)
 

@@ -43,7 +43,7 @@ def pod(runtime: Any) -> Any:
     return runtime.run_sandbox(_config(runtime))
 
 
-def test_the_feature_is_told(runtime: Any) -> None:
+def test_the_runtime_reports_that_it_supports_user_namespaces(runtime: Any) -> None:
     handlers = runtime.cri.Status(cri.StatusRequest()).runtime_handlers
     assert all(handler.features.user_namespaces for handler in handlers)
 

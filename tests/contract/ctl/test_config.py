@@ -78,7 +78,7 @@ def test_it_does_what_kubectl_does(tmp_path: Path, capfd: pytest.CaptureFixture[
         run([f"--config={ours}", "config", "use-context", "nope"])
 
 
-def test_what_users_added_stays_when_the_cluster_comes_up_again() -> None:
+def test_entries_that_users_added_stay_when_the_cluster_comes_up_again() -> None:
     ann = {"name": "ann", "context": {"cluster": "knarr", "user": "ann"}}
     team = {"name": "knarr", "context": {"cluster": "knarr", "user": "kubernetes-admin", "namespace": "team"}}
     old = {

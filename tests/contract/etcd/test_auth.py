@@ -145,7 +145,7 @@ def test_every_answer_is_etcds(ours: Server, newest_etcd: Any, seed: int) -> Non
             assert answers[0] == answers[1], f"seed {seed}, step {number}: {who}: {kind} {request}"
 
 
-def test_what_each_call_needs(ours: Server) -> None:
+def test_each_call_needs_its_permission(ours: Server) -> None:
     enable(ours)
     for user, role, permission in (
         ("ann", "r", grant("r", b"a", b"b", READ)),

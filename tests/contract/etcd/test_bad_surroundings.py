@@ -133,7 +133,7 @@ async def test_half_open_clients_hold_up_nobody(start_knarr: Any) -> None:
 
 
 @pytest.mark.parametrize("answers", [True, False])
-async def test_who_answers_no_ping_is_let_go(answers: bool) -> None:
+async def test_a_client_that_answers_no_ping_is_disconnected(answers: bool) -> None:
     server = Server(1 << 20, keepalive_interval_s=0.05, keepalive_timeout_s=3 if answers else 0.05)
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()

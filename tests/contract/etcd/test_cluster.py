@@ -101,7 +101,7 @@ def test_without_a_majority_only_serializable_reads_are_answered(cluster: Cluste
     assert "timed out" in ctl(survivor.address, "put", "key", "other", ok=False)
 
 
-def test_who_asks_for_a_leader_is_told_when_there_is_none(cluster: Cluster) -> None:
+def test_a_call_that_requires_a_leader_fails_when_there_is_none(cluster: Cluster) -> None:
     """``hasleader`` in the metadata: a call fails at once, a watch under way ends."""
     asking = (("hasleader", "true"),)
     survivor = cluster.follower()
@@ -426,7 +426,7 @@ async def test_a_rolling_restart_costs_clients_at_most_a_retry(cluster: Cluster)
     await asyncio.to_thread(cluster.await_equal)
 
 
-def test_what_etcdctl_holds_outlives_a_rolling_restart(
+def test_the_leases_and_streams_of_etcdctl_outlive_a_rolling_restart(
     cluster: Cluster, ctl: Callable[..., str], any_etcdctl: str
 ) -> None:
     """A watch, a lease that it renews, and a lock."""
@@ -476,7 +476,7 @@ def test_a_member_whose_data_differ_is_found(new_cluster: Callable[..., Cluster]
     assert ctl(leader.address, "get", "key", "--print-value-only").strip() == "value"
 
 
-def test_a_member_whose_data_differ_does_not_start_if_told_to_compare(
+def test_a_member_whose_data_differ_does_not_start_if_the_initial_check_is_on(
     cluster: Cluster, ctl: Callable[..., str]
 ) -> None:
     ctl(cluster.endpoints, "put", "key", "value")

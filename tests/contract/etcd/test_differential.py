@@ -260,7 +260,7 @@ def test_every_watch_sees_etcds_events(pair: tuple[Stubs, Stubs], seed: int) -> 
         assert watched(ours, create, last.header.revision) == watched(theirs, create, last.header.revision), create
 
 
-def test_of_two_mistakes_etcds_is_named(pair: tuple[Stubs, Stubs]) -> None:
+def test_a_request_with_two_mistakes_gets_the_same_error_as_from_etcd(pair: tuple[Stubs, Stubs]) -> None:
     both = pb.PutRequest(key=b"missing", lease=99, ignore_value=True)
     inside = pb.TxnRequest(success=[pb.RequestOp(request_put=both)])
     texts = []

@@ -167,11 +167,11 @@ def compare(pair: tuple[Etcdctl, Etcdctl], lines: str) -> None:
                 break  # a refusal is printed alike in all formats
 
 
-def test_of_keys_leases_and_members(pair: tuple[Etcdctl, Etcdctl]) -> None:
+def test_the_output_for_keys_leases_and_members_is_that_of_etcd(pair: tuple[Etcdctl, Etcdctl]) -> None:
     compare(pair, KEYS)
 
 
-def test_of_users_and_roles(pair: tuple[Etcdctl, Etcdctl]) -> None:
+def test_the_output_for_users_and_roles_is_that_of_etcd(pair: tuple[Etcdctl, Etcdctl]) -> None:
     compare(pair, USERS)
     for words in ("user add root:pw", "user grant-role root root", "auth enable"):
         ours, theirs = (etcdctl.prints(*words.split()) for etcdctl in pair)
@@ -181,14 +181,14 @@ def test_of_users_and_roles(pair: tuple[Etcdctl, Etcdctl]) -> None:
     assert ours == theirs and not ours[0]
 
 
-def test_of_transactions(pair: tuple[Etcdctl, Etcdctl]) -> None:
+def test_the_output_for_transactions_is_that_of_etcd(pair: tuple[Etcdctl, Etcdctl]) -> None:
     for txn in TXNS:
         for form in FORMATS:
             ours, theirs = (etcdctl.prints("txn", *form, stdin=txn) for etcdctl in pair)
             assert ours == theirs, txn
 
 
-def test_of_watches(pair: tuple[Etcdctl, Etcdctl]) -> None:
+def test_the_output_for_watches_is_that_of_etcd(pair: tuple[Etcdctl, Etcdctl]) -> None:
     for etcdctl in pair:
         for words in ("put w 1", "put w 2", "del w", "put wx last"):
             assert etcdctl.prints(*words.split())[0] == 0

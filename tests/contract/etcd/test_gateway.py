@@ -168,7 +168,7 @@ def test_a_watch_goes_on_line_by_line(pair: tuple[Caller, Caller]) -> None:
     assert seen[0][1][3]["result"]["events"][0]["type"] == "DELETE"
 
 
-def test_what_is_no_request_is_refused_as_by_etcd(pair: tuple[Caller, Caller]) -> None:
+def test_a_malformed_request_is_refused_as_by_etcd(pair: tuple[Caller, Caller]) -> None:
     """Texts about JSON are the library's."""
     for path in RPCS:
         statuses = [caller.ask(f"/v3/{path}", "bad")[0] for caller in pair]

@@ -110,7 +110,7 @@ async def test_a_cluster_begins_from_a_snapshot(start_knarr: Any, new_cluster: A
     cluster.await_equal()
 
 
-async def test_what_is_no_snapshot_is_refused(start_knarr: Any, tmp_path: Path) -> None:
+async def test_a_file_that_is_no_snapshot_is_refused(start_knarr: Any, tmp_path: Path) -> None:
     server = start_knarr()
     file = tmp_path / "snapshot"
     async with Client([server.url]) as client:

@@ -69,7 +69,7 @@ def test_watchers_are_numbered_refused_and_cancelled(channel: grpc.Channel) -> N
         assert answer() == (1, False, True, "")
 
 
-def test_progress_is_told_when_asked_for(channel: grpc.Channel) -> None:
+def test_progress_is_reported_when_asked_for(channel: grpc.Channel) -> None:
     revision = rpc.KVStub(channel).Put(pb.PutRequest(key=b"other")).header.revision
     with stream(channel) as watch:
         watch.create(key=b"quiet")

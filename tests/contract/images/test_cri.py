@@ -97,7 +97,7 @@ async def test_verbose_status_has_the_config(runtime: Any, build: Call) -> None:
     assert '"imageSpec"' in answer.info["info"]
 
 
-async def test_the_file_system_is_told(runtime: Any, build: Call) -> None:
+async def test_the_file_system_is_reported(runtime: Any, build: Call) -> None:
     await build("x", "FROM scratch\nCOPY f /f", {"f": b"x" * 1000})
     (filesystem,) = (await runtime.cri.ImageFsInfo(cri.ImageFsInfoRequest())).image_filesystems
     assert filesystem.timestamp > 0

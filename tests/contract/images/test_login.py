@@ -71,7 +71,7 @@ async def test_a_login_serves_push_pull_and_build_until_the_logout(
         (["-u", "me", "--password-stdin"], "no password on standard input"),
     ],
 )
-async def test_what_is_missing_is_told(
+async def test_login_names_the_missing_input(
     runtime: Any, words: list[str], says: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))

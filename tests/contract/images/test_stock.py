@@ -41,7 +41,7 @@ async def test_a_stock_registry_takes_and_gives(runtime: Any, stock: str, build:
     assert (missing.code, "not found in registry" in missing.err) == (1, True)
 
 
-async def test_what_a_stock_registry_has_moves_to_ours_and_back(
+async def test_an_image_of_a_stock_registry_moves_to_ours_and_back(
     runtime: Any, stock: str, registry: str, build: Call, tool: Call
 ) -> None:
     image_id = await build("x", DOCKERFILE, FILES)

@@ -38,7 +38,7 @@ async def test_skopeo_reads_what_we_pushed(runtime: Any, registry: str, build: C
 @pytest.mark.parametrize(
     ("form", "compression"), [("oci", "gzip"), ("oci", "zstd"), ("oci", "none"), ("v2s2", "gzip"), ("v2s2", "none")]
 )
-async def test_what_skopeo_pushed_comes_back_as_it_was(
+async def test_an_image_that_skopeo_pushed_comes_back_as_it_was(
     runtime: Any, registry: str, build: Call, tool: Call, tmp_path: Path, form: str, compression: str
 ) -> None:
     image_id = await build("x", DOCKERFILE, FILES)

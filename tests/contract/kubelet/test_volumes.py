@@ -63,7 +63,7 @@ async def test_a_pod_gets_huge_pages(plane: Any, manifest: Manifest, huge_pages:
     await plane.client.delete(core.Pod, "big", namespace="default")
 
 
-async def test_what_a_pod_writes_to_its_claim_is_there_for_the_next(plane: Any, manifest: Manifest) -> None:
+async def test_a_file_that_a_pod_writes_to_its_claim_is_there_for_the_next(plane: Any, manifest: Manifest) -> None:
     claim = core.PersistentVolumeClaim()
     claim.metadata.name, claim.metadata.namespace = "data", "default"
     claim.spec.accessModes.append("ReadWriteOnce")

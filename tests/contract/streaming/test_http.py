@@ -36,7 +36,7 @@ async def test_only_get_and_post(http: aiohttp.ClientSession, exec_url: Callable
         assert answer.status == 405
 
 
-async def test_a_plain_request_is_told_to_upgrade(http: aiohttp.ClientSession, exec_url: Callable[..., str]) -> None:
+async def test_a_plain_request_is_asked_to_upgrade(http: aiohttp.ClientSession, exec_url: Callable[..., str]) -> None:
     async with http.get(exec_url("true")) as answer:
         assert (answer.status, "upgrade" in await answer.text()) == (400, True)
 
@@ -52,7 +52,7 @@ async def test_spdy_without_a_protocol_is_400_and_with_an_unknown_one_403(
 
 
 @pytest.mark.parametrize("junk", [b"junk\r\n\r\n", b"GET / HTTP/9\r\n\r\n", b"GET / HTTP/1.1\r\n bad\r\n\r\n"])
-async def test_what_is_not_http_is_400(server: StreamingServer, junk: bytes) -> None:
+async def test_a_request_that_is_not_http_gets_400(server: StreamingServer, junk: bytes) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", int(server.base_url.rpartition(":")[2]))
     writer.write(junk)
     assert (await reader.read()).startswith(b"HTTP/1.1 400 ")

@@ -29,7 +29,7 @@ async def names_in(store: Any, image: Image) -> list[list[str]]:
     return layers
 
 
-async def test_what_a_command_changes_is_the_layer(build: Build, world: World) -> None:
+async def test_the_layer_holds_the_changes_of_a_command(build: Build, world: World) -> None:
     text = """FROM base
 COPY a /d/a
 COPY b /d/b
@@ -159,7 +159,7 @@ async def test_mounts_take_part_in_the_cache_by_content(build: Build) -> None:
         ("--network=host", "only for builds that are given --network host"),
     ],
 )
-async def test_what_is_not_given_is_named(build: Build, flag: str, message: str) -> None:
+async def test_a_missing_mount_source_or_secret_is_named(build: Build, flag: str, message: str) -> None:
     with pytest.raises(StepFailed, match=message) as caught:
         await build(f"FROM base\nRUN {flag} true")
     assert caught.value.line == 2
@@ -259,7 +259,7 @@ async def test_a_flood_of_output_arrives_whole(build: Build) -> None:
     assert lines == [*(f"line {n}" for n in range(20000)), "last"]
 
 
-async def test_what_a_killed_daemons_build_left_is_removed(world: World) -> None:
+async def test_the_leftovers_of_a_killed_daemons_build_are_removed(world: World) -> None:
     runner = PodRunner(world)
     world.cgroups.create(f"{runner.cgroup}/left", Limits())
     PodRunner.after_recovery(world)

@@ -349,7 +349,7 @@ def test_the_pages_of_a_kubelet_are_behind_the_api(populated: Any, kubectl: Call
     assert 'container_cpu_usage_seconds_total{container="web"' in page.stdout, page.stderr
 
 
-def test_what_one_writes_the_other_reads(populated: Any, kubectl: Callable[..., Any], tmp_path: Path) -> None:
+def test_kubectl_and_ctl_read_each_others_writes(populated: Any, kubectl: Callable[..., Any], tmp_path: Path) -> None:
     manifest = tmp_path / "m.yaml"
     manifest.write_text("apiVersion: v1\nkind: ConfigMap\nmetadata: {name: shared}\ndata: {a: '1'}\n")
     assert kubectl("apply", "-f", str(manifest)).stdout == "configmap/shared created\n"

@@ -24,9 +24,7 @@ def test_up_starts_again_only_what_was_killed(cluster: Any, component: str) -> N
     assert cluster.run("status").returncode == 0
 
 
-def test_what_is_killed_comes_back_by_itself_and_the_reason_is_told(
-    cluster: Any, eventually: Callable[..., Any]
-) -> None:
+def test_a_killed_component_restarts_and_the_reason_is_reported(cluster: Any, eventually: Callable[..., Any]) -> None:
     assert "already up" in cluster.ctl("up", "--restart")
     before = {name: cluster.pid(name) for name in COMPONENTS}
     cluster.kill(*COMPONENTS)

@@ -111,7 +111,9 @@ def opens(cluster: Any, pods: dict[str, str], eventually: Callable[..., Any]) ->
     return check
 
 
-def test_who_may_talk_to_whom(cluster: Any, pods: dict[str, str], opens: Callable[..., None]) -> None:
+def test_policies_decide_which_pods_reach_each_other(
+    cluster: Any, pods: dict[str, str], opens: Callable[..., None]
+) -> None:
     def apply(*objects: dict[str, Any]) -> None:
         cluster.ctl("apply", "-f", "-", stdin=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
 

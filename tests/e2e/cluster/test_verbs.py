@@ -203,7 +203,7 @@ def test_port_forward_reaches_the_pod(cluster: Any, web: str) -> None:
     assert forward.returncode == 130
 
 
-def test_an_image_that_does_not_exist_is_told(cluster: Any, eventually: Callable[..., Any]) -> None:
+def test_an_image_that_does_not_exist_is_reported(cluster: Any, eventually: Callable[..., Any]) -> None:
     name = f"127.0.0.1:{5000 + cluster.port_offset}/no-such-image"
     cluster.ctl("run", "lost", f"--image={name}", "--restart=Never")
     waiting = ("ErrImagePull", "ImagePullBackOff")

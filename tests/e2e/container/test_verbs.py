@@ -98,7 +98,7 @@ def test_signals_are_passed_on(node: Any, eventually: Callable[..., Any]) -> Non
     process.stdout.close()
 
 
-def test_what_docker_flags_do_inside(node: Any, tmp_path: Path) -> None:
+def test_docker_flags_take_effect_inside_the_container(node: Any, tmp_path: Path) -> None:
     (tmp_path / "env").write_text("# comment\nFROM_FILE=1\n")
     (tmp_path / "host").mkdir()
     script = (
@@ -222,7 +222,7 @@ def test_cp_as_an_archive(node: Any, tmp_path: Path) -> None:
     assert {"etc/app.conf", "proc", "sys", "dev"} <= {*names} and not any(name.startswith("proc/") for name in names)
 
 
-def test_what_ended_unseen_is_tidied(node: Any, eventually: Callable[..., Any]) -> None:
+def test_a_detached_container_with_rm_is_removed_when_it_ends(node: Any, eventually: Callable[..., Any]) -> None:
     node.container("run", "-d", "--rm", "--name", "gone", *B, "true")
     eventually(lambda: node.container("ps", "-aq") == "")
 

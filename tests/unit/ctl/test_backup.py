@@ -57,7 +57,7 @@ def test_a_restored_cluster_keeps_its_networks_and_the_addresses_of_its_nodes(tm
         (lambda path: path.mkdir(), "cannot read .*: Is a directory"),
     ],
 )
-def test_other_files_are_told(tmp_path: Path, make: Any, why: str) -> None:
+def test_a_file_that_is_no_backup_is_refused(tmp_path: Path, make: Any, why: str) -> None:
     (tmp_path / "scratch").mkdir()
     make(tmp_path / "b")
     with pytest.raises(LabError, match=why):
@@ -68,7 +68,7 @@ def test_other_files_are_told(tmp_path: Path, make: Any, why: str) -> None:
 @pytest.mark.parametrize(
     "kept", [{"network": 1}, {"node_name": "a", "network": "x", "rest": True}, [], {"node_name": 1, "rest": True}]
 )
-def test_settings_of_another_kind_are_told(kept: Any) -> None:
+def test_settings_of_another_kind_are_reported(kept: Any) -> None:
     with pytest.raises(LabError, match="the backup's settings cannot be read"):
         settings_of({"settings": kept}, "192.0.2.9", 0)
 

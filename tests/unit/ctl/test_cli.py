@@ -103,7 +103,7 @@ def test_every_command_has_help_and_its_section_text_agrees() -> None:
         assert ROOT.find(name).text, name
 
 
-def test_unknown_command_is_told_and_exits_1(ctl: Ctl) -> None:
+def test_unknown_command_is_reported_and_exits_1(ctl: Ctl) -> None:
     outcome = ctl("gett")
     assert outcome.code == 1
     wanted = 'error: unknown command "gett" for "ctl"; did you mean get?'
@@ -116,7 +116,7 @@ def test_a_kind_is_no_command(ctl: Ctl) -> None:
     assert 'unknown command "pods" for "ctl": use \'ctl get pods\'' in ctl("pods").stderr
 
 
-def test_a_file_without_its_flag_is_told(ctl: Ctl) -> None:
+def test_a_file_without_its_flag_is_reported(ctl: Ctl) -> None:
     for command in ("apply", "replace"):
         assert "name files with -f, as -f app.yaml" in ctl(command, "app.yaml").stderr
 
@@ -127,7 +127,7 @@ def test_a_socket_of_root_is_no_missing_runtime(monkeypatch: pytest.MonkeyPatch,
     assert f"you may not use {tmp_path}/cri.sock: run it with sudo" in unreachable(f"unix://{tmp_path}/cri.sock", "")
 
 
-def test_unknown_flag_is_told_and_exits_1(ctl: Ctl) -> None:
+def test_unknown_flag_is_reported_and_exits_1(ctl: Ctl) -> None:
     outcome = ctl("get", "pods", "--foo")
     assert outcome.code == 1 and outcome.stderr.startswith("error: No such option '--foo'")
 
@@ -202,7 +202,7 @@ def test_a_server_that_does_not_answer_is_named(ctl: Ctl) -> None:
         (("scale", "pod", "x", "--replicas=1"), "a pod cannot be scaled"),
     ],
 )
-def test_wrong_input_is_told_before_anything_is_sent(ctl: Ctl, words: tuple[str, ...], message: str) -> None:
+def test_wrong_input_is_reported_before_anything_is_sent(ctl: Ctl, words: tuple[str, ...], message: str) -> None:
     outcome = ctl("--server", "127.0.0.1:9", *words)
     assert outcome.code == 1
     assert message in outcome.stderr
@@ -223,7 +223,7 @@ def test_wrong_input_is_told_before_anything_is_sent(ctl: Ctl, words: tuple[str,
         ("", "no objects in"),
     ],
 )
-def test_a_wrong_manifest_is_told_with_the_field(ctl: Ctl, tmp_path: Path, text: str, message: str) -> None:
+def test_a_wrong_manifest_is_reported_with_the_field(ctl: Ctl, tmp_path: Path, text: str, message: str) -> None:
     path = tmp_path / "m.yaml"
     path.write_text(text)
     outcome = ctl("--server", "127.0.0.1:9", "create", "-f", str(path))
@@ -341,18 +341,18 @@ def test_up_refuses_a_node_name_that_is_none(ctl: Ctl, monkeypatch: pytest.Monke
         (KeyError("bug"), None),
     ],
 )
-def test_only_what_a_user_can_act_on_is_told_in_a_line(err: Exception, text: str | None) -> None:
+def test_only_errors_that_a_user_can_act_on_are_reported_in_one_line(err: Exception, text: str | None) -> None:
     assert explain(err) == text
 
 
-def test_what_a_git_pull_breaks_is_no_traceback(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stale_code_after_a_git_pull_gives_advice_and_no_traceback(monkeypatch: pytest.MonkeyPatch) -> None:
     missing = AttributeError("module has no attribute 'New'")
     assert explain(missing) is None
     monkeypatch.setattr(ours, "stale", lambda: "run pip")
     assert explain(missing) == "error: run pip (AttributeError: module has no attribute 'New')"
 
 
-def test_an_old_python_is_told_in_a_sentence() -> None:
+def test_an_old_python_is_reported_in_a_sentence() -> None:
     script = "import sys; sys.version_info = (3, 9, 1); import ctl"
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
     assert done.returncode == 1

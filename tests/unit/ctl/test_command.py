@@ -12,7 +12,7 @@ from ctl.errors import CtlError, Failure, report
 from ctl.verbs.writing import write_each
 
 
-async def test_what_the_server_refuses_does_not_stop_the_rest(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_an_object_that_the_server_refuses_does_not_stop_the_rest(capsys: pytest.CaptureFixture[str]) -> None:
     done = []
 
     async def create(name: str) -> None:
@@ -38,7 +38,7 @@ async def test_a_server_that_is_gone_is_asked_once() -> None:
     assert asked == ["a"]
 
 
-def test_what_failed_together_is_told_together(capsys: pytest.CaptureFixture[str]) -> None:
+def test_simultaneous_failures_are_reported_together(capsys: pytest.CaptureFixture[str]) -> None:
     """As when several pods are waited for, or their logs followed."""
     gone = [errors.Unavailable("connection refused"), errors.Unavailable("connection refused")]
     failures = [CtlError("timed out waiting for pod/a"), CtlError("timed out waiting for pod/b"), *gone]

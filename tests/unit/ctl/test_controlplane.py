@@ -112,7 +112,7 @@ def test_a_control_plane_leaves_only_if_the_others_can_go_on(known: list[Report]
     assert why in message and bool(why) == bool(message)
 
 
-def test_what_a_cluster_survives_is_told() -> None:
+def test_the_advice_says_which_failures_a_cluster_survives() -> None:
     assert "let two others join" in survival(1)
     assert "needs both" in survival(2)
     assert "the loss of any one" in survival(3) and "the loss of any one" in survival(4)

@@ -54,7 +54,7 @@ def test_nothing_new_is_nothing_left(marks: Marks) -> None:
     ],
     ids=lambda thing: thing[1],
 )
-def test_what_bears_a_mark_of_the_cluster_is_left_behind(marks: Marks, thing: traces.Thing) -> None:
+def test_a_thing_with_a_mark_of_the_cluster_counts_as_left_behind(marks: Marks, thing: traces.Thing) -> None:
     assert new_things(marks, thing) == [thing]
 
 
@@ -75,7 +75,7 @@ def test_what_bears_a_mark_of_the_cluster_is_left_behind(marks: Marks, thing: tr
     ],
     ids=lambda thing: thing[1],
 )
-def test_what_others_do_counts_only_in_strict_mode(marks: Marks, thing: traces.Thing) -> None:
+def test_things_of_others_count_only_in_strict_mode(marks: Marks, thing: traces.Thing) -> None:
     assert new_things(marks, thing) == []
     assert new_things(marks, thing, strict=True) == [thing]
 

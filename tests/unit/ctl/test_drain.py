@@ -38,6 +38,6 @@ def test_a_refusal_names_the_flag_that_lifts_it(name: str, flag: str) -> None:
     assert not allowed.refusals and len(allowed.evicted) == (name != "daemon")
 
 
-def test_what_has_ended_goes_without_a_question() -> None:
+def test_an_ended_pod_is_deleted_without_a_question() -> None:
     ended = [pod("a", owner="", scratch=True, phase="Succeeded"), pod("b", owner="DaemonSet", phase="Failed")]
     assert plan(ended, Rules()).evicted == ended

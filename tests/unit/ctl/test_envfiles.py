@@ -24,7 +24,7 @@ def test_only_line_ends_end_a_line() -> None:
 
 
 @pytest.mark.parametrize(("data", "text"), [(b"A=1\nB=\xff\n", "line 2 is no text"), (b"\xff\xfeA", "UTF-16")])
-def test_what_is_no_text_is_said_so(data: bytes, text: str) -> None:
+def test_a_file_that_is_not_text_is_reported(data: bytes, text: str) -> None:
     with pytest.raises(ValueError, match=text):
         list(env_lines(data))
 

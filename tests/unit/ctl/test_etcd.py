@@ -39,7 +39,7 @@ def test_endpoints_get_their_ports(text: str, expected: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["a:2379", "", "https://a,http://b", "https://a/v3", "ftp://a", "https://a:x"])
-def test_what_is_no_list_of_endpoints_is_refused(text: str) -> None:
+def test_an_invalid_list_of_endpoints_is_refused(text: str) -> None:
     with pytest.raises(ValueError):
         flags.endpoints(text)
 
@@ -158,7 +158,7 @@ def old_etcd() -> Iterator[str]:
     server.stop(None).wait()
 
 
-def test_an_old_etcd_and_a_silent_one_are_told(old_etcd: str, tmp_path: Path) -> None:
+def test_an_old_etcd_and_a_silent_one_are_reported(old_etcd: str, tmp_path: Path) -> None:
     with pytest.raises(LabError, match=r"is etcd 3\.3\.27, and knarr needs 3\.4"):
         asyncio.run(access.answers(Layout(tmp_path), replace(ETCD, store=old_etcd)))
     nobody = replace(ETCD, store=f"http://127.0.0.1:{free_port()}")

@@ -39,7 +39,7 @@ def machine() -> Iterator[None]:
     os.close(home)
 
 
-def test_what_is_in_the_way_is_told_with_its_remedy(machine: None) -> None:
+def test_an_obstacle_is_reported_with_its_remedy(machine: None) -> None:
     load("docker")
     assert filters.obstacles(SETTINGS) == []  # it is down
     with Netlink() as kernel:
@@ -73,7 +73,7 @@ def test_up_and_status_end_with_a_warning(
     assert capsys.readouterr().err == "warning: in the way of knarr0\n"
 
 
-def test_what_a_killed_proxy_left_is_removed(machine: None) -> None:
+def test_the_leftovers_of_a_killed_proxy_are_removed(machine: None) -> None:
     load("ufw")
     before = saved()
     ServiceFilter([SETTINGS.service_cidr]).__enter__()

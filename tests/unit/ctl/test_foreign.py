@@ -68,7 +68,7 @@ def test_commands_use_the_runtime_of_the_node(tmp_path: Path, monkeypatch: pytes
     assert (named.ensure_runtime(), named.neighbours()) == (f"unix://{SOCKET}", [])
 
 
-def test_what_containerd_says_of_itself(tmp_path: Path) -> None:
+def test_the_settings_of_containerd_are_read_from_its_status(tmp_path: Path) -> None:
     (tmp_path / "ptp").touch()
     runtimes = {"defaultRuntimeName": "runc", "runtimes": {"runc": {"options": {"SystemdCgroup": True}}}}
     config = {"cni": {"binDir": str(tmp_path), "confDir": "/cni", "confTemplate": ""}, "containerd": runtimes}

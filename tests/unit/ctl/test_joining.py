@@ -28,7 +28,7 @@ class Server:
 
 
 @pytest.mark.parametrize("refusal", [errors.BadRequest("it is not running"), CtlError("it is EXITED, not RUNNING")])
-async def test_what_a_container_wrote_is_read_when_it_has_ended(
+async def test_the_output_of_a_container_is_read_when_it_has_ended(
     make_pod: Callable[..., Any], refusal: Exception, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     """The server refuses to join it, or, if it does not know yet, the node does."""

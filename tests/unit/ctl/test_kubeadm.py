@@ -79,7 +79,7 @@ def cluster(tmp_path: Path) -> Iterator[tuple[str, bytes, dict[str, Any]]]:
     thread.join()
 
 
-def test_what_kubeadm_publishes_is_enough_to_join(cluster: tuple[str, bytes, dict[str, Any]]) -> None:
+def test_the_settings_that_kubeadm_publishes_are_enough_to_join(cluster: tuple[str, bytes, dict[str, Any]]) -> None:
     address, ca, maps = cluster
     discovered = discovery.find(address, TOKEN, jointokens.hash_of_ca(ca))
     assert (discovered.server, discovered.ca) == ("https://api.test:6443", ca)
@@ -92,7 +92,7 @@ def test_what_kubeadm_publishes_is_enough_to_join(cluster: tuple[str, bytes, dic
         kubeadm.ask(discovered.api)
 
 
-def test_damaged_settings_are_told() -> None:
+def test_damaged_settings_are_reported() -> None:
     with pytest.raises(LabError, match="cannot be read"):
         kubeadm.read({**MAPS, "kubelet-config": {"kubelet": "- a list"}})
 

@@ -206,7 +206,7 @@ def test_a_second_terminal_learns_whose_the_context_is_and_starts_nothing(
     assert not (tmp_path / "state").exists()
 
 
-def test_what_cannot_be_changed_is_left_alone_and_told(home: Path) -> None:
+def test_a_file_that_cannot_be_changed_is_left_alone_and_told(home: Path) -> None:
     file = home / ".kube/config"
     file.parent.mkdir(parents=True)
     for text in ("- a\n- list\n", "{broken: [", "clusters: text\n"):
@@ -348,7 +348,7 @@ def test_several_files_are_one_and_the_first_counts(files: Path, monkeypatch: py
     assert json.loads((files / "prod").read_text()) == config_of("prod.test:6443")
 
 
-def test_who_may_not_read_the_clusters_config_has_what_up_gave_them(
+def test_a_user_who_may_not_read_the_clusters_config_uses_the_context_from_up(
     files: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def read(path: Path) -> Any:

@@ -66,18 +66,18 @@ def test_an_earlier_version_can_read_what_a_later_one_wrote(tmp_path: Path) -> N
     assert read_settings(layout) == replace(SETTINGS, history="24h")
 
 
-def test_damaged_settings_are_told(tmp_path: Path) -> None:
+def test_damaged_settings_are_reported(tmp_path: Path) -> None:
     (tmp_path / "up.json").write_text("{")
     with pytest.raises(LabError, match="damaged"):
         read_settings(Layout(tmp_path))
 
 
-def test_a_cluster_that_was_never_up_is_told(tmp_path: Path) -> None:
+def test_a_cluster_that_was_never_up_is_reported(tmp_path: Path) -> None:
     with pytest.raises(LabError, match="ctl up"):
         read_settings(Layout(tmp_path))
 
 
-def test_what_containers_have_on_disk_is_for_root_only(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_files_of_containers_are_for_root_only(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     layout = Layout(tmp_path)
     layout.kubelet.mkdir(mode=0o755)  # of an earlier version
     monkeypatch.setattr(reservations, "TABLE", tmp_path / "networks")
@@ -275,7 +275,7 @@ def test_keys_that_others_can_read_become_private(tmp_path: Path) -> None:
     assert not exposed(tmp_path) and stat.S_IMODE(tmp_path.stat().st_mode) == 0o700
 
 
-def test_what_is_still_right_is_kept(tmp_path: Path) -> None:
+def test_valid_certificates_and_keys_are_kept(tmp_path: Path) -> None:
     ensure_pki(tmp_path, SETTINGS)
     before = {path: path.read_bytes() for path in tmp_path.iterdir()}
     ensure_pki(tmp_path, SETTINGS)

@@ -149,7 +149,7 @@ def test_the_first_process_reaps_what_others_leave(lab: Lab) -> None:
 
 
 @pytest.mark.root
-def test_a_wrong_use_is_told_and_changes_nothing(lab: Lab) -> None:
+def test_a_wrong_use_is_reported_and_changes_nothing(lab: Lab) -> None:
     before = timeline.read(lab.directory)
     for act, why in {
         lambda: lab.cut("a", "x"): "there is no machine x: the lab has a, b and c",
@@ -199,7 +199,7 @@ def test_the_command_finds_the_machines_of_an_earlier_one(tmp_path: Path, capsys
     assert list(tmp_path.iterdir()) == []
 
 
-def test_who_is_with_the_majority_tells_the_cluster() -> None:
+def test_a_machine_of_the_majority_reports_to_the_cluster() -> None:
     assert teller(["a", "b", "c"], {("a", "b"), ("b", "a"), ("a", "c"), ("c", "a")}) == "b"
     assert teller(["a", "b", "c"], {("a", "b"), ("a", "c")}) == "b"
     assert teller(["b"], set()) == "b"

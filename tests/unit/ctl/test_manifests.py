@@ -45,7 +45,7 @@ def test_a_manifest_may_be_at_a_url(server: str, monkeypatch: pytest.MonkeyPatch
         read_objects([f"{server}/none"])
 
 
-def test_doubtful_fields_are_refused_unless_told_otherwise(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_doubtful_fields_are_refused_by_default(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     manifest = tmp_path / "m.yaml"
     manifest.write_text("apiVersion: v1\nkind: Service\nmetadata: {name: a}\nspec: {tipe: x}\n")
     with pytest.raises(CtlError, match=r"spec\.tipe: unknown field"):

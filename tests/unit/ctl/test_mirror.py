@@ -44,7 +44,7 @@ def test_without_a_mirror_nothing_changes(tmp_path: Path) -> None:
     assert "docker.io" in tomllib.loads(layout.registries.read_text())
 
 
-def test_a_file_that_someone_edited_stays_and_what_it_lacks_is_told(tmp_path: Path) -> None:
+def test_a_file_that_someone_edited_stays_and_what_it_lacks_is_reported(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
     layout.registries.write_text('["lab.test"]\ninsecure = true\n')
     with pytest.raises(LabError, match=r'add to it\n\["docker.io"\]\nmirrors = \["http://127.0.0.1:5100"\]'):

@@ -77,7 +77,7 @@ def test_edit_sends_only_what_the_user_changed() -> None:
     assert merge_patch(before, after) == {"metadata": {"labels": {"a": "9", "b": None}}, "spec": {"list": [1, 2]}}
 
 
-def test_what_was_edited_is_kept_when_the_server_refuses_it(
+def test_an_edited_file_is_kept_when_the_server_refuses_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
@@ -98,7 +98,9 @@ def test_what_was_edited_is_kept_when_the_server_refuses_it(
         ("json", '[{"op": "add", "path": "/spec/nodeName", "value": "a"}]', "kubia"),
     ],
 )
-def test_what_run_makes_can_be_patched(make_pod: Callable[..., Any], patch_type: str, patch: str, image: str) -> None:
+def test_the_object_that_run_creates_can_be_patched(
+    make_pod: Callable[..., Any], patch_type: str, patch: str, image: str
+) -> None:
     result = patched(make_pod(), patch, patch_type)
     assert (result.spec.nodeName, result.spec.containers[0].image) == ("a", image)
 
@@ -108,7 +110,7 @@ def test_a_wrong_override_is_named(make_pod: Callable[..., Any]) -> None:
         patched(make_pod(), '{"spec": {"nodeNam": "a"}}', "merge")
 
 
-def test_labels_are_told_from_names_by_their_form() -> None:
+def test_labels_are_distinguished_from_names_by_their_form() -> None:
     assert split_changes(["pods", "x", "y", "a=b", "c-"]) == (["pods", "x", "y"], {"a": "b", "c": None})
     assert split_changes(["a=b"], has_files=True) == ([], {"a": "b"})
 

@@ -78,7 +78,7 @@ def test_ctrl_c_prints_nothing_of_open_connections(
         ("web", Forward(None, "web")),
     ],
 )
-def test_ports_are_told_by_number_or_name(text: str, forward: Forward) -> None:
+def test_ports_are_given_by_number_or_name(text: str, forward: Forward) -> None:
     assert parse_forward(text) == forward
 
 

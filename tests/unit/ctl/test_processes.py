@@ -165,7 +165,7 @@ async def test_converge_leaves_alone_what_ran_before(layout: Layout) -> None:
     assert processes.find(good, layout) is not None
 
 
-async def test_a_taken_port_is_told_before_anything_is_started(layout: Layout) -> None:
+async def test_a_taken_port_is_reported_before_anything_is_started(layout: Layout) -> None:
     port = free_port()
     await converge(layout, [server("holder", port)], lambda line: None)
     with pytest.raises(AddressTaken, match=f"wants cannot listen on 127.0.0.1:{port}"):
@@ -173,7 +173,7 @@ async def test_a_taken_port_is_told_before_anything_is_started(layout: Layout) -
     assert processes.find(sleeper(), layout) is None
 
 
-def test_a_network_that_another_cluster_got_meanwhile_is_told(layout: Layout) -> None:
+def test_a_network_that_another_cluster_got_meanwhile_is_reported(layout: Layout) -> None:
     """Two clusters on one bridge would take each other's addresses, and the first to go down would take all away."""
 
     def runtime(root: str) -> Component:
@@ -210,7 +210,7 @@ def test_a_network_that_is_being_given_back_is_waited_for(layout: Layout) -> Non
     assert not started.process.alive()
 
 
-def test_a_component_that_runs_with_other_flags_is_told(layout: Layout) -> None:
+def test_a_component_that_runs_with_other_flags_is_reported(layout: Layout) -> None:
     processes.start(sleeper("x"), layout)
     changed = replace(sleeper("x"), argv=[*sleeper("x").argv, "--more"])
     with pytest.raises(LabError, match=r"x runs with other settings \(--more would change\)"):

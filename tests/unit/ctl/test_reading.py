@@ -117,7 +117,7 @@ def test_a_hint_about_a_secret_names_no_value() -> None:
         ("a: 1\nb: c: d\n", "line 2, column 5: mapping values are not allowed in this context"),
     ],
 )
-def test_a_mistake_in_yaml_is_told_with_its_line(text: str, message: str) -> None:
+def test_a_mistake_in_yaml_is_reported_with_its_line(text: str, message: str) -> None:
     with pytest.raises(DecodeError, match=message):
         yaml_documents(text)
 

@@ -61,7 +61,7 @@ def test_names_carry_the_group() -> None:
     assert Request(kind_named("po")).names == ()
 
 
-def test_what_is_printed_as_a_name_is_read_back() -> None:
+def test_a_printed_name_is_read_back() -> None:
     for kind in KINDS:
         assert kinds(named(kind, "x")) == [(kind.plural, ("x",))]
     assert kinds("deployment.v1.apps/x") == [("deployments", ("x",))]

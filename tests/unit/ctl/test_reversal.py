@@ -32,7 +32,7 @@ def test_fields_that_were_added_and_removed() -> None:
     assert reverted(before, after, after)["metadata"]["labels"] == {"a": "1"}
 
 
-def test_what_is_undone_already_stays() -> None:
+def test_a_change_that_is_undone_already_stays_undone() -> None:
     assert reverted(deployment(1, "v1"), deployment(3, "v1"), deployment(1, "v1")) == deployment(1, "v1")
 
 

@@ -42,7 +42,7 @@ WAITING = 'Waiting for deployment "web" rollout to finish: '
         ),
     ],
 )
-def test_progress_is_told_until_it_is_over(
+def test_progress_is_reported_until_it_is_over(
     deployment: Callable[[str], Any], status: str, text: str, over: bool
 ) -> None:
     if "observedGeneration" not in status:

@@ -22,7 +22,7 @@ def node(name: str, address: str, status: str = "True", machine: str = "") -> co
     return obj
 
 
-def test_several_machines_are_told_with_what_is_wrong() -> None:
+def test_several_machines_are_listed_with_their_faults() -> None:
     nodes = [node("b", B, "Unknown"), node("a", A), node("c", C)]
     nodes[0].metadata.annotations[RELEASE] = "0.1.0+abc"
     nodes[2].status.nodeInfo.kubeletVersion = "v1.36.2"
@@ -60,7 +60,7 @@ def test_the_api_servers_are_shown_when_nobody_tells_the_nodes() -> None:
         ({A: Member(1, 1, 4, 9), B: Member(2, 1, 4, 9)}, ["the cluster needs both"]),
     ],
 )
-def test_what_is_wrong_comes_with_its_remedy(members: dict[str, Member | None], expected: list[str]) -> None:
+def test_each_fault_comes_with_its_remedy(members: dict[str, Member | None], expected: list[str]) -> None:
     everyone = machines([node("a", A), node("b", B), node("c", C)], members)
     sentences = [*advice(everyone)]
     assert len(sentences) == len(expected)
@@ -74,12 +74,12 @@ def test_a_deleted_node_that_is_back_is_named() -> None:
     assert "'ctl certificate revoke node/b'" in sentence
 
 
-def test_a_silent_node_is_told() -> None:
+def test_a_silent_node_is_reported() -> None:
     [sentence] = advice(machines([node("a", A), node("b", B, "Unknown")], {A: Member(1, 1, 1, 1)}))
     assert sentence.startswith("node b does not report")
 
 
-def test_a_member_whose_node_somebody_deleted_is_told_by_its_name() -> None:
+def test_a_member_whose_node_somebody_deleted_is_reported_by_its_name() -> None:
     known = {A: Member(1, 1, 1, 1), B: None, C: Member(3, 1, 1, 1)}
     everyone = machines([node("a", A)], known, {A: "a", B: "b", C: "c"})
     silent, running = advice(everyone)
@@ -88,7 +88,7 @@ def test_a_member_whose_node_somebody_deleted_is_told_by_its_name() -> None:
     assert [row[1] for row in rows(everyone, 0)] == ["a", "b", "c"]
 
 
-def test_machines_with_different_versions_are_told() -> None:
+def test_machines_with_different_versions_are_reported() -> None:
     nodes = [node("a", A), node("b", B)]
     nodes[0].metadata.annotations[RELEASE] = "0.1.0+abc"
     [sentence] = advice(machines(nodes, {A: Member(1, 1, 1, 1)}))

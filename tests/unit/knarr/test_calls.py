@@ -150,7 +150,7 @@ async def inspect(images: Any, timeout: float | None = None) -> Any:
     return await images.Inspect(pb.InspectRequest(image="x"), timeout=timeout)
 
 
-def test_nobody_there_is_told(tmp_path: Path) -> None:
+def test_a_missing_socket_is_reported(tmp_path: Path) -> None:
     with pytest.raises(CallFailed, match="UNAVAILABLE: No such file or directory"):
         finish(inspect(images_at(f"unix://{tmp_path}/x")))
 
@@ -166,7 +166,7 @@ def test_nobody_there_is_told(tmp_path: Path) -> None:
     ],
     ids=["none", "end", "HTTP/1", "HTTP/2 without gRPC", "farewell"],
 )
-def test_what_answers_otherwise_is_told(answer: bytes | None, message: str) -> None:
+def test_a_server_that_does_not_speak_grpc_is_reported(answer: bytes | None, message: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         images = images_at(f"127.0.0.1:{listener.getsockname()[1]}")
 
@@ -185,6 +185,6 @@ def test_what_answers_otherwise_is_told(answer: bytes | None, message: str) -> N
             served.result()
 
 
-def test_what_needs_a_loop_is_told() -> None:
+def test_a_coroutine_that_needs_a_loop_is_refused() -> None:
     with pytest.raises(RuntimeError, match="needs an event loop"):
         finish(asyncio.sleep(0))

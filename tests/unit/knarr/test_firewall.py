@@ -131,7 +131,7 @@ def test_chains_in_a_circle_and_to_nowhere_end() -> None:
         (nft.NEWSETELEM, "banned", False),
     ],
 )
-def test_what_is_worth_a_look(kind: int, table: str, does: bool) -> None:
+def test_only_relevant_netfilter_messages_cause_a_check(kind: int, table: str, does: bool) -> None:
     message = Message(nft.SUBSYSTEM << 8 | kind, bytes(4) + attr(1, table))
     assert kernel.matters(message, frozenset({"knarr_mine"})) is does
 

@@ -63,7 +63,7 @@ async def test_messages_of_all_sizes_arrive_in_order(taker: Taker) -> None:
     stream.close()
 
 
-async def test_what_a_slow_reader_gave_no_credit_for_waits_and_then_arrives(taker: Taker) -> None:
+async def test_data_beyond_a_slow_readers_credit_waits_and_then_arrives(taker: Taker) -> None:
     stream = await open_stream(taker.url, _PATH, None, _SILENCE_S, _SILENCE_S)
     taker.go.clear()
     sent = [bytes([at]) * 20_000 for at in range(100)]
@@ -138,7 +138,7 @@ async def test_a_message_leaves_before_the_event_loop_does_anything_else() -> No
         stream.close()
 
 
-async def test_what_is_no_http2_ends_the_call() -> None:
+async def test_a_reply_that_is_not_http2_ends_the_call() -> None:
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n")
         await reader.read()

@@ -296,7 +296,7 @@ async def test_a_compressed_message_is_refused(server: Server) -> None:
     assert fields["grpc-status"] == "12" and fields["grpc-accept-encoding"] == "identity"
 
 
-async def test_what_is_no_grpc_gets_an_http_status(server: Server) -> None:
+async def test_a_request_that_is_not_grpc_gets_an_http_status(server: Server) -> None:
     client = await Client.open(server)
     ends = frames.END_HEADERS | frames.END_STREAM
     client.send(frame(frames.HEADERS, ends, 1, block("Echo", verb=b"GET")))
@@ -326,7 +326,9 @@ async def test_what_is_no_grpc_gets_an_http_status(server: Server) -> None:
         (b"\xff\xff\xff\0\0\0\0\0\1", ErrorCode.FRAME_SIZE_ERROR),
     ],
 )
-async def test_a_broken_connection_is_told_why_and_closed(server: Server, bytes_: bytes, code: ErrorCode) -> None:
+async def test_a_broken_connection_gets_the_reason_and_is_closed(
+    server: Server, bytes_: bytes, code: ErrorCode
+) -> None:
     healthy = await Client.open(server)
     client = await Client.open(server)
     client.send(bytes_)

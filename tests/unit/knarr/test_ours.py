@@ -91,7 +91,7 @@ def test_the_cluster_of_tests_lives_beside_packages_that_the_tests_import(folder
     assert done.returncode == 0 and done.stdout.startswith("Client Version"), done.stderr
 
 
-def test_a_checkout_whose_generated_code_is_older_than_its_source_is_told(tmp_path: Path) -> None:
+def test_a_checkout_whose_generated_code_is_older_than_its_source_is_reported(tmp_path: Path) -> None:
     (folder := tmp_path / "protos/etcd").mkdir(parents=True)
     for path in (folder / "kv.proto", tmp_path / "protos/fields.tsv"):
         path.touch()

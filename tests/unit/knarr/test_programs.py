@@ -12,7 +12,7 @@ import uvloop
 from knarr.programs import ended, run, start
 
 
-async def test_what_a_program_says_and_its_exit_code() -> None:
+async def test_a_programs_output_and_exit_code_are_returned() -> None:
     done = await run(["sh", "-c", "cat; echo $WORD >&2; exit 3"], b"given", env={"WORD": "x", "PATH": os.defpath})
     assert (done.returncode, done.stdout, done.stderr) == (3, b"given", b"x\n")
 

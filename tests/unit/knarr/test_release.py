@@ -14,7 +14,7 @@ COMMIT = "0123456789abcdef0123456789abcdef01234567"
 
 
 @pytest.mark.parametrize("form", ["detached", "branch", "packed", "worktree"])
-def test_the_commit_of_a_checkout_is_told(tmp_path: Path, form: str) -> None:
+def test_the_commit_of_a_checkout_is_reported(tmp_path: Path, form: str) -> None:
     git = tmp_path / ("of/main" if form == "worktree" else ".git")
     (git / "refs/heads").mkdir(parents=True)
     (git / "HEAD").write_text(f"{COMMIT}\n" if form == "detached" else "ref: refs/heads/a/b\n")

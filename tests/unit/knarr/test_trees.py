@@ -85,7 +85,7 @@ def test_links_are_not_followed(tmp_path: Path) -> None:
     assert (kept / "file").exists()
 
 
-def test_what_is_not_there_is_removed_already(tmp_path: Path) -> None:
+def test_removing_a_missing_tree_succeeds(tmp_path: Path) -> None:
     remove_tree(tmp_path / "nowhere")
 
 
@@ -120,7 +120,7 @@ def test_where_there_is_no_such_hint_it_is_a_plain_directory() -> None:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounts: run it as root")
-def test_what_is_mounted_in_a_tree_stays(tmp_path: Path) -> None:
+def test_a_file_system_that_is_mounted_in_a_tree_stays(tmp_path: Path) -> None:
     kept, top = tmp_path / "kept", tmp_path / "top"
     (kept / "deep").mkdir(parents=True)
     (kept / "deep" / "file").write_text("x")

@@ -35,7 +35,7 @@ def test_a_literal_is_given_with_what_follows_it() -> None:
 
 
 @pytest.mark.parametrize("text", [b'{"a": 1', b"{]", b"\xff", b"{'a': 1}", b'"'])
-def test_what_is_no_json_is_refused(text: bytes) -> None:
+def test_a_value_that_is_not_json_is_refused(text: bytes) -> None:
     stream = JsonValues()
     with pytest.raises(ValueError):
         list(stream.feed(text))

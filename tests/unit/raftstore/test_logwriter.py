@@ -66,7 +66,7 @@ async def test_a_small_write_to_a_quick_disk_is_done_at_once(writer: tuple[LogWr
     assert await _is_on_loop(*writer, None, _entries(1))
 
 
-async def test_what_is_large_or_needs_a_new_file_goes_to_the_thread(writer: tuple[LogWriter, Log]) -> None:
+async def test_a_write_that_is_large_or_needs_a_new_file_goes_to_the_thread(writer: tuple[LogWriter, Log]) -> None:
     assert not await _is_on_loop(*writer, None, _entries(logwriter.SMALL_ENTRIES + 1))
     assert not await _is_on_loop(*writer, None, _entries(1, logwriter.SMALL_BYTES + 1))
     assert not await _is_on_loop(*writer, None, [], 7)
@@ -93,7 +93,7 @@ async def test_two_never_write_at_a_time(writer: tuple[LogWriter, Log]) -> None:
     assert await _is_on_loop(write, log, None, _entries(1))
 
 
-async def test_a_full_disk_is_told_by_the_thread(writer: tuple[LogWriter, Log]) -> None:
+async def test_a_full_disk_is_reported_by_the_thread(writer: tuple[LogWriter, Log]) -> None:
     write, log = writer
     log.full = True
     begun = write.append(None, _entries(1))

@@ -76,7 +76,7 @@ def test_slices_give_what_one_step_gives(store: Store) -> None:
         assert revision == store.revision
 
 
-def test_what_is_written_meanwhile_does_not_show(store: Store) -> None:
+def test_a_concurrent_write_does_not_show(store: Store) -> None:
     request = pb.RangeRequest(key=b"\0", range_end=b"\0")
     expected, before = read_range(store, request), store.revision
     slices = read_slices(store, request)

@@ -51,7 +51,7 @@ def enter(proposals: Proposals, value: bytes = b"") -> list[Any]:
     return outcome
 
 
-def test_what_gathers_is_proposed_together_and_once(core: Core, proposals: Proposals) -> None:
+def test_gathered_requests_are_proposed_together_and_once(core: Core, proposals: Proposals) -> None:
     for _ in range(3):
         enter(proposals)
     proposals.offer()
@@ -92,7 +92,7 @@ def test_large_writes_are_not_forwarded_in_one_message(core: Core, proposals: Pr
         enter(proposals, bytes(limits.REQUEST_BYTES_MAX))
 
 
-def test_what_has_not_left_is_offered_again_but_not_at_once(core: Core, proposals: Proposals) -> None:
+def test_an_unsent_proposal_is_offered_again_but_not_at_once(core: Core, proposals: Proposals) -> None:
     enter(proposals)
     proposals.offer()
     data = core.batches[0][0]

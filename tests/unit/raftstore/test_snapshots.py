@@ -64,7 +64,7 @@ async def test_a_snapshot_that_is_not_needed_is_removed(tmp_path: Path) -> None:
         await until_removed(file)
 
 
-async def test_who_breaks_off_a_copy_gets_its_file_back_when_nobody_writes_there(
+async def test_a_cancelled_copy_returns_its_file_only_after_the_writer_has_stopped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The descriptor could be another file's by then, such as the log's."""

@@ -12,7 +12,7 @@ from raftstore.ticker import Ticker
     ("late_max", "passed_s", "ticks"),
     [(1, 0.04, 0), (1, 0.1, 1), (1, 5.0, 1), (10, 0.1, 1), (10, 0.72, 7), (10, 5.0, 10)],
 )
-def test_what_is_late_is_made_up_for_within_bounds(
+def test_late_ticks_are_made_up_for_within_bounds(
     monkeypatch: pytest.MonkeyPatch, late_max: int, passed_s: float, ticks: int
 ) -> None:
     now, counted = [100.0], [0]

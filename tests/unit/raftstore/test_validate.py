@@ -122,7 +122,7 @@ def test_unknown_sorting_is_refused(unknown: dict[str, int]) -> None:
         validate.check_range(pb.RangeRequest(key=b"a", **unknown))
 
 
-def test_what_needs_no_log_entry() -> None:
+def test_read_only_transactions_need_no_log_entry() -> None:
     assert validate.is_read_only(pb.TxnRequest(success=[op_range(b"a"), nested(op_range(b"b"))]))
     assert not validate.is_read_only(pb.TxnRequest(success=[nested(op_delete(b"b"))]))
     assert validate.is_serializable(pb.TxnRequest(success=[op_range(b"a", serializable=True)]))

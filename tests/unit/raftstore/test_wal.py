@@ -30,7 +30,7 @@ def last_segment(fs: Any) -> Any:
     return fs.files[max(fs.files)]
 
 
-def test_what_was_appended_comes_back(open_wal: Callable[..., Wal]) -> None:
+def test_appended_entries_are_read_back(open_wal: Callable[..., Wal]) -> None:
     wal = open_wal()
     wal.append(HardState(1, 1, 0), entries(1, 3))
     wal.append(None, entries(4, 2))

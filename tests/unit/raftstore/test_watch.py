@@ -202,7 +202,7 @@ def test_a_removed_watcher_hears_no_more(store: Store, hub: WatchHub) -> None:
     assert sink.responses == []
 
 
-def test_an_empty_range_is_told_apart() -> None:
+def test_an_empty_range_is_recognised() -> None:
     assert is_empty_range(WatchCreateRequest(key=b"b", range_end=b"a"))
     assert is_empty_range(WatchCreateRequest(key=b"b", range_end=b"b"))
     assert not is_empty_range(WatchCreateRequest(key=b"b", range_end=b"\0"))
@@ -248,7 +248,7 @@ async def test_a_client_that_takes_no_answers_is_asked_for_no_more_requests(
     assert client.answers > 900
 
 
-async def test_of_many_who_lag_one_replays_history_in_a_turn_of_the_loop(
+async def test_only_one_lagging_watcher_replays_history_in_a_turn_of_the_loop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     turn = 0

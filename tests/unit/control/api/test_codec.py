@@ -154,7 +154,7 @@ def errors_of(data: Any, message: Any = None) -> dict[str, str]:
     return dict(caught.value.errors)
 
 
-def test_every_fault_is_told_at_once_with_its_path() -> None:
+def test_every_fault_is_reported_at_once_with_its_path() -> None:
     data = pod_json(
         containers=[{"name": "c", "imagePullPolcy": "Always", "ports": [{"containerPort": "80"}], "args": "x"}],
         volumes=[{"name": "v", "configMap": {"nam": "x"}}],
@@ -231,7 +231,7 @@ def test_values_that_are_one_json_value_each() -> None:
         assert codec.to_json(codec.from_json({**data, "spec": {"renewTime": early}}))["spec"]["renewTime"] == early
 
 
-def test_what_go_always_writes_is_written_and_null_counts_as_absent() -> None:
+def test_fields_that_go_always_writes_are_written_and_null_counts_as_absent() -> None:
     document = codec.to_json(core.Pod())
     assert document == {"apiVersion": "v1", "kind": "Pod", "metadata": {}, "spec": {"containers": None}, "status": {}}
     status = core.ContainerStatus(name="c")
@@ -314,7 +314,7 @@ def test_kinds_are_found_by_every_name() -> None:
     assert by_name("svc").registry_prefix == "/registry/services/specs/"
 
 
-def test_duplicate_keys_are_told_or_refused() -> None:
+def test_duplicate_keys_are_reported_or_refused() -> None:
     text = '{"spec": {"a": 1, "b": [{"c": 1, "c": 2}], "a": {"d": 3}}}'
     duplicates: list[str] = []
     assert codec.parse_json(text, duplicates) == {"spec": {"a": {"d": 3}, "b": [{"c": 2}]}}

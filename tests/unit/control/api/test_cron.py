@@ -70,7 +70,7 @@ def test_when_clocks_change_a_time_that_is_skipped_is_skipped_and_one_that_comes
         ("² * * * *", 'failed to parse int from ²: strconv.Atoi: parsing "²": invalid syntax'),
     ],
 )
-def test_what_is_no_schedule_is_told_in_the_words_of_kubernetes(text: str, message: str) -> None:
+def test_an_invalid_schedule_is_refused_in_the_words_of_kubernetes(text: str, message: str) -> None:
     with pytest.raises(cron.CronError) as failure:
         cron.parse(text)
     assert str(failure.value) == message

@@ -323,7 +323,7 @@ def test_the_root_is_an_object_whose_metadata_is_known() -> None:
     assert refusals({"type": "object", "properties": {"metadata": metadata}})[0].startswith("properties[metadata]: ")
 
 
-def test_a_bad_definition_is_told() -> None:
+def test_a_bad_definition_is_reported() -> None:
     crd = definition("Crontabs", "CronTab", group="example", scope="Namespace", versions=[])
     crd.metadata.name = "x"
     fields = {cause.field for cause in validate(crd)}

@@ -28,6 +28,6 @@ def test_a_billion_take_no_room() -> None:
 
 
 @pytest.mark.parametrize("text", ["a", "1-", "3,1", "1-3,3", "5-2", "1-2-3", "10", "0-10", " 1", "1,", "²"])
-def test_what_is_no_set_is_refused(text: str) -> None:
+def test_an_invalid_index_set_is_refused(text: str) -> None:
     with pytest.raises(indexes.IndexesError):
         indexes.parse(text, 10)

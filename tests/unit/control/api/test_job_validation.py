@@ -132,7 +132,7 @@ def test_good_ones_pass(obj: Any) -> None:
     ],
     ids=lambda value: value if isinstance(value, str) and len(value) < 60 else "",
 )
-def test_bad_ones_are_told_by_field(obj: Any, field: str, expected: str) -> None:
+def test_bad_jobs_are_reported_by_field(obj: Any, field: str, expected: str) -> None:
     causes = [(cause.field, cause.message) for cause in validate_new(obj, by_message(obj))]
     assert any(at == field and expected in message for at, message in causes), causes
 
@@ -143,7 +143,7 @@ def changes(old: Any, **spec: Any) -> list[str]:
     return [cause.field for cause in validate_update(new, old)]
 
 
-def test_what_a_job_does_stays_but_how_much_at_once_may_change() -> None:
+def test_a_jobs_template_is_immutable_but_its_parallelism_is_not() -> None:
     assert not changes(job(), parallelism=5, suspend=True, backoffLimit=1, activeDeadlineSeconds=9)
     assert changes(job(), completions=2) == ["spec.completions"]
     assert not changes(job(**INDEXED), completions=2, parallelism=2)

@@ -69,7 +69,7 @@ def test_a_range_of_bounds_alone_has_defaults() -> None:
         ),
     ],
 )
-def test_containers_out_of_bounds_are_told(item: Any, resources: Any, expected: list[str]) -> None:
+def test_containers_out_of_bounds_are_reported(item: Any, resources: Any, expected: list[str]) -> None:
     assert limits.refusals(pod(resources), [limit_range(**item)]) == expected
 
 
@@ -116,7 +116,7 @@ def test_a_quota_is_used_up_to_its_end() -> None:
     }  # fmt: skip
 
 
-def test_what_a_quota_measures_must_be_stated() -> None:
+def test_a_resource_that_a_quota_measures_must_be_stated() -> None:
     demo = quota({"limits.memory": "1Gi", "requests.cpu": "1"})
     assert quotas.refusal(demo, pod({}, memory("1Mi", "1Mi")), []) == (
         "failed quota: demo: must specify limits.memory for: c0; requests.cpu for: c0,c1"

@@ -68,7 +68,7 @@ def test_a_careful_pod_meets_restricted() -> None:
         ),
     ],
 )
-def test_what_baseline_forbids(security: dict[str, Any], spec: dict[str, Any], why: str) -> None:
+def test_baseline_refuses_each_forbidden_setting(security: dict[str, Any], spec: dict[str, Any], why: str) -> None:
     assert violated("baseline", security, **spec) == [why]
     assert violated("restricted", {**SAFE, **security}, **spec)
 

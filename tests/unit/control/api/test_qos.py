@@ -47,7 +47,7 @@ def test_a_pod_requests_what_its_containers_do_or_what_it_limits(
         ({}, [{"limits": BOTH}], "BestEffort"),
     ],
 )
-def test_what_a_pod_states_for_itself_decides_on_its_class(
+def test_a_pods_own_resources_decide_on_its_class(
     own: dict[str, Any] | None, containers: list[dict[str, Any]], kind: str
 ) -> None:
     assert qos_class(pod(own, *containers)) == kind

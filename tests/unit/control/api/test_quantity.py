@@ -36,7 +36,7 @@ def test_canonical_text(text: str, canonical: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "1.2.3", "1KB", "m", "1e", "abc", "1 Gi", "--1", "1Mib", "1e1.5"])
-def test_what_is_no_quantity_is_refused(text: str) -> None:
+def test_an_invalid_quantity_is_refused(text: str) -> None:
     with pytest.raises(quantity.QuantityError, match="is not a quantity"):
         quantity.parse(text)
 

@@ -109,7 +109,7 @@ def test_good_quotas_pass(obj: Any) -> None:
         ),
     ],
 )
-def test_bad_quotas_are_told_by_field(obj: Any, fault: str) -> None:
+def test_bad_quotas_are_reported_by_field(obj: Any, fault: str) -> None:
     assert fault_texts(validate_quota, obj) == [fault]
 
 
@@ -228,7 +228,7 @@ def test_good_limit_ranges_pass(obj: Any) -> None:
         ),
     ],
 )
-def test_bad_limit_ranges_are_told_by_field(obj: Any, fault: str) -> None:
+def test_bad_limit_ranges_are_reported_by_field(obj: Any, fault: str) -> None:
     assert fault_texts(validate_limit_range, obj) == [f"spec.limits[0].{fault}"]
 
 

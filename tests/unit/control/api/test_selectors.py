@@ -56,7 +56,7 @@ def test_label_selectors(text: str, matches: bool) -> None:
         ("=x", "found '=', expected: !, identifier, or 'end of string'"),
     ],
 )
-def test_unreadable_selectors_are_told_as_kubernetes_does(text: str, message: str) -> None:
+def test_unreadable_selectors_are_reported_as_kubernetes_does(text: str, message: str) -> None:
     with pytest.raises(selectors.SelectorError) as refused:
         selectors.parse_labels(text)
     assert str(refused.value) == message

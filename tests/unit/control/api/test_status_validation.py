@@ -80,7 +80,7 @@ def test_a_good_status_passes() -> None:
     assert not problems("v1.Pod", {"phase": "Running", "podIPs": [{"ip": "1.1.1.1"}, {"ip": "::1"}]})
 
 
-def test_what_has_ended_does_not_begin_again() -> None:
+def test_an_ended_container_does_not_begin_again() -> None:
     done = {**ENDED, **are("Complete", "SuccessCriteriaMet"), "succeeded": 1}
     assert ("conditions", "Invalid value: cannot disable the terminal Complete=True condition") in problems(
         "batch/v1.Job", {"conditions": [], "completionTime": None}, done

@@ -91,5 +91,5 @@ def test_each_fault_names_its_field(obj: Any, wrong: list[str]) -> None:
         (storage_class(), storage_class(reclaimPolicy="Retain"), ["reclaimPolicy"]),
     ],
 )
-def test_what_may_change(old: Any, new: Any, wrong: list[str]) -> None:
+def test_only_the_mutable_fields_of_claims_and_volumes_may_change(old: Any, new: Any, wrong: list[str]) -> None:
     assert fields(validate_update(new, old)) == wrong

@@ -493,7 +493,7 @@ def test_good_objects_pass(subject: Any) -> None:
     ],
     ids=lambda value: value if isinstance(value, str) and len(value) < 60 else "",
 )
-def test_bad_objects_are_told_by_field(subject: Any, field: str, expected: str) -> None:
+def test_bad_objects_are_reported_by_field(subject: Any, field: str, expected: str) -> None:
     messages = [message for at, message in faults(subject) if at == field]
     assert messages and any(expected in message for message in messages), faults(subject)
 
@@ -576,7 +576,7 @@ def test_defaults_are_filled_in_once() -> None:
     assert obj("Secret", stringData={"a": "x"}).data == {"a": b"x"}
 
 
-def test_what_policies_leave_out_is_filled_in() -> None:
+def test_policies_get_defaults_for_omitted_fields() -> None:
     limits = obj("LimitRange", spec={"limits": [{"type": "Container", "max": {"cpu": "2"}, "min": {"memory": "1Mi"}}]})
     (item,) = limits.spec.limits
     assert (item.default["cpu"].string, item.defaultRequest["cpu"].string) == ("2", "2")

@@ -98,7 +98,7 @@ def test_names_that_have_changed_and_selectors_that_match_nothing() -> None:
     assert len(obj) == 7
 
 
-def test_templates_name_their_path_and_names_with_dots_are_told() -> None:
+def test_templates_name_their_path_and_names_with_dots_are_reported() -> None:
     env = [{"name": "A", "value": "1"}, {"name": "A", "value": "2"}]
     template = {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i", "env": env}]}}
     deployment = {"selector": {"matchLabels": {"a": "b"}}, "template": template}

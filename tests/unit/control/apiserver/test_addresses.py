@@ -31,7 +31,7 @@ def test_a_small_range_is_given_out_to_its_end_and_never_twice(start: int) -> No
         allocator.allocate(service(), taken)
 
 
-def test_what_is_asked_for_is_given_or_told() -> None:
+def test_a_requested_address_is_given_or_the_refusal_is_explained() -> None:
     allocator = Allocator("10.0.0.0/24", lambda count: 0)
     taken = claims_of(service("NodePort", "10.0.0.7", 30007))
     for obj, field, message in (

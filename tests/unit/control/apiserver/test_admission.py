@@ -120,7 +120,7 @@ def late_watch(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Etcd, "watch", late)
 
 
-async def test_what_was_just_made_decides_about_the_next_request(late_watch: None, client: Client) -> None:
+async def test_an_object_that_was_just_created_counts_for_the_next_request(late_watch: None, client: Client) -> None:
     first, second = pod("first"), pod("second")
     first.metadata.namespace = second.metadata.namespace = "new"
     await client.create(core.Namespace(metadata={"name": "new"}))

@@ -194,7 +194,9 @@ async def test_a_group_of_another_server_is_found_and_served(cluster: Cluster) -
         assert answer.status == 404
 
 
-async def test_who_gets_an_answer_of_a_new_api_service_finds_its_kinds(cluster: Cluster, other: Other) -> None:
+async def test_a_client_that_gets_an_answer_of_a_new_api_service_finds_its_kinds(
+    cluster: Cluster, other: Other
+) -> None:
     client, http = cluster.client, cluster.http
     service = await client.get(APIService, NAME)
     await client.delete(APIService, NAME)
@@ -213,7 +215,7 @@ async def test_who_gets_an_answer_of_a_new_api_service_finds_its_kinds(cluster: 
     assert (await client.get(APIService, NAME)).status.conditions[0].message == "all checks passed"
 
 
-def test_another_server_is_told_all_that_is_known_of_a_user() -> None:
+def test_another_server_receives_all_that_is_known_of_a_user() -> None:
     user = User("web", ("pods",), uid="1", extra={"authentication.kubernetes.io/pod-name": ["web-0"]})
     assert identity(user) == [
         ("X-Remote-User", "web"),

@@ -56,7 +56,7 @@ def owned(obj: Any) -> dict[str, Any]:
     }
 
 
-async def test_what_is_applied_is_made_and_owned(apply: Applier) -> None:
+async def test_an_applied_object_is_created_and_owned(apply: Applier) -> None:
     applied = await apply(config_map({"a": "1"}, key="value"))
     assert applied.data == {"key": "value"} and applied.metadata.uid
     assert owned(applied) == {"me Apply": {"f:metadata": {"f:labels": {"f:a": {}}}, "f:data": {"f:key": {}}}}
@@ -64,7 +64,7 @@ async def test_what_is_applied_is_made_and_owned(apply: Applier) -> None:
     assert again == applied  # not even a new version
 
 
-async def test_what_is_no_longer_applied_goes_unless_another_applies_it(apply: Applier) -> None:
+async def test_a_field_that_is_no_longer_applied_goes_unless_another_applies_it(apply: Applier) -> None:
     await apply(config_map(mine="1", ours="2"))
     both = await apply(config_map(ours="2", theirs="3"), by="other")
     assert both.data == {"mine": "1", "ours": "2", "theirs": "3"}
@@ -130,7 +130,7 @@ async def test_values_are_compared_as_objects_have_them(apply: Applier) -> None:
     assert to_json(same)["spec"]["template"]["spec"]["containers"][0]["resources"]["limits"]["cpu"] == "1"
 
 
-async def test_what_nobody_applied_belongs_to_before(client: Client, apply: Applier) -> None:
+async def test_fields_that_nobody_applied_belong_to_before_first_apply(client: Client, apply: Applier) -> None:
     created = await client.create(core.ConfigMap(metadata={"name": "m", "namespace": "default"}, data={"a": "1"}))
     assert not created.metadata.managedFields
     with pytest.raises(errors.Conflict, match=r'conflict with "before-first-apply" using v1: \.data\.a'):
@@ -165,7 +165,9 @@ async def test_a_status_is_applied_apart(client: Client, apply: Applier) -> None
         ({"dada": {}}, "dada"),
     ],
 )
-async def test_what_cannot_be_applied_is_refused(client: Client, change: dict[str, Any], message: str) -> None:
+async def test_a_manifest_that_cannot_be_applied_is_refused(
+    client: Client, change: dict[str, Any], message: str
+) -> None:
     body = {**config_map(a="1"), **change}
     with pytest.raises(errors.BadRequest, match=message):
         await client.patch(core.ConfigMap, "m", body, "default", "apply", field_manager="me")
@@ -180,7 +182,7 @@ async def test_items_without_their_keys_are_refused(apply: Applier) -> None:
         await apply(deployment(containers=[{"name": "c"}, {"name": "c"}]))
 
 
-async def test_who_may_only_patch_makes_nothing_new(client: Client, apply: Applier) -> None:
+async def test_a_user_who_may_only_patch_creates_nothing(client: Client, apply: Applier) -> None:
     rule = rbac.PolicyRule(verbs=["get", "patch"], apiGroups=[""], resources=["configmaps"])
     await client.create(rbac.Role(metadata={"name": "edit", "namespace": "default"}, rules=[rule]))
     ann = rbac.Subject(kind="User", name="ann", apiGroup="rbac.authorization.k8s.io")

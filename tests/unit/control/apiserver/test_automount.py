@@ -36,6 +36,6 @@ def test_the_pod_decides_before_the_account(account: bool | None, pod: bool | No
     assert bool(given(said[0], **said[1]).volumes) is is_given
 
 
-def test_what_a_container_mounts_there_itself_stays() -> None:
+def test_a_containers_own_mount_at_the_token_path_stays() -> None:
     spec = given({}, mounts=[{"name": "mine", "mountPath": MOUNT_PATH}])
     assert [container.volumeMounts[0].name for container in spec.containers] == ["mine", "access"]

@@ -64,7 +64,7 @@ def test_the_past_beyond_the_ring_has_expired() -> None:
         slow.take()
 
 
-async def test_watchers_are_woken_by_changes_and_told_of_the_end() -> None:
+async def test_watchers_are_woken_by_changes_and_by_the_end() -> None:
     cache = Cache()
     cache.reset([], 1)
     cursor = cache.cursor(1)
@@ -153,7 +153,7 @@ def pod_item(name: str, node: str, revision: int) -> Stored:
     return Stored(f"/registry/pods/default/{name}", pod, revision)
 
 
-async def test_who_watches_a_node_sleeps_while_other_nodes_change() -> None:
+async def test_a_watcher_of_a_node_sleeps_while_other_nodes_change() -> None:
     cache = Cache(size=8)
     cache.reset([], 1)
     cursor, wakes, seen = cache.cursor(1, "spec.nodeName=a"), 0, list[int]()

@@ -248,7 +248,7 @@ async def test_roles_can_be_added_to_those_of_users(server: Any, client: Client)
         assert len((await ann.list(cls, "default")).items) == 1
 
 
-async def test_what_was_wrong_already_may_stay(client: Client) -> None:
+async def test_an_unchanged_invalid_field_may_stay(client: Client) -> None:
     await define(client, definition())
     cls = type(await client.create(crontab(image="x")))
     strict = {**SPEC["properties"], "image": {"type": "string", "enum": ["y"]}}  # type: ignore[dict-item]

@@ -97,7 +97,7 @@ async def test_a_list_cannot_be_continued_for_long_although_its_version_is_known
 
 
 @pytest.mark.parametrize("store_kind", ["raftstore"])
-async def test_a_compacted_version_is_told_with_the_oldest_that_is_left(store: Any, client: Client) -> None:
+async def test_a_compacted_version_is_reported_with_the_oldest_that_is_left(store: Any, client: Client) -> None:
     first = int((await client.create(config(a="1"))).metadata.resourceVersion)
     await client.patch(ConfigMap, "past", {"data": {"a": "2"}}, namespace="default")
     last = int(

@@ -155,7 +155,7 @@ async def test_a_role_allows_its_subjects_what_it_says_in_its_namespace(secure: 
                 await attempt
 
 
-async def test_who_may_bind_roles_binds_none_that_allows_more_than_they_may(secure: Any, authority: Any) -> None:
+async def test_a_user_who_may_bind_roles_binds_none_that_allows_more_than_they_may(secure: Any, authority: Any) -> None:
     masters, bob = (authority.issue(name, group) for name, group in (("root", "system:masters"), ("bob", "people")))
     async with Client(secure.address, masters) as admin, Client(secure.address, bob) as client:
         await admin.create(bound("admin", "bob", "default"))

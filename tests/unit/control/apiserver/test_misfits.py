@@ -49,5 +49,5 @@ def pod(**container: Any) -> Any:
         (core.Secret, {"data": {"a": "a b"}}, "data[a]", "illegal base64 data at input byte 1"),
     ],
 )
-def test_a_misfit_is_told_as_go_does(message: Any, data: Any, path: str, expected: str) -> None:
+def test_a_misfit_is_reported_as_go_does(message: Any, data: Any, path: str, expected: str) -> None:
     assert misfit(data, message, path) == expected

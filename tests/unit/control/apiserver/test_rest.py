@@ -178,7 +178,7 @@ spec:
 """
 
 
-async def test_what_is_applied_is_checked_strictly(http: aiohttp.ClientSession) -> None:
+async def test_an_applied_manifest_is_checked_strictly(http: aiohttp.ClientSession) -> None:
     metadata = {"type": "object", "properties": {"name": {"type": "string"}}}
     template = {"type": "object", "x-kubernetes-embedded-resource": True, "properties": {"metadata": metadata}}
     spec = {"type": "object", "x-kubernetes-preserve-unknown-fields": True, "properties": {"template": template}}
@@ -495,7 +495,7 @@ async def test_a_scale_is_patched_while_others_write(deployed: aiohttp.ClientSes
     assert set(await asyncio.gather(*map(write, range(12)))) == {200}
 
 
-async def test_what_a_dry_run_returns_is_not_shown_to_others(http: aiohttp.ClientSession) -> None:
+async def test_the_result_of_a_dry_run_is_not_shown_to_others(http: aiohttp.ClientSession) -> None:
     kept = {"metadata": {"name": "kept", "finalizers": ["example.com/keep"]}, "data": {"a": "1"}}
     _, created = await call(http, "POST", MAPS, kept)
     status, marked = await call(http, "DELETE", f"{MAPS}?dryRun=All&fieldSelector=metadata.name%3Dkept")
@@ -521,7 +521,7 @@ async def test_what_a_dry_run_returns_is_not_shown_to_others(http: aiohttp.Clien
         ("DELETE", "", {"preconditions": {"uid": "x"}}, 409, "Precondition failed: UID in precondition: x"),
     ],
 )
-async def test_wrong_options_are_told_as_kubernetes_does(
+async def test_wrong_options_are_reported_as_kubernetes_does(
     http: aiohttp.ClientSession, method: str, query: str, body: Any, code: int, message: str
 ) -> None:
     await call(http, "POST", PODS, pod("web"))

@@ -180,7 +180,7 @@ async def test_a_new_node_may_not_come_with_the_range_of_another(servers: list[R
     await servers[2].create(node("b", "10.244.2.0/24"))
 
 
-async def test_what_earlier_releases_stored_is_repaired(servers: list[Registry], store: Any) -> None:
+async def test_objects_that_earlier_releases_stored_are_repaired(servers: list[Registry], store: Any) -> None:
     """They wrote no IPAddress in the transaction of a service, and two of them could give one address twice."""
     async with Etcd([store.url]) as etcd:
         storage = Storage(etcd)

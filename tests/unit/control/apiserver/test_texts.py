@@ -47,7 +47,7 @@ def test_kinds_share_no_texts_and_objects_without_identity_have_none() -> None:
     assert texts.of(pod("", a="b")) != texts.of(pod(""))
 
 
-def test_what_is_kept_is_limited() -> None:
+def test_the_cache_of_texts_is_limited() -> None:
     size = len(Texts().of(pod("7")))
     texts = Texts(bytes_max=size * 2)
     one = texts.of(pod("7", uid="1"))

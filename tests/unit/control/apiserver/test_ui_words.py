@@ -47,7 +47,7 @@ def test_machines_are_compared_with_what_a_pod_asks_for() -> None:
     assert wish == "2 processors"
 
 
-def test_the_scheduler_s_message_is_told_in_words() -> None:
+def test_the_schedulers_message_is_shown_in_plain_words() -> None:
     mixed, only, unknown = say(
         ["refusal", "0/3 nodes are available: 1 Insufficient cpu, 2 node(s) were unschedulable."],
         ["refusal", "0/1 nodes are available: 1 Insufficient memory."],

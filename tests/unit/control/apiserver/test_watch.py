@@ -126,7 +126,7 @@ async def test_a_list_sees_every_write_that_was_answered(client: Client) -> None
         assert len((await client.list(core.ConfigMap)).items) == index + 1
 
 
-async def test_versions_too_old_and_too_new_are_told(client: Client, server: Any, make_server: Any) -> None:
+async def test_versions_too_old_and_too_new_are_reported(client: Client, server: Any, make_server: Any) -> None:
     async with Etcd([server.store_url]) as store:
         await store.compact(int((await client.list(core.ConfigMap)).resource_version))
     other = make_server(server.store_url)

@@ -103,7 +103,7 @@ async def test_answers_may_be_large_negative_and_late(server: Server, authority:
     await client.aclose()
 
 
-async def test_whom_one_of_us_does_not_know_is_not_spoken_to(
+async def test_a_connection_fails_unless_both_sides_trust_each_other(
     server: Server, authority: Any, tmp_path: Path, blocking: bool
 ) -> None:
     ours, other = authority.issue("admin"), type(authority)(tmp_path).issue("mallory")

@@ -263,7 +263,7 @@ def test_an_informer_asks_a_server_that_is_down_less_and_less_often() -> None:
         assert runner.run(asked_in_a_minute()) < 60
 
 
-async def test_a_server_that_is_not_there_is_told_with_its_address() -> None:
+async def test_a_server_that_is_not_there_is_reported_with_its_address() -> None:
     async with Client("127.0.0.1:1", timeout_s=5) as client:
         with pytest.raises(errors.Unavailable, match=r"the apiserver at 127.0.0.1:1 cannot be reached"):
             await client.get(core.Pod, "x", namespace="default")
@@ -280,7 +280,7 @@ def test_conditions_keep_their_transition_time_while_the_status_stays() -> None:
     assert pod.status.conditions[0].lastTransitionTime.seconds > 1 and not meta.pod_is_ready(pod)
 
 
-async def test_a_permission_that_is_missing_for_long_is_told_once(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_permission_that_is_missing_for_long_is_reported_once(caplog: pytest.LogCaptureFixture) -> None:
     asked = asyncio.Event()
 
     class Refusing:

@@ -42,7 +42,7 @@ def attachment(of: str, node: str, **status: Any) -> VolumeAttachment:
     return VolumeAttachment(metadata={"name": attachment_name(NAME, of, node)}, spec=spec, status=status)
 
 
-def test_what_a_node_attaches_and_detaches() -> None:
+def test_a_node_attaches_wanted_volumes_and_detaches_the_others() -> None:
     def wanted(*volumes: core.PersistentVolume) -> dict[str, core.PersistentVolume]:
         return {attachment_name(NAME, each.metadata.name, "n1"): each for each in volumes}
 

@@ -220,7 +220,9 @@ def test_min_ready_seconds_hold_a_rollout_back() -> None:
     st.sampled_from([(0, 1), (1, 0)]),
     st.lists(st.tuples(st.sampled_from(["vanish", "fail", "stumble", "change", "follow"]), st.integers(0, 3))),
 )
-def test_whatever_happens_each_node_ends_with_one_pod(bounds: tuple[int, int], events: list[tuple[str, int]]) -> None:
+def test_each_node_ends_with_one_pod_after_any_sequence_of_events(
+    bounds: tuple[int, int], events: list[tuple[str, int]]
+) -> None:
     world = World(daemons(*bounds), *(node(f"n{number}") for number in range(3)))
     for name, number in events:
         if name == "change":

@@ -34,7 +34,7 @@ def wants(replicas: int) -> Callable[[core.Pod], Scale | None]:
         ({"maxUnavailable": 9}, 5, 0, 3),
     ],
 )
-def test_what_a_budget_allows(
+def test_a_budget_allows_disruptions_by_its_healthy_pods(
     make: Make, pod: Any, rc: Any, now: float, spec: Any, expected: int, desired: int, allowed: int
 ) -> None:
     pods = [pod("a", owner=rc), pod("b", owner=rc), pod("c", owner=rc), pod("d", owner=rc, ready=False)]
@@ -49,7 +49,7 @@ def test_nothing_may_go_while_no_pod_is_there(make: Make, now: float) -> None:
     assert not assess(budget(make, minAvailable=0), [], wants(0), now)[0].disruptionsAllowed
 
 
-def test_who_was_evicted_counts_as_gone_until_it_is_or_until_nobody_deletes_it(
+def test_an_evicted_pod_counts_as_gone_until_it_is_or_until_nobody_deletes_it(
     make: Make, pod: Any, rc: Any, now: float
 ) -> None:
     one = budget(make, maxUnavailable=1)

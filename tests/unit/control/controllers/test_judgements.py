@@ -154,7 +154,7 @@ def test_foreground_and_blocking() -> None:
         ({"a": ["a", "b"], "b": ["b", "c"], "c": ["c"]}, {"a", "b", "c"}),
     ],
 )
-def test_who_waits_for_itself_may_go(owned: dict[str, list[str]], going: set[str]) -> None:
+def test_owners_that_wait_for_each_other_in_a_circle_may_go(owned: dict[str, list[str]], going: set[str]) -> None:
     waiting = {uid: owner(uid, "foregroundDeletion", deleting=True) for uid in owned}
     find = lambda match: [waiting.get(uid) or owner(uid) for uid in owned[match.metadata.uid]]  # noqa: E731
     assert {uid for uid, obj in waiting.items() if may_go(obj, find)} == going

@@ -333,7 +333,9 @@ def alive(world: World, ordinal: int) -> list[core.Pod]:
     st.sampled_from(["OrderedReady", "Parallel"]),
     st.lists(st.tuples(st.sampled_from(sorted(EVENTS)), st.integers(0, 4)), max_size=25),
 )
-def test_whatever_happens_the_order_holds_and_the_end_is_reached(policy: str, events: list[tuple[str, int]]) -> None:
+def test_the_order_holds_and_the_end_is_reached_after_any_sequence_of_events(
+    policy: str, events: list[tuple[str, int]]
+) -> None:
     world = World(stateful(podManagementPolicy=policy))
     for name, number in events:
         EVENTS[name](world, number)

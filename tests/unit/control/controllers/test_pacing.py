@@ -49,7 +49,7 @@ def test_growing_may_wait_too() -> None:
     assert settle(calm, 3, 6, past, 60).replicas == 6
 
 
-def test_the_policy_that_allows_most_decides_unless_told_otherwise() -> None:
+def test_the_policy_that_allows_most_decides_by_default() -> None:
     """Ten percent at most, or four pods where that is more: the first rules above 40 replicas."""
     rules = {"stabilizationWindowSeconds": 0, "policies": [policy("Pods", 4), policy("Percent", 10)]}
     assert run(spec(scaleDown=rules), 80, 10, 4) == [72, 64, 57, 51]
@@ -71,11 +71,11 @@ def test_a_period_counts_what_was_done_in_it() -> None:
         (5, Settled(5, "ReadyForNewScale", "DesiredWithinRange")),
     ],
 )
-def test_bounds_are_told(wished: int, settled: Settled) -> None:
+def test_a_replica_bound_that_limits_is_reported(wished: int, settled: Settled) -> None:
     assert settle(spec(2, 6, scaleDown={"stabilizationWindowSeconds": 0}), 4, wished, History(), 0) == settled
 
 
-def test_a_rate_that_limits_is_told() -> None:
+def test_a_rate_that_limits_is_reported() -> None:
     assert settle(spec(), 4, 50, History(), 0).limit == "ScaleUpLimit"
     slow = spec(scaleDown={"stabilizationWindowSeconds": 0, "policies": [policy("Pods", 1)]})
     assert settle(slow, 9, 2, History(), 0).limit == "ScaleDownLimit"

@@ -21,7 +21,7 @@ def test_an_open_request_has_a_day_and_a_decided_one_an_hour() -> None:
     assert ends_at(request) == 5000 + 3600
 
 
-async def test_what_is_over_is_deleted(client: Client, until: Any) -> None:
+async def test_finished_requests_are_deleted(client: Client, until: Any) -> None:
     csr = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
     pem = csr.sign(ec.generate_private_key(ec.SECP256R1()), hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
     spec = {"request": pem, "signerName": "example.com/ours", "usages": ["client auth"]}

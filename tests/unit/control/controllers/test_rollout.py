@@ -158,7 +158,7 @@ def test_a_stuck_rollout_that_is_scaled_grows_in_proportion() -> None:
     assert images(world) == {"app:1": 11, "app:bad": 7}
 
 
-def test_what_keeps_a_replica_set_from_its_pods_is_told() -> None:
+def test_the_failure_that_keeps_a_replica_set_from_its_pods_is_told() -> None:
     world, web = World(), deployment()
     world.run(web)
     (rs,) = world.sets.values()
@@ -175,7 +175,7 @@ def test_what_keeps_a_replica_set_from_its_pods_is_told() -> None:
     assert meta.find_condition(web.status.conditions, "ReplicaFailure") is None
 
 
-def test_what_needs_no_rollout_reaches_the_replica_set() -> None:
+def test_a_change_that_needs_no_rollout_reaches_the_replica_set() -> None:
     world, web = World(), deployment()
     world.run(web)
     web.metadata.annotations.update({"kubernetes.io/change-cause": "first", LAST_APPLIED: "{}"})

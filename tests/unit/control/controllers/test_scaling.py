@@ -77,7 +77,7 @@ def test_the_tolerance_is_each_directions_own(autoscaler: Make, web: Make, now: 
     assert asked(eager, [web("a"), web("b")], using(now, a="101m", b="101m"), now).replicas == 3
 
 
-def test_what_is_not_known_speaks_against_a_change(autoscaler: Make, web: Make, now: float) -> None:
+def test_pods_without_metrics_count_against_a_change(autoscaler: Make, web: Make, now: float) -> None:
     scaler = autoscaler(("cpu", HALF_REQUESTED))
     busy, silent = [web("a"), web("b")], [web("c"), web("d")]
     assert asked(scaler, [*busy, *silent], using(now, a="300m", b="300m"), now).replicas == 6  # as if idle: 1.5 * 4

@@ -50,7 +50,7 @@ def test_a_job_is_made_when_it_is_due_and_named_after_the_minute() -> None:
     assert actions.status.lastScheduleTime.seconds == at("08:10:00") and actions.look_again_s == 600
 
 
-def test_of_several_missed_starts_only_the_last_is_made_up_for() -> None:
+def test_only_the_last_of_several_missed_starts_is_made_up_for() -> None:
     actions = reconcile(cron_job(last="08:10:00"), [], at("09:05:00"))
     assert actions.create.metadata.name == f"tick-{at('09:00:00') // 60}" and not actions.news
 

@@ -29,7 +29,7 @@ def test_a_write_without_visible_changes_is_named_by_its_verb() -> None:
     assert spans[0].name == "update status pod web-1"
 
 
-def test_what_lies_between_two_writes_is_the_work_of_a_component() -> None:
+def test_the_time_between_two_writes_is_the_work_of_a_component() -> None:
     start = pb.Span(service="kubelet", name="StartContainer", begin="2026-01-01T00:00:00.500000Z", seconds=0.1)
     served = pb.Version(time="2026-01-01T00:00:01.100000Z", object=pb.ObjectRef(name="web"))
     spans = timeline([], [version(*write) for write in WRITES], [start], [served])

@@ -77,7 +77,7 @@ def test_the_label_that_is_missing_is_named(make_world: MakeWorld, node: Callabl
     assert response.summary.endswith("Node n1 lacks the label disk=ssd, which the pod's nodeSelector asks for.")
 
 
-def test_who_may_not_see_nodes_gets_the_summary_only(make_world: MakeWorld, node: Callable[..., str]) -> None:
+def test_a_user_who_may_not_see_nodes_gets_the_summary_only(make_world: MakeWorld, node: Callable[..., str]) -> None:
     status = (
         "conditions: [{type: PodScheduled, status: 'False', message: '0/1 nodes are available: 1 Insufficient cpu.'}]"
     )

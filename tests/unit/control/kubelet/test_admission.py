@@ -30,7 +30,7 @@ def asking(port: int = 0, ip: str = "", protocol: str = "TCP", **requests: str) 
         (asking(), asking(**{"example.com/dongle": "1"}), ""),
     ],
 )
-def test_what_other_pods_hold_is_not_given_again(pod: Any, held: Any, new: Any, reason: str) -> None:
+def test_resources_that_other_pods_hold_are_not_given_again(pod: Any, held: Any, new: Any, reason: str) -> None:
     refusal = rejection(pod(new), [pod(held)], OFFER)
     assert (refusal.reason if refusal is not None else "") == reason
 

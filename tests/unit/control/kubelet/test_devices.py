@@ -47,6 +47,6 @@ def test_a_plugins_devices_pass_from_init_containers_to_later_ones_but_not_from_
         ({"endpoint": "../x"}, "beside"),
     ],
 )
-def test_a_plugin_that_cannot_work_is_told_why(change: dict[str, str], says: str) -> None:
+def test_a_plugin_that_cannot_work_gets_the_reason(change: dict[str, str], says: str) -> None:
     good = {"version": "v1beta1", "resource_name": "example.test/gpu", "endpoint": "gpu.sock"}
     assert not refusal(RegisterRequest(**good)) and says in refusal(RegisterRequest(**good | change))

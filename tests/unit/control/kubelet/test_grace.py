@@ -93,7 +93,7 @@ async def test_a_node_that_was_called_silent_says_at_its_next_heartbeat_that_it_
     assert meta.condition_is(api.node.status.conditions, "Ready")
 
 
-async def test_the_runtime_is_told_the_range_that_the_node_was_given(tmp_path: Path) -> None:
+async def test_the_runtime_receives_the_range_that_the_node_was_given(tmp_path: Path) -> None:
     api, runtime = OneNode(), FakeRuntime()
     reporter: Any = NodeReporter(api, runtime, Identity("n", "192.0.2.1"), read_machine(tmp_path))  # type: ignore[arg-type]
     await reporter._report()

@@ -39,7 +39,7 @@ async def pull_events(images: Images, policy: str = "", backoffs: Backoffs | Non
     return events
 
 
-async def test_a_pull_is_told_when_it_begins_and_with_its_time_when_it_ends() -> None:
+async def test_a_pull_is_reported_when_it_begins_and_with_its_time_when_it_ends() -> None:
     node = Node()
     images = Images(cast(Runtime, node), lambda: node.now)
     assert await pull_events(images) == [
@@ -54,7 +54,7 @@ async def test_a_pull_is_told_when_it_begins_and_with_its_time_when_it_ends() ->
 
 
 @pytest.mark.parametrize("policy", ["", "Always"])
-async def test_a_failed_pull_is_told_once_and_tried_again_later(policy: str) -> None:
+async def test_a_failed_pull_is_reported_once_and_tried_again_later(policy: str) -> None:
     node = Node("no such image")
     images = Images(cast(Runtime, node), lambda: node.now)
     failed: Backoffs = {}
@@ -70,7 +70,7 @@ async def test_a_failed_pull_is_told_once_and_tried_again_later(policy: str) -> 
     assert len(await pull_events(images, policy, failed)) == 4
 
 
-async def test_an_image_that_may_not_be_pulled_is_told() -> None:
+async def test_an_image_that_may_not_be_pulled_is_reported() -> None:
     [event, problem] = await pull_events(Images(cast(Runtime, Node())), "Never")
     assert event[:2] == ("Warning", "ErrImageNeverPull") and problem[1] == "ErrImageNeverPull"
 

@@ -50,7 +50,7 @@ def test_the_mirror_belongs_to_the_node() -> None:
         (POD + "  volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]\n", "persistentvolumeclaim data"),
     ],
 )
-def test_what_is_no_static_pod_is_refused_with_the_reason(text: str, why: str) -> None:
+def test_a_manifest_that_is_no_static_pod_is_refused_with_the_reason(text: str, why: str) -> None:
     with pytest.raises((BadManifest, DecodeError), match=why):
         static_pod(text, "/m/web.yaml", "n1")
 

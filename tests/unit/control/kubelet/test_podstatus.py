@@ -22,7 +22,7 @@ def test_pod_without_anything_is_pending_and_creating(pod: Any, state: Any, now:
     assert status.hostIP == "192.0.2.1"
 
 
-def test_what_a_controller_says_of_claims_stays(pod: Any, state: Any, now: float) -> None:
+def test_the_claim_statuses_that_a_controller_wrote_stay(pod: Any, state: Any, now: float) -> None:
     web = pod()
     web.status.resourceClaimStatuses.add(name="gpu", resourceClaimName="web-gpu-1")
     assert pod_status(web, state(), NOTHING, now).resourceClaimStatuses == web.status.resourceClaimStatuses

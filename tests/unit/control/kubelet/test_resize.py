@@ -76,7 +76,9 @@ def test_a_resize_policy_asks_for_a_restart(pod: Any, runs: Any, now: float) -> 
     assert isinstance(plan_pod(web, runs("1", "1Gi"), View(), now).actions[0], StopContainer)
 
 
-def test_what_the_node_does_not_have_waits(pod: Any, runs: Any, state: Any, sandbox: Any, now: float) -> None:
+def test_a_resize_beyond_the_nodes_free_resources_waits(
+    pod: Any, runs: Any, state: Any, sandbox: Any, now: float
+) -> None:
     web, before = pod(sized("1", "1Gi")), runs("1", "1Gi")
     web.status.CopyFrom(pod_status(web, before, View(), now))
     assert not grows(web)
@@ -100,7 +102,7 @@ def test_what_the_node_does_not_have_waits(pod: Any, runs: Any, state: Any, sand
     assert any(isinstance(action, StartContainer) for action in plan_pod(web, state(sandbox()), view, now).actions)
 
 
-async def test_the_runtime_is_told_unless_the_memory_is_in_use() -> None:
+async def test_the_runtime_gets_the_new_limits_unless_the_memory_is_in_use() -> None:
     calls: list[Any] = []
 
     async def call(name: str, request: Any) -> Any:

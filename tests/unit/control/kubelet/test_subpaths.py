@@ -58,7 +58,7 @@ def test_a_link_out_of_the_volume_is_refused(volume: Path, held: Path, link: str
     assert not (volume.parent / "outside/new").exists() and not mounted(held / "main/0")
 
 
-def test_what_is_bound_does_not_follow_a_later_swap(volume: Path, held: Path) -> None:
+def test_a_bound_sub_path_does_not_follow_a_later_swap(volume: Path, held: Path) -> None:
     (volume / "sub").mkdir()
     bind_subpath(str(volume), "sub", held / "main/0")
     (volume / "sub").rmdir()

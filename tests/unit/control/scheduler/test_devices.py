@@ -135,7 +135,7 @@ def test_which_devices_a_pool_has(chosen: Any) -> None:
     assert chosen([slice_(gpu("far"), node="n2"), slice_(gpu("net"), node="")], claim(request())) == ["one:net"]
 
 
-def test_what_a_claim_says_of_its_devices() -> None:
+def test_an_allocation_describes_its_devices_and_ties_the_claim_to_their_node() -> None:
     settings = [{"requests": ["one"], "opaque": {"driver": GPU, "parameters": {"fast": True}}}]
     wanted = Claimed(
         wanted=[claim(request(), config=settings)], inventory=inventory_of([slice_(gpu("a"))]), classes=gpus

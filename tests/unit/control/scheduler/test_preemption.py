@@ -86,6 +86,6 @@ def test_the_room_is_kept_from_less_important_pods(node: Any, pod: Any, preempto
     assert preemptor.seen_by(record_of(victim), free) is free
 
 
-def test_a_pod_may_be_told_to_wait(node: Any, pod: Any, preemptor: Preemptor) -> None:
+def test_a_pod_with_preemption_policy_never_waits(node: Any, pod: Any, preemptor: Preemptor) -> None:
     patient = pod("patient", cpu="3", priority=9, preemptionPolicy="Never")
     assert preemptor.plan(patient, record_of(patient), infos([node("a")], pod("low", cpu="3", on="a"))) is None

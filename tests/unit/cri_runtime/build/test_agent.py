@@ -17,7 +17,7 @@ async def upper(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
     writer.close()
 
 
-async def test_what_is_said_goes_both_ways(tmp_path: Path) -> None:
+async def test_the_forwarded_agent_relays_data_both_ways(tmp_path: Path) -> None:
     folder = tmp_path / ("long" * 30)  # no path of a socket may be this long
     folder.mkdir()
     server = await asyncio.start_unix_server(upper, str(tmp_path / "a"))

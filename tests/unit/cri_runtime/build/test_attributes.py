@@ -131,7 +131,7 @@ KEPT = (0o750, 7, 8, THERE)
 )
 @pytest.mark.parametrize("epoch", [None, EPOCH])
 @pytest.mark.root
-async def test_what_a_build_brings(
+async def test_copied_files_get_the_expected_mode_owner_and_time(
     builder: Builder, store: ImageStore, tmp_path: Path, instruction: str, expected: dict[str, Any], epoch: int | None
 ) -> None:
     (tmp_path / "context.tar").write_bytes(CONTEXT)
@@ -155,7 +155,7 @@ def test_the_table_has_a_rule_for_every_part() -> None:
 
 
 @pytest.mark.parametrize("part", Part)
-def test_what_is_there_stays_or_takes_over(part: Part) -> None:
+def test_an_existing_directory_keeps_or_takes_attributes_as_the_table_says(part: Part) -> None:
     asked, source, there = Asked((5, 6), "0700", 9), Attributes(1, 2, 0o711, 3), Attributes(7, 8, 0o750, 4)
     new = attributes(part, asked, source, None, is_dir=True)
     expected = {Existing.STAYS: there, Existing.TAKES_MODE: Attributes(7, 8, 0o711, 4), Existing.TAKES_ALL: new}

@@ -11,7 +11,7 @@ from cri_runtime.build.mounts import Bound
 pytestmark = [pytest.mark.root, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
 
 
-def test_what_a_command_writes_lies_on_disk_and_its_secrets_do_not(tmp_path: Path) -> None:
+def test_the_files_that_a_command_writes_lie_on_disk_and_its_secrets_do_not(tmp_path: Path) -> None:
     layer, home, state = (tmp_path / name for name in ("layer", "home", "state"))
     for directory in (layer, home, state):
         directory.mkdir()

@@ -297,7 +297,7 @@ async def test_a_hostile_context_is_refused(builder: Builder, tmp_path: Any) -> 
     assert not list((tmp_path / "store/ingest").iterdir())
 
 
-async def test_a_build_is_told_before_its_context_is_removed(build: Build, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_build_returns_before_its_context_is_removed(build: Build, monkeypatch: pytest.MonkeyPatch) -> None:
     reported, removed = threading.Event(), threading.Event()
 
     def remove(path: Path) -> None:
@@ -412,7 +412,7 @@ async def test_parents_keep_their_mode(build: Build) -> None:
     assert sorted(await result.files()) == ["p", "p/x", "p/x/a"] and await result.stat("p/x/a") == (0o644, 5, 6)
 
 
-async def test_a_base_image_for_another_platform_is_told(build: Any) -> None:
+async def test_a_base_image_for_another_platform_is_reported(build: Any) -> None:
     await build("FROM scratch", tags=("base",))
     result = await build("FROM --platform=linux/riscv64 base\nENV A=1")
     [warning] = [text for _, status, text in result.steps if status == "warning"]

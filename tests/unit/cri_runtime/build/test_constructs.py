@@ -76,7 +76,7 @@ def last_stage(text: str, **arguments: str) -> tuple[StageState, list[Action]]:
         ("maintainer NGINX Docker Maintainers <x@y>", "author", "NGINX Docker Maintainers <x@y>"),
     ],
 )
-def test_what_becomes_of_the_config(text: str, field: str, value: Any) -> None:
+def test_instructions_set_the_fields_of_the_config(text: str, field: str, value: Any) -> None:
     assert getattr(last_stage(f"FROM x\n{text}")[0].config, field) == value
 
 

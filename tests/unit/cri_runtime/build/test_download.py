@@ -107,6 +107,6 @@ async def test_a_known_checksum_is_not_fetched_again(build: Any, site: Site) -> 
         ("--checksum=md5:1 {}/f/x /x", "not a digest"),
     ],
 )
-async def test_what_cannot_be_fetched(build: Any, site: Site, add: str, message: str) -> None:
+async def test_a_failed_download_is_reported(build: Any, site: Site, add: str, message: str) -> None:
     with pytest.raises(StepFailed, match=f"^Dockerfile:2: .*{message}"):
         await build("FROM scratch\nADD " + add.format(site.base))

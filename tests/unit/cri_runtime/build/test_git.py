@@ -145,7 +145,7 @@ async def test_a_commit_is_checked(build: Any, repository: str) -> None:
         ("x /x", "git fetch: "),
     ],
 )
-async def test_what_is_not_there_is_named(build: Any, repository: str, rest: str, message: str) -> None:
+async def test_a_missing_repository_or_ref_is_named(build: Any, repository: str, rest: str, message: str) -> None:
     with pytest.raises(StepFailed, match=f"Dockerfile:2: .*{message}"):
         await build(f"FROM scratch\nADD {repository}{rest}")
 

@@ -75,7 +75,7 @@ def test_heredocs() -> None:
 
 
 @pytest.mark.parametrize("text", ['python -c "print((1) <<N)"', "echo 'as in <<EOF'", "cat <<<EOF"])
-def test_what_only_looks_like_a_heredoc(text: str) -> None:
+def test_text_that_only_looks_like_a_heredoc_is_none(text: str) -> None:
     assert only(f"RUN {text}") == Run(2, f"RUN {text}", text)
 
 

@@ -58,5 +58,5 @@ def test_stages_that_do_not_fit_are_named(text: str, target: str, says: str) -> 
     assert says in str(caught.value)
 
 
-def test_arguments_that_nothing_takes_are_told() -> None:
+def test_unused_arguments_are_reported() -> None:
     assert plan("FROM a\nARG X", X="1", Y="2", HTTP_PROXY="p").unused_args == ("Y",)

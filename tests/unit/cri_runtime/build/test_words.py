@@ -58,7 +58,7 @@ def test_broken_words_are_refused(word: str) -> None:
         expand(word, VARS)
 
 
-def test_the_message_of_a_required_variable_is_told() -> None:
+def test_the_message_of_a_required_variable_is_reported() -> None:
     with pytest.raises(WordError, match="unset: it is missing"):
         expand("${unset:?it is missing}", VARS)
 

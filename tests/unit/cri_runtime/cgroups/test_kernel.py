@@ -54,7 +54,7 @@ def test_a_cgroup_lives_and_goes(cgroups: Cgroups, path: str) -> None:
     assert cgroups.children(f"/{parent}") == ["pod"]
 
 
-def test_what_is_frozen_goes_on_or_dies(cgroups: Cgroups, path: str) -> None:
+def test_a_frozen_process_can_be_thawed_or_killed(cgroups: Cgroups, path: str) -> None:
     cgroups.create(path, Limits())
     process = enter(cgroups, path)
     cgroups.freeze(path, True)

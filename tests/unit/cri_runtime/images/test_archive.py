@@ -86,7 +86,7 @@ async def test_an_old_docker_archive_with_links_loads(store: ImageStore, tar: Ma
         ),
     ],
 )
-async def test_what_is_no_archive_is_refused(
+async def test_a_file_that_is_no_archive_is_refused(
     entries: dict[str, bytes], says: str, store: ImageStore, tar: Make, e: Make, tmp_path: Path
 ) -> None:
     (tmp_path / "x.tar").write_bytes(tar(*(e(name, data) for name, data in entries.items())))

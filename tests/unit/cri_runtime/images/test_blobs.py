@@ -44,7 +44,7 @@ def test_sha512_is_a_digest_too(tmp_path: Path) -> None:
     assert blobs.read(digest) == b"data"
 
 
-def test_what_is_too_large_for_a_document_is_not_read_into_memory(tmp_path: Path) -> None:
+def test_a_blob_that_is_too_large_for_a_document_is_not_read_into_memory(tmp_path: Path) -> None:
     blobs = BlobStore(tmp_path)
     digest = blobs.put(bytes(MANIFEST_BYTES_MAX + 1))
     with pytest.raises(InvalidManifest, match="no manifest or config"):

@@ -194,7 +194,7 @@ async def test_a_storage_that_calls_gzip_layers_gzip_encoded(
         assert (await Puller(ImageStore(tmp_path / "o"), Registries(), session).pull(f"{address}/k")).id == image.id
 
 
-async def test_an_unknown_encoding_is_told(add: Make, store: ImageStore, tmp_path: Path, faulty: Any) -> None:
+async def test_an_unknown_encoding_is_reported(add: Make, store: ImageStore, tmp_path: Path, faulty: Any) -> None:
     async def brotli(request: web.Request, handler: Handler) -> web.StreamResponse:
         if request.method == "GET" and "/blobs/" in request.path:
             return web.Response(body=b"?", headers={"Content-Encoding": "br"})
@@ -312,7 +312,7 @@ async def test_an_unchanged_tag_is_asked_for_by_head_only(
         assert (await puller.pull(f"{address}/k")).id == other.id
 
 
-async def test_who_asks_to_wait_is_waited_for(add: Make, store: ImageStore, tmp_path: Path, faulty: Any) -> None:
+async def test_the_client_honours_retry_after(add: Make, store: ImageStore, tmp_path: Path, faulty: Any) -> None:
     loop, begun, waits = asyncio.get_running_loop(), list[float](), ["1", ""]
 
     async def busy(request: web.Request, handler: Handler) -> web.StreamResponse:

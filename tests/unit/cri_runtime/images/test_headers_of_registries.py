@@ -92,11 +92,11 @@ def test_durations() -> None:
         ([], ""),
     ],
 )
-def test_what_error_bodies_say(body: object, expected: str) -> None:
+def test_error_bodies_give_their_message(body: object, expected: str) -> None:
     assert message(json.dumps(body).encode()) == expected
 
 
-def test_a_rate_limit_is_told_with_its_remedy() -> None:
+def test_a_rate_limit_is_reported_with_its_remedy() -> None:
     body = b'{"errors":[{"code":"TOOMANYREQUESTS","message":"You have reached your pull rate limit."}]}'
     err = refusal(429, body, "nginx", "registry-1.docker.io", "docker.io/library/nginx", wait_s=21600)
     assert isinstance(err, RegistryUnavailable)
@@ -131,7 +131,7 @@ def test_a_rate_limit_is_told_with_its_remedy() -> None:
         ("registry.corp", 443, "", False),
     ],
 )
-def test_who_is_exempt_from_proxies(host: str, port: int, no_proxy: str, expected: bool) -> None:
+def test_exempt_hosts_bypass_the_proxies(host: str, port: int, no_proxy: str, expected: bool) -> None:
     assert is_exempt(host, port, no_proxy) == expected
 
 

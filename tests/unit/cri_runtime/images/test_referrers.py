@@ -105,7 +105,7 @@ async def test_an_artifact_is_stored_listed_and_sent_but_never_an_image(
     assert there.artifacts() == [] and there.usage().inodes == 0
 
 
-async def test_what_speaks_about_an_image_goes_with_it(
+async def test_the_referrers_of_an_image_are_removed_with_it(
     lab: Any, store: ImageStore, add: Make, other: tuple[ImageStore, Puller]
 ) -> None:
     one = await signed(store, add, f"{lab.address}/one:v1")

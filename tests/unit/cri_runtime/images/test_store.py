@@ -191,7 +191,7 @@ async def test_the_last_names_at_once_take_the_image_along(store: ImageStore, ad
     assert store.images() == []
 
 
-async def test_what_gets_a_name_during_a_prune_stays(store: ImageStore, add: Make) -> None:
+async def test_an_image_that_gets_a_name_during_a_prune_stays(store: ImageStore, add: Make) -> None:
     image = await add(KUBIA)
     await add(KUBIA, cmd=("2",))
     _, removal = await asyncio.gather(store.tag(image.id, "kept"), store.prune())

@@ -37,7 +37,7 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 Fault = Callable[[web.Request, Handler], Awaitable[web.StreamResponse]]
 
 
-async def test_what_was_pushed_comes_back(lab: Lab, add: Make, tar: Make, e: Make, tmp_path: Path) -> None:
+async def test_a_pushed_image_can_be_pulled_again(lab: Lab, add: Make, tar: Make, e: Make, tmp_path: Path) -> None:
     image = await add("docker.io/library/kubia:latest", layers=[tar(e("a", b"1")), tar(e("b", b"2"))], cmd=("x",))
     digest = await lab.pusher.push("kubia", f"{lab.address}/luksa/kubia:v1")
     other = ImageStore(tmp_path / "other")
@@ -113,7 +113,7 @@ async def test_an_abandoned_pull_does_not_take_the_others_down(
         assert (await second).repo_tags == (f"{address}/k:latest",)
 
 
-async def test_what_is_removed_during_a_pull_that_needs_it_is_there_in_the_end(
+async def test_content_that_is_removed_during_a_pull_that_needs_it_is_there_in_the_end(
     add: Make, store: ImageStore, tar: Make, e: Make, tmp_path: Path, faulty: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begun, go, relied = threading.Event(), threading.Event(), asyncio.Event()
@@ -254,7 +254,7 @@ async def test_errors_name_image_and_registry(lab: Lab) -> None:
         await lab.puller.pull("127.0.0.1:1/x")
 
 
-async def test_what_passes_is_tried_again_and_what_stays_is_told(
+async def test_a_passing_failure_is_retried_and_a_lasting_one_is_reported(
     add: Make, store: ImageStore, tmp_path: Path, faulty: Any
 ) -> None:
     failures = 0

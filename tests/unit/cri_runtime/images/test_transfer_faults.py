@@ -326,7 +326,7 @@ async def test_a_blob_may_lie_elsewhere_which_does_not_learn_our_login(
 
 
 @pytest.mark.parametrize("scheme", ["Basic", "Bearer"])
-async def test_who_only_stores_blobs_cannot_ask_for_our_login(
+async def test_a_host_that_only_stores_blobs_cannot_ask_for_our_login(
     scheme: str, add: Make, store: ImageStore, tmp_path: Path, faulty: Any
 ) -> None:
     logins: list[str] = []
@@ -381,7 +381,7 @@ async def test_a_token_service_cannot_send_our_identity_elsewhere(tmp_path: Path
 
 
 @pytest.mark.parametrize("is_login", [True, False])
-async def test_a_server_that_is_down_is_told_by_its_own_name(
+async def test_a_server_that_is_down_is_reported_by_its_own_name(
     is_login: bool, add: Make, store: ImageStore, tmp_path: Path, faulty: Any
 ) -> None:
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -397,7 +397,7 @@ async def test_a_server_that_is_down_is_told_by_its_own_name(
                 await Puller(store, Registries(), session).pull(f"{address}/k")
 
 
-async def test_a_manifest_that_breaks_off_is_told_and_the_next_registry_asked(
+async def test_a_manifest_that_breaks_off_is_reported_and_the_next_registry_asked(
     add: Make, store: ImageStore, tmp_path: Path, faulty: Any
 ) -> None:
     async def broken(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -425,7 +425,7 @@ async def test_a_manifest_that_breaks_off_is_told_and_the_next_registry_asked(
         assert (await Puller(other, registries, session).pull(f"{address}/k")).id == image.id
 
 
-async def test_a_registry_that_sends_in_circles_is_told(
+async def test_a_registry_that_sends_in_circles_is_reported(
     add: Make, store: ImageStore, tmp_path: Path, faulty: Any
 ) -> None:
     async def circle(request: web.Request, handler: Handler) -> web.StreamResponse:

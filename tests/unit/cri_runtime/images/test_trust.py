@@ -75,7 +75,7 @@ async def test_an_insecure_registry_speaks_tls_or_not(
 
 
 @pytest.mark.root
-async def test_a_certificate_that_is_not_trusted_is_told_with_its_remedy(
+async def test_a_certificate_that_is_not_trusted_is_reported_with_its_remedy(
     tmp_path: Path, faulty: Any, certificate: Path
 ) -> None:
     async with faulty(tmp_path / "a", plain, serving(certificate)) as address, Session() as session:

@@ -266,7 +266,7 @@ def test_a_whiteout_in_a_directory_that_is_no_more(tar: Make, e: Make, unpacked:
     assert [*outside.iterdir()] == [] and OPAQUE_XATTR not in os.listxattr(outside)
 
 
-def test_what_an_opaque_directory_hides_leads_nowhere(tar: Make, e: Make, unpacked: Make) -> None:
+def test_a_link_that_an_opaque_directory_hides_is_not_followed(tar: Make, e: Make, unpacked: Make) -> None:
     low, _ = unpacked(tar(e("elsewhere"), e("d"), e("d/link", type=tarfile.SYMTYPE, linkname="/elsewhere")))
     top, _ = unpacked(tar(e("d"), e("d/.wh..wh..opq", b""), e("d/link/x", b"x")), [low])
     assert (top / "d/link/x").read_bytes() == b"x"
@@ -310,7 +310,7 @@ def test_the_depth_is_bounded(tar: Make, e: Make, unpacked: Make) -> None:
         )
 
 
-def test_what_ends_inside_is_refused(tar: Make, e: Make, unpacked: Make) -> None:
+def test_a_truncated_layer_is_refused(tar: Make, e: Make, unpacked: Make) -> None:
     whole = tar(e("f", b"x" * 2000), e("g", b"y" * 2000))
     for cut in (700, 1024 + 2048 + 700):
         with pytest.raises(UnsafeLayer):

@@ -58,7 +58,7 @@ CONTAINERD = [
 
 @pytest.mark.parametrize("machine", MACHINES)
 @pytest.mark.parametrize("capability", ["", *profiles.BY_CAPABILITY])
-def test_what_the_default_profile_allows_containerd_allows(machine: str, capability: str) -> None:
+def test_containerd_allows_every_call_that_the_default_profile_allows(machine: str, capability: str) -> None:
     program = profiles.default_program(frozenset({capability} - {""}), machine)
     theirs = {row[1] for row in CONTAINERD if row[0] in ("always", capability)}
     by_argument = {"personality", "socket", *({"clone"} if capability != "SYS_ADMIN" else ())}

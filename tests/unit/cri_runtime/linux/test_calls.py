@@ -32,7 +32,7 @@ def test_calls_are_made_in_order_and_the_last_executes() -> None:
     assert run(Call("write", 1, b"from\n", 5), ECHO) == (0, b"from\nthere\n", b"")
 
 
-def test_what_is_tolerated_is_no_failure_and_else_it_is_told() -> None:
+def test_a_tolerated_errno_is_no_failure_and_any_other_is_reported() -> None:
     bad = errno.EBADF
     close = Call("close", 99, tolerated=calls.errnos(errno.ENOENT, bad))
     assert run(close, Call("close", 99, tolerated=calls.ANY), ECHO)[1] == b"there\n"

@@ -192,7 +192,9 @@ async def test_a_plugin_that_breaks_the_rules_is_named(
 
 @pytest.mark.root
 @pytest.mark.parametrize("said", [{"disableCheck": True}, {"cniVersion": "0.3.1"}])
-async def test_who_wants_no_check_is_not_asked(make_pod: Callable[[], Any], tmp_path: Path, said: Any) -> None:
+async def test_a_network_that_disables_checks_is_not_checked(
+    make_pod: Callable[[], Any], tmp_path: Path, said: Any
+) -> None:
     write_config(tmp_path / "conf", {"type": "a"})
     (config,) = (tmp_path / "conf").iterdir()
     config.write_text(json.dumps({**json.loads(config.read_text()), **said}))
@@ -245,7 +247,7 @@ def test_a_bad_configuration_is_named(tmp_path: Path, text: str) -> None:
         load_config(path)
 
 
-def test_what_plugins_may_be_told_of_a_pod() -> None:
+def test_plugins_get_the_pods_ports_bandwidth_and_dns_as_runtime_config() -> None:
     rates = {"kubernetes.io/ingress-bandwidth": "1.5M", "kubernetes.io/egress-bandwidth": "2Ki", "other": "x"}
     config = runtime_config(PodIdentity("n", "p", "u", rates, {"servers": ["10.0.0.10"]}), [])
     burst = (1 << 32) - 1

@@ -145,7 +145,7 @@ DAMAGES = {
 }
 
 
-async def test_what_other_software_does_to_the_network_is_repaired(
+async def test_damage_to_the_network_by_other_software_is_repaired(
     place: Place, network: BridgeNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("cri_runtime.network.bridge.LOOK_S", 0.1)
@@ -165,7 +165,7 @@ async def test_what_other_software_does_to_the_network_is_repaired(
 
 
 @pytest.mark.parametrize("name", ["docker", "ufw", "nftables"])
-async def test_who_is_banned_by_name_stays_out(
+async def test_an_explicitly_banned_address_stays_out(
     name: str, place: Place, make_network: Callable[[], BridgeNetwork]
 ) -> None:
     load(name)

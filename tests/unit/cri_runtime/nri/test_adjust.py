@@ -15,7 +15,7 @@ def adjusted(wanted: nri.ContainerAdjustment, **config: object) -> cri.Container
     return result
 
 
-def test_what_is_there_is_replaced_or_removed() -> None:
+def test_an_adjustment_replaces_or_removes_existing_values() -> None:
     envs = [cri.KeyValue(key="A", value=b"1"), cri.KeyValue(key="B", value=b"2")]
     wanted = nri.ContainerAdjustment(env=[nri.KeyValue(key="-A"), nri.KeyValue(key="B", value="3")])
     assert [(e.key, e.value) for e in adjusted(wanted, envs=envs).envs] == [("B", b"3")]
@@ -63,7 +63,7 @@ def test_limits_are_laid_over_those_that_are_there() -> None:
         ),
     ],
 )
-def test_what_is_not_done_is_refused(wanted: nri.ContainerAdjustment) -> None:
+def test_an_unsupported_adjustment_is_refused(wanted: nri.ContainerAdjustment) -> None:
     with pytest.raises(PluginRefused, match="plugin p"):
         adjusted(wanted)
 

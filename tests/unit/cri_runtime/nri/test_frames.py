@@ -47,7 +47,7 @@ def test_any_bytes_are_messages_or_an_error(data: bytes) -> None:
         pass
 
 
-def test_what_is_too_long_is_refused() -> None:
+def test_a_frame_that_is_too_long_is_refused() -> None:
     with pytest.raises(FrameError):
         list(Decoder().feed(OUTER.pack(PLUGIN, MESSAGE_MAX + INNER.size + 1)))
     with pytest.raises(FrameError):

@@ -11,7 +11,7 @@ async def turns() -> None:
         await asyncio.sleep(0)
 
 
-async def test_who_looks_waits_for_makers_and_keeps_others_off() -> None:
+async def test_a_waiting_reader_waits_for_writers_and_blocks_new_ones() -> None:
     gate, log, finish = Gate(), [], asyncio.Event()
 
     async def make(name: str, until: asyncio.Event | None = None) -> None:
@@ -43,7 +43,7 @@ async def test_who_looks_waits_for_makers_and_keeps_others_off() -> None:
     assert log[3:] == ["second begins", "second ends"]
 
 
-async def test_who_was_cancelled_while_waiting_holds_nobody_up() -> None:
+async def test_a_cancelled_waiter_blocks_nobody() -> None:
     gate = Gate()
     async with gate.making():
         waiting = asyncio.ensure_future(gate.looking().__aenter__())

@@ -99,7 +99,7 @@ async def test_none_is_made_while_pods_come() -> None:
     assert len(maker.there) == 4  # the one that was being made already
 
 
-async def test_what_another_kind_of_pod_cannot_use_goes() -> None:
+async def test_a_spare_sandbox_of_another_kind_is_discarded() -> None:
     maker = Maker()
     maker.ahead.prepare(pod(cri.POD))
     assert await maker.ahead.take(pod(cri.CONTAINER)) is None
@@ -107,7 +107,7 @@ async def test_what_another_kind_of_pod_cannot_use_goes() -> None:
     assert maker.there == []
 
 
-async def test_who_is_cancelled_while_it_is_being_made_leaves_nothing() -> None:
+async def test_a_request_that_is_cancelled_during_the_creation_leaves_nothing() -> None:
     maker = Maker()
     maker.go.clear()
     maker.ahead.prepare(pod())
@@ -131,7 +131,7 @@ async def test_one_whose_supervisor_died_is_not_given_away() -> None:
     assert maker.there == []
 
 
-async def test_what_is_left_of_one_whose_supervisor_died_goes_at_once() -> None:
+async def test_a_spare_sandbox_whose_supervisor_died_is_removed_at_once() -> None:
     maker = Maker()
     await come(maker, 3)
     dead = maker.there[1]
@@ -141,7 +141,7 @@ async def test_what_is_left_of_one_whose_supervisor_died_goes_at_once() -> None:
     assert dead not in maker.there and len(maker.there) == 2
 
 
-async def test_what_cannot_be_made_ahead_is_the_next_pods_own_business() -> None:
+async def test_a_failed_spare_sandbox_leaves_the_creation_to_the_next_pod() -> None:
     async def fail(kind: cri.PodSandboxConfig) -> Any:
         raise AddressesExhausted("all are taken")
 

@@ -55,7 +55,7 @@ def test_a_later_directory_has_priority(tmp_path: Path) -> None:
         ("x.test/gpu=hooked", 'its spec asks for a hook "startContainer", and this runtime has prestart'),
     ],
 )
-def test_what_cannot_be_added_is_refused(tmp_path: Path, name: str, why: str) -> None:
+def test_a_device_that_cannot_be_added_is_refused(tmp_path: Path, name: str, why: str) -> None:
     hook = {"hookName": "startContainer", "path": "/bin/true"}
     spec(tmp_path, "gpu.json", GPU, {"name": "hooked", "containerEdits": {"hooks": [hook]}})
     with pytest.raises(InvalidConfig, match=why):

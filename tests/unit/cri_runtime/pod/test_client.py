@@ -62,7 +62,7 @@ async def test_a_cancelled_request_does_not_take_the_next_ones_answer(ends: tupl
     assert ok == {"number": numbers[1]}
 
 
-async def test_who_waits_when_the_peer_goes_hears_of_it(ends: tuple[Connection, socket.socket]) -> None:
+async def test_a_waiting_call_fails_when_the_peer_goes(ends: tuple[Connection, socket.socket]) -> None:
     connection, peer = ends
     request = asyncio.create_task(connection.request("state"))
     await receive(peer, 1)

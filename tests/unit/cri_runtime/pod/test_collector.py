@@ -8,7 +8,7 @@ from cri_runtime.pod import execs
 from cri_runtime.pod.execs import Collector
 
 
-async def test_whoever_still_writes_is_read_no_longer_than_a_full_pipe(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_remaining_writer_is_read_no_longer_than_a_full_pipe(monkeypatch: pytest.MonkeyPatch) -> None:
     read, write = os.pipe2(os.O_CLOEXEC)
     collector = Collector(read)
     reads = 0

@@ -127,7 +127,7 @@ async def test_a_pod_ends_although_its_supervisor_does_not_end_the_containers(
     assert sleeper.wait(10) == -(signal.SIGTERM if answers else signal.SIGKILL)
 
 
-async def test_who_got_a_dead_supervisors_number_lives(sleeper: "subprocess.Popen[bytes]") -> None:
+async def test_a_process_that_reuses_a_dead_supervisors_pid_is_not_killed(sleeper: "subprocess.Popen[bytes]") -> None:
     ours, theirs = socket.socketpair()
     theirs.close()
     connection = Connection(ours, lambda event: None, lambda: None)

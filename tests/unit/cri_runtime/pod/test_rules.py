@@ -65,7 +65,7 @@ def test_a_lost_container_has_ended_with_255_and_stays_so() -> None:
     assert machine.lost(container(), 9) == container()
 
 
-def test_what_each_state_allows() -> None:
+def test_each_state_allows_only_its_own_operations() -> None:
     machine.require_created(container())
     machine.require_running(container("running"))
     for check, state in ((machine.require_created, "running"), (machine.require_running, "exited")):
@@ -323,7 +323,7 @@ SECURITY = "config.linux.security_context"
         (f"{SECURITY}.namespace_options.pid", {"linux": {"security_context": {"namespace_options": {"pid": 9}}}}),
     ],
 )
-def test_what_no_container_can_have_is_refused_by_field(field: str, change: dict) -> None:
+def test_an_invalid_container_config_is_refused_by_field(field: str, change: dict) -> None:
     config = cri.ContainerConfig(metadata={"name": "c"}, image={"image": "i"}, **change)
     with pytest.raises(InvalidConfig) as refused:
         validate_container(config)
@@ -339,7 +339,7 @@ def test_what_no_container_can_have_is_refused_by_field(field: str, change: dict
         ("config.port_mappings[0].container_port", {"port_mappings": [{"host_port": 80}]}),
     ],
 )
-def test_what_no_sandbox_can_have_is_refused_by_field(field: str, change: dict) -> None:
+def test_an_invalid_sandbox_config_is_refused_by_field(field: str, change: dict) -> None:
     config = sandbox_config()
     config.MergeFrom(cri.PodSandboxConfig(**change))
     with pytest.raises(InvalidConfig) as refused:
@@ -347,7 +347,7 @@ def test_what_no_sandbox_can_have_is_refused_by_field(field: str, change: dict) 
     assert refused.value.field == field
 
 
-def test_what_an_exec_may_ask_for_beyond_cri() -> None:
+def test_an_exec_accepts_options_beyond_cri() -> None:
     text = '{"user": "a:b", "cwd": "/x", "env": ["A=1"]}'
     assert extensions.exec_options([("other", "x"), (extensions.EXEC, text)]) == ExecOptions("a:b", "/x", ("A=1",))
     assert extensions.exec_options([]) == ExecOptions()
@@ -367,7 +367,7 @@ def test_what_an_exec_may_ask_for_beyond_cri() -> None:
         '{"user": "a\\u0000"}',
     ],
 )
-def test_what_is_no_option_of_an_exec_is_refused(text: str) -> None:
+def test_an_invalid_exec_option_is_refused(text: str) -> None:
     with pytest.raises(InvalidConfig, match=extensions.EXEC):
         extensions.exec_options([(extensions.EXEC, text)])
 
@@ -375,7 +375,7 @@ def test_what_is_no_option_of_an_exec_is_refused(text: str) -> None:
 @pytest.mark.parametrize(
     "text", ["nofile", "nofile=1", "fast=1:2", "nofile=a:b", "nofile=--1:2", "nofile=3:2", "nofile=-1:2"]
 )
-def test_what_is_no_ulimit_is_refused(text: str) -> None:
+def test_an_invalid_ulimit_is_refused(text: str) -> None:
     with pytest.raises(InvalidConfig, match=extensions.ULIMITS):
         extensions.rlimits({extensions.ULIMITS: text})
 

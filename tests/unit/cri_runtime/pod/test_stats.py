@@ -25,7 +25,7 @@ class Node:
         return self.root / container_id
 
 
-async def test_who_asks_for_numbers_does_not_wait_for_a_million_files(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_stats_call_does_not_wait_for_a_million_files(monkeypatch: pytest.MonkeyPatch) -> None:
     release, looks = threading.Event(), []
 
     def count(path: Path) -> tuple[int, int]:

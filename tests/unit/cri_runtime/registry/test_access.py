@@ -95,7 +95,7 @@ def pair(tmp_path: Path) -> tuple[Path, Path]:
     return certificate, key
 
 
-async def test_a_node_that_is_told_its_ca_pushes_and_pulls(tmp_path: Path, pair: tuple[Path, Path]) -> None:
+async def test_a_node_that_is_given_its_ca_pushes_and_pulls(tmp_path: Path, pair: tuple[Path, Path]) -> None:
     certificate, key = pair
     store = ImageStore(tmp_path / "store")
     host = Platform.host()

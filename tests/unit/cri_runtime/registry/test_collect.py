@@ -41,7 +41,7 @@ async def served(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterato
         yield Served(f"http://{address}", tmp_path, collector)
 
 
-async def test_what_a_deleted_image_had_alone_goes(served: Served, pushes: Any) -> None:
+async def test_blobs_that_only_a_deleted_image_used_are_collected(served: Served, pushes: Any) -> None:
     kept = await pushes.image(served.base, "kept", b"shared", b"mine")
     gone = await pushes.image(served.base, "gone", b"shared", b"lonely")
     assert await pushes.status("DELETE", f"{served.base}/v2/r/manifests/{gone}") == 202

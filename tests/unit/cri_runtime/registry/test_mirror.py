@@ -34,7 +34,7 @@ async def body(pushes: Any, url: str) -> bytes:
         return bytes(await response.read())
 
 
-async def test_what_was_pulled_once_is_served_offline(tmp_path: Path, pushes: Any) -> None:
+async def test_an_image_that_was_pulled_once_is_served_offline(tmp_path: Path, pushes: Any) -> None:
     layer = bytes(range(256)) * 9000
     async with running(tmp_path / "up", "127.0.0.1:0") as upstream:
         digest = await pushes.image(f"http://{upstream}", "v1", layer, repository="library/x")
@@ -75,7 +75,7 @@ async def upstream_that(answer: Handler) -> AsyncIterator[str]:
         await runner.cleanup()
 
 
-async def test_what_is_here_is_served_when_a_login_page_stands_before_upstream(tmp_path: Path, pushes: Any) -> None:
+async def test_a_cached_image_is_served_when_a_login_page_stands_before_upstream(tmp_path: Path, pushes: Any) -> None:
     async def portal(request: web.Request) -> web.Response:
         return web.Response(text="<html>Welcome to our hotel", content_type="text/html")
 

@@ -307,7 +307,7 @@ async def test_bad_names_are_refused(client: Client, path: str) -> None:
     assert code(response) in ("NAME_INVALID", "NAME_UNKNOWN", "UNSUPPORTED")
 
 
-async def test_what_was_acknowledged_survives_and_the_rest_is_swept(tmp_path: Path) -> None:
+async def test_acknowledged_uploads_survive_and_the_rest_is_swept(tmp_path: Path) -> None:
     async with running(tmp_path, "127.0.0.1:0") as address, aiohttp.ClientSession() as http:
         client = Client(address, http)
         digest = await client.blob(EMPTY)

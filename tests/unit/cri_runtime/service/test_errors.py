@@ -8,7 +8,7 @@ from cri_runtime.pod.world import Sandbox
 from cri_runtime.service.errors import code_of
 
 
-def test_who_asks_a_pod_that_has_just_died_may_try_again() -> None:
+def test_a_call_to_a_pod_that_has_just_died_may_be_retried() -> None:
     """In the moment before its end is on record. A kubelet takes INTERNAL for a fault of the runtime."""
     dead = Sandbox(SandboxRecord("0", b"", "", 0, ready=True, host_network=False))
     try:

@@ -23,7 +23,7 @@ STOP, CONT = signal.SIGSTOP, signal.SIGCONT
 SPEC = specification("/none") | {"oom_score_adj": None, "mounts": [], "shm": "/dev/shm", "stdin": True}
 
 
-def test_one_that_was_killed_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_killed_first_process_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     ours, theirs = socket.socketpair()
     monkeypatch.setattr(socket, "socketpair", lambda *_: (ours, theirs))
     newborn = birth.Newborn()

@@ -41,7 +41,7 @@ def test_a_carriage_return_before_the_newline_goes() -> None:
 
 
 @given(st.lists(st.binary(max_size=3 * CONTENT_MAX).map(lambda b: b.replace(b"\r", b"")), max_size=6))
-def test_whatever_comes_in_is_read_back(chunks: list[bytes]) -> None:
+def test_any_output_is_read_back_unchanged(chunks: list[bytes]) -> None:
     framer = Framer("stdout")
     log = b"".join(framer.feed(chunk, STAMP) for chunk in chunks) + framer.finish(STAMP)
     assert read_back(log) == b"".join(chunks)
@@ -59,7 +59,7 @@ def test_a_log_file_goes_on_elsewhere_after_reopen(tmp_path: Path) -> None:
     assert ((tmp_path / "old").read_bytes(), path.read_bytes()) == (b"1\n2\n", b"3\n")
 
 
-def test_what_the_disk_refuses_is_counted(tmp_path: Path) -> None:
+def test_output_that_the_disk_refuses_is_counted(tmp_path: Path) -> None:
     log = LogFile(str(tmp_path / "log"))
     full = os.open("/dev/full", os.O_WRONLY)
     os.dup2(full, log._fd)

@@ -45,13 +45,13 @@ def test_descriptors_go_with_their_message(pair: tuple[socket.socket, socket.soc
 
 
 @pytest.mark.parametrize("message", [{"op": "format-disk", "seq": 1}, {"op": "kill", "seq": 1}, {"event": "?"}, {}])
-def test_what_is_not_in_the_set_is_refused(pair: tuple[socket.socket, socket.socket], message: dict) -> None:
+def test_a_message_that_is_not_in_the_set_is_refused(pair: tuple[socket.socket, socket.socket], message: dict) -> None:
     pair[0].send(messages.encode(message))
     with pytest.raises(messages.ProtocolError):
         messages.Reader(pair[1]).receive()
 
 
-def test_the_end_is_told(pair: tuple[socket.socket, socket.socket]) -> None:
+def test_a_closed_socket_raises_eof(pair: tuple[socket.socket, socket.socket]) -> None:
     pair[0].close()
     with pytest.raises(EOFError):
         messages.Reader(pair[1]).receive()

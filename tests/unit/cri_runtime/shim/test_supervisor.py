@@ -29,7 +29,7 @@ def supervisor() -> Iterator[Supervisor]:
     home.close()
 
 
-def test_who_attaches_to_what_has_just_ended_leaves_no_descriptor(supervisor: Supervisor) -> None:
+def test_attaching_to_a_container_that_has_just_ended_leaves_no_descriptor(supervisor: Supervisor) -> None:
     read, write = os.pipe()
     request = {"op": "attach", "seq": 1, "container": "gone", "stdout": True, "stderr": False, "stdin": False}
     supervisor._on_request(request, [write])
@@ -77,7 +77,7 @@ def test_an_exec_that_is_killed_before_it_says_who_it_is_has_ended(said: bytes) 
 @pytest.mark.parametrize(
     "said", [messages.BORN * 2, messages.HEADER.pack(5) + b'"seq"', messages.HEADER.pack(1 << 17) + b"[" * (1 << 17)]
 )
-def test_who_says_something_else_on_the_socket_of_an_exec_is_heard_no_longer(said: bytes) -> None:
+def test_an_exec_that_sends_garbage_on_its_socket_is_read_no_longer(said: bytes) -> None:
     """A process that may trace others can get hold of it."""
     reports: list[dict] = []
     ours, theirs = status_socket()

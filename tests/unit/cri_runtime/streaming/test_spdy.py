@@ -77,7 +77,7 @@ def test_a_data_frame_has_the_layout_of_the_draft() -> None:
         b"GET / HTTP/1.1\r\n\r\n",
     ],
 )
-def test_what_is_no_spdy_is_refused(junk: bytes) -> None:
+def test_input_that_is_not_spdy_is_refused(junk: bytes) -> None:
     with pytest.raises(SpdyError):
         list(Spdy().feed(junk))
 

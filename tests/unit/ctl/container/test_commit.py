@@ -37,6 +37,6 @@ def test_other_instructions_need_a_build() -> None:
 
 
 @pytest.mark.parametrize("line", ["", "ENV", "CMD", "LABEL a='b"])
-def test_what_is_no_instruction_is_refused(line: str) -> None:
+def test_an_invalid_instruction_is_refused(line: str) -> None:
     with pytest.raises(CtlError, match="--change"):
         changed(BASE, [line])

@@ -105,7 +105,7 @@ def test_no_later_link_changes_where_a_directory_was_made(tmp_path: Path) -> Non
 @pytest.mark.parametrize(
     "data", [b"no archive", archive(("file", tarfile.REGTYPE, "")).read(514)], ids=["none", "half"]
 )
-def test_what_is_no_whole_archive_is_refused(tmp_path: Path, data: bytes) -> None:
+def test_an_incomplete_archive_is_refused(tmp_path: Path, data: bytes) -> None:
     root = os.open(tmp_path, os.O_PATH | os.O_DIRECTORY)
     try:
         with pytest.raises(DaemonError, match="cannot read the archive"):

@@ -86,7 +86,7 @@ def test_every_command_of_every_group_is_there(group: str) -> None:
     assert group in {name.partition(" ")[0] for name in known}
 
 
-def test_what_is_named_here_exists() -> None:
+def test_the_ctl_commands_that_the_page_names_exist() -> None:
     for words in set(re.findall(r"`ctl ((?:[a-z][a-z-]* ?)+)", PAGE.read_text())):
         command: object = ROOT
         for word in words.split():

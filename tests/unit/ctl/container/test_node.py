@@ -85,7 +85,7 @@ def node(runtime: Runtime, tmp_path: Path) -> Node:
 
 
 @pytest.mark.timeout(20)
-async def test_what_cannot_be_started_is_removed_if_that_was_asked(node: Node, runtime: Runtime) -> None:
+async def test_a_container_that_cannot_be_started_is_removed_if_that_was_asked(node: Node, runtime: Runtime) -> None:
     created = await node.create(Spec(id="1" * 64, name="a", command=["x"], auto_remove=True))
     runtime.failing = "StartContainer"
     with pytest.raises(DaemonError, match="no such program"):

@@ -61,7 +61,7 @@ def test_ports(text: str, ports: list[Port]) -> None:
 
 
 @pytest.mark.parametrize("text", ["x", "80:", "8080:80/ip", "1-2:3-5", "70000", "2-1", "[::1]:80:80", "web:80:80", ""])
-def test_what_is_no_port_is_refused(text: str) -> None:
+def test_an_invalid_port_is_refused(text: str) -> None:
     with pytest.raises(CtlError, match="invalid publish spec"):
         flags.parse_ports([text])
 
@@ -107,7 +107,7 @@ def test_volumes(text: str, mount: Mount) -> None:
 
 
 @pytest.mark.parametrize("text", ["/a:b", "/a:/b:bad", "/a:/", "a b:/c", "a:/b:ro:x", ":/b"])
-def test_what_is_no_volume_is_refused(text: str) -> None:
+def test_an_invalid_volume_is_refused(text: str) -> None:
     with pytest.raises(CtlError):
         flags.parse_volume(text, VOLUMES)
 
@@ -337,7 +337,7 @@ def test_ulimits(words: list[str], limits: dict[str, list[int]]) -> None:
 
 
 @pytest.mark.parametrize("text", ["nofile", "nofile=", "nofile=x", "nofile=3:2", "nofile=-1:2", "fast=1", "=1"])
-def test_what_is_no_ulimit_is_refused(text: str) -> None:
+def test_an_invalid_ulimit_is_refused(text: str) -> None:
     with pytest.raises(CtlError):
         flags.parse_ulimits([text])
 
@@ -378,7 +378,7 @@ def test_log_options() -> None:
             spec_of("image", (), given("--log-opt", text), VOLUMES)
 
 
-def test_what_cri_has_no_field_for_is_an_annotation_of_ours() -> None:
+def test_a_setting_without_a_field_in_cri_is_an_annotation_of_ours() -> None:
     words = ("--network", "none", "--ulimit", "nofile=1:2", "--init", "--pids-limit", "7", "-u", "me:staff")
     spec = spec_of("image", (), given(*words, "--shm-size", "1m", "--add-host", "a:1.1.1.1"), VOLUMES)
     assert decode(encode(spec)) == spec
@@ -394,7 +394,7 @@ def test_what_cri_has_no_field_for_is_an_annotation_of_ours() -> None:
     assert flags.LIMITS == extensions.LIMITS
 
 
-def test_what_others_have() -> None:
+def test_a_container_takes_network_and_volumes_from_others() -> None:
     other = Container(Spec(id="a" * 64, name="other", mounts=[Mount("volume", "/v", "/x"), Mount("tmpfs", "/t")]), ())
     spec = with_others(Spec(network="container:other", mounts=[Mount("bind", "/b", "/y")]), [other], ("other:ro",))
     assert spec.joined == "a" * 64
@@ -416,7 +416,7 @@ def test_an_image_for_another_platform(platform: str, other: str) -> None:
     assert mismatch({"os": "linux", "architecture": "amd64"}, platform) == other
 
 
-def test_what_dns_flags_do_not_say_is_the_nodes() -> None:
+def test_dns_settings_without_a_flag_come_from_the_node() -> None:
     node = "nameserver 192.0.2.1\nsearch lan\noptions rotate\n"
     config = sandbox_config(Spec(dns_search=["a.example"]), 0, "", resolv_conf=node).dns_config
     assert (config.servers, config.searches, config.options) == (["192.0.2.1"], ["a.example"], ["rotate"])

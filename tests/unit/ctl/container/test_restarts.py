@@ -34,7 +34,7 @@ def test_policies(text: str, kept: str, policy: tuple[str, int]) -> None:
         ("always:3", "cannot be used with restart policy 'always'"),
     ],
 )
-def test_what_is_no_policy_is_refused(text: str, says: str) -> None:
+def test_an_invalid_policy_is_refused(text: str, says: str) -> None:
     with pytest.raises((DaemonError, CtlError), match=says):
         parse_policy(text)
 
@@ -52,14 +52,16 @@ def test_what_is_no_policy_is_refused(text: str, says: str) -> None:
         ("on-failure", 3, True, False, True),
     ],
 )
-def test_who_is_started_again(policy: str, code: int, stopped: bool, within: bool, over_a_boot: bool) -> None:
+def test_the_policy_decides_which_containers_restart(
+    policy: str, code: int, stopped: bool, within: bool, over_a_boot: bool
+) -> None:
     marks = Marks(stopped_at=50 * S if stopped else 0)
     end = End(40 * S, 51 * S, code)
     assert (next_start(policy, marks, end) is not None) == within
     assert (next_start(policy, marks, end, BOOT) == 0) == over_a_boot
 
 
-def test_who_could_not_be_started_by_its_user_is_left_to_them() -> None:
+def test_a_container_whose_first_start_failed_is_not_restarted() -> None:
     assert next_start("always", Marks(stopped_at=NEVER), End(0, 1 * S, 127), BOOT) is None
 
 
@@ -72,7 +74,7 @@ def test_retries_are_counted_and_wait_twice_as_long_each_time() -> None:
     assert marks.restarts == 12
 
 
-def test_who_ran_well_begins_from_the_start() -> None:
+def test_a_long_run_resets_the_restart_delay() -> None:
     tired = Marks(restarts=5, delay_ms=3200)
     assert delay_ms(tired, End(200 * S, 209 * S, 1)) == 6400
     assert delay_ms(tired, End(200 * S, 210 * S, 1)) == 100

@@ -34,7 +34,7 @@ def test_volumes_are_made_once_found_and_removed(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["a b", "../up", ".", "-a", "x/y"])
-def test_what_cannot_be_a_name_is_refused_and_reaches_nothing(tmp_path: Path, name: str) -> None:
+def test_an_invalid_name_is_refused_and_reaches_nothing(tmp_path: Path, name: str) -> None:
     volumes = Volumes(tmp_path / "volumes")
     (tmp_path / "up/_data").mkdir(parents=True)
     with pytest.raises(DaemonError):

@@ -193,7 +193,7 @@ def test_update(ctl: Ctl, container: str) -> None:
     assert resources["memoryLimitInBytes"] == "200000000"
 
 
-def test_what_the_runtime_lacks_is_said(ctl: Ctl, runtime: str) -> None:
+def test_a_call_that_the_runtime_lacks_is_reported(ctl: Ctl, runtime: str) -> None:
     if runtime == "knarr":
         assert ctl("runtime-config").stdout.split() == ["cgroup", "driver:", "CGROUPFS"]
     else:  # containerd 1.6

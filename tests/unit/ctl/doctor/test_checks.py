@@ -284,13 +284,13 @@ def test_versions_are_compared_by_number(version: str, requirement: str, holds: 
     assert environment.satisfies(version, requirement) is holds
 
 
-def test_what_is_evicted_is_what_the_kubelet_evicts() -> None:
+def test_the_eviction_thresholds_are_those_of_the_kubelet() -> None:
     assert disk.EVICTION_BYTES == housekeeping.SHARED_EVICTION_BYTES
     assert housekeeping.EVICTION_HARD["nodefs.available"] == f"{disk.EVICTION_SHARE:.0%}"
     assert housekeeping.EVICTION_HARD["nodefs.inodesFree"] == f"{disk.INODES_SHARE:.0%}"
 
 
-def test_what_cannot_be_seen_is_said_and_stops_nothing() -> None:
+def test_a_fact_that_cannot_be_read_is_reported_and_stops_nothing() -> None:
     def fails(err: Exception) -> Any:
         def look(facts: Any) -> Any:
             raise err

@@ -84,7 +84,7 @@ def test_no_config(config: Any) -> None:
 
 
 @pytest.mark.parametrize("body", ["{", "[]", {"auths": {"a.b": {"auth": "%"}}}, {"credsStore": "none-such"}])
-def test_what_is_broken_is_told(config: Any, body: Any) -> None:
+def test_a_broken_config_is_reported(config: Any, body: Any) -> None:
     config(body)
     with pytest.raises(CtlError, match=r"config\.json"):
         find_login("a.b/c")
@@ -136,7 +136,7 @@ def test_a_helper_that_has_nothing_does_not_hide_an_entry(config: Any, tmp_path:
         find_login("a.test/x")
 
 
-def test_what_login_keeps_logout_forgets(config: Any, tmp_path: Path) -> None:
+def test_logout_forgets_the_credentials_that_login_stored(config: Any, tmp_path: Path) -> None:
     (tmp_path / "real.json").write_text(json.dumps({"auths": {"https://a.test/v1/": auth("old:x")}, "psFormat": "ü"}))
     (tmp_path / "config.json").symlink_to("real.json")
     for place in ("a.test", "docker.io", "quay.io/team"):

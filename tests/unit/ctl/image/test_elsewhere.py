@@ -30,7 +30,7 @@ from ctl.image.elsewhere import download, inside, is_repository, is_url
         ("-", False, False),
     ],
 )
-def test_what_a_context_is(context: str, repository: bool, url: bool) -> None:
+def test_a_context_is_recognised_as_repository_or_url(context: str, repository: bool, url: bool) -> None:
     assert (is_repository(context), is_url(context)) == (repository, url)
 
 
@@ -78,7 +78,7 @@ def test_a_url_may_have_a_login_which_no_error_shows(site: str) -> None:
     assert "hunter3" not in str(failure.value)
 
 
-def test_what_is_not_there_is_told(site: str) -> None:
+def test_a_missing_path_is_reported(site: str) -> None:
     with ExitStack() as opened, pytest.raises(CtlError, match="/none: the server answers 404"):
         download(f"{site}/none", opened)
 

@@ -69,7 +69,7 @@ patterns = st.lists(
 
 
 @given(patterns, st.lists(names, min_size=2, max_size=4))
-def test_what_is_pruned_has_nothing_to_send(rules: list[tuple[str, list[str]]], path: list[str]) -> None:
+def test_a_pruned_directory_has_nothing_to_send(rules: list[tuple[str, list[str]]], path: list[str]) -> None:
     ignore = Ignore([mark + "/".join(parts) for mark, parts in rules])
     for depth in range(1, len(path)):
         if ignore.prunes("/".join(path[:depth])):

@@ -41,7 +41,7 @@ def screen(text: str) -> list[str]:
     return [row.rstrip() for row in rows]
 
 
-def test_what_runs_is_shown_in_place_and_what_is_done_stays() -> None:
+def test_running_steps_are_shown_in_place_and_finished_ones_stay() -> None:
     out = io.StringIO()
     live = LiveSteps(out)
     for message in BUILD[:7]:

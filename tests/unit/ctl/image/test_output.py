@@ -29,7 +29,7 @@ def test_outputs(text: str, output: Output) -> None:
 
 
 @pytest.mark.parametrize("text", ["type=zip,dest=x", "type=local", "dest=x", "type=tar,dest=x,mode=1"])
-def test_wrong_outputs_are_told(text: str) -> None:
+def test_wrong_outputs_are_reported(text: str) -> None:
     with pytest.raises(CtlError, match="--output"):
         parse_output(text)
 

@@ -49,7 +49,7 @@ def test_lack_of_memory_in_one_component_does_not_stop_the_cluster() -> None:
     assert "\nOOMPolicy=continue\n" in boot.unit_text(Layout(DEFAULT_STATE_DIR), ["/bin/python"])
 
 
-def test_without_systemd_it_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_systemd_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(boot, "RUNNING", tmp_path / "none")
     monkeypatch.setattr(boot, "UNITS", tmp_path)
     with pytest.raises(LabError, match="--boot needs systemd, which does not run here"):

@@ -14,7 +14,7 @@ def test_each_failure_in_a_row_waits_twice_as_long_up_to_five_minutes() -> None:
     assert backoff_s(10_000) == 300
 
 
-def test_who_ran_ten_minutes_starts_from_the_beginning() -> None:
+def test_ten_minutes_of_running_reset_the_failure_count() -> None:
     assert failures_after(5, ran_s=599) == 6
     assert failures_after(5, ran_s=600) == 1
 
@@ -63,7 +63,7 @@ def test_the_supervisors_own_start_tells_how_slow_the_processor_is() -> None:
     assert [slowness(cpu_s) for cpu_s in (0.02, 0.05, 1.0, 99.0)] == [1, 1, 20, 100]
 
 
-def test_the_last_line_is_told_of_who_ended_by_itself() -> None:
+def test_the_reason_has_the_last_line_of_a_component_that_ended_by_itself() -> None:
     assert end_of(3) == "ended with exit code 3"
     assert end_of(-signal.SIGSEGV) == "was killed by signal 11 (SIGSEGV)"
     assert end_of(-40) == "was killed by signal 40"

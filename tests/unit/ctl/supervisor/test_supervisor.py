@@ -58,7 +58,7 @@ def successor(layout: Layout, component: Component, of: processes.Process) -> pr
     return until(look, f"{component.name} runs again")
 
 
-def test_what_dies_is_started_again_then_waits_and_the_reason_is_told(layout: Layout) -> None:
+def test_a_dead_component_is_restarted_with_backoff_and_the_reason_is_reported(layout: Layout) -> None:
     one = sleeper("one")
     first = start(layout, one)
     kill(first)
@@ -102,14 +102,14 @@ def test_a_backup_is_started_when_the_newest_is_half_a_day_old(tmp_path: Path) -
     assert has_started()
 
 
-def test_the_last_words_of_a_component_are_told(layout: Layout) -> None:
+def test_the_last_words_of_a_component_are_reported(layout: Layout) -> None:
     script = "import time; time.sleep(0.5); print('no \\x1b[31mdisk'); raise SystemExit(3)"
     start(layout, sleeper("sad", script))
     past = until(lambda: (each := supervision.history(layout)["sad"])["reason"] and each, "it has ended")
     assert past["reason"] == "ended with exit code 3; its last line: no [31mdisk"
 
 
-def test_who_was_told_to_leave_the_dead_alone_does(layout: Layout) -> None:
+def test_the_supervisor_restarts_nothing_when_restarts_are_off(layout: Layout) -> None:
     one = sleeper("one")
     first = start(layout, one, replace(SETTINGS, restart=False))
     kill(first)
@@ -118,7 +118,7 @@ def test_who_was_told_to_leave_the_dead_alone_does(layout: Layout) -> None:
     assert processes.find(one, layout) is None
 
 
-async def test_who_starts_a_component_hears_how_it_ends_and_nobody_starts_it_again(layout: Layout) -> None:
+async def test_the_client_that_starts_a_component_hears_how_it_ends_and_nobody_restarts_it(layout: Layout) -> None:
     running = supervision.launch_patiently(sleeper("bad", "raise SystemExit(7)"), layout)
     assert await running.ended() == "ended with exit code 7"
     assert supervision.history(layout)["bad"]["starts_in_s"] is None
@@ -186,7 +186,7 @@ def test_a_component_whose_pid_file_cannot_be_written_runs_once(layout: Layout) 
     until(lambda: supervision.history(layout)["a"]["starts_in_s"], "its end is noticed")
 
 
-def test_what_it_does_not_understand_is_answered(layout: Layout) -> None:
+def test_an_unknown_request_is_answered(layout: Layout) -> None:
     connection = until(lambda: supervision._connect(layout), "it answers")
     with pytest.raises(supervision.LabError, match="does not understand"):
         connection.ask({"do": "dance"})

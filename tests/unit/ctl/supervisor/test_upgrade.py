@@ -37,7 +37,7 @@ def test_flags_of_another_version_make_all_that_runs_outdated(layout: Layout) ->
     assert {"apiserver", "kubelet"}.isdisjoint(names(missing(layout, wanted)))  # 'ctl down' can use them
 
 
-def test_what_this_version_has_started_is_not_outdated(layout: Layout) -> None:
+def test_a_component_that_this_version_has_started_is_not_outdated(layout: Layout) -> None:
     run(layout, "apiserver", "kubelet")
     assert upgrade.outdated(layout, components(layout, SETTINGS)) == []
 

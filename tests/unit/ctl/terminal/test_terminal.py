@@ -51,7 +51,7 @@ def test_raw_mode_is_undone_when_the_program_is_terminated(terminal: tuple[int, 
     assert termios.tcgetattr(program) == before
 
 
-def test_what_was_typed_ahead_is_not_lost(terminal: tuple[int, int]) -> None:
+def test_input_that_was_typed_ahead_is_not_lost(terminal: tuple[int, int]) -> None:
     keyboard, program = terminal
     os.write(keyboard, b"typed ahead\n")
     with raw_terminal(program):

@@ -21,7 +21,7 @@ def test_resize_messages_may_be_cut_and_joined(sizes: list[tuple[int, int]], cut
 
 
 @pytest.mark.parametrize("message", [b'{"Width":0,"Height":0}', b"[]", b"{}", b'{"Width":"a","Height":1}', b"{" * 9999])
-def test_what_is_no_size_is_skipped(message: bytes) -> None:
+def test_an_invalid_size_is_skipped(message: bytes) -> None:
     assert SizeReader().feed(message) == []
 
 

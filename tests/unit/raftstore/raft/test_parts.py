@@ -100,7 +100,7 @@ def test_demoted_voter_becomes_a_learner_only_when_the_joint_configuration_is_le
 @pytest.mark.parametrize(
     "data", [b"", b"\x00", b"\x07\x00\x00", ConfChange((Change(ChangeType.REMOVE, 1),)).encode()[:-1]]
 )
-def test_what_is_no_change_is_refused(data: bytes) -> None:
+def test_an_invalid_change_is_refused(data: bytes) -> None:
     with pytest.raises(ConfChangeRefused):
         ConfChange.decode(data)
 

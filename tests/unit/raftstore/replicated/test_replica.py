@@ -46,7 +46,7 @@ async def test_a_follower_refuses_to_write_and_names_the_leader(cluster: Any) ->
         await follower.write(put(1))
 
 
-async def test_a_follower_forwards_if_told_to(addresses: Any, settings: Configuration, cluster: Any) -> None:
+async def test_a_follower_forwards_if_forwarding_is_on(addresses: Any, settings: Configuration, cluster: Any) -> None:
     follower = await a_follower(cluster)
     follower._forwards = True
     assert await follower.write(put("forwarded")) is None

@@ -28,7 +28,7 @@ async def test_a_created_pod_is_read_back_with_identity_and_defaults(client: Cli
     assert await client.get(core.Pod, "web", namespace="default") == created
 
 
-async def test_names_are_unique_missing_is_told_and_invalid_is_told_by_field(client: Client) -> None:
+async def test_names_are_unique_and_missing_or_invalid_objects_are_reported(client: Client) -> None:
     await client.create(pod())
     with pytest.raises(errors.AlreadyExists, match='pods "web" already exists'):
         await client.create(pod())
@@ -73,7 +73,7 @@ async def test_a_stale_update_conflicts_and_an_empty_one_changes_nothing(client:
     assert (await client.update(created)).data["a"] == "3"
 
 
-async def test_what_identifies_an_object_cannot_be_changed(client: Client) -> None:
+async def test_the_identity_of_an_object_is_immutable(client: Client) -> None:
     stored = await client.create(pod())
     stored.spec.containers[0].image = "other"
     assert (await client.update(stored)).spec.containers[0].image == "other"
@@ -206,7 +206,7 @@ async def test_each_cluster_ip_has_an_object_of_its_own(client: Client) -> None:
         await service("web", "10.96.7.8")
 
 
-async def test_what_the_store_cannot_hold_or_has_damaged_is_told(client: Client, store: Any) -> None:
+async def test_an_object_that_the_store_cannot_hold_or_has_damaged_is_told(client: Client, store: Any) -> None:
     big = config_map("big", a="x" * 900_000)
     big.metadata.annotations["a"] = "x" * 200_000
     for index in range(3):
@@ -223,7 +223,7 @@ async def test_what_the_store_cannot_hold_or_has_damaged_is_told(client: Client,
     assert (await client.create(config_map("d"))).metadata.uid
 
 
-async def test_what_the_request_itself_gets_wrong_is_told(client: Client) -> None:
+async def test_a_malformed_request_is_reported(client: Client) -> None:
     with pytest.raises(errors.BadRequest, match="say the namespace"):
         await client.get(core.Pod, "web")
     with pytest.raises(errors.BadRequest, match=r"field label not supported: spec.color"):

@@ -40,5 +40,5 @@ def test_a_maximum_age_counts_once_the_kubelet_is_that_old() -> None:
     assert outdated(records, images, POLICY, 1000, began=0) == []
 
 
-def test_what_did_not_help_is_told() -> None:
+def test_the_shortage_message_names_the_disk_usage() -> None:
     assert "(97% of 1.0 GiB used)" in shortage_message(Level(40 << 20, 1 << 30), 7)

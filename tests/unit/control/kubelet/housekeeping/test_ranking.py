@@ -101,7 +101,7 @@ def test_limits_of_local_storage() -> None:
     assert not limits_storage(pod("a", volumes=[{"name": "scratch", "emptyDir": {}}], limits={"memory": "1Gi"}))
 
 
-def test_who_is_refused() -> None:
+def test_a_node_under_pressure_refuses_pods_without_a_toleration() -> None:
     asking, modest = pod("a", requests={"cpu": "1"}), pod("b")
     only_memory, disk = frozenset({"MemoryPressure"}), frozenset({"DiskPressure"})
     assert refusal(modest, only_memory) == "The node had condition: [MemoryPressure]. "

@@ -105,6 +105,6 @@ def test_merged_defaults_and_settings_without_effect() -> None:
         ("kind: Pod", "KubeletConfiguration"),
     ],
 )
-def test_what_cannot_be_is_named(text: str, word: str) -> None:
+def test_an_invalid_setting_is_named(text: str, word: str) -> None:
     with pytest.raises(SettingError, match=word):
         settings_of(parse_configuration(text if text.startswith("kind") else HEAD + text), {})
