@@ -218,7 +218,7 @@ class Client:
     # -- Maintenance and cluster ---------------------------------------------------------------------------------
 
     async def disk_trouble(self, timeout_s: float) -> str:
-        """What the member says while it waits for space on its disk; empty otherwise, and without an answer in time."""
+        """The member's message while it waits for space on its disk; empty otherwise, and without an answer in time."""
         try:
             async with asyncio.timeout(timeout_s):
                 return next((each for each in (await self.status()).errors if each.startswith(errors.DISK_FULL)), "")
@@ -389,9 +389,8 @@ class Client:
                     self._leave(endpoint)  # the next attempt, by this call or its caller, uses another endpoint
                 if not (unavailable and repeatable(err)) or remaining_s <= RETRY_DELAY_S:
                     is_late = err.code() is grpc.StatusCode.DEADLINE_EXCEEDED and repeatable(err)
-                    reported = (
-                        cause if cause and is_late else err
-                    )  # the cause of the retries says more than the timeout
+                    # The cause of the retries says more than the timeout.
+                    reported = cause if cause and is_late else err
                     raise from_wire(reported.code(), reported.details() or "") from err
                 cause = err
             await asyncio.sleep(RETRY_DELAY_S)

@@ -324,7 +324,7 @@ class Executor:
     async def _sources(self, pod: core.Pod) -> Sources:
         """Fetch the objects that the pod refers to."""
         maps, secrets = wanted_objects(pod)
-        found_maps, found_secrets, claimed, tokens = await asyncio.gather(
+        fetched_maps, fetched_secrets, claimed, tokens = await asyncio.gather(
             self._fetch(core.ConfigMap, maps, pod.metadata.namespace),
             self._fetch(core.Secret, secrets, pod.metadata.namespace),
             self._claimed(pod),
@@ -335,8 +335,8 @@ class Executor:
             shares = await nfs.mount(pod, claimed, self._pod_dir() / "volumes")
         return Sources(
             mounted=shares | (await mounter.mount(pod, claimed) if mounter is not None else {}),
-            config_maps=found_maps,
-            secrets=found_secrets,
+            config_maps=fetched_maps,
+            secrets=fetched_secrets,
             claimed=claimed,
             tokens=tokens,
             services=self.services.service_list(),

@@ -166,11 +166,11 @@ class Runtime:
             self.call("ListPodSandbox", cri.ListPodSandboxRequest(filter=cri.PodSandboxFilter(label_selector=labels))),
             self.call("ListContainers", cri.ListContainersRequest(filter=cri.ContainerFilter(label_selector=labels))),
         )
-        found_sandboxes, found_containers = await asyncio.gather(
+        sandbox_statuses, container_statuses = await asyncio.gather(
             asyncio.gather(*(self._sandbox(item) for item in sandboxes.items)),
             asyncio.gather(*(self._container(item) for item in containers.containers)),
         )
-        runtime = pod_runtime(uid, _present(found_sandboxes), _present(found_containers))
+        runtime = pod_runtime(uid, _present(sandbox_statuses), _present(container_statuses))
         if sandboxes.items:
             newest = max(sandboxes.items, key=lambda item: item.metadata.attempt)
             runtime = named(runtime, dict(newest.labels), dict(newest.annotations))

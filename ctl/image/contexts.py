@@ -30,9 +30,8 @@ async def named_contexts(images: "ImagesStub", texts: tuple[str, ...]) -> AsyncI
             if is_image(place):
                 references[name] = place.removeprefix(IMAGE)
                 continue
-            temporary_tags.append(
-                f"{_NAME}:{secrets.token_hex(16)}"
-            )  # a unique name, since other builds may have the same files
+            # a unique name, since other builds may have the same files
+            temporary_tags.append(f"{_NAME}:{secrets.token_hex(16)}")
             with ExitStack() as opened:
                 references[name] = await _image_of(images, _open(place, opened), temporary_tags[-1])
         yield references

@@ -41,7 +41,7 @@ class Refused(LabError):
 
 @dataclass(frozen=True)
 class ClusterApi:
-    """The HTTP API of a cluster, as somebody sees it who has a token, a certificate or neither."""
+    """The HTTP API of a cluster, called with a token, a certificate or neither."""
 
     host: str
     port: int

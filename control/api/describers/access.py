@@ -9,24 +9,24 @@ from control.api.printers.parts import NONE
 COLUMNS = ("Resources", "Non-Resource URLs", "Resource Names", "Verbs")
 
 
-def describe_role(role: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_role(role: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """Describe a role and its rules."""
     return [*_head(role), "PolicyRule:", *table([COLUMNS, *rows(role.rules)])]
 
 
-def describe_binding(binding: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_binding(binding: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """The role, and who has it."""
     role = ["Role:", f"  Kind:\t{binding.roleRef.kind}", f"  Name:\t{binding.roleRef.name}"]
     subjects = [(each.kind, each.name, each.namespace) for each in binding.subjects]
     return [*_head(binding), *role, "Subjects:", *table([("Kind", "Name", "Namespace"), *subjects])]
 
 
-def describe_service_account(account: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_service_account(account: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """The secrets with which its pods pull images."""
     meta, names = account.metadata, [each.name for each in account.imagePullSecrets] or [NONE]
     pulls = [f"Image pull secrets:\t{names[0]}", *(f"                   \t{name}" for name in names[1:])]
     name, *labels = _head(account)
-    return [name, f"Namespace:\t{meta.namespace}", *labels, *pulls, *events(found_events, now_s)]
+    return [name, f"Namespace:\t{meta.namespace}", *labels, *pulls, *events(recent_events, now_s)]
 
 
 def _head(obj: Any) -> Lines:

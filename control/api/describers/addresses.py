@@ -9,13 +9,13 @@ from control.api.printers.parts import NONE
 UNSET = "<unset>"
 
 
-def describe_slice(endpoint_slice: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_slice(endpoint_slice: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """The ports and all endpoints with their conditions."""
     ports = [(_text(each, "name") or UNSET, _text(each, "port"), each.protocol) for each in endpoint_slice.ports]
     lines = [*head(endpoint_slice), f"AddressType:\t{endpoint_slice.addressType}"]
     lines += ["Ports:", *table([("Name", "Port", "Protocol"), *ports])] if ports else [f"Ports: {UNSET}"]
     ends = [line for each in endpoint_slice.endpoints for line in _endpoint(each)]
-    return [*lines, *(["Endpoints:", *ends] if ends else [f"Endpoints: {NONE}"]), *events(found_events, now_s)]
+    return [*lines, *(["Endpoints:", *ends] if ends else [f"Endpoints: {NONE}"]), *events(recent_events, now_s)]
 
 
 def _endpoint(end: Any) -> Iterable[str]:
@@ -33,7 +33,7 @@ def _text(obj: Any, name: str) -> str:
     return str(getattr(obj, name)) if obj.HasField(name) else UNSET
 
 
-def describe_ingress_class(ingress_class: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_ingress_class(ingress_class: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """The controller, and the object with its parameters."""
     lines, given = (
         [*head(ingress_class), f"Controller:\t{ingress_class.spec.controller}"],
@@ -42,10 +42,10 @@ def describe_ingress_class(ingress_class: Any, found_events: Sequence[Any] | Non
     if ingress_class.spec.HasField("parameters"):
         group = [f"APIGroup:\t{given.aPIGroup}"] if given.HasField("aPIGroup") else []
         lines += ["Parameters:", *indented(1, [*group, f"Kind:\t{given.kind}", f"Name:\t{given.name}"])]
-    return [*lines, *events(found_events, now_s)]
+    return [*lines, *events(recent_events, now_s)]
 
 
-def describe_service_cidr(service_cidr: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_service_cidr(service_cidr: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """The ranges, and whether they are in use."""
     lines, columns = (
         [*head(service_cidr), f"CIDRs:\t{', '.join(service_cidr.spec.cidrs)}"],
@@ -56,12 +56,12 @@ def describe_service_cidr(service_cidr: Any, found_events: Sequence[Any] | None,
     ]
     if rows:
         lines += ["Status:", "Conditions:", *table([(*columns, "Reason", "Message"), *rows])]
-    return [*lines, *events(found_events, now_s)]
+    return [*lines, *events(recent_events, now_s)]
 
 
-def describe_ip_address(address: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_ip_address(address: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """The object that has the address."""
     parent = address.spec.parentRef
     words = (("Group", parent.group), ("Resource", parent.resource), ("Namespace", parent.namespace))
     lines = [f"  {name}:\t{word}" for name, word in (*words, ("Name", parent.name))]
-    return [*head(address), "Parent Reference:", *lines, *events(found_events, now_s)]
+    return [*head(address), "Parent Reference:", *lines, *events(recent_events, now_s)]

@@ -8,7 +8,7 @@ from control.api.printers.parts import UNKNOWN
 from control.api.printers.policy import measurement
 
 
-def describe_autoscaler(scaler: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_autoscaler(scaler: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """A HorizontalPodAutoscaler."""
     spec, status = scaler.spec, scaler.status
     current = [*status.currentMetrics, *([None] * len(spec.metrics))]
@@ -27,7 +27,7 @@ def describe_autoscaler(scaler: Any, found_events: Sequence[Any] | None, now_s: 
         *_behavior(spec),
         f"{spec.scaleTargetRef.kind} pods:\t{status.currentReplicas} current / {status.desiredReplicas} desired",
         *(["Conditions:", *table(rows)] if status.conditions else []),
-        *events(found_events, now_s),
+        *events(recent_events, now_s),
     ]
 
 

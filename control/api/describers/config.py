@@ -6,17 +6,17 @@ from typing import Any
 from control.api.describers.parts import Lines, events, head
 
 
-def describe_config_map(config: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_config_map(config: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """All entries with their content."""
     lines = [*head(config), "", "Data", "===="]
     for key in sorted(config.data):
         lines += [f"{key}:", "----", *config.data[key].split("\n"), ""]
     lines += ["", "BinaryData", "===="]
     lines += [f"{key}: {len(config.binaryData[key])} bytes" for key in sorted(config.binaryData)]
-    return [*lines, "", *events(found_events, now_s)]
+    return [*lines, "", *events(recent_events, now_s)]
 
 
-def describe_secret(secret: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_secret(secret: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """Type, and the size of each entry."""
     lines = [*head(secret), "", f"Type:\t{secret.type}", "", "Data", "===="]
     return lines + [f"{key}:\t{len(secret.data[key])} bytes" for key in sorted(secret.data)]

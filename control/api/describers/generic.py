@@ -9,11 +9,11 @@ from control.api.encode import neat
 from control.api.jsonpath import show
 
 
-def describe_object(obj: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_object(obj: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """Describe an object of any kind by its JSON."""
     data = neat(obj)
     metadata = {key: value for key, value in data.get("metadata", {}).items() if key not in SAID}
-    return [*head(obj), *fields({**data, "metadata": metadata}), *events(found_events, now_s)]
+    return [*head(obj), *fields({**data, "metadata": metadata}), *events(recent_events, now_s)]
 
 
 SAID = ("name", "namespace", "labels", "annotations")

@@ -18,7 +18,7 @@ def backends_of(ingress: Any) -> Iterator[Any]:
     yield from (path.backend for rule in ingress.spec.rules for path in rule.ingressRuleValue.http.paths)
 
 
-def describe_ingress(ingress: Any, behind: Behind, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_ingress(ingress: Any, behind: Behind, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """The complete description of an ingress."""
     meta, spec = ingress.metadata, ingress.spec
     default = _backend(spec.defaultBackend, behind) if spec.HasField("defaultBackend") else "<default>"
@@ -36,7 +36,7 @@ def describe_ingress(ingress: Any, behind: Behind, found_events: Sequence[Any] |
         "  ----\t----\t--------",
         *(rules or [f"  *\t*\t{default}"]),
         *mapping("Annotations", shown_annotations(meta)),
-        *events(found_events, now_s),
+        *events(recent_events, now_s),
     ]
 
 

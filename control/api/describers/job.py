@@ -12,7 +12,7 @@ INDEXES_MAX = 50
 """A longer list of completed indexes is cut at the next comma after this many characters."""
 
 
-def describe_job(job: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_job(job: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """A Job: its settings, times and the results of its pods."""
     spec, status = job.spec, job.status
     return [
@@ -29,7 +29,7 @@ def describe_job(job: Any, found_events: Sequence[Any] | None, now_s: float) -> 
         f"{status.failed} Failed",
         *([f"Completed Indexes:\t{_indexes(status.completedIndexes)}"] if spec.completionMode == "Indexed" else []),
         *template(spec.template),
-        *events(found_events, now_s),
+        *events(recent_events, now_s),
     ]
 
 
@@ -61,7 +61,7 @@ def _indexes(text: str) -> str:
     return (text or NONE) if cut < 0 else f"{text[: cut + 1]}..."
 
 
-def describe_cron_job(owner: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_cron_job(owner: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """A CronJob: its schedule, its job template and its running jobs."""
     spec, job = owner.spec, owner.spec.jobTemplate.spec
     deadline = f"{spec.startingDeadlineSeconds}s" if spec.HasField("startingDeadlineSeconds") else UNSET
@@ -80,5 +80,5 @@ def describe_cron_job(owner: Any, found_events: Sequence[Any] | None, now_s: flo
         *template(job.template),
         f"Last Schedule Time:\t{timestamp(owner.status.lastScheduleTime)}",
         f"Active Jobs:\t{', '.join(each.name for each in owner.status.active) or NONE}",
-        *events(found_events, now_s),
+        *events(recent_events, now_s),
     ]

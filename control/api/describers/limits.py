@@ -20,7 +20,7 @@ SCOPES = {
 LIMITS = ("min", "max", "defaultRequest", "default", "maxLimitRequestRatio")
 
 
-def describe_quota(quota: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_quota(quota: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """A ResourceQuota. Like kubectl, omit its labels and events."""
     head = [f"Name:\t{quota.metadata.name}", f"Namespace:\t{quota.metadata.namespace}"]
     return [*head, *scopes(quota, " "), "Resource\tUsed\tHard", "--------\t----\t----", *amounts(quota)]
@@ -40,7 +40,7 @@ def amounts(quota: Any) -> Lines:
     return [f"{name}\t{used[name].string if name in used else '0'}\t{hard[name].string}" for name in sorted(hard)]
 
 
-def describe_limit_range(limits: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_limit_range(limits: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """A LimitRange, also without labels and events."""
     head = [f"Name:\t{limits.metadata.name}", f"Namespace:\t{limits.metadata.namespace}"]
     return [*head, *(line[2:] for line in bounds([limits]))]
@@ -58,7 +58,7 @@ def bounds(ranges: Iterable[Any]) -> Lines:
     return table(rows)
 
 
-def describe_priority_class(class_: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_priority_class(class_: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """A PriorityClass."""
     notes = ",".join(f"{key}={text}" for key, text in sorted(class_.metadata.annotations.items()))
     return [
@@ -68,11 +68,11 @@ def describe_priority_class(class_: Any, found_events: Sequence[Any] | None, now
         f"PreemptionPolicy:\t{class_.preemptionPolicy}",
         f"Description:\t{class_.description}",
         f"Annotations:\t{notes}",
-        *events(found_events, now_s),
+        *events(recent_events, now_s),
     ]
 
 
-def describe_budget(budget: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_budget(budget: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """A PodDisruptionBudget: its limit, and the current state."""
     spec, status, meta = budget.spec, budget.status, budget.metadata
     title, bound = "Min available", spec.minAvailable
@@ -88,5 +88,5 @@ def describe_budget(budget: Any, found_events: Sequence[Any] | None, now_s: floa
         f"    Current:\t{status.currentHealthy}",
         f"    Desired:\t{status.desiredHealthy}",
         f"    Total:\t{status.expectedPods}",
-        *events(found_events, now_s),
+        *events(recent_events, now_s),
     ]

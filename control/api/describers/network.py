@@ -10,7 +10,7 @@ ALL_PODS = f"{NONE} (Allowing the specific traffic to all pods in this namespace
 RULE = "-" * 10
 
 
-def describe_network_policy(policy: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_network_policy(policy: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """A NetworkPolicy; it has no events."""
     spec, chosen = policy.spec, selector(policy.spec.podSelector)
     created = local(policy.metadata.creationTimestamp.seconds, "%Y-%m-%d %H:%M:%S %z %Z")

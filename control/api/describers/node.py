@@ -23,7 +23,7 @@ SYSTEM_INFO = (
 
 
 def describe_node(
-    node: Any, lease: Any | None, pods: Sequence[Any], found_events: Sequence[Any] | None, now_s: float
+    node: Any, lease: Any | None, pods: Sequence[Any], recent_events: Sequence[Any] | None, now_s: float
 ) -> Lines:
     """The complete description of a node. ``pods`` are its pods that have not ended."""
     taints = [f"{t.key}={t.value}:{t.effect}" if t.value else f"{t.key}:{t.effect}" for t in node.spec.taints] or [NONE]
@@ -47,7 +47,7 @@ def describe_node(
         *([f"PodCIDR:\t{node.spec.podCIDR}", f"PodCIDRs:\t{joined(node.spec.podCIDRs)}"] if node.spec.podCIDR else []),
         *_pods(pods, node.status.allocatable, now_s),
         *_allocated(pods, node.status.allocatable),
-        *events(found_events, now_s),
+        *events(recent_events, now_s),
     ]
 
 

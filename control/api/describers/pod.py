@@ -9,7 +9,7 @@ from control.api.printers.parts import NONE
 from control.api.printers.pods import status_of
 
 
-def describe_pod(pod: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_pod(pod: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """The complete description of a pod."""
     return [
         *head(pod, *_place(pod)),
@@ -23,7 +23,7 @@ def describe_pod(pod: Any, found_events: Sequence[Any] | None, now_s: float) -> 
         f"QoS Class:\t{pod.status.qosClass or NONE}",
         *mapping("Node-Selectors", pod.spec.nodeSelector),
         *tolerations(pod.spec.tolerations),
-        *events(found_events, now_s),
+        *events(recent_events, now_s),
     ]
 
 

@@ -7,7 +7,7 @@ from control.api.describers.parts import Lines, events, head, indented, table
 from control.api.printers.parts import NONE, UNSET, address, first_of, int_or_string, joined, labels
 
 
-def describe_service(service: Any, slices: Sequence[Any], found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_service(service: Any, slices: Sequence[Any], recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """The complete description of a service. ``slices``: its EndpointSlices."""
     spec = service.spec
     lines = [
@@ -35,7 +35,7 @@ def describe_service(service: Any, slices: Sequence[Any], found_events: Sequence
         lines.append(f"HealthCheck NodePort:\t{spec.healthCheckNodePort}")
     if spec.internalTrafficPolicy:
         lines.append(f"Internal Traffic Policy:\t{spec.internalTrafficPolicy}")
-    return [*lines, *events(found_events, now_s)]
+    return [*lines, *events(recent_events, now_s)]
 
 
 def _ingress(each: Any) -> str:
@@ -63,7 +63,7 @@ def ready_addresses(port_name: str, slices: Sequence[Any]) -> Iterator[str]:
                         yield from (address(each, port.port) for each in endpoint.addresses)
 
 
-def describe_endpoints(endpoints: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_endpoints(endpoints: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """The addresses behind a service, ready and not."""
     lines = [*head(endpoints), "Subsets:"]
     for subset in endpoints.subsets:
@@ -73,4 +73,4 @@ def describe_endpoints(endpoints: Any, found_events: Sequence[Any] | None, now_s
             ports = [(port.name or UNSET, str(port.port), port.protocol) for port in subset.ports]
             lines += ["  Ports:", *indented(1, table([("Name", "Port", "Protocol"), *ports]))]
         lines.append("")
-    return [*lines, *events(found_events, now_s)]
+    return [*lines, *events(recent_events, now_s)]

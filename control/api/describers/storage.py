@@ -9,7 +9,7 @@ from control.api.describers.volumes import volume_source
 from control.api.printers.parts import NONE, UNSET, access_modes
 
 
-def describe_claim(claim: Any, pods: Sequence[Any], found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_claim(claim: Any, pods: Sequence[Any], recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """A PersistentVolumeClaim. ``pods``: the pods that use it."""
     spec, status = claim.spec, claim.status
     capacity = status.capacity["storage"].string if "storage" in status.capacity else ""
@@ -22,11 +22,11 @@ def describe_claim(claim: Any, pods: Sequence[Any], found_events: Sequence[Any] 
         f"VolumeMode:\t{spec.volumeMode}",
         f"Used By:\t{users[0]}",
         *(f"\t{name}" for name in users[1:]),
-        *events(found_events, now_s),
+        *events(recent_events, now_s),
     ]
 
 
-def describe_volume(volume: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_volume(volume: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """A PersistentVolume: its claim and its source."""
     spec = volume.spec
     claim = f"{spec.claimRef.namespace}/{spec.claimRef.name}" if spec.HasField("claimRef") else ""
@@ -44,7 +44,7 @@ def describe_volume(volume: Any, found_events: Sequence[Any] | None, now_s: floa
         f"Message:\t{volume.status.message}",
         "Source:",
         *indented(2, volume_source(spec.persistentVolumeSource)),
-        *events(found_events, now_s),
+        *events(recent_events, now_s),
     ]
 
 
@@ -72,7 +72,7 @@ def _condition(term: Any) -> str:
     return f"{term.key} {term.operator.lower()}{values}"
 
 
-def describe_storage_class(class_: Any, found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_storage_class(class_: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """A StorageClass: its provisioner and its settings."""
     annotations, options = shown_annotations(class_.metadata), class_.mountOptions
     expansion = str(class_.allowVolumeExpansion) if class_.HasField("allowVolumeExpansion") else UNSET
@@ -86,7 +86,7 @@ def describe_storage_class(class_: Any, found_events: Sequence[Any] | None, now_
         *(["MountOptions:", *indented(1, options)] if options else [f"MountOptions:\t{NONE}"]),
         f"ReclaimPolicy:\t{class_.reclaimPolicy}",
         f"VolumeBindingMode:\t{class_.volumeBindingMode}",
-        *events(found_events, now_s),
+        *events(recent_events, now_s),
     ]
 
 

@@ -10,7 +10,7 @@ from control.api.describers.volumes import volumes
 from control.api.printers.parts import NONE, int_or_string, labels, selector
 
 
-def describe_replicas(obj: Any, pods: Sequence[Any], found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_replicas(obj: Any, pods: Sequence[Any], recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """A ReplicationController or ReplicaSet."""
     wanted = (
         labels(obj.spec.selector) if obj.DESCRIPTOR.name == "ReplicationController" else selector(obj.spec.selector)
@@ -22,11 +22,11 @@ def describe_replicas(obj: Any, pods: Sequence[Any], found_events: Sequence[Any]
         pods_status(pods),
         *template(obj.spec.template),
         *_conditions(obj),
-        *events(found_events, now_s),
+        *events(recent_events, now_s),
     ]
 
 
-def describe_deployment(obj: Any, sets: Sequence[Any], found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_deployment(obj: Any, sets: Sequence[Any], recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """A Deployment. ``sets``: its ReplicaSets."""
     old = [each for each in sets if _revision(each) != _revision(obj)]
     new = [each for each in sets if _revision(each) == _revision(obj)]
@@ -51,7 +51,7 @@ def describe_deployment(obj: Any, sets: Sequence[Any], found_events: Sequence[An
         *_conditions(obj),
         f"OldReplicaSets:\t{_sets(old)}",
         f"NewReplicaSet:\t{_sets(new)}",
-        *events(found_events, now_s),
+        *events(recent_events, now_s),
     ]
 
 
@@ -64,7 +64,7 @@ def _sets(sets: Sequence[Any]) -> str:
     return ", ".join(created) or NONE
 
 
-def describe_daemon_set(obj: Any, pods: Sequence[Any], found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_daemon_set(obj: Any, pods: Sequence[Any], recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """A DaemonSet, with the numbers of nodes that have its pods."""
     status, wanted = obj.status, labels(obj.spec.template.spec.nodeSelector)
     return [
@@ -76,11 +76,11 @@ def describe_daemon_set(obj: Any, pods: Sequence[Any], found_events: Sequence[An
         f"Number of Nodes Misscheduled: {status.numberMisscheduled}",
         pods_status(pods),
         *template(obj.spec.template),
-        *events(found_events, now_s),
+        *events(recent_events, now_s),
     ]
 
 
-def describe_stateful_set(obj: Any, pods: Sequence[Any], found_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_stateful_set(obj: Any, pods: Sequence[Any], recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """A StatefulSet, with the volume claims of its pods."""
     spec, created = obj.spec, f"CreationTimestamp:\t{timestamp(obj.metadata.creationTimestamp)}"
     rolling, retained = spec.updateStrategy.rollingUpdate, spec.persistentVolumeClaimRetentionPolicy
@@ -99,7 +99,7 @@ def describe_stateful_set(obj: Any, pods: Sequence[Any], found_events: Sequence[
         pods_status(pods),
         *template(spec.template),
         *_claims(spec.volumeClaimTemplates),
-        *events(found_events, now_s),
+        *events(recent_events, now_s),
     ]
 
 

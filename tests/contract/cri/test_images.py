@@ -133,7 +133,7 @@ def test_a_pulled_image_runs(
     assert status.image.image in (name, ref) and status.image_ref
 
 
-def test_the_volumes_that_an_image_declares_are_there_in_a_read_only_root(
+def test_the_directories_that_an_image_declares_are_there_in_a_read_only_root(
     images: Images, push: Push, registry: str, runtime: Any, sandbox: Any, programs_layer: Any
 ) -> None:
     push("test/declares", programs_layer(("sh",)), {"Volumes": {"/data": {}}, "WorkingDir": "/work/here"})

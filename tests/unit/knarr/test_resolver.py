@@ -21,9 +21,8 @@ def test_servers_that_others_can_reach_stay_as_written() -> None:
 @pytest.mark.parametrize("local", ["127.0.0.53", "127.0.0.1", "::1", "0.0.0.0"])
 def test_behind_a_local_server_are_those_that_it_asks(local: str) -> None:
     resolver = for_pods(STUB.replace("127.0.0.53", local), ["", UPLINK])
-    assert (
-        resolver.text == UPLINK + "options edns0\n" and not resolver.missing
-    )  # trust-ad is for the local server alone
+    # trust-ad is for the local server alone
+    assert resolver.text == UPLINK + "options edns0\n" and not resolver.missing
 
 
 def test_search_and_options_of_the_node_survive() -> None:

@@ -169,13 +169,13 @@ async def test_others_are_answered_between_the_slices_of_a_long_range(
         await began.wait()
         revision = member.store.revision
         await rpc.KVStub(other).Put(pb.PutRequest(key=b"new", value=b"later"))
-        found = await rpc.KVStub(other).Range(pb.RangeRequest(key=b"new"))
+        later_read = await rpc.KVStub(other).Range(pb.RangeRequest(key=b"new"))
         assert not reading.done()
         answered.set()
         response = await reading
     await server.stop(0)
     assert slices >= 100
-    assert found.kvs[0].value == b"later"
+    assert later_read.kvs[0].value == b"later"
     assert [pair.key for pair in response.kvs] == [b"%04d" % key for key in range(1000)]
     assert (response.count, response.more, response.header.revision) == (1000, False, revision)
 

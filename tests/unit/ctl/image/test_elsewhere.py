@@ -78,7 +78,7 @@ def test_a_url_may_have_a_login_which_no_error_shows(site: str) -> None:
     assert "hunter3" not in str(failure.value)
 
 
-def test_a_missing_path_is_reported(site: str) -> None:
+def test_a_failed_download_is_reported(site: str) -> None:
     with ExitStack() as opened, pytest.raises(CtlError, match="/none: the server answers 404"):
         download(f"{site}/none", opened)
 
