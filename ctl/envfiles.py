@@ -17,7 +17,7 @@ def env_lines(data: bytes) -> Iterator[str]:
         except UnicodeDecodeError as err:
             raise ValueError(f"it begins as UTF-16, and is none at byte {err.start}") from None
     if b"\n" not in data:
-        data = data.replace(b"\r", b"\n")  # of an old Mac
+        data = data.replace(b"\r", b"\n")  # line ends of an old Mac
     for number, line in enumerate(data.removeprefix(codecs.BOM_UTF8).split(b"\n"), 1):
         try:
             text = line.removesuffix(b"\r").decode().lstrip()

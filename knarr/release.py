@@ -44,7 +44,7 @@ def _checked_out(home: Path) -> str:
     """The commit of a checkout; empty if ``home`` is none. Source: gitrepository-layout(5)."""
     with suppress(OSError):
         git = home / ".git"
-        if git.is_file():  # of a further work tree
+        if git.is_file():  # a further work tree has a file here
             git = home / git.read_text().removeprefix("gitdir:").strip()
         head = (git / "HEAD").read_text().strip()
         if not head.startswith("ref:"):

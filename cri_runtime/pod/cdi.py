@@ -41,7 +41,7 @@ def inject(config: cri.ContainerConfig, directories: Iterable[Path]) -> list[Hoo
     for index, wanted in enumerate(config.CDI_devices):
         field = f"config.CDI_devices[{index}]"
         number, edits = _find(wanted.name, specs, field)
-        if number not in done:  # what all devices of a spec need, once
+        if number not in done:  # the edits for all devices of a spec, once
             done.add(number)
             hooks += _apply(config, specs[number].get("containerEdits") or {}, field)
         hooks += _apply(config, edits, field)

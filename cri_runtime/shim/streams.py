@@ -27,7 +27,7 @@ class Output:
         self._missed: bytearray | None = bytearray() if keep else None
         self._attached: list = []
         self._patient: set = set()  # those of _attached that the container waits for
-        self._held: dict = {}  # what these have not taken yet; meanwhile the container's output is not read
+        self._held: dict = {}  # the unsent data of each; meanwhile the container's output is not read
         os.set_blocking(fd, False)
         loop.watch(fd, self._pump)
 

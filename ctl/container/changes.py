@@ -40,7 +40,7 @@ def visible(differences: list[tuple[str, str]], hidden: set[str]) -> list[tuple[
     parents = {path.rpartition("/")[0] for _, path in differences if path in hidden}
     shown: list[tuple[str, str]] = []
     busy: set[str] = set()
-    for kind, path in reversed(differences):  # what is in a directory comes before it
+    for kind, path in reversed(differences):  # a directory's entries come before it
         above = path.rpartition("/")[0]
         if path in hidden:
             continue

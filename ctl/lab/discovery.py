@@ -104,7 +104,7 @@ def find(address: str, token: jointokens.Token, ca_hash: str) -> Discovered:
     """The cluster at ``address``, if it knows the token and its CA has the hash. Raises LabError."""
     host, port = split_address(address)
     blind = default_context()
-    blind.check_hostname, blind.verify_mode = False, ssl.CERT_NONE  # what it answers is signed by the token
+    blind.check_hostname, blind.verify_mode = False, ssl.CERT_NONE  # the answer is signed by the token
     path = f"/api/v1/namespaces/{jointokens.INFO_NAMESPACE}/configmaps/{jointokens.INFO}"
     try:
         data = ClusterApi(host, port, blind).call("GET", path)["data"]

@@ -108,7 +108,7 @@ async def _writes(context: Context, client: Client, request: pb.ChangesRequest) 
     """The last writes, the newest first. Of several API servers each knows its own at once, and the others' later."""
     versions = [*(await client.changes(request)).versions]
     for server in context.servers():
-        with suppress(errors.ApiError):  # what one that is lost has noted is lost, too
+        with suppress(errors.ApiError):  # the notes of a lost server are lost, too
             async with context.client(True, server, ANSWER_S) as other:
                 versions += (await other.changes(request)).versions
     once = {(str(version.object), version.resource_version): version for version in versions}

@@ -36,7 +36,7 @@ class Section:
     title: str
     rows: list[Row] = field(default_factory=list)
     skipped: str = ""
-    facts: str = ""  # what was run against what, in a sentence or two
+    facts: str = ""  # the setup of the run, in a sentence or two
 
 
 class Skip(Exception):

@@ -112,7 +112,7 @@ class Member:
         """SIGTERM; SIGKILL if that does not help in time."""
         if self.process is not None:
             self.process.terminate()
-            self.cont()  # who stands still hears nothing
+            self.cont()  # a stopped process handles no signal
             try:
                 self.process.wait(20)
             except subprocess.TimeoutExpired:

@@ -55,7 +55,9 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="versions-", dir="/var/tmp") as folder:
         place = Path(folder)
         source = shutil.copytree(PROJECT, place / "source", ignore=NO_SOURCE)  # a build leaves files beside its source
-        shutil.rmtree(source / "build", ignore_errors=True)  # of an earlier one, where somebody built in the checkout
+        shutil.rmtree(
+            source / "build", ignore_errors=True
+        )  # left by an earlier build, if somebody built in the checkout
         _run([sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "-w", str(place), str(source)], place)
         rounds: list[tuple[str, Sequence[str]]] = []
         for version in options.versions:

@@ -67,7 +67,7 @@ def objects(kubectl: Kubectl) -> None:
     kubectl("create", "-f", "-", stdin=OBJECTS)
 
 
-def test_it_prints_what_kubectl_prints(over_http: Kubectl, kubectl: Kubectl) -> None:
+def test_ctl_prints_the_same_as_kubectl(over_http: Kubectl, kubectl: Kubectl) -> None:
     for line in READS.strip().splitlines():
         ours = over_http(*line.split())
         assert _timeless(ours.stdout) == _timeless(kubectl(*line.split(), code=ours.returncode).stdout), line

@@ -122,7 +122,7 @@ def test_fields_have_owners(kubectl: Kubectl) -> None:
 
 
 @pytest.mark.usefixtures("defined")
-def test_ctl_asks_for_what_it_does_not_know(kubectl: Kubectl, ctl: Kubectl) -> None:
+def test_ctl_asks_the_server_for_unknown_kinds(kubectl: Kubectl, ctl: Kubectl) -> None:
     assert f"{NAME} created" in ctl("apply", "-f", "-", stdin=OBJECT).stdout
     assert "unchanged" in ctl("apply", "-f", "-", stdin=OBJECT).stdout
     assert (

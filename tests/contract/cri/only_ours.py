@@ -22,7 +22,7 @@ ONLY_OURS: dict[str, tuple[str, ...]] = {
         "test_cgroup_driver_is_cgroupfs",
         "test_events_tell_the_life_of_a_pod",
         "test_every_metric_has_the_labels_of_its_descriptor",
-        "test_streams_say_what_the_lists_say",
+        "test_the_streaming_rpcs_return_the_same_as_the_lists",
         "test_resources_of_a_pod",
     ),
     "fields that came after it: handlers, stop signal, user, strict groups, bytes in the environment": (
@@ -30,7 +30,7 @@ ONLY_OURS: dict[str, tuple[str, ...]] = {
         "test_the_stop_signal_is_the_containers",
         "test_the_user_is_reported_and_its_groups_are_strict",
         "test_an_environment_may_hold_any_bytes",
-        "test_the_oom_score_of_what_runs_is_changed",
+        "test_the_oom_score_of_a_running_container_is_changed",
     ),
     "user namespaces, image volumes and recursive read-only mounts came after it": (
         "test_user_namespaces",

@@ -10,7 +10,7 @@ from protos.cri import runtime_pb2 as cri
 AT_ONCE = 3
 
 
-def test_one_that_dies_while_it_waits_leaves_nothing(mortal: Any) -> None:
+def test_a_spare_sandbox_that_dies_while_it_waits_leaves_nothing(mortal: Any) -> None:
     mortal.run(mortal.run_sandbox())
     [spare] = mortal.wait_for(mortal.spares, "a spare supervisor")
     mortal.remove_all()

@@ -53,7 +53,7 @@ def test_a_terminal_is_the_console_whatever_a_volume_has_there(runtime: Any, san
     assert "/dev/console True" in runtime.log_of(container)
 
 
-def test_supervisors_do_not_grow_with_what_has_ended(runtime: Any, sandbox: Any) -> None:
+def test_supervisors_do_not_grow_with_ended_containers(runtime: Any, sandbox: Any) -> None:
     def live(name: str) -> None:
         container = runtime.run(sandbox, name=name)
         runtime.exec(container, "true")

@@ -189,7 +189,7 @@ def test_kill_at_random_instants(mortal: Any) -> None:
     dice = random.Random(seed)
     killed: collections.Counter[str] = collections.Counter()
     mortal.run(mortal.run_sandbox())
-    mortal.remove_all()  # what the first pod makes for all stays
+    mortal.remove_all()  # the first pod's shared files stay
     mortal.assert_clean()
     at_first = residue(mortal)
     while killed.total() < KILLS:

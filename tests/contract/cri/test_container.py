@@ -115,7 +115,7 @@ def leaves_nothing(runtime: Any, sandbox: Any, bad: cri.ContainerConfig) -> str:
 
 def test_a_refused_container_leaves_nothing(runtime: Any, sandbox: Any) -> None:
     config = runtime.container_config("true")
-    config.linux.security_context.run_as_group.value = 99  # of nobody
+    config.linux.security_context.run_as_group.value = 99  # a group without a name
     leaves_nothing(runtime, sandbox, config)
 
 
@@ -301,7 +301,7 @@ def test_oom_score(runtime: Any, sandbox: Any) -> None:
     assert runtime.status(lowered).state == cri.CONTAINER_RUNNING
 
 
-def test_the_oom_score_of_what_runs_is_changed(runtime: Any, sandbox: Any) -> None:
+def test_the_oom_score_of_a_running_container_is_changed(runtime: Any, sandbox: Any) -> None:
     container = runtime.run(sandbox)
     request = cri.UpdateContainerResourcesRequest(container_id=container, linux={"oom_score_adj": 700})
     runtime.cri.UpdateContainerResources(request)

@@ -115,7 +115,7 @@ def test_containers_that_cannot_start_get_a_stopped_event(mortal: Any) -> None:
     stream = mortal.cri.GetContainerEvents(cri.GetEventsRequest())
     sandbox = mortal.run_sandbox()
     ended = set()
-    for number in range(12):  # who is told first, the caller or the daemon, differs
+    for number in range(12):  # the caller or the daemon may learn of it first
         container = mortal.create(sandbox, mortal.container_config("/not/there", name=f"c{number}"))
         mortal.refuses(grpc.StatusCode.UNKNOWN, functools.partial(mortal.start_container, container))
         ended.add(container)

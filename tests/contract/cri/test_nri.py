@@ -222,7 +222,7 @@ def test_a_plugin_hears_the_life_of_a_pod_in_order(runtime: Any, plug: Any) -> N
     assert dict(ended.labels) == {"c": "4"} and list(ended.args) == ["sh", "-c", "exit 3"]
 
 
-def test_only_what_it_subscribed_to(runtime: Any, plug: Any) -> None:
+def test_a_plugin_gets_only_the_events_that_it_subscribed_to(runtime: Any, plug: Any) -> None:
     first, other = plug("first", "00"), plug("other", "50", 1 << nri.STOP_POD_SANDBOX - 1)
     sandbox, _ = runtime.run_sandbox()
     runtime.remove(sandbox)

@@ -222,7 +222,7 @@ def test_a_container_that_waits_for_its_start_has_no_copy_of_its_supervisors_end
     mortal.wait_for(lambda: not pairs(), "the end of its copy")
 
 
-def test_a_container_starts_although_what_waited_for_its_start_was_killed(mortal: Any) -> None:
+def test_a_container_starts_although_its_waiting_process_was_killed(mortal: Any) -> None:
     sandbox = mortal.run_sandbox()
     container = mortal.create(sandbox, mortal.container_config("sleep", "1000"))
     pid = waiting_in(mortal, sandbox[0])

@@ -126,7 +126,7 @@ def test_localhost_filters(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
     runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, call)
 
 
-def test_a_filter_need_not_allow_what_only_the_runtime_does(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
+def test_a_filter_need_not_allow_the_runtimes_own_calls(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
     """It is in force before the program runs, as new privileges stay possible."""
     profile = tmp_path / "p.json"
     rule = {"names": ["setsid", "sendto"], "action": "SCMP_ACT_ERRNO"}

@@ -39,7 +39,7 @@ def kept(runtime: Any) -> dict[str, int]:
 
 
 def zygote_of(runtime: Any) -> int:
-    daemon = runtime.process.pid  # what the zygote forks has its name for a moment, but is not the daemon's child
+    daemon = runtime.process.pid  # a zygote's fork has its name for a moment, but is not the daemon's child
     children = Path(f"/proc/{daemon}/task/{daemon}/children").read_text().split()
     (pid,) = (pid for pid in children if runtime.name_and_parent(int(pid))[0] == "knarr-zygote")
     return int(pid)

@@ -162,7 +162,7 @@ def test_attach_sees_what_comes_and_feeds_stdin_once(runtime: Any, sandbox: Any)
         await client.send(0, b"one\n")
         await client.until(1, b"got one\n")
 
-    talk(runtime.cri.Attach(request).url, script)  # who was attached once is gone: so ends the input
+    talk(runtime.cri.Attach(request).url, script)  # the only client has left, which ends the input
     assert runtime.exited(container).exit_code == 0
     assert "got one" in runtime.log_of(container)
 

@@ -87,7 +87,7 @@ def _pressure(described: Any) -> set[str]:
     return set() if Path("/proc/pressure").exists() else {name for name in described if "pressure" in name}
 
 
-def test_streams_say_what_the_lists_say(runtime: Any, sandbox: Any) -> None:
+def test_the_streaming_rpcs_return_the_same_as_the_lists(runtime: Any, sandbox: Any) -> None:
     runtime.run(sandbox)
     stub = runtime.cri
     pods = [p for m in stub.StreamPodSandboxes(cri.StreamPodSandboxesRequest()) for p in m.pod_sandboxes]

@@ -60,7 +60,7 @@ def in_any_order(text: str) -> list[str]:
 
 
 @pytest.mark.skipif(KUBECTL is None, reason="kubectl is not installed")
-def test_it_does_what_kubectl_does(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_ctl_config_does_the_same_as_kubectl_config(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     ours, theirs = tmp_path / "ours", tmp_path / "theirs"
     for path in (ours, theirs):
         path.write_text(json.dumps(RENDERED))

@@ -57,7 +57,7 @@ def pruned(value: Any) -> Any:
 
 
 @pytest.mark.parametrize("line", [line.strip() for line in LINES.strip().splitlines()])
-def test_it_makes_what_kubectl_makes(
+def test_ctl_create_makes_the_same_objects_as_kubectl(
     line: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "app.conf").write_text("a = b\n")
@@ -109,7 +109,9 @@ FORMS = (
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_a_format_is_what_it_is_in_kubectl(form: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_each_output_format_is_the_same_as_in_kubectl(
+    form: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
     texts = ["a.b=yes", "1=tab\tx", "n=no", 'true=a\n b\\n"q"é\n', "last=a\n\nb"]
     words = ["create", "configmap", "app", *(f"--from-literal={text}" for text in texts), "--dry-run=client"]
     theirs = subprocess.run([str(KUBECTL), *words, *form.split()], capture_output=True, text=True)

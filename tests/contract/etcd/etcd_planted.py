@@ -111,7 +111,7 @@ async def revoke_through_anybody(member: Member, kind: Kind, request: Any) -> An
     """Has an expired lease revoked by an ordinary proposal, which finds its way to a new leader in the end."""
     while True:
         try:
-            async with asyncio.timeout(1):  # what went into a connection that was dead would be given up after 7 s
+            async with asyncio.timeout(1):  # data sent into a dead connection would be given up after 7 s
                 return await member.propose(kind, request, CLUSTER)
         except LeaseNotFound:
             raise

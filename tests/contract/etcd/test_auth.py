@@ -229,7 +229,7 @@ def test_tokens_end_with_the_password_and_with_a_restart(start_knarr: Any) -> No
         assert server.call(server.kv.Range, get, "root") == bad
         assert server.log_in("root", "secret")[1] == "etcdserver: authentication failed, invalid user ID or password"
         assert server.log_in("root", "new") == "in"
-        server.call(server.maintenance.Defragment, pb.DefragmentRequest(), "root")  # what the log knows is remembered
+        server.call(server.maintenance.Defragment, pb.DefragmentRequest(), "root")  # the log's state is kept
         process.kill()
         process.start()
         assert server.call(server.kv.Range, get, "root") == bad

@@ -220,7 +220,7 @@ async def test_planted_bug_is_caught(
     promise: Promise, bug: str, start_knarr: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for owner, name, replacement in etcd_planted.BUGS[bug]:
-        if promise is a_restored_store_never_shows_a_revision_again:  # what restores is this process
+        if promise is a_restored_store_never_shows_a_revision_again:  # this process does the restore
             monkeypatch.setattr(owner, name, replacement)
     started = []
 

@@ -11,7 +11,7 @@ from protos.k8s import core_v1_pb2 as core
 pytestmark = [pytest.mark.root, pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("kubelet")]
 
 
-async def test_replication_controller_brings_back_what_dies_and_what_is_deleted(plane: Any, manifest: Manifest) -> None:
+async def test_a_replication_controller_replaces_dead_and_deleted_pods(plane: Any, manifest: Manifest) -> None:
     template = manifest("x", FOREVER)
     rc = core.ReplicationController()
     rc.metadata.name, rc.metadata.namespace = "rc", "default"

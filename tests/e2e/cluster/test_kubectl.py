@@ -516,7 +516,7 @@ def test_a_copy_for_debugging_is_what_kubectl_makes(populated: Any, kubectl: Cal
         copy = populated.get("pod", "copy")
         populated.ctl("delete", "pod", "copy", "--now")
         for each in copy["spec"]["containers"]:
-            del each["volumeMounts"]  # of the token: a name is drawn for each pod
+            del each["volumeMounts"]  # the token's volume has a random name in each pod
         del copy["spec"]["volumes"]
         copy["spec"].pop("nodeName", None)  # it may have one by now
         results.append((copy["spec"], copy["metadata"].get("labels")))

@@ -142,7 +142,7 @@ def test_a_machine_follows_its_address_while_its_pods_run(machines: list[Machine
     wait_for(lambda: a.run("ctl", "exec", pod, "--", "busybox", "true", check=False).returncode == 0)
 
 
-def test_a_node_may_not_touch_what_is_anothers(machines: list[Machine]) -> None:
+def test_a_node_may_not_touch_the_objects_of_another(machines: list[Machine]) -> None:
     _, b = machines
     assert "forbidden" in b.refused("delete", "node", "a")
     assert "forbidden" in b.refused("create", "namespace", "mine")

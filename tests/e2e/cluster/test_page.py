@@ -45,7 +45,7 @@ WARNING = """
 
 
 @pytest.mark.timeout(400)
-async def test_somebody_finds_out_why_a_pod_waits(cluster: Any, tmp_path: Path) -> None:
+async def test_the_page_shows_why_a_pod_waits(cluster: Any, tmp_path: Path) -> None:
     cluster.ctl("apply", "-f", "-", stdin=OBJECTS)
     cluster.ctl("wait", "--for=condition=Ready", "pod/web")
     async with Browser(tmp_path) as browser:

@@ -103,7 +103,7 @@ def test_exec_of_a_missing_program_fails_and_says_so(cluster: Any, web: str) -> 
     assert done.returncode not in (0, None) and "/no/such/program" in done.stderr
 
 
-def test_a_pod_that_ended_before_anybody_was_attached_is_heard(cluster: Any) -> None:
+def test_the_output_of_a_pod_that_ended_before_the_attach_is_shown(cluster: Any) -> None:
     image = ["--image=python:host", "--image-pull-policy=Never"]
     command = ["--restart=Never", "--command", "--", "sh", "-c", "echo all; exit 3"]
     done = cluster.run("run", "quick", "-i", "--rm", *image, *command)
@@ -295,7 +295,7 @@ def test_an_ingress_leads_to_services(cluster: Any, web: str, eventually: Callab
     eventually(lambda: ask("/") is None or None, "nobody answers any more")
 
 
-def test_names_of_what_there_is_are_completed(cluster: Any, web: str) -> None:
+def test_names_of_existing_objects_are_completed(cluster: Any, web: str) -> None:
     cluster.ctl("container", "create", "--name", "made", "python:host", "true")
     for line, expected in (
         ("get pods we", "web"),

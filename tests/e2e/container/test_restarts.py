@@ -40,7 +40,9 @@ def test_policies_restart_with_the_layer_until_the_user_stops(node: Any, eventua
 
 
 @pytest.mark.parametrize("killed", [signal.SIGKILL, signal.SIGTERM])
-def test_a_new_runtime_starts_what_had_run(node: Any, eventually: Callable[..., Any], killed: signal.Signals) -> None:
+def test_a_new_runtime_starts_the_containers_that_had_run(
+    node: Any, eventually: Callable[..., Any], killed: signal.Signals
+) -> None:
     for name, policy in (("al", "always"), ("un", "unless-stopped"), ("no", "no")):
         node.container("run", "-d", "--name", name, "--restart", policy, *B, TICK)
     node.container("stop", "al", "un")  # their user's wish holds for 'unless-stopped' alone

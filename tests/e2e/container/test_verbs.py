@@ -163,7 +163,7 @@ def test_exec(node: Any) -> None:
     assert done.returncode == 1 and "is not running" in done.stderr
 
 
-def test_rm_refuses_what_runs(node: Any) -> None:
+def test_rm_refuses_a_running_container(node: Any) -> None:
     node.container("run", "-d", "--name", "box", *SLEEP)
     assert "container is running" in node.run("container", "rm", "box").stderr
     assert node.container("rm", "-f", "box") == "box\n"
@@ -237,7 +237,7 @@ def test_volumes_begin_with_what_the_image_has(node: Any, tmp_path: Path) -> Non
     [document] = json.loads(node.container("inspect", "one"))
     sources = {mount["Destination"]: Path(mount["Source"]) for mount in document["Mounts"]}
     assert set(sources) == {"/data", "/empty"} and (sources["/data"] / "x").read_text() == "x\n"
-    assert node.container("diff", "one") == ""  # what is written to a volume is not in the container's layer
+    assert node.container("diff", "one") == ""  # a volume's files are not in the container's layer
     named = ("run", "--rm", "-v", "shared:/data", "seeded")
     assert node.container(*named, *show) == "from the image7:8\n"
     assert node.container(*named, "busybox", "ls", "/data") == "in\nx\n"  # filled once, and kept

@@ -93,7 +93,7 @@ def test_ctrl_c_ends_the_line_of_the_terminal(capsys: pytest.CaptureFixture[str]
     assert capsys.readouterr().err == "\n"
 
 
-def test_nobody_need_listen() -> None:
+def test_ctl_runs_with_closed_stdout_and_stderr() -> None:
     done = subprocess.run(["sh", "-c", f"{sys.executable} -m ctl --help >&- 2>&-"], check=False)
     assert done.returncode == 0
 

@@ -31,7 +31,7 @@ def test_the_kubelet_uses_it_and_none_of_ours_starts(tmp_path: Path) -> None:
     assert beside == runtime(layout, replace(ON_CONTAINERD, runtime=""), nodes(Settings("a", "192.0.2.1"))[0])
 
 
-def test_which_sockets_are_taken(tmp_path: Path) -> None:
+def test_an_unusable_runtime_socket_is_refused(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
     assert foreign.chosen(layout, None) is None
     assert foreign.chosen(layout, SOCKET) == f"unix://{SOCKET}"

@@ -216,7 +216,7 @@ def test_a_file_that_cannot_be_changed_is_left_alone_and_told(home: Path) -> Non
     assert [each.name for each in file.parent.iterdir()] == ["config"]
 
 
-def test_two_who_change_it_at_once_lose_nothing(tmp_path: Path) -> None:
+def test_two_concurrent_writers_lose_nothing(tmp_path: Path) -> None:
     def add(number: int) -> None:
         change(tmp_path / "config", lambda config: config.setdefault("users", []).append({"name": f"u{number}"}))
 

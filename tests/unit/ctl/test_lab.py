@@ -79,7 +79,7 @@ def test_a_cluster_that_was_never_up_is_reported(tmp_path: Path) -> None:
 
 def test_the_files_of_containers_are_for_root_only(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     layout = Layout(tmp_path)
-    layout.kubelet.mkdir(mode=0o755)  # of an earlier version
+    layout.kubelet.mkdir(mode=0o755)  # as an earlier version left it
     monkeypatch.setattr(reservations, "TABLE", tmp_path / "networks")
     prepare(layout, SETTINGS)
     for directory in (layout.kubelet, layout.containers, layout.volumes):
@@ -88,7 +88,7 @@ def test_the_files_of_containers_are_for_root_only(tmp_path: Path, monkeypatch: 
 
 def test_purge_removes_no_directory_that_is_not_a_clusters(tmp_path: Path) -> None:
     (tmp_path / "thesis").write_text("years of work")
-    (tmp_path / "lock").touch()  # of a command that was refused
+    (tmp_path / "lock").touch()  # a refused command leaves this
     with pytest.raises(LabError, match="nothing was removed"):
         purge_state(Layout(tmp_path))
     assert (tmp_path / "thesis").exists()
@@ -282,7 +282,7 @@ def test_valid_certificates_and_keys_are_kept(tmp_path: Path) -> None:
     assert {path: path.read_bytes() for path in tmp_path.iterdir()} == before
 
 
-def test_a_new_node_address_renews_only_who_answers_to_it(tmp_path: Path) -> None:
+def test_a_new_node_address_renews_only_the_certificates_that_name_it(tmp_path: Path) -> None:
     ensure_pki(tmp_path, SETTINGS)
     before = {path.stem: path.read_bytes() for path in tmp_path.glob("*.crt")}
     ensure_pki(tmp_path, replace(SETTINGS, node_ip="192.0.2.8"))

@@ -66,7 +66,7 @@ def test_ctrl_c_prints_nothing_of_open_connections(
         serving.cancel()  # and what the loop's end cancels: the connection
 
     asyncio.run(interrupted())
-    assert not caplog.records  # of asyncio: on stderr, with a traceback
+    assert not caplog.records  # asyncio would log on stderr, with a traceback
 
 
 @pytest.mark.parametrize(

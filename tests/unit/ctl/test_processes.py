@@ -106,7 +106,7 @@ async def test_stop_lets_a_process_drain(layout: Layout) -> None:
     assert await started.ended() == "was killed by signal 15"
 
 
-async def test_stop_kills_what_does_not_listen(layout: Layout) -> None:
+async def test_stop_kills_a_process_that_ignores_the_signal(layout: Layout) -> None:
     script = "import signal, time; signal.signal(15, signal.SIG_IGN); print('deaf', flush=True); time.sleep(60)"
     started = processes.start(Component("deaf", [PYTHON, "-c", script], "", Probe.HTTP), layout)
     while not processes.log_tail(layout.log("deaf")):  # noqa: ASYNC110 - another process has no Event to set
@@ -115,7 +115,7 @@ async def test_stop_kills_what_does_not_listen(layout: Layout) -> None:
     assert await started.ended() == "was killed by signal 9"
 
 
-async def test_stopping_what_has_ended_is_no_error(layout: Layout) -> None:
+async def test_stopping_an_ended_process_is_no_error(layout: Layout) -> None:
     started = processes.start(sleeper(), layout)
     started.child.kill()
     started.child.wait()

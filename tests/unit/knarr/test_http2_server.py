@@ -99,7 +99,7 @@ class Client:
             if kind == frames.GOAWAY:
                 break
         assert struct.unpack(">I", payload[4:8])[0] == code
-        with suppress(ConnectionResetError):  # what was still under way to a closed socket makes TCP reset it
+        with suppress(ConnectionResetError):  # data still under way to a closed socket makes TCP reset it
             assert await self.reader.read() == b""
 
     async def expect_reset(self, stream: int, code: ErrorCode) -> None:
@@ -223,7 +223,7 @@ async def test_every_call_is_counted_once_however_it_ends(server: Server, method
     client.send(call(1, method, b"fine"), call(3, method, b"large"), call(5, method, b"refuse"))
     client.send(call(7, method, b"break"), call(9, method, b"wait", (b"grpc-timeout", b"10m")))
     client.send(call(11, method, b"wait"), frames.reset(11, ErrorCode.CANCEL), call(13, method, b"wait"))
-    ended = {grpc.StatusCode.OK: 2, grpc.StatusCode.CANCELLED: 1}  # what is large waits for credit, but is answered
+    ended = {grpc.StatusCode.OK: 2, grpc.StatusCode.CANCELLED: 1}  # a large answer waits for credit, but is answered
     ended |= {grpc.StatusCode[name]: 1 for name in ("UNKNOWN", "DEADLINE_EXCEEDED", "NOT_FOUND")}
     await eventually(lambda: server.handled[path] == [ended.get(code, 0) for code in grpc.StatusCode])
     assert server.under_way() == {path: 1}

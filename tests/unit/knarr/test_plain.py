@@ -90,7 +90,7 @@ def test_both_read_what_the_other_writes(name: str) -> None:
     check()
 
 
-def test_methods_are_what_they_are_called_by() -> None:
+def test_plain_methods_have_the_paths_and_types_of_their_services() -> None:
     [service] = images_pb2.DESCRIPTOR.services_by_name.values()
     methods = PLAIN.services[service.name]
     assert {name: method.takes_stream for name, method in methods.items()} == {

@@ -35,7 +35,7 @@ def test_search_and_options_of_the_node_survive() -> None:
 
 
 @pytest.mark.parametrize("node, why", [("nameserver 127.0.0.1\n", "only 127.0.0.1"), ("", "names no server")])
-def test_without_another_server_it_is_said_what_is_missing(node: str, why: str) -> None:
+def test_a_missing_name_server_is_reported_with_its_remedy(node: str, why: str) -> None:
     resolver = for_pods(node + "search a.example\n", ["", "nameserver 127.0.0.1\n"])
     assert why in resolver.missing and "add 'nameserver ADDRESS'" in resolver.missing
     assert resolver.text == f"# {resolver.missing}\nsearch a.example\n"

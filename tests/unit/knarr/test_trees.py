@@ -113,7 +113,7 @@ def test_unrelated_trees_are_kept_apart_on_an_ext4_without_a_journal(
         subprocess.run(["umount", place], check=True)
 
 
-def test_where_there_is_no_such_hint_it_is_a_plain_directory() -> None:
+def test_a_top_directory_is_plain_on_a_file_system_without_the_hint() -> None:
     with TemporaryDirectory(dir="/dev/shm") as place:
         make_top(Path(place) / "top")
         assert (Path(place) / "top").is_dir()

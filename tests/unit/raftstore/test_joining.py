@@ -72,7 +72,7 @@ async def test_a_member_that_has_not_heard_of_it_yet_does_not_keep_a_new_one_out
     assert await find_origin(joining, tmp_path) == Identity(7, 5)
 
 
-async def test_a_first_member_that_lost_its_directory_is_refused_by_the_one_who_knows(
+async def test_a_first_member_that_lost_its_directory_is_refused_by_a_member_that_knows_it(
     other: Other, joining: Config, tmp_path: Path, serve_raft: Callable[[Any], Awaitable[str]]
 ) -> None:
     behind = Other()

@@ -27,7 +27,7 @@ async def test_a_member_that_calls_is_called_back_without_delay(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It may have waited to stand for election since it started, and needs answers to win."""
-    monkeypatch.setattr(peers.random, "random", lambda: 1e6)  # who is away is left alone for hours
+    monkeypatch.setattr(peers.random, "random", lambda: 1e6)  # an absent peer is left alone for hours
     paused, called = asyncio.Event(), asyncio.Event()
     monkeypatch.setattr(Link, "_note_lost", lambda link: paused.set())
     port = free_port()

@@ -72,7 +72,7 @@ def test_without_a_leader_it_waits(core: Core, proposals: Proposals) -> None:
     assert isinstance(outcome[0], LeaderChanged)
 
 
-def test_where_there_is_no_room_for_all_some_are_taken(core: Core, proposals: Proposals) -> None:
+def test_some_proposals_are_taken_when_there_is_no_room_for_all(core: Core, proposals: Proposals) -> None:
     core.most = 1
     outcomes = [enter(proposals), enter(proposals)]
     proposals.offer()

@@ -156,7 +156,7 @@ def test_unknown_fields_are_dropped_and_named() -> None:
     assert value["spec"]["template"] == {"apiVersion": "v1", "metadata": {"name": "n"}, "any": 1}  # type: ignore[index]
 
 
-def test_defaults_fill_what_is_absent_or_null_where_none_may_be() -> None:
+def test_defaults_fill_absent_fields_and_nulls_that_are_not_allowed() -> None:
     value: Any = {"spec": {"replicas": None, "mode": None, "note": None, "ports": [{"name": "a"}]}}
     set_defaults(value, SCHEMA)
     assert value == {"spec": {"replicas": 1, "note": None, "ports": [{"name": "a", "number": 80}]}}
@@ -330,7 +330,7 @@ def test_a_bad_definition_is_reported() -> None:
     assert fields == {"metadata.name", "spec.group", "spec.scope", "spec.names.plural", "spec.versions"}
 
 
-def test_a_schema_says_what_is_owned_apart() -> None:
+def test_a_schema_decides_which_parts_have_their_own_owners() -> None:
     type_ = structure.of_schema(SCHEMA)
     spec = {
         "tags": ["a"],

@@ -151,7 +151,7 @@ def test_a_jobs_template_is_immutable_but_its_parallelism_is_not() -> None:
     assert "spec.podFailurePolicy" in changes(job(), **policy(**on_exit(1)))
 
 
-def test_the_template_is_fixed_but_for_where_and_on_what_pods_of_a_suspended_job_may_run() -> None:
+def test_only_placement_and_resources_change_in_the_template_of_a_suspended_job() -> None:
     for suspend, image, field in ((False, "i", ["spec.template"]), (True, "i", []), (True, "j", ["spec.template"])):
         old = job(suspend=suspend)
         new = meta.copy_of(old)

@@ -33,7 +33,7 @@ def memory(request: str = "", limit: str = "") -> dict[str, Any]:
     }
 
 
-def test_containers_get_what_they_do_not_state() -> None:
+def test_containers_get_default_resources_for_those_they_omit() -> None:
     defaults = limit_range(default={"memory": "512Mi"}, defaultRequest={"memory": "256Mi"})
     web = pod({}, memory(limit="1Gi"), memory(request="128Mi"))
     limits.fill_in(web, [defaults])

@@ -505,7 +505,7 @@ def changed(original: Any, **spec: Any) -> Any:
     return new
 
 
-def test_updates_may_not_change_what_is_fixed() -> None:
+def test_updates_may_not_change_immutable_fields() -> None:
     old = pod()
     assert not validate_update(copy.deepcopy(old), old)
     assert [c.field for c in validate_update(changed(old, restartPolicy="Never"), old)] == ["spec"]

@@ -103,7 +103,7 @@ async def test_an_update_owns_what_it_changes(client: Client, apply: Applier) ->
     assert json.loads(updater.fieldsV1.Raw) == {"f:spec": {"f:replicas": {}}}
     with pytest.raises(errors.Conflict, match=r"conflict with .* using apps/v1 at .*Z: \.spec\.replicas$"):
         await apply(deployment(replicas=1))
-    kept = await apply(deployment())  # who does not speak of it leaves it to them
+    kept = await apply(deployment())  # an apply that omits the field leaves it to them
     assert kept.spec.replicas == 5
 
 

@@ -150,7 +150,7 @@ async def test_versions_show_the_same_objects(http: aiohttp.ClientSession) -> No
         assert "Reason" in [column["name"] for column in (await response.json(content_type=None))["columnDefinitions"]]
 
 
-async def test_only_who_may_approve_for_the_signer_approves(store: Any, make_server: Any, authority: Any) -> None:
+async def test_only_a_user_with_the_right_for_the_signer_approves(store: Any, make_server: Any, authority: Any) -> None:
     server = make_server(store.url, authority.issue("kube-apiserver", "system:masters"))
     await server.start()
     async with (

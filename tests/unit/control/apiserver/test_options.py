@@ -8,7 +8,7 @@ from control.apiserver.main import add_arguments, options_of
 
 
 @pytest.mark.parametrize("address", ["unix:///run/x.sock", "unix:/x:1", "localhost", "7443", "a:b", "a:70000"])
-def test_where_it_listens_is_a_host_and_a_port(address: str) -> None:
+def test_listen_must_be_a_host_and_a_port(address: str) -> None:
     parser = argparse.ArgumentParser()
     add_arguments(parser)
     store = ["--store-endpoints", "http://127.0.0.1:1"]

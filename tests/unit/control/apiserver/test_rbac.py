@@ -45,7 +45,7 @@ def test_a_rule_allows_what_it_names(given: PolicyRule, request_: Any, is_allowe
     assert allows(given, *request_) is is_allowed
 
 
-def test_only_what_one_holds_can_be_given_on() -> None:
+def test_a_user_can_grant_only_the_rights_that_they_hold() -> None:
     held = [READER, rule("watch", resources="pods"), rule("get", urls="/metrics")]
     assert covers(held, rule("get watch", resources="pods"))
     assert covers(held, rule("get", resources="pods", names="one"))

@@ -183,7 +183,7 @@ def test_a_broken_template_stops_at_its_bounds_and_is_cured_by_the_next(
     assert set(world.placed.values()) == {"v3"}
 
 
-def test_on_delete_renews_what_somebody_deletes() -> None:
+def test_on_delete_renews_a_pod_when_it_is_deleted() -> None:
     world = World(daemons(updateStrategy={"type": "OnDelete"}), node("a"), node("b"))
     world.run()
     world.mark = "v2"

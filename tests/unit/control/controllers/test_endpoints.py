@@ -112,7 +112,7 @@ def test_slice_conditions(service: Any, pod: Any) -> None:
     assert created.addressType == "IPv4"
 
 
-def test_endpoints_tell_for_whom_they_are(service: Any, pod: Any) -> None:
+def test_endpoints_have_hints_for_zones_and_nodes(service: Any, pod: Any) -> None:
     pods, zones = [pod("a", on="n1"), pod("b", on="n2", ip="10.0.0.2"), pod("c", on="n1", ready=False)], {"n1": "north"}
     for distribution, expected in (
         ("PreferSameNode", [(["north"], ["n1"]), ([], ["n2"]), ([], [])]),

@@ -38,7 +38,7 @@ async def test_an_object_that_cannot_be_understood_keeps_nobody_from_the_others(
             task.cancel()
         await asyncio.gather(working, waiting, return_exceptions=True)
         assert reached.is_set() and picky.queue.failures("odd") == 1
-        assert picky.queue.failures("ending") == 0  # whose namespace is being deleted
+        assert picky.queue.failures("ending") == 0  # its namespace is being deleted
 
 
 async def test_silent_node_loses_its_pods_and_vanished_node_too(

@@ -277,7 +277,9 @@ def test_a_finished_pod_is_replaced_and_a_strangers_name_is_waited_for() -> None
         ("Delete", "Delete", ["StatefulSet"], ["Pod"]),
     ],
 )
-def test_claims_go_with_whom_the_policy_says(deleted: str, scaled: str, stays: list[str], leaves: list[str]) -> None:
+def test_claims_get_the_owners_that_the_retention_policy_names(
+    deleted: str, scaled: str, stays: list[str], leaves: list[str]
+) -> None:
     policy = {"whenDeleted": deleted, "whenScaled": scaled}
     world = World(
         stateful(replicas=2, volumeClaimTemplates=[claim_template()], persistentVolumeClaimRetentionPolicy=policy)

@@ -85,7 +85,7 @@ def test_a_claim_whose_volume_is_gone_is_lost() -> None:
     assert plan(lost, [], None, everywhere).phase == "Lost"
 
 
-def test_where_claims_let_a_pod_run() -> None:
+def test_claims_restrict_the_nodes_of_a_pod() -> None:
     here, there = volume("here", on="a", storageClassName="hand"), volume("there", on="b")
     bound = claim("bound", volumeName="there")
     bound.metadata.annotations[claims.BOUND] = "yes"

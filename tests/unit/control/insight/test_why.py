@@ -151,7 +151,7 @@ READY = "phase: Running, podIP: 10.0.0.1, conditions: [{type: Ready, status: '%s
         ("app: api", "8080", "True", "Service web asks for app=api (it has web)."),
     ],
 )
-def test_why_a_service_has_no_endpoints(
+def test_why_explains_a_service_without_endpoints(
     make_world: MakeWorld, selector: str, port: str, ready: str, words: str
 ) -> None:
     world = make_world(pod(status=READY % ready) + SERVICE % (selector, port))
@@ -213,9 +213,7 @@ status: {conditions: [{type: ScalingActive, status: "False", message: "missing r
         ("storageclasses", "slow", "StorageClass slow reports no problem."),
     ],
 )
-def test_why_other_objects_do_not_do_what_they_should(
-    make_world: MakeWorld, plural: str, name: str, words: str
-) -> None:
+def test_why_explains_the_faults_of_other_kinds(make_world: MakeWorld, plural: str, name: str, words: str) -> None:
     assert words in text_of(explain(make_world(OTHERS), plural, name, namespaced=["configmaps", "pods"]))
 
 

@@ -62,7 +62,7 @@ async def test_since_a_time(log: Path, second: int) -> None:
     assert await read(log, Query(since_ns=stamp_ns(f"2026-01-31T12:00:{second:02}Z"))) == text(second, 39)
 
 
-async def test_a_reader_who_comes_amid_a_rotation(log: Path) -> None:
+async def test_a_reader_gets_every_line_during_a_rotation(log: Path) -> None:
     log.rename(log.with_name("0.log.20260131-120040"))
     assert await read(log, Query()) == text(0, 39)
     assert await read(log, Query(tail_lines=15)) == text(25, 39)

@@ -125,7 +125,7 @@ def test_admin_access_taints_and_counters(chosen: Any) -> None:
         chosen(parts, claim(request()), taken=("whole",))
 
 
-def test_which_devices_a_pool_has(chosen: Any) -> None:
+def test_only_devices_of_complete_and_reachable_pools_are_allocated(chosen: Any) -> None:
     old, new = slice_(gpu("old")), slice_(gpu("new"), generation=2)
     assert chosen([old, new], claim(request())) == ["one:new"]
     with pytest.raises(CannotAllocate):

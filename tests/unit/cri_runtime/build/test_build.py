@@ -59,7 +59,7 @@ FILES = {"etc/passwd": PASSWD, "etc/group": "staff:x:50:\n"}
         ("COPY $V /$V", {"v": "V"}),
     ],
 )
-async def test_where_files_go(build: Build, instruction: str, files: dict[str, Any]) -> None:
+async def test_copy_puts_files_at_the_expected_paths(build: Build, instruction: str, files: dict[str, Any]) -> None:
     context = {"a": "A", "b c": "BC", "v": "V", "d/": None, "d/e": "E", "d/f/": None, "d/f/g": "G", "d/l": "-> e"}
     result = await build(f"FROM scratch\nENV V=v\n{instruction}", context)
     assert await result.files() == files
@@ -81,7 +81,7 @@ async def test_owners_and_modes(build: Build) -> None:
     assert await result.stat("home") == (0o755, 1000, 1000)
 
 
-async def test_modes_by_what_changes(build: Build) -> None:
+async def test_chmod_takes_symbolic_modes(build: Build) -> None:
     text = "FROM scratch\nARG M=+x\nCOPY --chmod=u=rwX,go=rX d /d/\nCOPY --chmod=$M a /a\nCOPY --chmod=go= <<E /e\nE"
     result = await build(text, {"a": "A", "d/": None, "d/f": "F", "d/g/": None})
     assert [(await result.stat(path))[0] for path in ("a", "d/f", "d/g", "e")] == [0o755, 0o644, 0o755, 0o600]
@@ -276,7 +276,7 @@ async def test_devices_of_an_archive_are_in_the_image(build: Build) -> None:
     assert (top / "pipe").is_fifo()
 
 
-async def test_add_unpacks_only_what_it_may(build: Build) -> None:
+async def test_add_does_not_unpack_with_unpack_false(build: Build) -> None:
     result = await build("FROM scratch\nADD --unpack=false x.tar /d/", {"x.tar": archive("")})
     assert (await result.stat("d/x.tar"))[1] == 0
 

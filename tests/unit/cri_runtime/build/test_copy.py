@@ -44,7 +44,7 @@ def test_items_come_sorted_and_again(tmp_path: Path, empty: Path) -> None:
         assert targets[:3] == ["x", "x/y", "x/y/f0"] and targets == sorted(set(targets))
         assert len(targets) == 52 and targets == ["/".join(item.target) for item in items]
         later = {item.target[-1]: item.source for item in items}
-        assert later["f1"] is not None and later["f1"][1] == ("d0", "f1")  # what is named last stays
+        assert later["f1"] is not None and later["f1"][1] == ("d0", "f1")  # the last source wins
         assert later["f2"] is not None and later["f2"][1] == ("d1", "f2")
 
 
@@ -68,7 +68,7 @@ def test_memory_does_not_grow_with_the_context(tmp_path: Path, empty: Path) -> N
             finally:
                 tracemalloc.stop()
 
-    peak(1)  # what is made once
+    peak(1)  # warms up the caches
     assert peak(60) < peak(6) + 100_000  # 2,700 files more
 
 

@@ -110,7 +110,7 @@ def test_memory_and_swap_grow_without_end(cgroups: Cgroups, path: str) -> None:
     assert usage and usage.memory_limit_bytes is None
 
 
-def test_a_limit_that_comes_later_holds_for_who_is_there(cgroups: Cgroups, path: str) -> None:
+def test_a_later_limit_applies_to_running_processes(cgroups: Cgroups, path: str) -> None:
     cgroups.create(path, Limits())
     process = enter(cgroups, path)
     with pytest.raises(CgroupError):

@@ -57,7 +57,7 @@ def test_v2() -> None:
     assert [value for _, _, value in v2_writes(unlimited)] == ["max 100000", "max", "max", "1"]
 
 
-def test_swap_is_what_lies_beyond_memory() -> None:
+def test_the_swap_limit_excludes_the_memory() -> None:
     def swap(**given: int) -> str:
         return next(value for _, file, value in v2_writes(Limits(**given)) if file == "memory.swap.max")
 

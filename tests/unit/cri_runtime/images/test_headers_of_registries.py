@@ -71,7 +71,7 @@ NOW_S = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC).timestamp()
         ("", None),
     ],
 )
-def test_how_long_to_wait(value: str, expected: float | None) -> None:
+def test_retry_after_is_read_as_seconds_or_as_a_date(value: str, expected: float | None) -> None:
     assert retry_after_s({"Retry-After": value}, NOW_S) == expected
 
 
@@ -149,5 +149,5 @@ def test_exempt_hosts_bypass_the_proxies(host: str, port: int, no_proxy: str, ex
         ("https://10.9.8.7:5000/", {"HTTPS_PROXY": "http://p", "no_proxy": "10.9.8.7:443"}, "http://p"),
     ],
 )
-def test_which_proxy_leads_to_a_url(url: str, environment: dict[str, str], expected: str) -> None:
+def test_the_proxy_of_a_url_comes_from_the_environment(url: str, environment: dict[str, str], expected: str) -> None:
     assert proxy_of(url, environment) == expected

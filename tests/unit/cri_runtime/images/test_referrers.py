@@ -170,7 +170,7 @@ async def test_an_archive_holds_them_and_gives_them_back(store: ImageStore, add:
             assert digests(there.referrers("one:v1")) == actual
 
 
-async def test_an_index_may_be_what_is_spoken_about(store: ImageStore, add: Make, lab: Any) -> None:
+async def test_an_index_can_have_referrers(store: ImageStore, add: Make, lab: Any) -> None:
     image = await add(f"{lab.address}/many:v1")
     body = {"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [image.manifest.to_json()]}
     data = dump(body)
@@ -207,7 +207,7 @@ async def test_an_image_may_itself_speak_about_another(
 
     there, puller = other
     await puller.pull(debug)
-    await there.sweep()  # what it speaks about is not here yet
+    await there.sweep()  # its subject is not here yet
     await puller.pull(one)
     [referrer] = ImageStore(there.root).referrers(one)
     assert (referrer.digest, referrer.artifact_type) == (about.digest, OCI_CONFIG)

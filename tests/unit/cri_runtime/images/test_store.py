@@ -231,7 +231,7 @@ async def test_a_change_that_is_broken_off_takes_no_other_along(
     assert ImageStore(store.root).get("kubia") == store.get("kubia")
 
 
-async def test_a_sweep_spares_what_is_on_its_way_in(store: ImageStore) -> None:
+async def test_a_sweep_spares_blobs_that_are_being_written(store: ImageStore) -> None:
     async with store.holding():
         digest = store.blobs.put(b"half an image")
         await store.sweep()

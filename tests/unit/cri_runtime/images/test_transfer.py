@@ -285,7 +285,7 @@ async def test_a_mirror_is_asked_first_and_the_registry_after(lab: Lab, add: Mak
     other = ImageStore(tmp_path / "other")
     image = await Puller(other, hosts, lab.session).pull("127.0.0.1:1/pause:3.9")
     assert image.repo_tags == ("127.0.0.1:1/pause:3.9",)
-    with pytest.raises(NotInRegistry):  # what the living mirror says, not that the registry is dead
+    with pytest.raises(NotInRegistry):  # the living mirror's answer, not that the registry is dead
         await Puller(other, hosts, lab.session).pull("127.0.0.1:1/nosuch")
 
 

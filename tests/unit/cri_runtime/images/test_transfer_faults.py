@@ -260,7 +260,7 @@ async def test_a_download_goes_on_after_the_runtime_was_killed(
         first = ImageStore(tmp_path / "first")
         pull = asyncio.create_task(Puller(first, Registries(), session).pull(f"{address}/k", report=note))
         await begun.wait()
-        shutil.copytree(first.root, tmp_path / "left")  # what a kill at this moment leaves
+        shutil.copytree(first.root, tmp_path / "left")  # the state after a kill at this moment
         pull.cancel()
         await asyncio.wait([pull])
         (part,) = (tmp_path / "left/partial").iterdir()

@@ -154,7 +154,7 @@ async def test_a_full_disk_breaks_the_answer_off(tmp_path: Path, pushes: Any, mo
 
 
 @pytest.mark.parametrize("is_wrapped", [False, True])
-async def test_a_blob_that_is_said_to_be_compressed(tmp_path: Path, pushes: Any, is_wrapped: bool) -> None:
+async def test_a_blob_with_content_encoding_gzip_is_mirrored(tmp_path: Path, pushes: Any, is_wrapped: bool) -> None:
     blob = gzip.compress(b"layer" * 1000)
 
     async def wrap(request: web.Request) -> web.Response:

@@ -36,7 +36,7 @@ def test_a_killed_first_process_is_reported(monkeypatch: pytest.MonkeyPatch) -> 
 @pytest.mark.parametrize(
     ("signals", "text"), [((), "does nothing for 1 s"), ((STOP,), "stopped"), ((STOP, CONT), "stopped")]
 )
-def test_one_that_does_nothing_holds_its_supervisor_up_for_a_while_only(
+def test_a_stalled_first_process_holds_its_supervisor_up_for_a_while_only(
     monkeypatch: pytest.MonkeyPatch, signals: tuple[int, ...], text: str
 ) -> None:
     monkeypatch.setattr(birth, "PATIENCE_S", 1)

@@ -20,7 +20,7 @@ def test_an_end_noticed_before_the_start_leaves_the_exit_on_disk(tmp_path: Path)
     container._watch(
         ours, (-1, -1, -1), lambda answer: reports.extend(answer), lambda status: reports.append(status["state"])
     )
-    theirs.close()  # what exec does; and before we hear of it, the process is killed
+    theirs.close()  # as exec does; and before we hear of it, the process is killed
     container.reaped(137)
     assert reports == ["ok", "exited"]
     status = json.loads((tmp_path / "status.json").read_text())

@@ -73,7 +73,7 @@ def test_a_log_on_a_full_disk_ends_with_a_whole_entry(tmp_path: Path, monkeypatc
     log = LogFile(str(tmp_path / "log"))
     log.append(b"one\n")
     real = os.write
-    monkeypatch.setattr(os, "write", lambda fd, data: real(fd, data[:7]))  # what fits
+    monkeypatch.setattr(os, "write", lambda fd, data: real(fd, data[:7]))  # a short write
     log.append(b"two\nthree\n")
     monkeypatch.setattr(os, "write", real)
     log.append(b"four\n")
@@ -103,7 +103,7 @@ def test_a_limited_log_begins_anew_and_keeps_so_many_files(tmp_path: Path) -> No
     texts = {path.name: path.read_text() for path in tmp_path.iterdir()}
     assert texts == {"log": "six\n", "log.1": "longer than it all\n", "log.2": "four\n"}
     log = LogFile(str(tmp_path / "log"), bytes_max=10, files_max=3)
-    log.append(b"1\n22\n333\n4444\n55555\n")  # what a container wrote at once
+    log.append(b"1\n22\n333\n4444\n55555\n")  # one write of a container
     log.close()
     texts = {path.name: path.read_text() for path in tmp_path.iterdir()}
     assert texts == {"log": "55555\n", "log.1": "333\n4444\n", "log.2": "six\n1\n22\n"}

@@ -51,7 +51,7 @@ def test_the_terminal_of_an_exec_that_nobody_waits_for_is_closed(supervisor: Sup
         os.fstat(terminal)
 
 
-def test_an_end_is_that_of_all_for_whom_the_process_passes(supervisor: Supervisor) -> None:
+def test_an_exit_reaches_every_container_that_claims_the_pid(supervisor: Supervisor) -> None:
     """Else a container that made its first process pass for another would never have ended, nor would its pod."""
     codes: list[int] = []
     supervisor._execs.append(SimpleNamespace(ended=lambda pid, code: True))

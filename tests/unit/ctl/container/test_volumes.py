@@ -61,7 +61,7 @@ def test_filters(tmp_path: Path) -> None:
         names(dangling=["x"])
 
 
-def test_users_are_those_who_mount_it() -> None:
+def test_the_users_of_a_volume_are_the_containers_that_mount_it() -> None:
     specs = [
         Spec(id="1", mounts=[Mount("volume", "/a", name="data")]),
         Spec(id="2", mounts=[Mount("bind", "/a", "/b")]),

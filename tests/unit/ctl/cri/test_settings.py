@@ -95,7 +95,9 @@ def test_config_gets_sets_and_lists(tmp_path: Path, capsys: pytest.CaptureFixtur
             run("-c", path, "config", *words)
 
 
-def test_which_runtime_is_meant(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_runtime_endpoint_comes_from_flag_variable_or_config(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     named, default, cluster = tmp_path / "named.yaml", tmp_path / "default.yaml", tmp_path / "cluster"
     context = Context(state_dir=cluster)
     assert effective(context).runtime_endpoint == context.runtime_endpoint

@@ -100,7 +100,7 @@ def terminal() -> Iterator[int]:
         os.close(fd)
 
 
-def test_which_it_is(terminal: int) -> None:
+def test_live_steps_are_chosen_on_a_terminal_or_by_flag(terminal: int) -> None:
     with os.fdopen(os.dup(terminal), "w") as tty:
         assert isinstance(steps_on(tty), LiveSteps)
         assert isinstance(steps_on(tty, "plain"), Steps)

@@ -128,7 +128,7 @@ async def test_callbacks_hear_of_leadership(addresses: Callable[[int], list[str]
     assert raftos.get_leader() is None
 
 
-async def test_a_failing_callback_is_heard_and_harms_nobody(addresses: Callable[[int], list[str]]) -> None:
+async def test_a_failing_callback_is_reported_and_harms_nothing(addresses: Callable[[int], list[str]]) -> None:
     heard: asyncio.Queue[Any] = asyncio.Queue()
     asyncio.get_running_loop().set_exception_handler(lambda _, context: heard.put_nowait(context["exception"]))
 

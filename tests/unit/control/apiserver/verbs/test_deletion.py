@@ -97,7 +97,7 @@ async def test_a_terminating_namespace_deletes_pods_first_and_says_what_is_left(
     late.metadata.namespace = "held"
     with pytest.raises(errors.Forbidden, match="because it is being terminated") as refused:
         await client.create(late)
-    assert refused.value.details.causes[0].reason == "NamespaceTerminating"  # what clients in Go look for
+    assert refused.value.details.causes[0].reason == "NamespaceTerminating"  # clients in Go look for this
 
     async def has_condition(type_: str, message: str) -> None:
         async with asyncio.timeout(30):
