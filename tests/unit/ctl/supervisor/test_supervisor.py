@@ -205,7 +205,7 @@ def test_a_component_that_hangs_is_killed_and_started_again(layout: Layout) -> N
         until(lambda: supervision._connect(layout), "it answers").close()
         web = server("web", free_port())
         first = start(layout, web)
-        until(lambda: "GET /v2/" in layout.log("web").read_text(), "it was asked")
+        until(lambda: layout.log("web").read_text().count("GET /v2/") > 1, "its first answer has arrived")
         os.kill(first.pid, signal.SIGSTOP)
         successor(layout, web, first)
         reason = supervision.history(layout)["web"]["reason"]
