@@ -36,6 +36,8 @@ SPECIALS: dict[str, Schema] = {
 }
 ANYTHING: Schema = {"type": "object"}
 REFERENCE = "#/components/schemas/"
+REQUIRED = " Required."
+"""The end of the comment of a field that a manifest must have."""
 GVK = "x-kubernetes-group-version-kind"
 
 
@@ -77,7 +79,7 @@ class _Schemas:
             self._add(kind.message.DESCRIPTOR)
             return
         schema = kind.custom.schema
-        everywhere = self._properties(TypeMeta.DESCRIPTOR) | self._properties(PartialObjectMetadata.DESCRIPTOR)
+        everywhere = self._members(TypeMeta.DESCRIPTOR, PartialObjectMetadata.DESCRIPTOR)["properties"]
         properties = schema.get("properties", {}) | everywhere
         self.named[name_of(kind)] = {**schema, "properties": properties, GVK: [gvk_of(kind)]}
 
@@ -86,27 +88,31 @@ class _Schemas:
         name = _name(message)
         if name not in self.named:
             special = fields_of(message).special
-            schema = self.named[name] = SPECIALS.get(special, ANYTHING) | self._description(message)
+            schema = self.named[name] = SPECIALS.get(special, ANYTHING) | self._description(message.full_name)
             if not special:
                 typed = type_name(class_of(message.full_name))
-                head = self._properties(TypeMeta.DESCRIPTOR) if typed else {}
-                schema["properties"] = head | self._properties(message)
+                schema |= self._members(TypeMeta.DESCRIPTOR, message) if typed else self._members(message)
                 if served := [gvk_of(kind) for kind in SERVED if (kind.api_version, kind.kind) == typed]:
                     schema[GVK] = served
         return {"$ref": REFERENCE + name}
 
-    def _properties(self, message: Any) -> dict[str, Schema]:
-        properties = {}
-        for member, (inlined, field) in fields_of(message).members.items():
-            owner = message
-            for name in inlined:
-                owner = owner.fields_by_name[name].message_type
-            properties[member] = self._property(field) | self._description(owner.fields_by_name[field.name])
-        return properties
+    def _members(self, *messages: Any) -> Schema:
+        """The part of a schema that lists the fields of the messages, and names the required ones."""
+        members: Schema = {"properties": {}}
+        for message in messages:
+            for member, (inlined, field) in fields_of(message).members.items():
+                owner = message
+                for name in inlined:
+                    owner = owner.fields_by_name[name].message_type
+                full_name = f"{owner.full_name}.{field.name}"
+                members["properties"][member] = self._property(field) | self._description(full_name)
+                if self._descriptions.get(full_name, "").endswith(REQUIRED):
+                    members.setdefault("required", []).append(member)
+        return members
 
-    def _description(self, described: Any) -> Schema:
-        text = self._descriptions.get(described.full_name)
-        return {"description": text} if text else {}
+    def _description(self, full_name: str) -> Schema:
+        text = self._descriptions.get(full_name)
+        return {"description": text.removesuffix(REQUIRED)} if text else {}
 
     def _property(self, field: Field) -> Schema:
         value = self._add(class_of(field.message).DESCRIPTOR) if field.message else SCALARS[field.scalar]
