@@ -41,6 +41,12 @@ def replace_file(
         file.write(content.encode() if isinstance(content, str) else content)
 
 
+def write_all(fd: int, data: bytes | memoryview) -> None:
+    """Write all of ``data``. On a full disk write(2) writes a part, and only the next call raises OSError."""
+    while data:
+        data = data[os.write(fd, data) :]
+
+
 def remove_durably(path: Path) -> None:
     """Remove a file, if it exists, so that it stays removed after a power failure. Raises OSError."""
     path.unlink(missing_ok=True)

@@ -7,6 +7,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from knarr.rpc.serving import TLS
+from knarr.units import duration_s
 from protos.etcd.rpc_pb2 import Member
 from raftstore import limits, membership
 from raftstore.auth.tokens import SIMPLE_TTL_S, SimpleTokens, Tokens
@@ -189,18 +190,6 @@ def check_url(url: str, flag: str) -> str:
     if not usable or re.search(r"\s", url):
         raise ValueError(f"{flag}: {url!r} is not http://HOST:PORT or https://HOST:PORT")
     return parts.scheme
-
-
-def duration_s(text: str) -> float:
-    """Seconds of a duration such as ``1h30m``, ``5s`` or ``200ms``. Raises ValueError."""
-    if not _DURATION.fullmatch(text):
-        raise ValueError(f"{text!r} is not a duration such as 1h30m, 5s or 200ms")
-    return sum(float(number) * _UNITS_S[unit] for number, unit in _DURATION_PART.findall(text))
-
-
-_UNITS_S = {"ms": 0.001, "s": 1, "m": 60, "h": 3600}
-_DURATION_PART = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h)")
-_DURATION = re.compile(rf"(?:{_DURATION_PART.pattern})+")
 
 
 def split_urls(text: str) -> tuple[str, ...]:

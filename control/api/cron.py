@@ -13,7 +13,7 @@ from datetime import datetime, timedelta, tzinfo
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
-from control.api import times
+from knarr.units import parse_duration
 
 NAMED = {
     "@yearly": "0 0 1 1 *",
@@ -141,7 +141,7 @@ def _duration(text: str) -> int:
     """The seconds of ``@every DURATION``, one at least."""
     duration = text.removeprefix(EVERY)
     try:
-        return max(1, times.parse_duration(duration) // 10**9)
+        return max(1, parse_duration(duration) // 10**9)
     except ValueError as err:
         raise CronError(f'failed to parse duration {text}: time: invalid duration "{duration}"') from err
 

@@ -3,8 +3,6 @@
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from google.protobuf.message import Message
-
 from control.api import times
 from control.api.encode import encode
 from control.api.fields import Field, fields_of
@@ -136,10 +134,3 @@ def _same(field: Field, one: Any, other: Any) -> bool:
     if field.pointer and one.HasField(field.name) != other.HasField(field.name):
         return False
     return equal(left, right) if field.message else bool(left == right)
-
-
-def same_content(one: Message, other: Message) -> bool:
-    """Whether two objects are equal but for their resourceVersion."""
-    left, right = copy_of(one), copy_of(other)
-    left.metadata.resourceVersion = right.metadata.resourceVersion = ""
-    return equal(left, right)

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from control.api import quantity, times
+from knarr.units import format_duration, parse_duration
 
 JSON = Any
 MAX_INT32 = 2**31 - 1
@@ -58,11 +59,11 @@ def _decode_microtime(value: JSON, message: Any) -> None:
 
 
 def _encode_duration(message: Any) -> JSON:
-    return times.format_duration(message.duration)
+    return format_duration(message.duration)
 
 
 def _decode_duration(value: JSON, message: Any) -> None:
-    message.duration = times.parse_duration(expect_text(value, "a duration"))
+    message.duration = parse_duration(expect_text(value, "a duration"))
 
 
 def _encode_quantity(message: Any) -> JSON:

@@ -1,20 +1,17 @@
-"""Instants and durations as Kubernetes writes them: RFC 3339 in whole seconds or microseconds, Go duration text."""
+"""Instants and ages as Kubernetes writes them: RFC 3339 in whole seconds or microseconds."""
 
 import re
 import time
 from datetime import UTC, datetime, timedelta
-from fractions import Fraction
 
 from protos.k8s.meta_v1_pb2 import MicroTime, Time
 
 RFC3339 = re.compile(r"(\d{4})-(\d\d)-(\d\d)[Tt](\d\d):(\d\d):(\d\d)(?:\.(\d{1,9})\d*)?([Zz]|[+-]\d\d:\d\d)", re.ASCII)
-GO_UNITS = {"ns": 1, "us": 10**3, "µs": 10**3, "μs": 10**3, "ms": 10**6, "s": 10**9, "m": 60 * 10**9, "h": 3600 * 10**9}
-GO_DURATION = re.compile(r"(?<![\d.])(\d{1,1000}+\.?\d{0,1000}+|\.\d{1,1000}+)(ns|us|µs|μs|ms|s|m|h)")
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class TimeError(ValueError):
-    """Not an instant or duration; the message says what one looks like."""
+    """Not an instant; the message says what one looks like."""
 
 
 def now() -> Time:
@@ -71,42 +68,6 @@ def _offset(zone: str) -> timedelta:
     if hours > 23 or minutes > 59:
         raise ValueError(zone)
     return timedelta(hours=hours, minutes=minutes) * (-1 if zone[0] == "-" else 1)
-
-
-def parse_duration(text: str) -> int:
-    """Nanoseconds of Go duration text such as ``1m30s``. Raises TimeError."""
-    body = text.lstrip("+-") if text[:2] not in ("++", "--", "+-", "-+") else ""
-    parts = GO_DURATION.findall(body)
-    if body == "0":
-        return 0
-    if not parts or "".join(number + unit for number, unit in parts) != body:
-        raise TimeError(f"{text!r} is not a duration: write numbers with units, as in 300ms, 90s, 1h30m")
-    total = int(sum(Fraction(number) * GO_UNITS[unit] for number, unit in parts))
-    return -total if text.startswith("-") else total
-
-
-def format_duration(nanos: int) -> str:
-    """Go duration text: ``1h0m0s``, ``1m30s``, ``1.5s``, ``250ms``, ``0s``."""
-    sign, rest = ("-", -nanos) if nanos < 0 else ("", nanos)
-    if rest < 10**9:
-        return sign + _below_second(rest)
-    hours, rest = divmod(rest, GO_UNITS["h"])
-    minutes, rest = divmod(rest, GO_UNITS["m"])
-    head = f"{hours}h{minutes}m" if hours else f"{minutes}m" if minutes else ""
-    return f"{sign}{head}{_decimal(rest, 9)}s"
-
-
-def _below_second(nanos: int) -> str:
-    for unit, digits in (("ms", 6), ("µs", 3), ("ns", 0)):
-        if nanos >= 10**digits and nanos:
-            return _decimal(nanos, digits) + unit
-    return "0s"
-
-
-def _decimal(value: int, digits: int) -> str:
-    whole, part = divmod(value, 10**digits)
-    fraction = str(part).zfill(digits).rstrip("0") if part else ""
-    return f"{whole}.{fraction}" if fraction else str(whole)
 
 
 def seconds_since(instant: Time | MicroTime, at: float | None = None) -> float:

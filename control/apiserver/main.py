@@ -16,7 +16,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from control.api import errors, quantity, times
+from control.api import errors, quantity
 from control.apiserver.addresses import Allocator
 from control.apiserver.audit import Auditor, PolicyError, log_file, read_policy
 from control.apiserver.authorization import authorize_path
@@ -55,6 +55,7 @@ from knarr.rpc.measured import measured_server
 from knarr.rpc.measured import page as page_of
 from knarr.rpc.serving import TLS, running
 from knarr.rpc.tls import default_context
+from knarr.units import duration_s
 from protos.etcd.rpc_pb2_grpc import add_MaintenanceServicer_to_server
 from protos.knarr.cluster_pb2_grpc import add_ClusterServicer_to_server
 from raftstore.client import Client
@@ -197,12 +198,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def duration(text: str) -> float:
     """Seconds of a duration such as ``90m``. Raises ArgumentTypeError."""
     try:
-        seconds = times.parse_duration(text) / 1e9
-    except times.TimeError as err:
+        return duration_s(text)
+    except ValueError as err:
         raise argparse.ArgumentTypeError(str(err)) from err
-    if seconds < 0:
-        raise argparse.ArgumentTypeError(f"{text} is negative")
-    return seconds
 
 
 def size(text: str) -> int:

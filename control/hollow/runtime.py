@@ -1,12 +1,12 @@
 """A container runtime that runs nothing: it remembers what the kubelet has asked for, and says that it is so."""
 
 import asyncio
+import re
 import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from itertools import count
 
-from control.hollow.lives import end_of
 from control.kubelet.execute import Executor
 from control.kubelet.plan import (
     Action,
@@ -19,6 +19,7 @@ from control.kubelet.plan import (
     StartContainer,
     StopContainer,
     StopSandbox,
+    is_sidecar,
     spec_hash,
 )
 from control.kubelet.probes import Answer, Prober
@@ -29,6 +30,8 @@ from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 
 NAME, VERSION = "hollow", "1"
+FOR_EVER = re.compile(r"\b(while|until|infinity)\b")
+NAP, EXIT = re.compile(r"\bsleep (\d+(?:\.\d+)?)"), re.compile(r"\bexit (\d+)")
 
 
 class HollowRuntime:
@@ -170,3 +173,21 @@ class HollowProber(Prober):
 def addresses_in(first: int, number: int) -> Iterator[str]:
     """``number`` IPv4 addresses from ``first`` on, as texts."""
     return (".".join(map(str, at.to_bytes(4, "big"))) for at in range(first, first + number))
+
+
+def end_of(pod: core.Pod, spec: core.Container) -> tuple[float, int] | None:
+    """(seconds, exit code) of a container; None if it runs until it is stopped.
+
+    Its command decides, as in ``sh -c "sleep 5; exit 1"``. Without such words, containers that are to end, those of a
+    Job for instance, succeed at once, and all others run for ever.
+    """
+    text = " ".join((*spec.command, *spec.args))
+    if FOR_EVER.search(text) or is_sidecar(spec):
+        return None
+    naps, exits = NAP.findall(text), EXIT.findall(text)
+    ends = pod.spec.restartPolicy in ("Never", "OnFailure") or any(
+        spec.name == each.name for each in pod.spec.initContainers
+    )
+    if not (ends or naps or exits):
+        return None
+    return sum(map(float, naps)), int(exits[-1]) % 256 if exits else 0

@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import BinaryIO, cast
 
 from control.kubelet.housekeeping.logfiles import rotated_files
-from control.kubelet.logformat import BLOCK, parse, stamp_ns, tail_offset
+from control.kubelet.logformat import stamp_ns
+from knarr.crilog import BLOCK, parse, tail_offset
 
 OPEN_TRIES = 5
 """How often to list the files if one is compressed or removed before it can be opened."""

@@ -19,6 +19,7 @@ from pathlib import Path
 from control.api import quantity
 from control.kubelet import hugepages, qos
 from control.kubelet.config import full_name_of
+from control.kubelet.csi.ownership import group_of
 from control.kubelet.env import ConfigError, Sources, field_value, resource_value
 from control.kubelet.mounts import mount_hugepages, mount_points_in, mount_tmpfs, unmount
 from control.kubelet.subpaths import bind_subpath, release_subpaths
@@ -138,7 +139,7 @@ def _projected(pod: core.Pod, projected: core.ProjectedVolumeSource, sources: So
             token = source.serviceAccountToken
             content = sources.tokens[token.audience, token.expirationSeconds].encode()
             user = _user(pod)
-            is_private = user >= 0 or _group(pod) is not None
+            is_private = user >= 0 or group_of(pod) is not None
             files.append(File(_inside(token.path), content, 0o600 if is_private else mode, user))
         else:
             kind = source.ListFields()[0][0].name if source.ListFields() else "empty"
@@ -212,7 +213,7 @@ class Volumes:
         files = files_of(pod, volume, sources)
         if files is not None:
             with self._writing:
-                write_files(path, files, _group(pod))
+                write_files(path, files, group_of(pod))
         elif source.HasField("emptyDir") or not source.ListFields():
             with self._writing:
                 _make_empty_dir(path, pod, source.emptyDir, sources)
@@ -299,16 +300,10 @@ def _make_empty_dir(path: Path, pod: core.Pod, source: core.EmptyDirVolumeSource
         (mount_hugepages if is_huge else mount_tmpfs)(path, size)
     # As in Kubernetes, only a tmpfs is sticky: on disk, containers of different users may replace each other's files.
     mode = 0o1777 if source.medium == "Memory" else 0o777
-    if (group := _group(pod)) is not None:
+    if (group := group_of(pod)) is not None:
         os.chown(path, -1, group)
         mode |= stat.S_ISGID
     path.chmod(mode)
-
-
-def _group(pod: core.Pod) -> int | None:
-    """The group that owns the pod's volumes (fsGroup)."""
-    context = pod.spec.securityContext
-    return context.fsGroup if context.HasField("fsGroup") else None
 
 
 HOST_PATH_TESTS = {

@@ -6,6 +6,7 @@ Variables are not replaced yet, because their values depend on the base image an
 import json
 import re
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from difflib import get_close_matches
 from typing import Any
@@ -15,6 +16,7 @@ from cri_runtime.build.mounts import MountError, parse_mount, source_of
 from cri_runtime.build.parser import Dockerfile, Heredoc, Node, parse
 from cri_runtime.build.words import WordError, split_words
 from knarr.redaction import redacted
+from knarr.units import parse_duration
 
 NETWORKS = ("default", "none", "host")
 _STAGE_NAME = re.compile(r"[a-z][a-z0-9_.-]*\Z")
@@ -414,10 +416,10 @@ class _Reader:
         return int(text)
 
     def _duration_ns(self, flag: str, text: str) -> int:
-        units = {"ns": 1, "us": 10**3, "µs": 10**3, "ms": 10**6, "s": 10**9, "m": 60 * 10**9, "h": 3600 * 10**9}
-        if text != "0" and not re.fullmatch(r"(?:\d+(?:\.\d+)?(?:ns|us|µs|ms|s|m|h))+", text):
-            raise self._wrong(f'takes a duration such as 30s for --{flag}, not "{text}"')
-        return sum(int(float(n) * units[u]) for n, u in re.findall(r"(\d+(?:\.\d+)?)(ns|us|µs|ms|s|m|h)", text))
+        with suppress(ValueError):
+            if (nanos := parse_duration(text)) >= 0:
+                return nanos
+        raise self._wrong(f'takes a duration such as 30s for --{flag}, not "{text}"')
 
     def on_build(self) -> Instruction:
         keyword = self._node.text.split()[0].upper()

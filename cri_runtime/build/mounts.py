@@ -8,10 +8,10 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from cri_runtime.images.digest import Digest
+from knarr.units import parse_size
 
 KINDS = ("bind", "cache", "tmpfs", "secret", "ssh")
 _SHARING = ("shared", "private", "locked")
-_UNITS = {"": 1, "b": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30}
 _COMMON = {"type", "target", "dst", "destination"}
 _KEYS = {
     "bind": {"source", "src", "from", "ro", "readonly", "rw", "readwrite"},
@@ -169,9 +169,7 @@ def _number(fields: dict[str, str], name: str, base: int, default: int) -> int:
 
 
 def _size(text: str) -> int:
-    digits = text.rstrip("bBkKmMgG")
-    unit = text[len(digits) :].lower()
-    unit = unit if len(unit) < 2 else unit.removesuffix("b")
-    if text and (not digits.isdecimal() or unit not in _UNITS):
-        raise MountError(f"--mount: size is bytes, or such as 64m, not {text}")
-    return int(digits) * _UNITS[unit] if text else 0
+    try:
+        return parse_size(text or "0")
+    except ValueError:
+        raise MountError(f"--mount: size is bytes, or such as 64m, not {text}") from None

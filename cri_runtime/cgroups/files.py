@@ -81,16 +81,10 @@ def ancestors(path: str) -> list[str]:
 
 def remove_tree(directory: Place) -> bool:
     """Remove a cgroup and those below it. False while one has processes."""
-    try:
-        os.rmdir(directory)
-    except FileNotFoundError:
+    if _rmdir(directory):
         return True
-    except OSError:
-        below = [entry for entry in _subdirectories(directory) if not remove_tree(entry)]
-        if below:
-            return False
-        return _rmdir(directory)
-    return True
+    busy = [entry for entry in _subdirectories(directory) if not remove_tree(entry)]
+    return not busy and _rmdir(directory)
 
 
 def _rmdir(directory: Place) -> bool:

@@ -8,7 +8,6 @@ import zlib
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass
-from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
 from isal import isal_zlib
@@ -299,8 +298,3 @@ def _entry(name: str, kind: bytes, mode: int, uid: int, gid: int, mtime: float) 
     entry = tarfile.TarInfo(name)
     entry.type, entry.mode, entry.uid, entry.gid, entry.mtime = kind, mode, uid, gid, mtime
     return entry
-
-
-def mode_of(path: Path) -> int:
-    """The permission bits of a file on this host."""
-    return stat.S_IMODE(path.stat().st_mode)

@@ -6,10 +6,11 @@ byte is hashed as it arrives, and the store never refers to unverified content.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, TypeVar
 
 from cri_runtime.finishing import to_its_end
+from cri_runtime.images.authorize import basic
 from cri_runtime.images.blobs import BlobWriter
 from cri_runtime.images.bodies import chunks, encoding_of
 from cri_runtime.images.content import content_of
@@ -20,6 +21,7 @@ from cri_runtime.images.errors import (
     InvalidManifest,
     NotAnImage,
     NotInRegistry,
+    RegistryDenied,
     RegistryError,
     RegistryUnavailable,
 )
@@ -27,7 +29,6 @@ from cri_runtime.images.gather import gather
 from cri_runtime.images.hosts import Auth, Registries
 from cri_runtime.images.image import Artifact, Image
 from cri_runtime.images.locks import KeyedLocks
-from cri_runtime.images.login import check_login
 from cri_runtime.images.manifest import (
     INDEXES,
     MANIFEST_BYTES_MAX,
@@ -465,3 +466,22 @@ def _worst(failures: Sequence[ImageError]) -> ImageError:
     """
     mirror_denials = [failure for failure in failures[:-1] if isinstance(failure, NotInRegistry)]
     return mirror_denials[0] if mirror_denials and isinstance(failures[-1], RegistryUnavailable) else failures[-1]
+
+
+async def check_login(session: Session, registries: Registries, registry: str, auth: Auth) -> None:
+    """Return if ``registry``, a host as in image names, accepts the login.
+
+    Raises RegistryDenied if it does not, and RegistryUnavailable, RegistryError, RegistriesFileError.
+    """
+    endpoint = replace(registries.endpoints(registry, auth)[-1], auth=auth)
+    remote = Remote(session, endpoint, "")
+    try:
+        async with remote.request("GET", remote.url("") + "/", "login", accept_status=(200, 404)) as response:
+            is_asked = "Authorization" in response.request_info.headers
+        if not is_asked and auth.username:  # anonymous access worked, so the login is still unchecked: send it too
+            headers = {"Authorization": basic(auth)}
+            async with remote.request("GET", remote.url("") + "/", "login", headers=headers, accept_status=(200, 404)):
+                pass
+    except RegistryDenied as err:
+        who = f"user {auth.username}" if auth.username else "this token"
+        raise RegistryDenied(remote.host, f"{registry} does not know {who} with this password: {err}") from err

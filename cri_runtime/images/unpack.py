@@ -29,6 +29,7 @@ from cri_runtime.images.layer import CHUNK_BYTES, LayerReader
 from cri_runtime.images.tree import Found, Rel, check_depth, is_whiteout, resolve
 from cri_runtime.images.upper import Below, Upper
 from cri_runtime.images.xattrs import set_xattr, xattr_allowed
+from knarr.files import write_all
 
 _CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
 
@@ -194,7 +195,7 @@ class _Unpacker:
                 raise UnsafeLayer(f'"{entry.name}": the layer ends inside the file')
             left -= len(piece)
             self._grow(entry, len(piece))
-            _write_all(fd, piece)
+            write_all(fd, piece)
 
     def _copy_sparse(self, entry: Header, content: IO[bytes] | None, fd: int) -> None:
         """Copy the content of a sparse file, and keep its holes."""
@@ -205,7 +206,7 @@ class _Unpacker:
             size += len(chunk)
             self._grow(entry, len(chunk))
             if any(chunk):
-                _write_all(fd, memoryview(chunk))
+                write_all(fd, memoryview(chunk))
             else:
                 os.lseek(fd, len(chunk), os.SEEK_CUR)
         os.ftruncate(fd, size)
@@ -288,8 +289,3 @@ _MAKERS: dict[bytes, Callable[[_Unpacker, tarfile.TarFile, Header, Rel], None]] 
     tarfile.SYMTYPE: _Unpacker._symlink,
     **dict.fromkeys(_NODES, _Unpacker._node),
 }
-
-
-def _write_all(fd: int, view: memoryview) -> None:
-    while view:
-        view = view[os.write(fd, view) :]

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from cri_runtime.cgroups.base import CgroupError
 from cri_runtime.cgroups.removal import remove_cgroup
-from cri_runtime.pod import cdi, files, machine, signals, spec
+from cri_runtime.pod import cdi, machine, signals, spec
 from cri_runtime.pod.documents import read_spec, write_spec
 from cri_runtime.pod.errors import InvalidConfig, NameTaken
 from cri_runtime.pod.events import Kind
@@ -22,6 +22,7 @@ from cri_runtime.pod.validate import has_user_namespace, validate_container, val
 from cri_runtime.pod.world import Container, ImageLike, Sandbox, World
 from cri_runtime.shim.report import take_room
 from cri_runtime.shim.spec import Hook
+from cri_runtime.shim.supervisor import SHARED
 from knarr.linux.trees import remove_tree
 from protos.cri import runtime_pb2 as cri
 
@@ -94,7 +95,7 @@ async def _make(
     (home / "upper").chmod(lower[0].stat().st_mode & 0o7777)  # the mode of "/" in the container
     places = spec.Places(
         container=home,
-        shared=files.place(world.sandbox_state(sandbox.record.id)),
+        shared=world.sandbox_state(sandbox.record.id) / SHARED,
         lower=lower,
         cgroup_mounts=world.cgroups.mounts(),
         log=record.log_path,

@@ -4,17 +4,11 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from cri_runtime.shim.supervisor import SHARED
+from knarr.files import write_all
 from knarr.linux import resolver
 from protos.cri import runtime_pb2 as cri
 
 LOCALHOST = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n"
-
-
-def place(state: Path) -> Path:
-    """The directory with these files and ``shm`` of the sandbox with this state directory."""
-    shared = state / SHARED
-    return shared if shared.exists() else state  # state: a pod of an earlier version
 
 
 def hosts(ips: Sequence[str], hostname: str) -> str:
@@ -51,10 +45,3 @@ def write(path: Path, text: str) -> None:
         write_all(fd, text.encode())
     finally:
         os.close(fd)
-
-
-def write_all(fd: int, data: bytes) -> None:
-    """Write all of ``data``. On a full disk write(2) first writes a part, and fails only at the next call. Raises
-    OSError."""
-    while data:
-        data = data[os.write(fd, data) :]

@@ -16,8 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-from cri_runtime.pod.files import write_all
-from knarr.files import remove_durably, replace_file, sync_directory
+from knarr.files import remove_durably, replace_file, sync_directory, write_all
 from knarr.stored import from_stored
 from protos.cri import runtime_pb2 as cri
 

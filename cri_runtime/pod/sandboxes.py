@@ -24,7 +24,7 @@ from cri_runtime.pod.records import SandboxRecord
 from cri_runtime.pod.reports import lose, on_event
 from cri_runtime.pod.validate import has_user_namespace, validate_sandbox
 from cri_runtime.pod.world import Sandbox, World, sandbox_name
-from cri_runtime.shim.supervisor import NETNS, SHARED, SHM
+from cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux.constants import MNT_DETACH
 from knarr.linux.mount import umount2
 from knarr.linux.trees import remove_tree
@@ -125,7 +125,7 @@ class Sandboxes:
         _write_files(shared, sandbox.record, config, hostname)
         if joined:
             sandbox.record = replace(record, ips=joined.ips)
-            theirs = files.place(self._world.sandbox_state(joined.id))
+            theirs = self._world.sandbox_state(joined.id) / SHARED
             for name in ("hosts", "resolv.conf"):
                 (shared / name).write_bytes((theirs / name).read_bytes())  # with their containers' changes
         config.hostname = hostname
@@ -316,7 +316,7 @@ def _end_execs(sandbox: Sandbox) -> None:
 
 def unmount(state: Path) -> None:
     """Unmount what a supervisor mounted in a sandbox's state directory. Idempotent."""
-    for name in (NETNS, SHARED, SHM):  # SHM: only in pods of earlier versions
+    for name in (NETNS, SHARED):
         try:
             umount2(str(state / name), MNT_DETACH)
         except OSError:

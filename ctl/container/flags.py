@@ -12,8 +12,8 @@ from ctl.container.volumes import DATA, check_volume_name
 from ctl.envfiles import env_lines
 from ctl.errors import fail
 from ctl.words import BOOLEANS
+from knarr import units
 
-UNITS = {"": 1, "b": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
 MEMORY_MIN = 6 << 20
 NUMBER_MAX, ID_MAX = (1 << 63) - 1, (1 << 32) - 2
 LIMITS = (
@@ -88,10 +88,10 @@ def _range(text: str, whole: str) -> list[int]:
 
 def parse_size(text: str, flag: str) -> int:
     """``512m``, ``1.5g``, ``1073741824`` as bytes."""
-    match = re.fullmatch(r"(\d+(?:\.\d+)?)([bkmgt]?)(?:i?b)?", text.lower())
-    if not match:
-        fail(f'invalid argument "{text}" for "{flag}": a size such as 512m is expected')
-    size = int(Decimal(match[1]) * UNITS[match[2]])
+    try:
+        size = units.parse_size(text)
+    except ValueError as err:
+        fail(f'invalid argument "{text}" for "{flag}": {err}')
     if size > NUMBER_MAX:
         fail(f'invalid argument "{text}" for "{flag}": it is more than any machine has')
     return size

@@ -9,10 +9,11 @@ from ctl.container.group import container_command
 from ctl.container.node import Node
 from ctl.container.session import exit_code
 from ctl.container.spec import LOG_NAME
-from ctl.cri.log_format import Entry, Printer, parse_line, parse_since
+from ctl.cri.log_format import Printer, parse_line, parse_since, seconds_of
 from ctl.cri.logs import FOLLOW_S, LogReader
 from ctl.errors import fail
 from ctl.terminal import write_all
+from knarr.crilog import Entry
 
 
 @container_command("logs")
@@ -60,4 +61,4 @@ def _print(printer: Printer, reader: LogReader, end: float) -> None:
 
 
 def _until(entries: Iterator[Entry], end: float) -> Iterator[Entry]:
-    return (entry for entry in entries if not end or entry.seconds < end)
+    return (entry for entry in entries if not end or seconds_of(entry) < end)

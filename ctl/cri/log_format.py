@@ -1,60 +1,27 @@
-"""Parses CRI's log files, line by line (``<time> <stdout|stderr> <tags> <content>``). Pure."""
+"""Selects and formats the entries of CRI's log files, as crictl and docker do. Pure, but for the clock."""
 
 import re
 import time
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 
 from ctl.errors import CtlError
-
-UNITS = {"h": 3600.0, "m": 60.0, "s": 1.0, "ms": 1e-3, "us": 1e-6, "µs": 1e-6, "ns": 1e-9}
-
-
-@dataclass(frozen=True)
-class Entry:
-    """One line of the file. The text of a partial entry continues in the next entry of its stream."""
-
-    stamp: str
-    stream: str
-    content: bytes  # with its newline, unless partial
-
-    @property
-    def seconds(self) -> float:
-        """Since the epoch; the fraction to microseconds."""
-        head, _, rest = self.stamp.partition(".")
-        digits = re.match(r"\d*", rest)
-        fraction = digits[0] if digits else ""
-        zone = rest[len(fraction) :] if rest else head[19:]
-        moment = datetime.fromisoformat(head[:19] + (zone if zone != "Z" else "+00:00"))
-        return moment.timestamp() + float(f"0.{fraction or 0}")
+from knarr.crilog import Entry, parse
+from knarr.units import duration_s
 
 
 def parse_line(line: bytes) -> Entry:
     """Parse one line. Raises CtlError if its format is wrong."""
-    parts = line.rstrip(b"\n").split(b" ", 3)
-    if len(parts) < 3 or parts[1] not in (b"stdout", b"stderr"):
+    if (entry := parse(line.rstrip(b"\n"))) is None:
         raise CtlError(f"not a CRI log line: {line[:80]!r}")
-    stamp, stream, tags, *content = parts
-    full = tags.split(b":")[0] == b"F"
-    return Entry(stamp.decode(), stream.decode(), (content[0] if content else b"") + (b"\n" if full else b""))
+    return entry
 
 
-_ENDS = re.compile(rb"(?m)^\S+ \S+ F[^\n]*\n")
-
-
-def count_lines(data: bytes) -> int:
-    """The number of log lines that end in ``data``. Partial entries end none."""
-    return sum(1 for _ in _ENDS.finditer(data))
-
-
-def tail_start(data: bytes, lines: int) -> int:
-    """The offset of the last ``lines`` complete log lines in ``data``. A partial entry belongs to the line that it
-    begins."""
-    ends = [match.end() for match in _ENDS.finditer(data)]
-    if lines >= len(ends):
-        return 0
-    return len(data) if lines == 0 else ends[-lines - 1]
+def seconds_of(entry: Entry) -> float:
+    """The time of an entry since the epoch, to microseconds."""
+    return datetime.fromisoformat(entry.stamp).timestamp()
 
 
 def parse_since(text: str) -> float:
@@ -67,9 +34,8 @@ def parse_since(text: str) -> float:
         return 0.0
     if re.fullmatch(r"\d+(\.\d+)?", text):
         return float(text)
-    parts = re.findall(r"(\d+(?:\.\d+)?)(h|ms|us|µs|ns|m|s)", text)
-    if parts and "".join(number + unit for number, unit in parts) == text:
-        return time.time() - sum(float(number) * UNITS[unit] for number, unit in parts)
+    with suppress(ValueError):
+        return time.time() - duration_s(text)
     try:
         moment = datetime.fromisoformat(text.replace("Z", "+00:00"))
     except ValueError:
@@ -93,11 +59,11 @@ class Printer:
         return ((entry.stream, text) for entry in entries if (text := self._text(entry)))
 
     def _text(self, entry: Entry) -> bytes:
-        if (self.stream and entry.stream != self.stream) or (self.since and entry.seconds < self.since):
+        if (self.stream and entry.stream != self.stream) or (self.since and seconds_of(entry) < self.since):
             return b""
         prefix = f"{entry.stamp} ".encode() if self.timestamps and self._fresh else b""
-        self._fresh = entry.content.endswith(b"\n")
-        text = prefix + entry.content
+        self._fresh = not entry.partial
+        text = prefix + entry.text
         if self.room >= 0:
             text = text[: self.room]
             self.room -= len(text)

@@ -12,14 +12,14 @@ from ctl import cli
 from ctl.cri.client import Cri, cri_command
 from ctl.cri.containers import status_of
 from ctl.cri.group import cri
-from ctl.cri.log_format import Printer, count_lines, parse_line, parse_since, tail_start
+from ctl.cri.log_format import Printer, parse_line, parse_since
 from ctl.errors import CtlError
 from ctl.terminal import write_all
+from knarr.crilog import parse, tail_offset
 
 FOLLOW_S = 0.2
 """The pause between reads of a followed file. Python has no inotify."""
 
-TAIL_BYTES = 64 << 10
 """How many bytes at the end are searched first for the last lines."""
 
 
@@ -110,16 +110,12 @@ class LogReader:
 
     def _seek_tail(self, lines: int) -> int:
         """Seek to the last ``lines`` lines of this file. Returns how many it has."""
-        size = start = self._file.seek(0, os.SEEK_END)
-        count, data = 0, b""
-        while start and not count:  # the file may be larger than the memory
-            start = max(size - max(4 * (size - start), TAIL_BYTES), 0)
-            self._file.seek(start)
-            data = self._file.read(size - start)
-            begin = data.find(b"\n") + 1 if start else 0
-            count = tail_start(data[begin:], lines)
-            self._file.seek(start + begin + count)
-        return lines if count else count_lines(data)
+        fd = self._file.fileno()
+        start = tail_offset(lambda offset, length: os.pread(fd, length, offset), os.fstat(fd).st_size, lines)
+        self._file.seek(0)
+        found = lines if start else sum(not entry.partial for line in self._complete() if (entry := parse(line[:-1])))
+        self._file.seek(start)
+        return found
 
     def lines(self) -> Iterator[bytes]:
         """The complete lines since the last call."""

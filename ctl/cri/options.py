@@ -5,6 +5,7 @@ from typing import Any
 
 from ctl import cli
 from ctl.cli import Choice
+from ctl.durations import parse_duration
 
 Function = Callable[..., Any]
 
@@ -68,8 +69,6 @@ runtime_handler = cli.option("-r", "--runtime", default="", metavar="HANDLER", h
 
 def duration(text: str) -> float:
     """A parameter type: the seconds of ``2m30s`` or of a bare number."""
-    from ctl.durations import parse_duration
-
     return float(text) if text.isdecimal() else parse_duration(text)
 
 

@@ -1,5 +1,6 @@
 """``ctl image build`` and ``ctl image from-host``: the commands that create images."""
 
+import json
 import os
 import sys
 from collections.abc import Iterable, Iterator
@@ -19,7 +20,6 @@ from ctl.image.group import familiar, image_command
 from ctl.image.ignore import Ignore
 from ctl.image.output import parse_output, write_output
 from ctl.image.progress import Steps, Transfer, steps_on
-from ctl.image.proxies import default_proxies
 from knarr.rpc.calls import CallFailed
 
 if TYPE_CHECKING:
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 _EPOCH_ARG = "SOURCE_DATE_EPOCH"
 TAR_MAGIC_AT = 257
 COMPRESSED = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"BZh", b"\xfd7zXZ\0")
+_PROXY_KEYS = ("httpProxy", "httpsProxy", "ftpProxy", "noProxy", "allProxy")
 
 
 @image_command("build", with_cluster=True, short_help="Build an image from a Dockerfile.")
@@ -405,3 +406,16 @@ async def from_host(
         result = progress.result or result
     _announce(result, (tag,), quiet)
     return (tag,)
+
+
+def default_proxies() -> dict[str, str]:
+    """Build arguments such as ``HTTP_PROXY``. Raises CtlError, which names a file that cannot be read."""
+    path = Path(os.environ.get("DOCKER_CONFIG") or Path.home() / ".docker", "config.json")
+    try:
+        config = json.loads(path.read_bytes())
+        proxies = (config.get("proxies") or {}).get("default") or {}
+        return {key.replace("Proxy", "_PROXY").upper(): str(proxies[key]) for key in _PROXY_KEYS if proxies.get(key)}
+    except (FileNotFoundError, NotADirectoryError):
+        return {}
+    except (OSError, ValueError, AttributeError) as err:
+        raise CtlError(f"{path}: cannot read the proxies for builds: {err}") from err

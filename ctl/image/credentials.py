@@ -37,12 +37,6 @@ class Login(SimpleNamespace):
         )
 
 
-def registry_of(name: str) -> str:
-    """The key of an image's registry in ``config.json``."""
-    host = _repository(name).partition("/")[0]
-    return HUB_KEY if host == _HUB else host
-
-
 def find_login(name: str) -> Login | None:
     """The login that docker or podman would use to pull or push ``name``; None if there is none.
 

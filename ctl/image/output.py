@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 from ctl.errors import CtlError
 from ctl.image.contract import pb
+from knarr.files import replacing
 
 if TYPE_CHECKING:
     from protos.knarr.images_pb2_grpc import ImagesStub
@@ -63,11 +64,9 @@ async def write_output(images: "ImagesStub", output: Output, image_id: str, tags
         await write_stream(stream, output.path)
 
 
-def _beside(target: Path) -> Path:
-    """The temporary path that is renamed to ``target`` when it is complete. Raises CtlError."""
+def _check_parent(target: Path) -> None:
     if not target.parent.is_dir():
         raise CtlError(f"cannot write {target}: there is no directory {target.parent}")
-    return target.with_name(f".{target.name}.{os.getpid()}")
 
 
 async def write_stream(stream: Any, path: str) -> None:
@@ -80,18 +79,15 @@ async def write_stream(stream: Any, path: str) -> None:
         with target.open("wb") as file:  # noqa: ASYNC230 (nothing else runs meanwhile)
             await _copy(stream, file)
         return
-    scratch = _beside(target)
-    try:
-        with scratch.open("wb") as file:
-            await _copy(stream, file)
-        scratch.replace(target)
-    finally:
-        scratch.unlink(missing_ok=True)
+    _check_parent(target)
+    with replacing(target, shared=True) as draft:
+        await _copy(stream, draft)
 
 
 async def write_layout(stream: Any, target: Path) -> None:
     """Write the files of an archive into the new directory ``target``, which appears only when it is complete."""
-    scratch = _beside(target)
+    _check_parent(target)
+    scratch = target.with_name(f".{target.name}.{os.getpid()}")
     try:
         await _unpack(stream, scratch)
         scratch.rename(target)

@@ -10,11 +10,10 @@ from typing import Any
 from ctl import cli
 from ctl.container.spec import is_ours
 from ctl.context import Context
-from ctl.lab import boot, kubectl, processes, supervision, sweep
+from ctl.lab import boot, filters, kubectl, processes, supervision, sweep
 from ctl.lab.components import Component, components, runtime
 from ctl.lab.converge import STOP_GRACE_S, Say, converge
 from ctl.lab.errors import LabError, Leftovers, NotRoot
-from ctl.lab.hollow import forget_hollow
 from ctl.lab.layout import Layout
 from ctl.lab.lock import exclusive
 from ctl.lab.nodes import nodes
@@ -26,6 +25,7 @@ from ctl.trees import remove_tree
 STOP_ORDER = ("hollow", "controllers", "scheduler", "proxy", "apiserver", "store", "registry")
 """The kubelets stop before these, so that they do not restart pods; the runtimes stop last, because they remove the
 pods."""
+FORGET_HOLLOW_S = 120.0
 
 
 @cli.command()
@@ -126,7 +126,7 @@ def bring_down(layout: Layout, say: Say, keep: bool = True) -> bool:
 def _sweep(layout: Layout, settings: Settings) -> None:
     """Remove what no running process owns any more, and check that nothing is left. Raises Leftovers."""
     sweep.remove_routes(settings)
-    sweep.remove_policies(settings)
+    filters.remove(settings)
     everyone = [node.files(layout) for node in nodes(settings)]
     for files in everyone:
         sweep.remove_pod_cgroups(files)
@@ -239,3 +239,16 @@ def purge_state(layout: Layout) -> None:
         if path.exists():
             remove_tree(path)
     release(layout.settings)
+
+
+async def forget_hollow(layout: Layout, settings: Settings) -> None:
+    """Delete the objects of all hollow nodes. Without an answer they stay, and count as lost the next time."""
+    from control.api.nodes import HOLLOW
+    from control.client import Client, errors
+    from protos.k8s import core_v1_pb2 as core
+
+    try:
+        async with Client(settings.address("apiserver"), tls=layout.admin_tls(), timeout_s=FORGET_HOLLOW_S) as client:
+            await client.delete_collection(core.Node, label_selector=HOLLOW)
+    except (errors.ApiError, OSError):
+        return

@@ -1,7 +1,7 @@
 """Finds what a cluster leaves in the kernel, and removes what no running process would remove.
 
 The runtime removes its own resources (``python -m cri_runtime --teardown``). A proxy that was killed with SIGKILL
-leaves its routes and its packet filter rules. The kubelet's cgroups and the mounts for sub-paths of volumes stay,
+leaves its routes. The kubelet's cgroups and the mounts for sub-paths of volumes stay,
 because the kubelet stops before the pods do. This module removes all of these.
 """
 
@@ -14,7 +14,6 @@ from typing import Any
 from pyroute2 import IPRoute
 from pyroute2.netlink.exceptions import NetlinkError
 
-from ctl.lab import filters
 from ctl.lab.components import POD_LOGS, runtime
 from ctl.lab.layout import Layout
 from ctl.lab.nodes import nodes
@@ -32,11 +31,6 @@ def remove_routes(settings: Settings) -> None:
         for cidr, route in _service_routes(ip, settings):
             with suppress(NetlinkError):  # it may be gone already; leftovers() reports it if not
                 ip.route("del", dst=cidr, **{key: route[key] for key in ("table", "type", "scope", "proto")})
-
-
-def remove_policies(settings: Settings) -> None:
-    """Remove the proxy's tables and rules from the packet filter, including network policies."""
-    filters.remove(settings)
 
 
 def _service_routes(ip: IPRoute, settings: Settings) -> list[tuple[str, Any]]:

@@ -11,7 +11,6 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from control.api import times
 from control.api.quantity import parse
 from control.client.config import read_config
 from control.client.kubeconfig import extension
@@ -44,6 +43,7 @@ from ctl.lab.servers import client_of
 from ctl.lab.settings import Settings, own_address, settle, write_settings
 from ctl.lab.upgrade import outdated, renew
 from knarr.files import replace_file
+from knarr.units import duration_s
 from raftstore.errors import EtcdError
 
 SIZE_MIN = 64 << 10
@@ -66,8 +66,7 @@ def log_size(text: str) -> int:
 
 def age(text: str) -> str:
     """A duration such as 24h, as it is written. Raises ValueError."""
-    if times.parse_duration(text) < 0:
-        raise ValueError(f"{text!r} is negative")
+    duration_s(text)
     return text
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from control.api.meta import condition_is, pod_is_ready
 from control.api.printers.pods import status_of
 from control.api.quantity import milli
 from control.api.resources import pod_requests
@@ -48,7 +49,7 @@ def state_of(pod: core.Pod) -> str:
     status = status_of(pod)
     if pod.status.phase == "Failed" or re.search(r"Err|BackOff|OOMKilled|InvalidImage|^Init:Error", status):
         return "failing"
-    is_ready = any(each.type == "Ready" and each.status == "True" for each in pod.status.conditions)
+    is_ready = pod_is_ready(pod)
     return "ready" if is_ready else "starting"
 
 
@@ -95,7 +96,7 @@ def draw(objects: Objects, width: int = 100, colours: bool = False) -> list[str]
 def summary(objects: Objects, states: dict[str, str]) -> str:
     """The picture in a sentence."""
     counts = Counter(states.values())
-    silent = sum(not _is_ready(node) for node in objects.nodes)
+    silent = sum(not condition_is(node.status.conditions, "Ready") for node in objects.nodes)
     up = len(objects.nodes) - silent
     parts = [f"{counts['ready']} of {len(states)} pods are ready, on {up} machine{'s' if up != 1 else ''}."]
     wording = {"failing": "failing", "waiting": "waiting for a machine", "starting": "starting"}
@@ -146,13 +147,9 @@ def _load(node: core.Node, pods: Iterable[core.Pod]) -> str:
 
 
 def _remark(node: core.Node) -> str:
-    if not _is_ready(node):
+    if not condition_is(node.status.conditions, "Ready"):
         return "does not answer  "
     return "closed  " if node.spec.unschedulable else ""
-
-
-def _is_ready(node: core.Node) -> bool:
-    return any(each.type == "Ready" and each.status == "True" for each in node.status.conditions)
 
 
 def _services(objects: Objects) -> Iterable[str]:

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from control.client.kubeconfig import entries
 from ctl import cli
 from ctl.config import NoCluster
 from ctl.context import Context
@@ -41,12 +42,8 @@ def change_config(context: Context, change: Callable[[dict[str, Any]], None]) ->
     return change_merged(config_source(context).files, change)
 
 
-def _contexts(config: dict[str, Any]) -> dict[str, dict[str, Any]]:
-    return {entry["name"]: entry["context"] for entry in config["contexts"]}
-
-
 def _require(config: dict[str, Any], name: str) -> dict[str, Any]:
-    entry = _contexts(config).get(name)
+    entry = entries(config, "contexts").get(name)
     if entry is None:
         raise CtlError(f'no context exists with the name: "{name}"')
     return entry
@@ -70,9 +67,8 @@ def view(context: Context, raw: bool, minify: bool, flatten: bool, merge: bool, 
 
 def minified(config: dict[str, Any], name: str) -> dict[str, Any]:
     """The config with only what the context ``name`` needs. Raises CtlError. Pure."""
-    if name not in _contexts(config):
+    if (chosen := entries(config, "contexts").get(name)) is None:
         raise CtlError("current-context must exist in order to minify")
-    chosen = _contexts(config)[name]
     wanted = {"contexts": name, "clusters": chosen.get("cluster"), "users": chosen.get("user")}
     parts = {key: [each for each in config.get(key) or () if each["name"] == one] for key, one in wanted.items()}
     return {**config, **parts, "current-context": name}
@@ -118,7 +114,7 @@ def current_context(context: Context) -> None:
 def get_contexts(context: Context, name: str, output_format: str | None, no_headers: bool) -> None:
     """List the contexts, or one."""
     config = config_source(context).config
-    chosen = {name: _require(config, name)} if name else dict(sorted(_contexts(config).items()))
+    chosen = {name: _require(config, name)} if name else dict(sorted(entries(config, "contexts").items()))
     if output_format:
         return cli.echo("\n".join(chosen))
     rows = [
@@ -157,7 +153,7 @@ def set_context(context: Context, name: str, current: bool, **fields: str) -> No
     def change(config: dict[str, Any]) -> None:
         nonlocal name, word
         name = name or config["current-context"]
-        if name not in _contexts(config):
+        if name not in entries(config, "contexts"):
             config["contexts"].append({"name": name, "context": {}})
             word = "created"
         _require(config, name).update({key: value for key, value in fields.items() if value})

@@ -1,9 +1,9 @@
 """``ctl learn check``: verifies the answers to the tasks of the lessons in docs/learn."""
 
 from collections.abc import AsyncIterator, Callable
-from typing import Any
 
 from control.api import errors
+from control.api.meta import condition_is, pod_is_ready
 from control.client import Client
 from ctl import cli
 from ctl.command import cluster_command
@@ -57,7 +57,8 @@ async def _second_machine(client: Client, namespace: str) -> Findings:
 
 
 async def _lost_machine(client: Client, namespace: str) -> Findings:
-    yield not _is_ready(await client.get(core.Node, "b")), "the node b is not Ready"
+    node = await client.get(core.Node, "b")
+    yield not condition_is(node.status.conditions, "Ready"), "the node b is not Ready"
     yield bool(await _nodes_of_far(client, namespace)), "the deployment far has a ready pod on another node"
     yield await _selects_disk(client, namespace), "the deployment selects nodes by the label disk=fast"
 
@@ -70,12 +71,9 @@ async def _selects_disk(client: Client, namespace: str) -> bool:
 async def _nodes_of_far(client: Client, namespace: str) -> list[core.Node]:
     """The ready nodes with ready pods of the deployment far."""
     pods = (await client.list(core.Pod, namespace, label_selector="app=far")).items
-    names = {pod.spec.nodeName for pod in pods if _is_ready(pod) and not pod.metadata.HasField("deletionTimestamp")}
-    return [node for node in (await client.list(core.Node)).items if node.metadata.name in names and _is_ready(node)]
-
-
-def _is_ready(obj: Any) -> bool:
-    return any(each.type == "Ready" and each.status == "True" for each in obj.status.conditions)
+    names = {pod.spec.nodeName for pod in pods if pod_is_ready(pod) and not pod.metadata.HasField("deletionTimestamp")}
+    nodes = (await client.list(core.Node)).items
+    return [node for node in nodes if node.metadata.name in names and condition_is(node.status.conditions, "Ready")]
 
 
 TASKS: dict[str, Callable[[Client, str], Findings]] = {

@@ -1,7 +1,7 @@
 """etcdserverpb.KV: read and write keys."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable, Iterator
 from typing import Any
 
 import grpc
@@ -19,7 +19,9 @@ from raftstore.mvcc.txn import execute_txn
 from raftstore.server.calls import at_once, unary, write
 from raftstore.server.errors import refuse
 from raftstore.server.identity import identify
-from raftstore.server.stream import chunks
+
+_FIRST_CHUNK_KEYS = 10
+_CHUNK_BYTES = 512 * 1024
 
 
 @unimplemented
@@ -121,3 +123,18 @@ class KV(rpc.KVServicer):
         if request.physical:
             await self._member.checkpoints.write()
         return response
+
+
+def chunks(header: pb.ResponseHeader, pieces: Iterable[bytes]) -> Iterator[pb.RangeStreamResponse]:
+    """Split the response that consists of ``pieces``. The last chunk has ``header``, ``more`` and ``count``."""
+    chunk, size, first = pb.RangeResponse(), 0, True
+    for piece in pieces:
+        part = pb.RangeResponse.FromString(piece)
+        for kv in part.kvs:
+            if size >= _CHUNK_BYTES or (first and len(chunk.kvs) == _FIRST_CHUNK_KEYS):
+                yield pb.RangeStreamResponse(range_response=chunk)
+                chunk, size, first = pb.RangeResponse(), 0, False
+            chunk.kvs.append(kv)
+            size += kv.ByteSize()
+    chunk.MergeFrom(pb.RangeResponse(header=header, more=part.more, count=part.count))
+    yield pb.RangeStreamResponse(range_response=chunk)

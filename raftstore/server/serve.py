@@ -2,13 +2,14 @@
 
 import asyncio
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 from urllib.parse import urlsplit
 
 from knarr.rpc import http2
 from knarr.rpc.serving import TLS, AddressInUse, running
+from knarr.rpc.shared_port import SharedServer
 from protos.etcd import election_pb2_grpc, lock_pb2_grpc, rpc_pb2_grpc
 from protos.knarr import raft_pb2_grpc
 from raftstore.config import Config
@@ -27,7 +28,6 @@ from raftstore.server.cluster import Cluster
 from raftstore.server.compaction import compact_repeatedly
 from raftstore.server.comparison import check_at_start, compare_repeatedly
 from raftstore.server.election import Election
-from raftstore.server.gateway_port import SharedServer
 from raftstore.server.kv import KV
 from raftstore.server.lease import Lease
 from raftstore.server.lock import Lock
@@ -132,5 +132,12 @@ def client_server(member: Member) -> Any:
 def _front_end(member: Member) -> Any:
     limits = (member.config.max_request_bytes + RECEIVE_OVERHEAD_BYTES, KEEPALIVE_INTERVAL_S, KEEPALIVE_TIMEOUT_S)
     if member.config.front_end == "native":
-        return SharedServer(member, *limits)
+
+        def load_gateway() -> Callable[[], Any]:
+            from raftstore.server.gateway import http_server  # at the first HTTP/1 request, since aiohttp is large
+
+            return lambda: http_server(member, server)
+
+        server = SharedServer(load_gateway, *limits)
+        return server
     return reference.new_server(*limits)

@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 from control.api import patterns, times
 from control.api.validation import names
+from knarr.units import parse_duration
 
 UUID = "(?i)[0-9a-f]{8}-?[0-9a-f]{4}-?%s[0-9a-f]{3}-?%s[0-9a-f]{3}-?[0-9a-f]{12}"
 HOSTNAME = r"(?i)[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*\.?"
@@ -45,7 +46,7 @@ FORMATS: dict[str, Callable[[str], bool]] = {
     "cidr": lambda text: not names.cidr(text),
     "date": _raises(lambda text: datetime.datetime.strptime(text, "%Y-%m-%d")),
     "datetime": _raises(times.parse_rfc3339),
-    "duration": _raises(times.parse_duration),
+    "duration": _raises(parse_duration),
     "email": _matches(r"(.*<)?[^@<>\s]+@[^@<>\s]+>?"),
     "hexcolor": _matches("#?([0-9a-fA-F]{3}|[0-9a-fA-F]{6})"),
     "hostname": lambda text: len(text) <= 255 and _matches(HOSTNAME)(text),

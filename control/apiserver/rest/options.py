@@ -5,11 +5,12 @@ from dataclasses import dataclass
 
 from multidict import MultiMapping
 
-from control.api import errors, times
+from control.api import errors
 from control.api.groups.group import Group
 from control.api.selectors import number
 from control.api.validation.faults import Faults
 from control.apiserver.registry import DeleteOptions
+from knarr.units import parse_duration
 from protos.k8s.meta_v1_pb2 import DeleteOptions as DeleteOptionsMessage
 
 PROGRAM_BYTES_MAX = 128
@@ -37,8 +38,8 @@ def flag(query: Mapping[str, str], name: str) -> bool:
 def check_timeout(query: Mapping[str, str]) -> None:
     """Raise BadRequest if the parameter ``timeout`` is no duration."""
     try:
-        times.parse_duration(query.get("timeout") or "0")
-    except times.TimeError as err:
+        parse_duration(query.get("timeout") or "0")
+    except ValueError as err:
         message = f'time: invalid duration "{query["timeout"][:40]}"'
         raise errors.BadRequest(f"invalid timeout specified in the request URL - {message}") from err
 

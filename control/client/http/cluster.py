@@ -20,9 +20,10 @@ from control.api.kind import Kind
 from control.api.kinds import KNOWN, UnknownKind, by_kind, by_name
 from control.api.status import from_status
 from control.client.http.blocking import Blocking
-from control.client.http.messages import JSON, PROTOBUF, Call, Reply, pack
+from control.client.http.messages import JSON, PROTOBUF, Call, Reply
 from control.client.http.paths import collection, single
 from control.client.http.resources import resources_in, undefined
+from control.client.messages import pack
 from protos.k8s.autoscaling_v1_pb2 import Scale
 from protos.k8s.meta_v1_pb2 import Status
 from protos.knarr import cluster_pb2 as pb

@@ -6,9 +6,6 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import urlencode
 
-from google.protobuf.any_pb2 import Any as AnyMessage
-from google.protobuf.message import Message
-
 from control.api.codec import MAGIC, from_json
 from control.api.errors import ApiError, InternalError, Timeout, Unavailable
 from control.api.status import from_status
@@ -104,11 +101,6 @@ class Reply:
         """The texts of the warnings, which are sent as ``299 - "text"``."""
         quoted = (each.partition('"')[2].rpartition('"')[0] for each in self.warnings)
         return [text.replace('\\"', '"').replace("\\\\", "\\") for text in quoted]
-
-
-def pack(obj: Message) -> AnyMessage:
-    """The object as it is in a message of the cluster API."""
-    return AnyMessage(type_url=f"type.googleapis.com/{obj.DESCRIPTOR.full_name}", value=obj.SerializeToString())
 
 
 class Lost(Unavailable):

@@ -20,14 +20,14 @@ import grpc
 from control.api import quantity
 from control.api.attachments import attachment_name, needs_attachment
 from control.client import Client, errors
-from control.kubelet.csi.confidential import secret_of, tokens_of
 from control.kubelet.csi.inuse import InUse
 from control.kubelet.csi.ownership import give, group_of, is_ours
 from control.kubelet.csi.plugins import Driver, Plugins
-from control.kubelet.csi.requests import Wanted, capability, context, grown_claim, wanted_volumes
+from control.kubelet.csi.requests import Wanted, capability, context, grown_claim, token_text, wanted_volumes
 from control.kubelet.env import ConfigError
 from control.kubelet.mounts import is_mounted
 from control.kubelet.records import read_record, write_record
+from control.kubelet.tokenrequests import request_token
 from knarr.rpc.serving import open_channel
 from protos.csi import csi_pb2 as csi
 from protos.csi.csi_pb2_grpc import NodeStub
@@ -258,3 +258,24 @@ async def _calling(driver: Driver) -> AsyncIterator[NodeStub]:
             yield NodeStub(channel)
         except grpc.aio.AioRpcError as err:
             raise DriverFailed(f"driver {driver.name}: {err.details()}") from err
+
+
+async def secret_of(client: Client, reference: tuple[str, str] | None) -> dict[str, str]:
+    """The data of a secret, by (namespace, name). Raises ConfigError."""
+    if reference is None:
+        return {}
+    namespace, name = reference
+    try:
+        secret = await client.get(core.Secret, name, namespace=namespace)
+    except errors.NotFound as err:
+        raise ConfigError(f"secret {namespace}/{name} for a storage driver not found") from err
+    return {key: value.decode() for key, value in secret.data.items()}
+
+
+async def tokens_of(client: Client, pod: core.Pod, driver: CSIDriver) -> dict[str, str]:
+    """The tokens that the driver asks for (``tokenRequests``), as it gets them. Raises ConfigError."""
+    tokens = {
+        wish.audience: (await request_token(client, pod, wish.audience, wish.expirationSeconds)).status
+        for wish in driver.spec.tokenRequests
+    }
+    return token_text(tokens)

@@ -10,11 +10,12 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from control.api import quantity, times
+from control.api import quantity
 from control.api.decode import DecodeError
 from control.api.documents import yaml_documents
 from control.kubelet.housekeeping.thresholds import SettingError, Threshold, parse_thresholds
 from knarr.text import decode_text
+from knarr.units import duration_s
 
 API_VERSION, KIND = "kubelet.config.k8s.io/v1beta1", "KubeletConfiguration"
 EVICTION_HARD = {
@@ -99,10 +100,7 @@ def _integer(value: Any) -> int:
 
 
 def _seconds(value: Any) -> float:
-    seconds = times.parse_duration(str(value)) / 1e9
-    if seconds < 0:
-        raise ValueError("it must not be negative")
-    return seconds
+    return duration_s(str(value))
 
 
 def _bytes(value: Any) -> int:

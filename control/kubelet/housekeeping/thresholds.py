@@ -7,7 +7,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from fractions import Fraction
 
-from control.api import quantity, times
+from control.api import quantity
+from knarr.units import duration_s
 
 MEMORY, DISK, PIDS = "MemoryPressure", "DiskPressure", "PIDPressure"
 
@@ -107,12 +108,9 @@ def _amount(setting: str, signal: str, text: str, positive: bool = False) -> Amo
 def _grace(signal: str, text: str) -> float:
     _known("evictionSoftGracePeriod", signal)
     try:
-        period = times.parse_duration(text) / 1e9
+        return duration_s(text)
     except ValueError as err:
         raise SettingError(f"evictionSoftGracePeriod: {signal}: {err}") from None
-    if period < 0:
-        raise SettingError(f"evictionSoftGracePeriod: {signal}: {text} must not be negative")
-    return period
 
 
 def _known(setting: str, signal: str) -> None:

@@ -9,6 +9,7 @@ from control.api import times
 from control.api.cel.library.standard import quotient
 from control.api.cel.overloads import define, defines
 from control.api.cel.values import SECOND, Duration, Timestamp
+from knarr.units import parse_duration
 
 TEXT_MAX = 1000
 """No timestamp or duration is longer. The parsers would spend much time on a long text."""
@@ -39,7 +40,7 @@ def duration(text: str) -> Duration:
     """The duration of a text such as ``1h30m``."""
     if len(text) > TEXT_MAX:
         raise ValueError("type conversion error from 'string' to 'google.protobuf.Duration'")
-    return Duration(times.parse_duration(text))
+    return Duration(parse_duration(text))
 
 
 def _seconds_text(nanos: int) -> str:

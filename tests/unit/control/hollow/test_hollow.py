@@ -11,8 +11,8 @@ from control.api import errors, meta
 from control.api.codec import from_json
 from control.apiserver.relay import kubelet_address
 from control.client import Client
-from control.hollow.lives import end_of
 from control.hollow.main import play
+from control.hollow.runtime import end_of
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.coordination_v1_pb2 import Lease
 

@@ -14,9 +14,10 @@ from control.kubelet import cgroups
 from control.kubelet.csi.ownership import is_ours
 from control.kubelet.csi.requests import Wanted
 from control.kubelet.env import ConfigError, Sources
-from control.kubelet.logformat import Assembler, Query, parse, stamp_ns, tail_offset
+from control.kubelet.logformat import Assembler, Query, stamp_ns
 from control.kubelet.logs import last_output, read_log
 from control.kubelet.volumes import File, Volumes, hosts_text, wanted_objects, write_files
+from knarr.crilog import parse, tail_offset
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.storage_v1_pb2 import CSIDriver
 
@@ -249,14 +250,14 @@ async def test_tail_and_since(tmp_path: Path) -> None:
 @given(st.lists(st.tuples(st.integers(0, 200), st.booleans()), max_size=60), st.integers(0, 70))
 def test_tail_is_the_last_lines_of_the_whole(pieces: list[tuple[int, bool]], lines: int) -> None:
     """Against the naive way: assemble everything, then cut."""
-    from control.kubelet import logformat
+    from knarr import crilog
 
     whole = b"".join(line("x" * size, "F" if full else "P") for size, full in pieces)
-    old, logformat.BLOCK = logformat.BLOCK, 64
+    old, crilog.BLOCK = crilog.BLOCK, 64
     try:
         offset = tail_offset(lambda at, length: whole[at : at + length], len(whole), lines)
     finally:
-        logformat.BLOCK = old
+        crilog.BLOCK = old
 
     def text(data: bytes) -> str:
         assembler = Assembler(Query())

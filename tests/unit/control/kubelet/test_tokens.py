@@ -9,7 +9,7 @@ import pytest
 
 from control.api import meta
 from control.client import errors
-from control.kubelet.csi.confidential import tokens_of
+from control.kubelet.csi.mounter import tokens_of
 from control.kubelet.env import ConfigError, Sources
 from control.kubelet.tokens import Tokens
 from control.kubelet.volumes import Volumes

@@ -15,6 +15,7 @@ from ctl.cri.logs import LogReader
 from ctl.cri.stream_client import StreamTLS, exit_code_of, forward_connection
 from ctl.cri.streams import parse_port
 from ctl.errors import CtlError
+from knarr.crilog import tail_offset
 
 
 @pytest.mark.parametrize(
@@ -131,8 +132,11 @@ def test_streams_times_and_sizes_are_cut() -> None:
 
 @pytest.mark.parametrize(("lines", "start"), [(0, b""), (1, b"2026-01-31T12:00:04Z"), (2, b"2026-01-31T12:00:02Z")])
 def test_a_tail_counts_whole_lines(lines: int, start: bytes) -> None:
-    assert LOG[log_format.tail_start(LOG, lines) :].startswith(start)
-    assert log_format.tail_start(LOG, 99) == 0
+    def read(offset: int, length: int) -> bytes:
+        return LOG[offset : offset + length]
+
+    assert LOG[tail_offset(read, len(LOG), lines) :].startswith(start)
+    assert tail_offset(read, len(LOG), 99) == 0
 
 
 @pytest.mark.parametrize("line", [b"\n", b"no log\n", b"2026-01-31T12:00:00Z stdin F x\n"])

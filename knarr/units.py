@@ -1,0 +1,67 @@
+"""Durations as Go writes them, and sizes as docker does. Pure.
+
+Kubernetes' quantities (``500m``, ``1Gi``) are in ``control/api/quantity.py``.
+"""
+
+import re
+
+_NANOS = {"ns": 1, "us": 10**3, "µs": 10**3, "μs": 10**3, "ms": 10**6, "s": 10**9, "m": 60 * 10**9, "h": 3600 * 10**9}
+_DURATION_PART = r"(?<![\d.])(\d{1,1000}+\.?\d{0,1000}+|\.\d{1,1000}+)(ns|us|µs|μs|ms|s|m|h)"
+_BYTES = {"": 1, "b": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
+
+
+def parse_size(text: str) -> int:
+    """Bytes of a size such as ``512m`` or ``1.5GiB``. All units are binary. Raises ValueError."""
+    match = re.fullmatch(r"(\d+(?:\.\d+)?)([bkmgt]?)(?:i?b)?", text.lower())
+    if not match:
+        raise ValueError("a size such as 512m is expected")
+    return _times(match[1], _BYTES[match[2]])
+
+
+def parse_duration(text: str) -> int:
+    """Nanoseconds of a duration such as ``1m30s`` or ``-5s``. Raises ValueError."""
+    body = text[1:] if text.startswith(("+", "-")) else text
+    if body == "0":
+        return 0
+    parts = re.findall(_DURATION_PART, body)
+    if not parts or "".join(number + unit for number, unit in parts) != body:
+        raise ValueError(f"{text!r} is not a duration: write numbers with units, as in 300ms, 90s, 1h30m")
+    total = sum(_times(number, _NANOS[unit]) for number, unit in parts)
+    return -total if text.startswith("-") else total
+
+
+def duration_s(text: str) -> float:
+    """Seconds of a duration that must not be negative. Raises ValueError."""
+    if (nanos := parse_duration(text)) < 0:
+        raise ValueError(f"{text} must not be negative")
+    return nanos / 1e9
+
+
+def _times(decimal: str, unit: int) -> int:
+    """The exact product, rounded down. A float would lose digits, and ``fractions`` is slow to import."""
+    whole, _, fraction = decimal.partition(".")
+    return int(int(whole + fraction) * unit // 10 ** len(fraction))
+
+
+def format_duration(nanos: int) -> str:
+    """Go duration text: ``1h0m0s``, ``1m30s``, ``1.5s``, ``250ms``, ``0s``."""
+    sign, rest = ("-", -nanos) if nanos < 0 else ("", nanos)
+    if rest < 10**9:
+        return sign + _below_second(rest)
+    hours, rest = divmod(rest, _NANOS["h"])
+    minutes, rest = divmod(rest, _NANOS["m"])
+    head = f"{hours}h{minutes}m" if hours else f"{minutes}m" if minutes else ""
+    return f"{sign}{head}{_decimal(rest, 9)}s"
+
+
+def _below_second(nanos: int) -> str:
+    for unit, digits in (("ms", 6), ("µs", 3), ("ns", 0)):
+        if nanos >= 10**digits and nanos:
+            return _decimal(nanos, digits) + unit
+    return "0s"
+
+
+def _decimal(value: int, digits: int) -> str:
+    whole, part = divmod(value, 10**digits)
+    fraction = str(part).zfill(digits).rstrip("0") if part else ""
+    return f"{whole}.{fraction}" if fraction else str(whole)
