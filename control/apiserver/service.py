@@ -109,8 +109,8 @@ class Cluster(Answers):
         self, request: TablesRequest, context: grpc.aio.ServicerContext
     ) -> AsyncGenerator[Table, None]:
         """Stream the objects of a kind, and their changes, as tables."""
-        async with aclosing(tables.watched(self._registry, self._caller(context), request)) as stream:
-            async for each in stream:
+        async with aclosing(tables.watched(self._registry, self._caller(context), request)) as updates:
+            async for each in updates:
                 yield each
 
     @streaming

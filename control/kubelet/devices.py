@@ -93,14 +93,14 @@ class Devices:
                 answer = await DRAPluginStub(channel).NodePrepareResources(request, timeout=CALL_S)
             except grpc.aio.AioRpcError as err:
                 raise DriverFailed(f"device driver {driver}: {err.details()}") from err
-        devices = {}
+        by_claim = {}
         for name, claim in claims.items():
             if claim["uid"] not in answer.claims or answer.claims[claim["uid"]].error:
                 why = answer.claims[claim["uid"]].error or "it did not answer for the claim"
                 raise DriverFailed(f'device driver {driver} cannot prepare resourceclaim "{claim["name"]}": {why}')
             prepared = answer.claims[claim["uid"]].devices
-            devices[name] = [{"requests": [*each.request_names], "ids": [*each.cdi_device_ids]} for each in prepared]
-        return devices
+            by_claim[name] = [{"requests": [*each.request_names], "ids": [*each.cdi_device_ids]} for each in prepared]
+        return by_claim
 
     def _endpoint(self, driver: str) -> str:
         if driver not in self._plugins.device_drivers:

@@ -76,11 +76,13 @@ async def ps(
     last = 1 if latest else last
     every = every or last >= 0 or bool({"status", "exited"} & wanted.keys())
     containers = [c for c in await node.tidy() if every or c.is_running or c.spec.restart]
-    rows = [await describe(node, container, no_trunc, sizes or "Size" in form) for container in containers]
-    up = [every or row["State"] in UP for row in rows]
-    containers, rows = [*compress(containers, up)], [*compress(rows, up)]
+    described = [await describe(node, container, no_trunc, sizes or "Size" in form) for container in containers]
+    up = [every or row["State"] in UP for row in described]
+    containers, described = [*compress(containers, up)], [*compress(described, up)]
     bounds = await _bounds(node, wanted)
-    chosen = [row for container, row in zip(containers, rows, strict=True) if matches(container, row, wanted, bounds)]
+    chosen = [
+        row for container, row in zip(containers, described, strict=True) if matches(container, row, wanted, bounds)
+    ]
     chosen = chosen[:last] if last >= 0 else chosen
     cli.echo(shown(chosen, form, quiet, sizes), nl=False)
 

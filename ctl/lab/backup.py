@@ -147,7 +147,7 @@ def unpack(file: Path, scratch: Path) -> dict[str, Any]:
         with tarfile.open(file, "r:") as archive:
             archive.extractall(scratch, filter="data")
         about: dict[str, Any] = json.loads((scratch / ABOUT).read_text())
-        version = int(about["format"])
+        format_number = int(about["format"])
     except FileNotFoundError as err:
         if not file.exists():
             raise LabError(f"there is no file {file}") from err
@@ -159,7 +159,7 @@ def unpack(file: Path, scratch: Path) -> dict[str, Any]:
         raise LabError(f"cannot read {file}: {err.strerror or err}") from err
     if lost := [name for name in (f"{KEYS}ca.crt", f"{KEYS}ca.key", STORE) if not (scratch / name).is_file()]:
         raise LabError(f"{file} is a damaged backup, without {' and '.join(lost)}: use another")
-    if version > FORMAT:
+    if format_number > FORMAT:
         raise LabError(f"{file} was made by knarr {about.get('version')}, which is newer than this one: install that")
     return about
 

@@ -85,10 +85,10 @@ class Collector:
         self._records = look(self._records, stored, used, now)
         return candidates(self._records, stored, used, self._policy, now)
 
-    async def _free(self, candidates: list[Stored], wanted: int) -> int:
+    async def _free(self, removable: list[Stored], wanted: int) -> int:
         """Remove images one by one until ``wanted`` bytes are free; returns how many bytes were freed."""
         before = level.available if (level := self._gauge.images) is not None else 0
-        for image in candidates:
+        for image in removable:
             if (level := self._gauge.images) is None or level.available >= wanted:
                 break
             await self._remove(image, "the disk is too full")

@@ -395,9 +395,9 @@ async def test_stopping_lets_a_call_end_and_takes_no_new_one(server: Server) -> 
     client.send(call(5, "Echo", b"late"), data(1, b"early"))
     await client.expect_reset(5, ErrorCode.REFUSED_STREAM)
     # The late call's data may be answered by another reset before the early call's answer.
-    while (frame := await client.frame())[0] == frames.RST_STREAM:
+    while (received := await client.frame())[0] == frames.RST_STREAM:
         pass
-    assert frame[0] == frames.HEADERS and frame[2] == 1
+    assert received[0] == frames.HEADERS and received[2] == 1
     await stopping
 
 

@@ -20,14 +20,14 @@ def test_servers_that_others_can_reach_stay_as_written() -> None:
 
 @pytest.mark.parametrize("local", ["127.0.0.53", "127.0.0.1", "::1", "0.0.0.0"])
 def test_behind_a_local_server_are_those_that_it_asks(local: str) -> None:
-    resolver = for_pods(STUB.replace("127.0.0.53", local), ["", UPLINK])
+    result = for_pods(STUB.replace("127.0.0.53", local), ["", UPLINK])
     # trust-ad is for the local server alone
-    assert resolver.text == UPLINK + "options edns0\n" and not resolver.missing
+    assert result.text == UPLINK + "options edns0\n" and not result.missing
 
 
 def test_search_and_options_of_the_node_survive() -> None:
-    resolver = for_pods("search corp.example\noptions ndots:3\nnameserver 127.0.0.1\n", ["nameserver 192.0.2.1\n"])
-    assert (servers(resolver.text), searches(resolver.text), options(resolver.text)) == (
+    result = for_pods("search corp.example\noptions ndots:3\nnameserver 127.0.0.1\n", ["nameserver 192.0.2.1\n"])
+    assert (servers(result.text), searches(result.text), options(result.text)) == (
         ["192.0.2.1"],
         ["corp.example"],
         ["ndots:3"],
@@ -36,9 +36,9 @@ def test_search_and_options_of_the_node_survive() -> None:
 
 @pytest.mark.parametrize("node, why", [("nameserver 127.0.0.1\n", "only 127.0.0.1"), ("", "names no server")])
 def test_a_missing_name_server_is_reported_with_its_remedy(node: str, why: str) -> None:
-    resolver = for_pods(node + "search a.example\n", ["", "nameserver 127.0.0.1\n"])
-    assert why in resolver.missing and "add 'nameserver ADDRESS'" in resolver.missing
-    assert resolver.text == f"# {resolver.missing}\nsearch a.example\n"
+    result = for_pods(node + "search a.example\n", ["", "nameserver 127.0.0.1\n"])
+    assert why in result.missing and "add 'nameserver ADDRESS'" in result.missing
+    assert result.text == f"# {result.missing}\nsearch a.example\n"
 
 
 def test_the_last_search_counts_and_a_domain_is_one() -> None:

@@ -22,8 +22,8 @@ def pod(name: str, *command: str, cpu: str = "1", **spec: Any) -> core.Pod:
     if command:
         container["command"] = list(command)
     body = {"nodeName": "hollow-1", "containers": [container], **spec}
-    made: core.Pod = from_json({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": body})
-    return made
+    obj: core.Pod = from_json({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": body})
+    return obj
 
 
 @pytest.mark.parametrize(
@@ -38,8 +38,8 @@ def pod(name: str, *command: str, cpu: str = "1", **spec: Any) -> core.Pod:
     ],
 )
 def test_a_container_lives_as_long_as_its_manifest_says(policy: str, command: list[str], end: Any) -> None:
-    made = pod("a", *command, restartPolicy=policy)
-    assert end_of(made, made.spec.containers[0]) == end
+    obj = pod("a", *command, restartPolicy=policy)
+    assert end_of(obj, obj.spec.containers[0]) == end
 
 
 @pytest.fixture
@@ -87,12 +87,12 @@ async def test_pods_run_and_end(hollow: Client) -> None:
         pod("large", cpu="64"),
     ):
         await hollow.create(each)
-    found = {
+    pods = {
         name: await seen(hollow, core.Pod, name, lambda each, phase=phase: each.status.phase == phase, "default")
         for name, phase in {"web": "Running", "done": "Succeeded", "bad": "Failed", "large": "Failed"}.items()
     }
-    assert found["bad"].status.containerStatuses[0].state.terminated.exitCode == 3
-    assert found["large"].status.reason == "OutOfcpu"
+    assert pods["bad"].status.containerStatuses[0].state.terminated.exitCode == 3
+    assert pods["large"].status.reason == "OutOfcpu"
     web = await seen(hollow, core.Pod, "web", meta.pod_is_ready, "default")
     assert web.status.podIP == "198.18.0.1"
     assert (await hollow.get(Lease, "hollow-1", namespace="kube-node-lease")).spec.holderIdentity == "hollow-1"

@@ -69,8 +69,8 @@ def test_secrets_can_be_read_by_the_pods_group(tmp_path: Path, pod: Any) -> None
     web = pod(volumes=[{"name": "v", "secret": {"secretName": "s", "defaultMode": 0o400}}])
     web.spec.securityContext.fsGroup = 2000
     path = Volumes(tmp_path).mount(web, Sources({}, {"s": core.Secret(data={"p": b"x"})}))["v"]
-    found = (Path(path) / "p").stat()
-    assert (found.st_uid, found.st_gid, found.st_mode & 0o777) == (0, 2000, 0o440)
+    st = (Path(path) / "p").stat()
+    assert (st.st_uid, st.st_gid, st.st_mode & 0o777) == (0, 2000, 0o440)
 
 
 @pytest.mark.root
@@ -147,8 +147,8 @@ def test_an_empty_dir_in_memory_is_a_tmpfs_of_its_size(tmp_path: Path, pod: Any)
     assert (Path(paths["small"]) / "secret").read_text() == "x"
     assert ["tmpfs" in row and "size=8192k" in row for row in _mounted(paths["all"])] == [True]
     assert ["tmpfs" in row and "size=1024k" in row for row in _mounted(paths["small"])] == [True]
-    found = Path(paths["small"]).stat()
-    assert (found.st_mode & 0o7777, found.st_gid) == (0o3777, 2000)
+    st = Path(paths["small"]).stat()
+    assert (st.st_mode & 0o7777, st.st_gid) == (0o3777, 2000)
     with pytest.raises(OSError, match="No space left"):
         (Path(paths["small"]) / "large").write_bytes(b"x" * (2 << 20))
     Volumes(tmp_path).subpath(web, "main", 0, paths["all"], "below")

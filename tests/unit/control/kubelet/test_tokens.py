@@ -54,9 +54,9 @@ async def test_a_pod_whose_account_is_gone_says_so(pod: Any) -> None:
 
 async def test_a_storage_driver_gets_a_token_for_each_audience(pod: Any) -> None:
     driver = CSIDriver(spec={"tokenRequests": [{"audience": "vault"}, {"audience": ""}]})
-    told = await tokens_of(Api(), pod(serviceAccountName="robot"), driver)  # type: ignore[arg-type]
-    (text,) = (value for key, value in told.items() if key == "csi.storage.k8s.io/serviceAccount.tokens")
-    assert {audience: made["token"] for audience, made in json.loads(text).items()} == {
+    tokens = await tokens_of(Api(), pod(serviceAccountName="robot"), driver)  # type: ignore[arg-type]
+    (text,) = (value for key, value in tokens.items() if key == "csi.storage.k8s.io/serviceAccount.tokens")
+    assert {audience: entry["token"] for audience, entry in json.loads(text).items()} == {
         "vault": "robot-1",
         "": "robot-2",
     }
