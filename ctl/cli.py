@@ -100,6 +100,17 @@ def option(*names: str, **attributes: Any) -> Parameter:
     return Parameter("option", names, attributes)
 
 
+def options(*decorators: Function) -> Callable[[Function], Function]:
+    """Several options as one decorator, in reading order."""
+
+    def add(function: Function) -> Function:
+        for each in reversed(decorators):
+            function = each(function)
+        return function
+
+    return add
+
+
 def argument(name: str, **attributes: Any) -> Parameter:
     """An argument, declared as with ``click.argument``."""
     return Parameter("argument", (name,), attributes)

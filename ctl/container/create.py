@@ -6,7 +6,6 @@ import secrets
 import socket
 import sys
 import time
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -107,11 +106,8 @@ OPTIONS = (
 )
 
 
-def creation_flags(function: Callable[..., Any]) -> Callable[..., Any]:
-    """docker's flags that ``run`` and ``create`` have in common; they arrive as ``given``."""
-    for option in reversed(OPTIONS):
-        function = option(function)
-    return function
+creation_flags = cli.options(*OPTIONS)
+"""docker's flags that ``run`` and ``create`` have in common; they arrive as ``given``."""
 
 
 @container_command("create", options_first=True)

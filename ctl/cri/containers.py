@@ -16,7 +16,7 @@ from ctl.errors import CtlError
 COLUMNS = ("CONTAINER", "IMAGE", "CREATED", "STATE", "NAME", "ATTEMPT", "POD ID", "POD", "NAMESPACE")
 STATES = ("Created", "Running", "Exited", "Unknown")
 
-filters = options.flags(
+filters = cli.options(
     options.by_name,
     options.by_namespace,
     options.by_pod,
@@ -153,7 +153,7 @@ def _print_status(answer: Any) -> None:
     show.print_fields([*fields, *([("Info", dict(answer.info))] if answer.info else [])])
 
 
-pull_flags = options.flags(
+pull_flags = cli.options(
     cli.option("--no-pull", is_flag=True, help="Do not pull the image."),
     cli.option("--with-pull", is_flag=True, help="Pull the image first."),
     options.registry_credentials,

@@ -10,17 +10,6 @@ from ctl.durations import parse_duration
 Function = Callable[..., Any]
 
 
-def flags(*options: Function) -> Callable[[Function], Function]:
-    """Combine several option decorators, in reading order."""
-
-    def decorate(function: Function) -> Function:
-        for option in reversed(options):
-            function = option(function)
-        return function
-
-    return decorate
-
-
 def output(default: str = "table", formats: tuple[str, ...] = ("json", "yaml", "table")) -> Function:
     """Add ``-o``."""
     return cli.option("-o", "--output", "form", type=cli.choice(*formats), default=default, help="Output format.")
@@ -28,7 +17,7 @@ def output(default: str = "table", formats: tuple[str, ...] = ("json", "yaml", "
 
 def document(default: str = "json", formats: tuple[str, ...] = ("json", "yaml", "go-template", "table")) -> Function:
     """Add ``-o`` and ``--template``. Both become one value, see :func:`with_template`."""
-    return flags(
+    return cli.options(
         cli.option(
             *("--template", "template"),
             default="",
@@ -94,7 +83,7 @@ def state(*states: str, names: tuple[str, ...] = ("-s", "--state")) -> Function:
     return cli.option(*names, type=Choice(states, ignores_case=True), help="Filter by state.")
 
 
-registry_credentials = flags(
+registry_credentials = cli.options(
     cli.option(
         "--creds", envvar="CRICTL_CREDS", default="", metavar="USER[:PASSWORD]", help="Credentials for the registry."
     ),

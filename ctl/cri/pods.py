@@ -14,7 +14,7 @@ from ctl.errors import CtlError
 COLUMNS = ("POD ID", "CREATED", "STATE", "NAME", "NAMESPACE", "ATTEMPT", "RUNTIME")
 STATES = {0: "Ready", 1: "NotReady"}
 
-filters = options.flags(
+filters = cli.options(
     options.by_name,
     options.by_namespace,
     options.state("ready", "notready"),

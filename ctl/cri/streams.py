@@ -14,7 +14,7 @@ from ctl.cri.selection import find_containers
 from ctl.cri.stream_client import StreamTLS, forward_connection, join_command
 from ctl.errors import CtlError, Failure
 
-tls_flags = options.flags(
+tls_flags = cli.options(
     cli.option("--tls-sni", "--tls-server-name", default="localhost", metavar="NAME", help="Server name to verify."),
     cli.option("--tls-ca", default="", metavar="FILE", help="CA of the streaming server."),
     cli.option("--tls-cert", default="", metavar="FILE", help="Client certificate for it."),

@@ -25,19 +25,15 @@ from ctl.lab.errors import LabError, NotRoot, NotWritable
 from ctl.lab.etcd import flags as etcd
 from ctl.lab.layout import Layout
 from ctl.lab.lock import exclusive
+from ctl.lab.options import BACKUPS
 from ctl.lab.parcel import CAS, read_files
 from ctl.lab.pki import ensure_pki, write_private
-from ctl.lab.settings import Settings, check, node_address, own_address, read_settings, write_settings
+from ctl.lab.settings import Settings, check, flag, meant_for, node_address, read_settings, write_settings
 from ctl.store.snapshot import partial_file, save_to
 
 FORMAT = 1
 BACKUPS_KEPT = 10
 ABOUT, KEYS, STORE = "backup.json", "pki/", "store"
-KEPT = (
-    "node_name", "network", "rest", "tokens", "encrypt", "nodes", "lan", "wireguard", "kernel_path", "mirror",
-    "node_grace_s",
-)  # fmt: skip
-"""The settings that belong to the cluster, not to the machine."""
 
 
 @cli.command()
@@ -88,7 +84,7 @@ def _save_objects(layout: Layout, settings: Settings, file: Path, scratch: Path)
 
 
 def _pack(file: Path, layout: Layout, settings: Settings, snapshot: Path) -> None:
-    kept = {name: value for name, value in asdict(settings).items() if name in KEPT}
+    kept = meant_for(BACKUPS, asdict(settings))
     about = {"format": FORMAT, "version": version("knarr"), "made": format_seconds(int(time.time())), "settings": kept}
     parts = {ABOUT: json.dumps(about, indent=2).encode()}
     parts |= {KEYS + name: content for name, content in read_files(layout, CAS).items()}
@@ -105,10 +101,8 @@ def _pack(file: Path, layout: Layout, settings: Settings, snapshot: Path) -> Non
 
 @cli.command()
 @cli.argument("file", type=cli.PATH)
-@cli.option(
-    "--node-ip", type=own_address, metavar="ADDRESS", help="Address of this machine; default that of its default route."
-)
-@cli.option("--port-offset", type=int, default=0, metavar="N", help="Add N to every port.")
+@flag("node_ip", help="Address of this machine; default that of its default route.")
+@flag("port_offset", default=0, help="Add N to every port.")
 @etcd.options
 def restore(
     context: Context, file: Path, node_ip: str | None, port_offset: int, store: str | None, **asked: Any
@@ -167,7 +161,7 @@ def unpack(file: Path, scratch: Path) -> dict[str, Any]:
 def settings_of(about: Mapping[str, Any], node_ip: str, port_offset: int) -> Settings:
     """The settings of the restored cluster on this machine. Pure. Raises LabError."""
     try:
-        kept = {name: value for name, value in about["settings"].items() if name in KEPT}
+        kept = meant_for(BACKUPS, about["settings"])
         settings = Settings(**kept, node_ip=node_ip, port_offset=port_offset, restored=True, members="-")
         return check(replace(settings, members=f"{settings.node_name}={settings.store_peer}"))
     except (KeyError, TypeError, AttributeError) as err:

@@ -5,12 +5,13 @@ Source: kubeadm's reference, "Implementation details": the objects of token-base
 
 import json
 from collections.abc import Iterator
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, replace
 from typing import Any
 
 from control.api.apiservers import KEY, NAME, NAMESPACE
 from control.api.jointokens import GROUP, INFO, INFO_NAMESPACE, KUBECONFIG
-from ctl.lab.settings import Settings
+from ctl.lab.options import NODES
+from ctl.lab.settings import Settings, meant_for
 from protos.k8s import rbac_v1_pb2 as rbac
 from protos.k8s.core_v1_pb2 import ConfigMap
 
@@ -20,39 +21,20 @@ API = "rbac.authorization.k8s.io"
 ANONYMOUS = "system:anonymous"
 
 
-@dataclass(frozen=True)
-class Shared:
-    """The shared settings: the number of the address ranges, the addresses of the gRPC API (comma-separated), the range
-    of addresses of load balancers on the machines' network, whether traffic between pods is encrypted, and whether the
-    kernel balances pods' connections to services."""
-
-    network: int
-    api: str
-    lan: str = ""
-    wireguard: bool = False
-    kernel_path: bool = True
+def write_shared(settings: Settings, api: str) -> dict[str, str]:
+    """The data of the ConfigMap. ``api``: the addresses of the gRPC API, comma-separated."""
+    shared = {"network": settings.network, "api": api} | meant_for(NODES, asdict(settings))
+    return {"settings.json": json.dumps(shared), KEY: api.replace(",", "\n") + "\n"}
 
 
-def write_shared(shared: Shared) -> dict[str, str]:
-    """The data of the ConfigMap."""
-    return {"settings.json": json.dumps(asdict(shared)), KEY: shared.api.replace(",", "\n") + "\n"}
+def read_shared(machine: Settings, data: dict[str, str]) -> Settings:
+    """The settings of ``machine`` as a node of the cluster that wrote ``data``. Raises ValueError, KeyError, TypeError.
 
-
-def read_shared(data: dict[str, str]) -> Shared:
-    """Read them. Raises ValueError, KeyError, TypeError for other data."""
-    fields = json.loads(data["settings.json"])
-    return Shared(
-        network=int(fields["network"]),
-        api=str(fields["api"]),
-        lan=str(fields.get("lan", "")),
-        wireguard=bool(fields.get("wireguard")),
-        kernel_path=bool(fields.get("kernel_path", True)),
-    )
-
-
-def shared(settings: Settings, api: str) -> Shared:
-    """The settings of this machine that others need. ``api``: the API servers, comma-separated."""
-    return Shared(settings.network, api, settings.lan, settings.wireguard, settings.kernel_path)
+    Every version writes ``network`` and ``api``. A setting that the cluster's version does not know keeps its default.
+    """
+    shared = json.loads(data["settings.json"])
+    node = replace(machine, **meant_for(NODES, shared))
+    return replace(node, network=int(shared["network"]), joined=str(shared["api"]))
 
 
 def kubeconfig(server: str, ca: str) -> str:
@@ -65,8 +47,8 @@ def objects(settings: Settings, ca: str, api: str = "") -> Iterator[Any]:
     """The objects that open a cluster to machines with a token. ``api``: the API servers, if there are several."""
     server = f"https://{settings.at(settings.node_ip, 'rest')}"
     yield ConfigMap(metadata={"name": INFO, "namespace": INFO_NAMESPACE}, data={KUBECONFIG: kubeconfig(server, ca)})
-    known = shared(settings, api or settings.at(settings.node_ip, "apiserver"))
-    yield ConfigMap(metadata={"name": SETTINGS, "namespace": SETTINGS_NAMESPACE}, data=write_shared(known))
+    shared = write_shared(settings, api or settings.at(settings.node_ip, "apiserver"))
+    yield ConfigMap(metadata={"name": SETTINGS, "namespace": SETTINGS_NAMESPACE}, data=shared)
     yield from _readable("kubeadm:bootstrap-signer-clusterinfo", INFO_NAMESPACE, INFO, "User", ANONYMOUS)
     yield from _readable("knarr:shared-settings", SETTINGS_NAMESPACE, SETTINGS, "Group", GROUP)
     certificates = rbac.PolicyRule(

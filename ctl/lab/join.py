@@ -18,21 +18,13 @@ from ctl.lab.discovery import Discovered, Refused
 from ctl.lab.down import bring_down, purge_state
 from ctl.lab.errors import LabError, NotRoot, NotWritable
 from ctl.lab.filters import warned_of
-from ctl.lab.invitation import SETTINGS, SETTINGS_NAMESPACE, Shared, read_shared
+from ctl.lab.invitation import SETTINGS, SETTINGS_NAMESPACE, read_shared
 from ctl.lab.layout import Layout
 from ctl.lab.lock import exclusive
 from ctl.lab.nodes import nodes
 from ctl.lab.ports import check_room
 from ctl.lab.servers import peer_of
-from ctl.lab.settings import (
-    Settings,
-    check,
-    node_address,
-    node_name_of,
-    own_address,
-    read_settings,
-    write_settings,
-)
+from ctl.lab.settings import Settings, check, flag, node_address, node_name_of, read_settings, write_settings
 from ctl.lab.up import bring_up
 from ctl.trees import set_aside
 from knarr.rpc.tls import default_context
@@ -49,14 +41,9 @@ from knarr.rpc.tls import default_context
     metavar="HASH",
     help="Hash of the cluster's CA, which that command prints, too.",
 )
-@cli.option("--node-name", metavar="NAME", help="Name of the node; default this host's.")
-@cli.option(
-    "--node-ip",
-    type=own_address,
-    metavar="ADDRESS",
-    help="Address of this machine for other machines; default the one from which it reaches ADDRESS.",
-)
-@cli.option("--port-offset", type=int, default=0, metavar="N", help="Add N to every port of this machine.")
+@flag("node_name")
+@flag("node_ip", help="Address of this machine for other machines; default the one from which it reaches ADDRESS.")
+@flag("port_offset", default=0, help="Add N to every port of this machine.")
 @cli.option("--control-plane", is_flag=True, help="Make it a control plane, too, with a copy of the store.")
 @cli.option(
     "--certificate-key", metavar="KEY", help="Key from 'ctl token create --control-plane', for the cluster's own keys."
@@ -102,8 +89,8 @@ def join(
     machine = Settings(node_name=name, node_ip=node_ip or _address_for(cluster.api.host), port_offset=port_offset)
     machine = replace(machine, card=card_of(machine.node_ip))
     published: kubeadm.Published | None = None
-    if shared := _shared(cluster):
-        settings = check(_with(machine, shared))
+    if shared := _shared(cluster, machine):
+        settings = check(shared)
     else:
         published = kubeadm.ask(cluster.api)
         settings = check(kubeadm.settings_of(machine, cluster.server, published))
@@ -188,28 +175,17 @@ def _forget_cluster(layout: Layout) -> None:
         raise NotWritable(layout.state_dir, err) from err
 
 
-def _shared(cluster: Discovered) -> Shared | None:
-    """The settings that the cluster's machines share. None if it is not a cluster of knarr. Raises LabError."""
+def _shared(cluster: Discovered, machine: Settings) -> Settings | None:
+    """``machine`` with the cluster's shared settings. None if it is not a cluster of knarr. Raises LabError."""
     path = f"/api/v1/namespaces/{SETTINGS_NAMESPACE}/configmaps/{SETTINGS}"
     try:
-        return read_shared(cluster.api.call("GET", path)["data"])
+        return read_shared(machine, cluster.api.call("GET", path)["data"])
     except Refused as err:
         if err.code in (403, 404):  # Kubernetes tells nobody without a role whether there is such an object
             return None
         raise
     except (KeyError, ValueError, TypeError) as err:
         raise LabError(f"the cluster's settings cannot be read: is another version of knarr there? ({err})") from err
-
-
-def _with(machine: Settings, shared: Shared) -> Settings:
-    return replace(
-        machine,
-        network=shared.network,
-        joined=shared.api,
-        lan=shared.lan,
-        wireguard=shared.wireguard,
-        kernel_path=shared.kernel_path,
-    )
 
 
 def _refuse_taken(cluster: Discovered, settings: Settings) -> None:

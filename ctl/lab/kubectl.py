@@ -14,7 +14,6 @@ from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field, replace
 from itertools import chain, count
 from pathlib import Path
-from typing import Any
 
 from control.client.config import read_config
 from control.client.kubeconfig import EXTENSION, SECTIONS, entries, extension, mark_of, merge
@@ -48,20 +47,20 @@ class Record:
     files: tuple[File, ...] = field(default=())
 
 
-def options(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the flags of ``ctl up`` for kubectl's config."""
-    switch = cli.option(
+options = cli.options(
+    cli.option(
         "--kubeconfig/--no-kubeconfig",
         default=None,
         envvar=KUBECONFIG_VARIABLE,
         help="Add the cluster to kubectl's config (default), or leave that file alone.",
-    )
-    kept = cli.option(
+    ),
+    cli.option(
         "--keep-context/--switch-context",
         default=None,
         help="In kubectl's config, keep the current context, or switch to the cluster's (default).",
-    )
-    return switch(kept(function))
+    ),
+)
+"""The flags of ``ctl up`` for kubectl's config."""
 
 
 # --- the rules, pure -----------------------------------------------------------------------------------------------

@@ -11,7 +11,7 @@ from control.client import Client
 from ctl.lab import servers, supervision
 from ctl.lab.components import components, store
 from ctl.lab.errors import LabError
-from ctl.lab.invitation import SETTINGS, SETTINGS_NAMESPACE, shared, write_shared
+from ctl.lab.invitation import SETTINGS, SETTINGS_NAMESPACE, write_shared
 from ctl.lab.layout import PEER, Layout
 from ctl.lab.lock import exclusive
 from ctl.lab.patience import waiting_for
@@ -152,7 +152,7 @@ async def publish(layout: Layout, settings: Settings, without: str = "") -> bool
             except errors.EtcdError as err:
                 raise LabError(str(err)) from err
     async with _api(layout, settings) as client:
-        data = write_shared(shared(settings, ",".join(addresses)))
+        data = write_shared(settings, ",".join(addresses))
         try:
             await client.patch(core.ConfigMap, SETTINGS, {"data": data}, SETTINGS_NAMESPACE)
         except NotFound:

@@ -9,7 +9,7 @@ import json
 import os
 from base64 import b64decode, b64encode
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from cryptography.exceptions import InvalidTag
@@ -17,13 +17,13 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from control.api import jointokens
 from ctl.lab.layout import ETCD, ETCD_CA, STORE_CA, Layout
-from ctl.lab.settings import Settings
+from ctl.lab.options import PLANES
+from ctl.lab.settings import Settings, meant_for
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import rbac_v1_pb2 as rbac
 
 CAS = ("ca.crt", "ca.key", f"{STORE_CA}.crt", f"{STORE_CA}.key")
 FOR_ETCD = (f"{ETCD_CA}.crt", f"{ETCD}.crt", f"{ETCD}.key")
-SHARED = ("encrypt", "node_grace_s", "store", "store_prefix")
 NAME, DATA = "knarr-control-plane-", "parcel"
 KEY_BYTES, NONCE_BYTES = 32, 12
 API = "rbac.authorization.k8s.io"
@@ -41,7 +41,7 @@ class Parcel:
 
 def shared(settings: Settings) -> dict[str, Any]:
     """The settings that a new control plane takes over."""
-    return {name: getattr(settings, name) for name in SHARED}
+    return meant_for(PLANES, asdict(settings))
 
 
 def read_files(layout: Layout, names: Sequence[str] = (*CAS, *FOR_ETCD)) -> dict[str, bytes]:
@@ -71,9 +71,7 @@ def unseal(sealed: bytes, key: str) -> Parcel:
         raise ValueError("it belongs to another token") from None
     fields: dict[str, Any] = json.loads(text)
     files = {name: b64decode(content) for name, content in fields["files"].items()}
-    return Parcel(
-        files, fields["members"], {name: value for name, value in fields["settings"].items() if name in SHARED}
-    )
+    return Parcel(files, fields["members"], meant_for(PLANES, fields["settings"]))
 
 
 def path_of(token: jointokens.Token) -> str:

@@ -3,17 +3,20 @@
 import json
 import re
 import socket
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
-from dataclasses import asdict, dataclass, fields, replace
+from dataclasses import MISSING, asdict, dataclass, fields, replace
 from ipaddress import IPv4Network, ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from ctl import cli
+from ctl.durations import parse_duration
 from ctl.lab.addresses import card_of, cards, is_local, source_for
 from ctl.lab.errors import LabError
 from ctl.lab.layout import ETCD, STORE_CLIENT, Layout
 from ctl.lab.lock import claim
+from ctl.lab.options import BACKUPS, NODES, PLANES, age, endpoints, key_prefix, log_size, setting
 from ctl.lab.reservations import is_reserved, offsets
 from knarr.files import replace_file
 
@@ -46,14 +49,99 @@ NETWORKS = 10
 """The largest number of clusters that run at the same time, each with its own networks."""
 
 
+def own_address(text: str) -> str:
+    """An address of this machine, as a user writes it. Raises ValueError."""
+    if not is_local(str(ip_address(text))):
+        raise ValueError(f"{text} is no address of this machine: 'ip address' shows those that it has")
+    return text
+
+
 @dataclass(frozen=True)
 class Settings:
-    """``network`` is the number of the bridge and address ranges; 0 for the first cluster of a machine."""
+    """All settings of this machine. Those with a flag come first, in the order of ``ctl up --help``.
 
-    node_name: str
-    node_ip: str
-    port_offset: int = 0
-    network: int = 0
+    ``ctl up`` refuses a change that gives a running component other flags, and asks for ``ctl down``.
+    """
+
+    node_name: str = setting(
+        MISSING, "--node-name", "Name of the node; default this host's.", metavar="NAME", to=(BACKUPS,)
+    )
+    node_ip: str = setting(
+        MISSING, "--node-ip", "Address of this machine for other machines; default that of its default route.",
+        type=own_address, metavar="ADDRESS",
+    )  # fmt: skip
+    port_offset: int = setting(
+        0, "--port-offset", "Add N to every port, for a second cluster on this machine.", type=int, metavar="N"
+    )
+    network: int = setting(
+        0, "--network", "Use the Nth set of address ranges; default the first free one.",
+        type=int, metavar="N", to=(NODES, BACKUPS),
+    )  # fmt: skip
+    nodes: int = setting(
+        1, "--nodes", "Number of nodes, all on this machine; default 1.", type=int, metavar="N", to=(BACKUPS,)
+    )
+    hollow: int = setting(
+        0, "--hollow",
+        "Number of further nodes that run no containers, for tests of schedulers and operators; default none.",
+        type=int, metavar="N",
+    )  # fmt: skip
+    lan: str = setting(
+        "", "--load-balancer-range",
+        "Free addresses of this network for services of type LoadBalancer, so that all machines in it reach them.",
+        metavar="CIDR", to=(NODES, BACKUPS),
+    )  # fmt: skip
+    wireguard: bool = setting(
+        False, "--encrypt/--no-encrypt",
+        "Encrypt traffic between pods on different machines, with WireGuard (default not).", to=(NODES, BACKUPS),
+    )  # fmt: skip
+    kernel_path: bool = setting(
+        True, "--kernel-path/--no-kernel-path",
+        "Let the kernel balance pods' connections to services: the called pods see their addresses (default).",
+        to=(NODES, BACKUPS),
+    )  # fmt: skip
+    node_grace_s: float = setting(
+        40.0, "--node-monitor-grace-period", "How long a node may be silent before it counts as lost; default 40s.",
+        type=parse_duration, metavar="TIME", to=(PLANES, BACKUPS),
+    )  # fmt: skip
+    mirror: str = setting(
+        "", "--mirror", "Cache images of this registry in the local one, for offline use.",
+        metavar="REGISTRY", to=(BACKUPS,),
+    )  # fmt: skip
+    pushes: str = setting(
+        "root", "--registry-pushes", "Which users of this machine may push to the local registry; default root.",
+        type=cli.choice("root", "everybody", "nobody"),
+    )  # fmt: skip
+    rest: bool = setting(
+        False, "--rest/--no-rest", "Serve Kubernetes' HTTP API, for kubectl and pods (default).", to=(BACKUPS,)
+    )
+    encrypt: bool | None = setting(
+        None, "--encrypt-secrets/--no-encrypt-secrets", "Encrypt secrets in the store (default not).",
+        to=(PLANES, BACKUPS),
+    )  # fmt: skip
+    """False: the apiserver no longer encrypts, but it still decrypts."""
+    store: str = setting(
+        "", "--store-endpoints",
+        "Keep all objects in this etcd cluster, which runs already; default is a store of our own.",
+        type=endpoints, metavar="URL,...", to=(PLANES,),
+    )  # fmt: skip
+    store_prefix: str = setting(
+        "", "--store-prefix", "Put this before the names of all keys, such as /knarr, if others use that etcd, too.",
+        type=key_prefix, metavar="PREFIX", to=(PLANES,),
+    )  # fmt: skip
+    restart: bool = setting(True, "--restart/--no-restart", "Restart components that exit (default).")
+    log_bytes_max: int = setting(
+        10 << 20, "--log-max-size", "Rotate the log of a component when it is larger; default 10Mi.",
+        type=log_size, metavar="SIZE",
+    )  # fmt: skip
+    log_files: int = setting(
+        5, "--log-max-files", "Number of log files to keep per component; default 5.", type=cli.at_least(1), metavar="N"
+    )
+    """The current file counts, too."""
+    history: str = setting(
+        "", "--history", "Keep the versions of all objects for this time, such as 24h; default 3h.",
+        type=age, metavar="TIME",
+    )  # fmt: skip
+
     card: str = ""
     """The network card with ``node_ip``. When the machine loses that address, it takes the card's next one."""
     moved_from: str = ""
@@ -63,26 +151,11 @@ class Settings:
     """The number that is added to the ports of the HTTP API and of the gRPC API, if a cluster whose offset differs by
     1,000 has the usual one. The store's peer port moves with the gRPC API's: other machines compute one from the
     other."""
-    rest: bool = False
-    """Whether the apiserver also serves Kubernetes' HTTP API, for kubectl."""
     rest_postponed: bool = False
-    """Whether that API is off only because its port was taken, so that the next start tries again."""
-    tokens: bool = False
+    """Whether the HTTP API is off only because its port was taken, so that the next start tries again."""
+    tokens: bool = setting(False, to=(BACKUPS,))
     """Whether service accounts get tokens. This is on from the first use of ``rest``, also if ``rest`` is turned off
     later: pods from that time need tokens to start again."""
-    encrypt: bool | None = None
-    """Whether the apiserver encrypts secrets in the store. False: no longer, but it still decrypts."""
-    nodes: int = 1
-    """The number of nodes, all on this machine."""
-    hollow: int = 0
-    """The number of further nodes that run no containers."""
-    lan: str = ""
-    """The range on the machines' own network from which LoadBalancer services get addresses. Without one, only the
-    cluster's machines reach these addresses."""
-    wireguard: bool = False
-    """Whether traffic to the pods on other machines is encrypted."""
-    kernel_path: bool = True
-    """Whether the kernel balances the connections of this machine's pods to services, and not the proxy."""
     joined: str = ""
     """The API server of the cluster on another machine that this one has joined; empty if it has its own. A URL if the
     cluster is not one of knarr, but has only Kubernetes' HTTP API."""
@@ -92,32 +165,11 @@ class Settings:
     """The ranges of pods and services, and the DNS, of such a cluster. Without them ``network`` decides."""
     proxy: bool = True
     """Whether this machine has a proxy. Such a cluster may run its own on each node."""
-    node_grace_s: float = 40.0
-    """How long a machine may be silent until its pods go elsewhere, as their tolerations say."""
     members: str = ""
     """The control planes when this machine met the others, as NAME=URL,... with the URLs of their members of the store;
     empty while there are no others."""
     restored: bool = False
     """Whether the cluster was restored from a backup. Its nodes have their addresses already."""
-    mirror: str = ""
-    """The registry, by name or URL, from which the local one fetches missing images; empty for none."""
-    pushes: str = "root"
-    """Which users of this machine may push to the local registry: root, everybody or nobody."""
-    restart: bool = True
-    """Whether components that die are restarted, or stay dead until the next ``ctl up``."""
-    log_bytes_max: int = 10 << 20
-    """The size at which the log of a component is rotated."""
-    log_files: int = 5
-    """How many log files are kept per component, including the current one."""
-    history: str = ""
-    """How long the versions of all objects are kept, such as 24h; empty for the apiserver's default."""
-
-    store: str = ""
-    """The client URLs of the etcd cluster that has the objects; empty if the control planes have a store of their
-    own."""
-    store_prefix: str = ""
-    """The prefix of all keys there."""
-
     runtime: str = ""
     """The CRI socket of a runtime that runs already, as a URL; empty for a runtime of our own."""
 
@@ -231,6 +283,24 @@ class Settings:
     def ranges(self) -> list[str]:
         """The ranges of all pods and services."""
         return [each for each in (self.cluster_cidr, self.service_cidr, self.load_balancer_cidr) if each]
+
+
+def flag(name: str, **changes: Any) -> cli.Parameter:
+    """The option that the setting ``name`` declares. ``changes``: attributes that differ in one command."""
+    declared = Settings.__dataclass_fields__[name].metadata
+    return cli.option(declared["flag"], name, **declared["option"] | changes)
+
+
+def flags(first: str, last: str = "") -> Callable[..., Any]:
+    """A decorator that adds the options of the settings from ``first`` to ``last``, by default to the end."""
+    names = [each.name for each in fields(Settings) if each.metadata.get("flag")]
+    return cli.options(*map(flag, names[names.index(first) : names.index(last or names[-1]) + 1]))
+
+
+def meant_for(receiver: str, values: Mapping[str, Any]) -> dict[str, Any]:
+    """Those of the settings ``values`` that go to ``receiver``. Pure."""
+    names = {each.name for each in fields(Settings) if receiver in each.metadata.get("to", ())}
+    return {name: value for name, value in values.items() if name in names}
 
 
 def read_settings(layout: Layout) -> Settings:
@@ -421,10 +491,3 @@ def free_network(
 def node_address() -> str:
     """The address from which this host reaches others, by its routing table; 127.0.0.1 without a route."""
     return source_for("192.0.2.1")  # TEST-NET-1, which only a default route leads to
-
-
-def own_address(text: str) -> str:
-    """An address of this machine, as a user writes it. Raises ValueError."""
-    if not is_local(str(ip_address(text))):
-        raise ValueError(f"{text} is no address of this machine: 'ip address' shows those that it has")
-    return text

@@ -11,14 +11,12 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from control.api.quantity import parse
 from control.client.config import read_config
 from control.client.kubeconfig import extension
 from ctl import cli
 from ctl.config import merged, render_config
 from ctl.context import Context, listens
 from ctl.doctor.command import warn
-from ctl.durations import parse_duration
 from ctl.errors import CtlError
 from ctl.image.spread import catch_up
 from ctl.lab import boot, foreign, gateway, kubeadm, kubectl, members, moving, supervision, wireguard
@@ -40,124 +38,28 @@ from ctl.lab.ports import check_network, check_room
 from ctl.lab.processes import find, log_tail
 from ctl.lab.room import check_ranges
 from ctl.lab.servers import client_of
-from ctl.lab.settings import Settings, own_address, settle, write_settings
+from ctl.lab.settings import Settings, flags, settle, write_settings
 from ctl.lab.upgrade import outdated, renew
 from knarr.files import replace_file
-from knarr.units import duration_s
 from raftstore.errors import EtcdError
-
-SIZE_MIN = 64 << 10
-"""The smallest size limit of a log. A smaller log would be rotated all the time."""
 
 if TYPE_CHECKING:
     from control.client import Client
 
 
-def log_size(text: str) -> int:
-    """The number of bytes in Kubernetes' notation. Raises ValueError if it is too small for a log."""
-    try:
-        size = int(parse(text))
-    except ValueError:
-        size = 0
-    if size < SIZE_MIN:
-        raise ValueError(f"{text!r} is no size of {SIZE_MIN >> 10}Ki or more, such as 10Mi")
-    return size
-
-
-def age(text: str) -> str:
-    """A duration such as 24h, as it is written. Raises ValueError."""
-    duration_s(text)
-    return text
-
-
 @cli.command()
-@cli.option("--port-offset", type=int, metavar="N", help="Add N to every port, for a second cluster on this machine.")
-@cli.option("--network", type=int, metavar="N", help="Use the Nth set of address ranges; default the first free one.")
-@cli.option("--nodes", type=int, metavar="N", help="Number of nodes, all on this machine; default 1.")
-@cli.option(
-    "--hollow",
-    type=int,
-    metavar="N",
-    help="Number of further nodes that run no containers, for tests of schedulers and operators; default none.",
-)
-@cli.option("--node-name", metavar="NAME", help="Name of the node; default this host's.")
-@cli.option(
-    "--node-ip",
-    type=own_address,
-    metavar="ADDRESS",
-    help="Address of this machine for other machines; default that of its default route.",
-)
+@flags("port_offset", "hollow")
+@flags("node_name", "node_ip")
 @cli.option(
     "--control-plane-ip",
     type=IPv4Address,
     metavar="ADDRESS",
     help="New address of a control plane, if this machine finds none where they were.",
 )
-@cli.option(
-    "--load-balancer-range",
-    "lan",
-    metavar="CIDR",
-    help="Free addresses of this network for services of type LoadBalancer, so that all machines in it reach them.",
-)
-@cli.option(
-    "--encrypt/--no-encrypt",
-    "wireguard",
-    default=None,
-    help="Encrypt traffic between pods on different machines, with WireGuard (default not).",
-)
-@cli.option(
-    "--kernel-path/--no-kernel-path",
-    default=None,
-    help="Let the kernel balance pods' connections to services: the called pods see their addresses (default).",
-)
-@cli.option(
-    "--node-monitor-grace-period",
-    "node_grace_s",
-    type=parse_duration,
-    metavar="TIME",
-    help="How long a node may be silent before it counts as lost; default 40s.",
-)
-@cli.option("--mirror", metavar="REGISTRY", help="Cache images of this registry in the local one, for offline use.")
-@cli.option(
-    "--registry-pushes",
-    "pushes",
-    type=cli.Choice(("root", "everybody", "nobody")),
-    help="Which users of this machine may push to the local registry; default root.",
-)
-@cli.option(
-    "--rest/--no-rest",
-    default=None,
-    help="Serve Kubernetes' HTTP API, for kubectl and pods (default).",
-)
-@cli.option(
-    "--encrypt-secrets/--no-encrypt-secrets",
-    "encrypt",
-    default=None,
-    help="Encrypt secrets in the store (default not).",
-)
+@flags("lan", "encrypt")
 @etcd.options
 @kubectl.options
-@cli.option("--restart/--no-restart", default=None, help="Restart components that exit (default).")
-@cli.option(
-    "--log-max-size",
-    "log_bytes_max",
-    type=log_size,
-    metavar="SIZE",
-    help="Rotate the log of a component when it is larger; default 10Mi.",
-)
-@cli.option(
-    "--log-max-files",
-    "log_files",
-    type=cli.at_least(1),
-    metavar="N",
-    help="Number of log files to keep per component; default 5.",
-)
-@cli.option(
-    "--history",
-    type=age,
-    metavar="TIME",
-    help="Keep the versions of all objects for this time, such as 24h; default 3h.",
-)
+@flags("restart")
 @cli.option(
     "--boot/--no-boot",
     "at_boot",

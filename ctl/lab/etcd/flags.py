@@ -1,6 +1,5 @@
 """The flags that name an etcd cluster, and the files with which it is used."""
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -10,34 +9,7 @@ from ctl import cli
 from ctl.lab.errors import LabError
 from ctl.lab.layout import ETCD, ETCD_CA, Layout
 from ctl.lab.pki import make_pair, write_private
-from ctl.lab.settings import Settings, read_settings
-
-PORT = 2379
-KUBERNETES = "/registry/"
-"""Where Kubernetes keeps its objects."""
-
-
-def endpoints(text: str) -> str:
-    """Client URLs of one etcd cluster, comma-separated, with their ports. Raises ValueError."""
-    urls = []
-    for word in filter(None, (word.strip() for word in text.split(","))):
-        url = urlsplit(word)
-        if url.scheme not in ("http", "https") or not url.hostname or url.path not in ("", "/"):
-            raise ValueError(f"{word!r} is no URL of an etcd member, such as https://198.18.0.10:{PORT}")
-        host = f"[{url.hostname}]" if ":" in url.hostname else url.hostname
-        urls.append(f"{url.scheme}://{host}:{url.port or PORT}")
-    if len({url.partition(":")[0] for url in urls}) != 1:
-        raise ValueError("name one URL or more, all with https:// or all with http://")
-    return ",".join(dict.fromkeys(urls))
-
-
-def key_prefix(text: str) -> str:
-    """A prefix of keys. Raises ValueError for one below which others may have keys of the same names."""
-    if text and (not text.startswith("/") or text.endswith("/") or f"{text}/".startswith(KUBERNETES)):
-        raise ValueError(
-            f"{text!r} is no prefix such as /knarr: it begins with a slash, ends without, and is not {KUBERNETES[:-1]}"
-        )
-    return text
+from ctl.lab.settings import Settings, flag, read_settings
 
 
 @dataclass(frozen=True)
@@ -55,30 +27,14 @@ class Files:
 NO_FILES = Files()
 
 
-def options(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the flags that name an etcd cluster: ``store`` and ``store_prefix``, which are settings, and its files."""
-    for option in reversed(
-        (
-            cli.option(
-                "--store-endpoints",
-                "store",
-                type=endpoints,
-                metavar="URL,...",
-                help="Keep all objects in this etcd cluster, which runs already; default is a store of our own.",
-            ),
-            cli.option("--store-ca", type=cli.PATH, metavar="FILE", help="CA that signed etcd's certificates."),
-            cli.option("--store-certificate", type=cli.PATH, metavar="FILE", help="Certificate for etcd, if it asks."),
-            cli.option("--store-key", type=cli.PATH, metavar="FILE", help="Key of --store-certificate."),
-            cli.option(
-                "--store-prefix",
-                type=key_prefix,
-                metavar="PREFIX",
-                help="Put this before the names of all keys, such as /knarr, if others use that etcd, too.",
-            ),
-        )
-    ):
-        function = option(function)
-    return function
+options = cli.options(
+    flag("store"),
+    cli.option("--store-ca", type=cli.PATH, metavar="FILE", help="CA that signed etcd's certificates."),
+    cli.option("--store-certificate", type=cli.PATH, metavar="FILE", help="Certificate for etcd, if it asks."),
+    cli.option("--store-key", type=cli.PATH, metavar="FILE", help="Key of --store-certificate."),
+    flag("store_prefix"),
+)
+"""The flags that name an etcd cluster and its files."""
 
 
 def taken_out(asked: dict[str, Any]) -> Files:

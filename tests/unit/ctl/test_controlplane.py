@@ -10,7 +10,7 @@ from cryptography import x509
 from control.api import jointokens
 from ctl.lab import components, parcel
 from ctl.lab.controlplane import obstacle, settings_of, survival
-from ctl.lab.invitation import Shared, read_shared, write_shared
+from ctl.lab.invitation import read_shared, write_shared
 from ctl.lab.layout import Layout
 from ctl.lab.members import api_servers, named
 from ctl.lab.nodes import nodes
@@ -90,9 +90,9 @@ def test_every_machine_learns_the_api_servers_of_all_members() -> None:
     servers = api_servers(everyone)
     assert servers == ["192.0.2.1:7443", "[2001:db8::2]:16443"]
     assert named(everyone[:1]) == "a=https://192.0.2.1:2380"
-    data = write_shared(Shared(0, ",".join(servers)))
+    data = write_shared(FIRST, ",".join(servers))
     assert data["apiservers"] == "192.0.2.1:7443\n[2001:db8::2]:16443\n"
-    assert read_shared(data).api == ",".join(servers)
+    assert read_shared(Settings("b", "192.0.2.2"), data).joined == ",".join(servers)
 
 
 @pytest.mark.parametrize(

@@ -16,6 +16,7 @@ from ctl.lab.controlplane import settings_of, survival_on_etcd
 from ctl.lab.errors import LabError
 from ctl.lab.etcd import access, copies, flags, mark
 from ctl.lab.layout import Layout
+from ctl.lab.options import endpoints, key_prefix
 from ctl.lab.overview import Machine, Member, advice, rows
 from ctl.lab.parcel import Parcel, shared
 from ctl.lab.settings import Settings, check, write_settings
@@ -35,20 +36,20 @@ ETCD = Settings("a", "192.0.2.1", rest=True, tokens=True, store=URL)
     ],
 )
 def test_endpoints_get_their_ports(text: str, expected: str) -> None:
-    assert flags.endpoints(text) == expected
+    assert endpoints(text) == expected
 
 
 @pytest.mark.parametrize("text", ["a:2379", "", "https://a,http://b", "https://a/v3", "ftp://a", "https://a:x"])
 def test_an_invalid_list_of_endpoints_is_refused(text: str) -> None:
     with pytest.raises(ValueError):
-        flags.endpoints(text)
+        endpoints(text)
 
 
 @pytest.mark.parametrize("text", ["knarr", "/", "/knarr/", "/registry", "/registry/a"])
 def test_a_prefix_that_would_mix_keys_is_refused(text: str) -> None:
     with pytest.raises(ValueError):
-        flags.key_prefix(text)
-    assert flags.key_prefix("/knarr") == "/knarr"
+        key_prefix(text)
+    assert key_prefix("/knarr") == "/knarr"
 
 
 def test_a_cluster_does_not_change_its_store_silently(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from ctl.lab.components import components
 from ctl.lab.errors import LabError
-from ctl.lab.invitation import Shared, read_shared, shared, write_shared
+from ctl.lab.invitation import read_shared, write_shared
 from ctl.lab.layout import Layout
 from ctl.lab.settings import Settings
 from ctl.lab.wireguard import PROBE, check_kernel, ensure_key
@@ -35,8 +35,7 @@ def test_a_key_is_made_once_and_only_its_owner_reads_it(tmp_path: Path) -> None:
 
 def test_machines_that_join_encrypt_too(tmp_path: Path) -> None:
     first = Settings("a", "192.0.2.1", network=3, wireguard=True, kernel_path=True)
-    shared_by_first = shared(first, "192.0.2.1:7443")
-    assert read_shared(write_shared(shared_by_first)) == shared_by_first == Shared(3, "192.0.2.1:7443", "", True, True)
-    own = Settings("b", "192.0.2.2", network=3, joined=shared_by_first.api, wireguard=shared_by_first.wireguard)
+    own = read_shared(Settings("b", "192.0.2.2"), write_shared(first, "192.0.2.1:7443"))
+    assert own == Settings("b", "192.0.2.2", network=3, joined="192.0.2.1:7443", wireguard=True)
     port_flags = {each.name: {"--wireguard-port=51823"} & set(each.argv) for each in components(Layout(tmp_path), own)}
     assert {name for name, flags in port_flags.items() if flags} == {"proxy", "kubelet"}

@@ -1,0 +1,67 @@
+"""How a field of ``Settings`` declares its flag and who else gets its value, and the types of such flags. Pure."""
+
+from dataclasses import field
+from typing import Any
+from urllib.parse import urlsplit
+
+from knarr.units import duration_s
+
+NODES, PLANES, BACKUPS = "nodes", "control planes", "backups"
+"""The receivers of a setting: every machine that joins, a control plane that joins, and a restored cluster."""
+
+SIZE_MIN = 64 << 10
+"""The smallest size limit of a log. A smaller log would be rotated all the time."""
+ETCD_PORT = 2379
+KUBERNETES = "/registry/"
+"""Where Kubernetes keeps its objects."""
+
+
+def setting(default: Any, flag: str = "", help: str = "", to: tuple[str, ...] = (), **attributes: Any) -> Any:
+    """A field that ``flag`` of ``ctl up`` sets, and whose value goes ``to`` these receivers.
+
+    ``attributes`` are those of ``cli.option``. A flag that is not given leaves the stored value.
+    """
+    option = {"help": help, "default": None, **attributes}
+    return field(default=default, metadata={"flag": flag, "option": option, "to": to})
+
+
+def log_size(text: str) -> int:
+    """The number of bytes in Kubernetes' notation. Raises ValueError if it is too small for a log."""
+    from control.api.quantity import parse
+
+    try:
+        size = int(parse(text))
+    except ValueError:
+        size = 0
+    if size < SIZE_MIN:
+        raise ValueError(f"{text!r} is no size of {SIZE_MIN >> 10}Ki or more, such as 10Mi")
+    return size
+
+
+def age(text: str) -> str:
+    """A duration such as 24h, as it is written. Raises ValueError."""
+    duration_s(text)
+    return text
+
+
+def endpoints(text: str) -> str:
+    """Client URLs of one etcd cluster, comma-separated, with their ports. Raises ValueError."""
+    urls = []
+    for word in filter(None, (word.strip() for word in text.split(","))):
+        url = urlsplit(word)
+        if url.scheme not in ("http", "https") or not url.hostname or url.path not in ("", "/"):
+            raise ValueError(f"{word!r} is no URL of an etcd member, such as https://198.18.0.10:{ETCD_PORT}")
+        host = f"[{url.hostname}]" if ":" in url.hostname else url.hostname
+        urls.append(f"{url.scheme}://{host}:{url.port or ETCD_PORT}")
+    if len({url.partition(":")[0] for url in urls}) != 1:
+        raise ValueError("name one URL or more, all with https:// or all with http://")
+    return ",".join(dict.fromkeys(urls))
+
+
+def key_prefix(text: str) -> str:
+    """A prefix of keys. Raises ValueError for one below which others may have keys of the same names."""
+    if text and (not text.startswith("/") or text.endswith("/") or f"{text}/".startswith(KUBERNETES)):
+        raise ValueError(
+            f"{text!r} is no prefix such as /knarr: it begins with a slash, ends without, and is not {KUBERNETES[:-1]}"
+        )
+    return text

@@ -1,0 +1,41 @@
+"""The declaration of a setting decides its flag and its receivers."""
+
+import json
+from dataclasses import asdict, fields
+
+import pytest
+
+from ctl.lab.invitation import read_shared, write_shared
+from ctl.lab.options import BACKUPS, PLANES
+from ctl.lab.settings import Settings, meant_for
+from ctl.lab.up import up
+
+MACHINE = Settings("b", "192.0.2.2")
+
+
+def test_ctl_up_has_every_declared_flag_once() -> None:
+    names = [each.name for each in up.parameters]
+    assert {names.count(each.name) for each in fields(Settings) if each.metadata.get("flag")} == {1}
+
+
+def test_the_shared_settings_have_the_released_format() -> None:
+    first = Settings("a", "192.0.2.1", network=3, lan="192.0.2.16/28", kernel_path=False, nodes=2)
+    assert write_shared(first, "192.0.2.1:7443")["settings.json"] == (
+        '{"network": 3, "api": "192.0.2.1:7443", "lan": "192.0.2.16/28", "wireguard": false, "kernel_path": false}'
+    )
+
+
+def test_a_node_ignores_settings_that_are_unknown_or_not_meant_for_it() -> None:
+    data = {"settings.json": json.dumps({"network": 3, "api": "192.0.2.1:7443", "node_name": "a", "later": 1})}
+    assert read_shared(MACHINE, data) == Settings("b", "192.0.2.2", network=3, joined="192.0.2.1:7443")
+
+
+@pytest.mark.parametrize(
+    ("receiver", "names"),
+    [
+        (PLANES, "encrypt node_grace_s store store_prefix"),
+        (BACKUPS, "node_name network rest tokens encrypt nodes lan wireguard kernel_path mirror node_grace_s"),
+    ],
+)
+def test_control_planes_and_backups_get_the_released_settings(receiver: str, names: str) -> None:
+    assert meant_for(receiver, asdict(MACHINE)).keys() >= set(names.split())
