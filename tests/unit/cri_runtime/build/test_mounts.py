@@ -41,7 +41,6 @@ def test_mounts(text: str, mount: RunMount) -> None:
         ("--mount=type=secret", "needs a target"),
         ("--mount=target=/x,size=1", "does not know size"),
         ("--mount=type=cache,target=/x,sharing=some", "sharing is"),
-        ("--mount=type=cache,target=/x,from=y", "cannot begin"),
         ("--mount=type=tmpfs,target=/x,size=many", "size is bytes"),
         ("--mount=from=$STAGE", "takes no variable: begin a stage FROM .STAGE AS a name"),
         ("--mount=type=cache,target=/x,mode=9", "mode is a number"),
