@@ -9,7 +9,6 @@ from raftstore import command
 from raftstore.command import Kind
 from raftstore.errors import EtcdError
 from raftstore.leaseclock import LeaseClock
-from raftstore.machine import Machine
 from raftstore.membership import proposer_of
 from raftstore.mvcc.store import Event
 from raftstore.neighbours import Neighbours
@@ -17,6 +16,7 @@ from raftstore.proposals import Proposals, Waiter
 from raftstore.raft.confchange import ConfChange
 from raftstore.raft.node import Node, Role
 from raftstore.raft.types import Entry, EntryKind, MemberId
+from raftstore.state_machine import StateMachine
 from raftstore.watch import WatchHub
 
 log = logging.getLogger(__name__)
@@ -29,7 +29,7 @@ class Applier:
         self,
         identity: raft_pb2.Identity,
         node: Node,
-        machine: Machine,
+        state_machine: StateMachine,
         proposals: Proposals,
         watches: WatchHub,
         leases: LeaseClock,
@@ -38,7 +38,7 @@ class Applier:
     ) -> None:
         self._cluster_id, self._id = identity.cluster_id, identity.member_id
         self._node = node
-        self._machine = machine
+        self._state_machine = state_machine
         self._proposals = proposals
         self._watches = watches
         self._leases = leases
@@ -51,7 +51,7 @@ class Applier:
         answers: list[tuple[Waiter, Any]] = []
         for entry in entries:
             if not entry.data:
-                self._machine.note_applied(entry.index, entry.term)
+                self._state_machine.note_applied(entry.index, entry.term)
                 self._began_term(entry.term)
                 continue
             if entry.kind is EntryKind.CONF_CHANGE:
@@ -71,7 +71,7 @@ class Applier:
             kind, request, who = waiter.kind, waiter.request, waiter.who
         else:
             kind, _, request, who = command.decode(entry.data)
-        outcome, happened = self._machine.apply(entry.index, entry.term, kind, request, who)
+        outcome, happened = self._state_machine.apply(entry.index, entry.term, kind, request, who)
         events += happened
         if isinstance(outcome, EtcdError):
             return waiter, outcome
@@ -94,8 +94,8 @@ class Applier:
     def _apply_change(self, entry: Entry) -> tuple[Waiter | None, Any]:
         change = ConfChange.decode(entry.data)
         conf_state = self._node.apply_conf_change(entry)
-        membership = self._machine.membership
-        self._machine.note_applied(entry.index, entry.term)
+        membership = self._state_machine.membership
+        self._state_machine.note_applied(entry.index, entry.term)
         membership.apply_change(change, conf_state)
         log.info(
             "members changed", extra={"voters": _names(conf_state.voters), "learners": _names(conf_state.learners)}

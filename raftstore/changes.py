@@ -49,7 +49,7 @@ async def add(member: Member, request: pb.MemberAddRequest) -> pb.MemberAddRespo
 
 async def remove(member: Member, request: pb.MemberRemoveRequest) -> pb.MemberRemoveResponse:
     """Remove a member. It stops when it learns of its removal."""
-    member.machine.membership.get(request.ID)
+    member.state_machine.membership.get(request.ID)
     if member.config.strict_reconfig_check and request.ID in _voters(member):
         started = _started_voters(member) - {request.ID}
         _check_started(member, started, len(_voters(member)) - 1)
@@ -60,7 +60,7 @@ async def remove(member: Member, request: pb.MemberRemoveRequest) -> pb.MemberRe
 
 async def promote(member: Member, request: pb.MemberPromoteRequest) -> pb.MemberPromoteResponse:
     """Make a learner a voter. Raises LearnerNotReady unless it has nearly all of the log."""
-    member.machine.membership.get(request.ID)
+    member.state_machine.membership.get(request.ID)
     if request.ID not in member.node.conf_state.learners:
         raise NotALearner(f"{request.ID:x} has a vote already")
     progress = member.node.progress.get(request.ID)
@@ -74,7 +74,7 @@ async def promote(member: Member, request: pb.MemberPromoteRequest) -> pb.Member
 
 async def update(member: Member, request: pb.MemberUpdateRequest) -> pb.MemberUpdateResponse:
     """Change the peer URLs of a member."""
-    member.machine.membership.get(request.ID)
+    member.state_machine.membership.get(request.ID)
     _check_urls(member, list(request.peerURLs), but=request.ID)
     return await member.propose(Kind.MEMBER_UPDATE, request, CLUSTER)
 
@@ -85,7 +85,7 @@ def _new_id(member: Member, urls: list[str]) -> MemberId:
     If that id is taken, by a member added or removed within the same second, a later second is used.
     """
     ids = (member_id(urls, member.config.initial_cluster_token, second) for second in count(int(time.time())))
-    membership = member.machine.membership
+    membership = member.state_machine.membership
     return next(id for id in ids if id not in membership.members and id not in membership.removed)
 
 
@@ -97,7 +97,9 @@ def _check_urls(member: Member, urls: list[str], but: MemberId = 0) -> None:
             check_url(url, "peerURLs")
         except ValueError as err:
             raise BadMemberURLs(str(err)) from err
-    taken = {url for other in member.machine.membership.members.values() if but != other.ID for url in other.peerURLs}
+    taken = {
+        url for other in member.state_machine.membership.members.values() if but != other.ID for url in other.peerURLs
+    }
     if taken & set(urls):
         raise PeerURLExists("another member has that peer URL")
 
@@ -107,7 +109,7 @@ def _voters(member: Member) -> frozenset[MemberId]:
 
 
 def _started_voters(member: Member) -> set[MemberId]:
-    known = member.machine.membership.members
+    known = member.state_machine.membership.members
     return {id for id in _voters(member) if id in known and known[id].name}
 
 

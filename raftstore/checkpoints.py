@@ -11,9 +11,9 @@ from typing import IO
 from raftstore import limits, snapshot
 from raftstore.errors import DISK_FULL, DiskFull
 from raftstore.logwriter import LogWriter
-from raftstore.machine import Machine
 from raftstore.raft.node import Node
 from raftstore.raft.types import Index, Snapshot
+from raftstore.state_machine import StateMachine
 
 log = logging.getLogger(__name__)
 
@@ -61,9 +61,9 @@ class Room:
 class Checkpoints:
     """Writes the checkpoints of one member. ``README.md`` explains why they are needed."""
 
-    def __init__(self, machine: Machine, log_writer: LogWriter, thread: Executor, room: Room) -> None:
+    def __init__(self, state_machine: StateMachine, log_writer: LogWriter, thread: Executor, room: Room) -> None:
         """``thread`` is an executor with one thread, on which the database is written."""
-        self._machine = machine
+        self._state_machine = state_machine
         self._log = log_writer
         self._thread = thread
         self._room = room
@@ -79,14 +79,14 @@ class Checkpoints:
     def note_applied(self) -> None:
         """Changes were applied: schedule a checkpoint."""
         self._dirty.set()
-        if self._machine.backend.pending_bytes >= limits.CHECKPOINT_BYTES:
+        if self._state_machine.backend.pending_bytes >= limits.CHECKPOINT_BYTES:
             self._full.set()
 
     def note_stored(self) -> None:
         """The database contains exactly the current state."""
-        conf_state = self._machine.membership.conf_state
+        conf_state = self._state_machine.membership.conf_state
         if conf_state is not None:
-            self.latest = Snapshot(self._machine.applied_index, self._machine.applied_term, conf_state)
+            self.latest = Snapshot(self._state_machine.applied_index, self._state_machine.applied_term, conf_state)
 
     async def write(self) -> None:
         """Write a checkpoint of everything applied so far. Returns when it is stored and the log is trimmed."""
@@ -98,7 +98,7 @@ class Checkpoints:
 
     async def finish_compaction(self) -> None:
         """Finish a compaction in steps, between which other tasks run."""
-        while self._machine.store.compact_some():  # noqa: ASYNC110 (this works and does not poll)
+        while self._state_machine.store.compact_some():  # noqa: ASYNC110 (this works and does not poll)
             await asyncio.sleep(0)
 
     async def run(self, node: Node, outgrown: Callable[[int], Awaitable[None]]) -> None:
@@ -117,18 +117,18 @@ class Checkpoints:
             self._full.clear()
             waiters, self._waiters = self._waiters, []
             await self._write(node)
-            await outgrown(self._machine.backend.size_bytes()[1])
+            await outgrown(self._state_machine.backend.size_bytes()[1])
             for waiter in waiters:
                 if not waiter.done():
                     waiter.set_result(None)
 
     async def _write(self, node: Node) -> None:
-        machine, backend = self._machine, self._machine.backend
+        state_machine, backend = self._state_machine, self._state_machine.backend
         async with self.lock:
             await self.finish_compaction()
-            index, term = machine.applied_index, machine.applied_term
-            conf_state = machine.membership.conf_state
-            machine.before_checkpoint()
+            index, term = state_machine.applied_index, state_machine.applied_term
+            conf_state = state_machine.membership.conf_state
+            state_machine.before_checkpoint()
             taken = backend.take_checkpoint()
             write = partial(asyncio.get_running_loop().run_in_executor, self._thread, backend.write, taken)
             await self._room.until_written(write(), write)
@@ -148,7 +148,7 @@ class Checkpoints:
         """
         async with self.lock:
             loop = asyncio.get_running_loop()
-            copying = loop.run_in_executor(self._thread, snapshot.copy, self._machine.backend, file.fileno())
+            copying = loop.run_in_executor(self._thread, snapshot.copy, self._state_machine.backend, file.fileno())
             cancelled = None
             while not copying.done():
                 try:

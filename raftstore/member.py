@@ -37,7 +37,6 @@ from raftstore.errors import EtcdError, NotLeader, RequestTimeout, Stopped
 from raftstore.joining import find_members, find_origin
 from raftstore.leaseclock import LeaseClock
 from raftstore.logwriter import LogWriter
-from raftstore.machine import Machine
 from raftstore.membership import encode_context
 from raftstore.mvcc.backend import Backend
 from raftstore.neighbours import Neighbours
@@ -48,6 +47,7 @@ from raftstore.raft.node import Ready, Role
 from raftstore.raft.types import Entry, MemberId, ReadState, Snapshot
 from raftstore.reads import Reads
 from raftstore.recovery import lock_directory, recover
+from raftstore.state_machine import StateMachine
 from raftstore.ticker import Ticker
 from raftstore.wal.fs import OSFS
 from raftstore.wal.wal import Identity as LogOwner
@@ -104,14 +104,14 @@ class Member:
         storage_thread = resources.enter_context(ThreadPoolExecutor(1, "storage"))
 
         self.tokens = config.tokens()
-        self.machine = Machine(self.backend, self.tokens)
-        self.store, self.lessor = self.machine.store, self.machine.lessor
+        self.state_machine = StateMachine(self.backend, self.tokens)
+        self.store, self.lessor = self.state_machine.store, self.state_machine.lessor
         self.watches = WatchHub(self.store)
         self.replay = asyncio.Lock()
         """Allows only one watch stream per turn of the event loop to replay history, since a thousand may want to."""
         self.room = Room(config.data_dir)
-        self.checkpoints = Checkpoints(self.machine, self._log, storage_thread, self.room)
-        self.node = recover(config, self._wal, self.machine, lambda: self.checkpoints.latest)
+        self.checkpoints = Checkpoints(self.state_machine, self._log, storage_thread, self.room)
+        self.node = recover(config, self._wal, self.state_machine, lambda: self.checkpoints.latest)
         self._driver = Driver(self.node, self)
         self._proposals = Proposals(self.node, config)
         self._reads = Reads(random.getrandbits(63), max(500 // config.heartbeat_interval_ms, 2))
@@ -119,12 +119,14 @@ class Member:
 
         self.identity = raft_pb2.Identity(cluster_id=self.cluster_id, member_id=self.id)
         copy, stir = self.checkpoints.copy, self._driver.stir
-        self.neighbours = Neighbours(config, self.identity, self.node, self.machine, self._log, copy, stir, self.fail)
+        self.neighbours = Neighbours(
+            config, self.identity, self.node, self.state_machine, self._log, copy, stir, self.fail
+        )
         self.peers = self.neighbours.peers
         self._applier = Applier(
             self.identity,
             self.node,
-            self.machine,
+            self.state_machine,
             self._proposals,
             self.watches,
             self.leases,
@@ -150,7 +152,7 @@ class Member:
     @property
     def born(self) -> bool:
         """Whether this member knows its cluster, from its own files or because it is an initial member."""
-        return self.machine.membership.conf_state is not None or self.node.log.last_index > 0
+        return self.state_machine.membership.conf_state is not None or self.node.log.last_index > 0
 
     # -- running -------------------------------------------------------------------------------------------------
 
@@ -218,7 +220,7 @@ class Member:
         while True:
             try:
                 await self.linearize()
-                known = self.machine.membership.members.get(self.id)
+                known = self.state_machine.membership.members.get(self.id)
                 if known is None or known.name != attributes.name or list(known.clientURLs) != list(urls):
                     await self.propose(Kind.MEMBER_ATTRIBUTES, attributes, CLUSTER)
                 self._ready.set()
@@ -229,7 +231,7 @@ class Member:
 
     async def _watch_quota(self, used_bytes: int) -> None:
         """Raise the NOSPACE alarm, which makes every member refuse writes, if the data exceeds the quota."""
-        if used_bytes <= self.config.quota_backend_bytes or (self.id, pb.NOSPACE) in self.machine.alarms:
+        if used_bytes <= self.config.quota_backend_bytes or (self.id, pb.NOSPACE) in self.state_machine.alarms:
             return
         log.error(
             "the data exceeds --quota-backend-bytes: writes are refused until keys are deleted, history is "
@@ -295,7 +297,7 @@ class Member:
         """
         self._keep_lease()
         index = self.node.read_index()
-        return index is not None and index <= self.machine.applied_index
+        return index is not None and index <= self.state_machine.applied_index
 
     async def linearize(self) -> None:
         """Wait until all writes acknowledged before the call are applied here. Raises RequestTimeout, Stopped."""
@@ -394,7 +396,7 @@ class Member:
         """See Shell."""
         for state in states:
             self._reads.answer(state)
-        self._reads.applied(self.machine.applied_index)
+        self._reads.applied(self.state_machine.applied_index)
 
     def save(self, ready: Ready) -> Awaitable[None] | None:
         """See Shell."""
@@ -446,7 +448,7 @@ class Member:
         if not entries:
             return
         self._applier.apply(entries)
-        self._reads.applied(self.machine.applied_index)
+        self._reads.applied(self.state_machine.applied_index)
         self.checkpoints.note_applied()
 
     async def install(self, received: Snapshot) -> None:
@@ -454,12 +456,12 @@ class Member:
         async with self.checkpoints.lock:
             before = self.store.revision
             self.backend.replace(self.neighbours.take_snapshot(received.index))
-            self.machine.reload()
+            self.state_machine.reload()
             self.checkpoints.note_stored()
         self.watches.resync(before)
         self.neighbours.use_members()
         self._proposals.installed_snapshot()
-        self._reads.applied(self.machine.applied_index)
+        self._reads.applied(self.state_machine.applied_index)
         log.info("installed a snapshot", extra={"index": received.index, "revision": self.store.revision})
 
     def receive(self, messages: Sequence[raft_pb2.Message]) -> None:

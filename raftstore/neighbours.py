@@ -10,13 +10,13 @@ from protos.knarr import raft_pb2
 from raftstore.config import Config
 from raftstore.errors import MemberRemoved
 from raftstore.logwriter import LogWriter
-from raftstore.machine import Machine
 from raftstore.peers import Peers, Surroundings
 from raftstore.raft.message import MsgSnap
 from raftstore.raft.node import Node
 from raftstore.raft.types import MemberId, Snapshot
 from raftstore.raft.wire import decode
 from raftstore.recovery import REMOVED, check_name
+from raftstore.state_machine import StateMachine
 
 
 class Neighbours:
@@ -27,7 +27,7 @@ class Neighbours:
         config: Config,
         identity: raft_pb2.Identity,
         node: Node,
-        machine: Machine,
+        state_machine: StateMachine,
         log: LogWriter,
         copy: Callable[[IO[bytes]], Awaitable[None]],
         stir: Callable[[], None],
@@ -37,7 +37,7 @@ class Neighbours:
         self._config = config
         self._id = identity.member_id
         self._node = node
-        self._machine = machine
+        self._state_machine = state_machine
         self._log = log
         self._stir = stir
         self._fail = fail
@@ -52,8 +52,8 @@ class Neighbours:
 
     def use_members(self) -> None:
         """Connect to the members of the applied membership, and to those that were met."""
-        check_name(self._config, self._id, self._machine)  # again, since names may come from the log
-        members, removed = self._machine.membership.members, self._machine.membership.removed
+        check_name(self._config, self._id, self._state_machine)  # again, since names may come from the log
+        members, removed = self._state_machine.membership.members, self._state_machine.membership.removed
         urls = {id: [*member.peerURLs] for id, member in members.items()}
         for id, member in list(self._met.items()):
             if id in removed or {*member.peerURLs} <= {*urls.get(id, ())}:
@@ -98,7 +98,7 @@ class Neighbours:
 
     def delete_old_snapshots(self) -> None:
         """Delete the files of received snapshots that are no longer needed."""
-        for index in [index for index in self._arrived if index <= self._machine.applied_index]:
+        for index in [index for index in self._arrived if index <= self._state_machine.applied_index]:
             self._arrived.pop(index).unlink(missing_ok=True)
 
     def _unreachable(self, id: MemberId) -> None:

@@ -9,13 +9,13 @@ from pathlib import Path
 
 from raftstore.config import Config
 from raftstore.errors import MemberRemoved, StorageError
-from raftstore.machine import Machine
 from raftstore.membership import encode_context
 from raftstore.raft.confchange import bootstrap
 from raftstore.raft.log import RaftLog
 from raftstore.raft.node import Config as NodeConfig
 from raftstore.raft.node import Node, ReadOption
 from raftstore.raft.types import Entry, MemberId, Snapshot
+from raftstore.state_machine import StateMachine
 from raftstore.wal.wal import Wal
 
 REMOVED = "the member %x was removed from its cluster: its directory is of no further use"
@@ -45,21 +45,21 @@ def lock_directory(data_dir: Path, resources: ExitStack) -> Path:
     return directory
 
 
-def recover(config: Config, wal: Wal, machine: Machine, snapshot: Callable[[], Snapshot | None]) -> Node:
+def recover(config: Config, wal: Wal, state_machine: StateMachine, snapshot: Callable[[], Snapshot | None]) -> Node:
     """Restore the core, or create that of a new member. ``snapshot`` is ``Config.snapshot`` of the core.
 
     Raises StorageError if the log and the database do not match or belong to another member. Raises MemberRemoved.
     """
     own = wal.identity.member_id
     state, entries = wal.recovered
-    if _is_unborn(config, wal, machine):
+    if _is_unborn(config, wal, state_machine):
         first = config.first_members()
         state, entries = bootstrap((member.ID for member in first), encode_context(0, first))
         wal.append(state, entries)
-    _check_continuity(config, wal, machine, entries)
-    if own in machine.membership.removed:
+    _check_continuity(config, wal, state_machine, entries)
+    if own in state_machine.membership.removed:
         raise MemberRemoved(REMOVED % own)
-    check_name(config, own, machine)
+    check_name(config, own, state_machine)
     node_config = NodeConfig(
         own,
         election_ticks=config.election_ticks,
@@ -68,24 +68,24 @@ def recover(config: Config, wal: Wal, machine: Machine, snapshot: Callable[[], S
         snapshot=snapshot,
         lazy_commit=True,
     )
-    log = RaftLog.recover((machine.applied_index, machine.applied_term), entries, state.commit)
-    return Node(node_config, log, state, machine.membership.conf_state)
+    log = RaftLog.recover((state_machine.applied_index, state_machine.applied_term), entries, state.commit)
+    return Node(node_config, log, state, state_machine.membership.conf_state)
 
 
-def _is_unborn(config: Config, wal: Wal, machine: Machine) -> bool:
+def _is_unborn(config: Config, wal: Wal, state_machine: StateMachine) -> bool:
     """Whether this is an initial member whose log is still empty."""
-    nothing = wal.last_index == 0 and machine.applied_index == 0
+    nothing = wal.last_index == 0 and state_machine.applied_index == 0
     new = config.initial_cluster_state == "new" and wal.identity.cluster_id == config.cluster_id()
     return nothing and not wal.recovered.hard_state.term and new
 
 
-def _check_continuity(config: Config, wal: Wal, machine: Machine, entries: list[Entry]) -> None:
+def _check_continuity(config: Config, wal: Wal, state_machine: StateMachine, entries: list[Entry]) -> None:
     """Raise StorageError if entries are missing between the database and the log.
 
     A database without a matching log is valid if it is a snapshot installed just before a crash. A lone member gets no
     snapshots, so for it the log is missing.
     """
-    applied, conf_state = machine.applied_index, machine.membership.conf_state
+    applied, conf_state = state_machine.applied_index, state_machine.membership.conf_state
     alone = conf_state is not None and conf_state.members == {wal.identity.member_id}
     alone |= not wal.recovered.hard_state.term and config.initial_cluster_state == "new"
     if (entries and entries[0].index > applied + 1) or (alone and wal.last_index < applied):
@@ -96,9 +96,9 @@ def _check_continuity(config: Config, wal: Wal, machine: Machine, entries: list[
         )
 
 
-def check_name(config: Config, id: MemberId, machine: Machine) -> None:
+def check_name(config: Config, id: MemberId, state_machine: StateMachine) -> None:
     """Raise StorageError if the directory belongs to another member of this cluster."""
-    members = machine.membership.members
+    members = state_machine.membership.members
     own = members.get(id)
     others = {member.name for other, member in members.items() if other != id}
     if own is not None and own.name != config.name and config.name in others:

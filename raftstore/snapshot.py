@@ -23,11 +23,11 @@ from raftstore import command
 from raftstore.auth.tokens import SimpleTokens
 from raftstore.config import Config
 from raftstore.errors import StorageError
-from raftstore.machine import FACT_APPLIED, Machine
 from raftstore.membership import FACT_CONF, stored_conf_state
 from raftstore.mvcc.backend import Backend
 from raftstore.raft.types import EntryKind, HardState, Snapshot
 from raftstore.recovery import lock_directory
+from raftstore.state_machine import FACT_APPLIED, StateMachine
 from raftstore.wal.fs import OSFS
 from raftstore.wal.wal import Identity, Wal
 
@@ -99,7 +99,7 @@ def status(path: Path, scratch: Path) -> Status:
     size = _extract(path, scratch, True)
     backend = Backend(scratch, size + _MAP_HEADROOM_BYTES)
     try:
-        store = Machine(backend, SimpleTokens(lambda: 0.0)).store
+        store = StateMachine(backend, SimpleTokens(lambda: 0.0)).store
         return Status(store.hash_at(store.revision), store.revision, len(store.index), size)
     finally:
         backend.close()
@@ -135,7 +135,7 @@ def pairs(path: Path, scratch: Path) -> list[KeyValue]:
     """The keys and values in a snapshot, in order of keys. ``scratch`` is as for ``status``. Raises StorageError."""
     backend = Backend(scratch, _extract(path, scratch, True) + _MAP_HEADROOM_BYTES)
     try:
-        return list(Machine(backend, SimpleTokens(lambda: 0.0)).store.live())
+        return list(StateMachine(backend, SimpleTokens(lambda: 0.0)).store.live())
     finally:
         backend.close()
 
@@ -146,12 +146,12 @@ def write(path: Path, scratch: Path, pairs: Sequence[tuple[bytes, bytes]]) -> No
     size = sum(len(key) + len(value) for key, value in pairs)
     backend = Backend(scratch, 4 * size + _MAP_HEADROOM_BYTES)
     try:
-        machine = Machine(backend, SimpleTokens(lambda: 0.0))
+        state_machine = StateMachine(backend, SimpleTokens(lambda: 0.0))
         for key, value in pairs:
-            change = machine.store.write()
+            change = state_machine.store.write()
             change.put(key, value, 0)
             change.end()
-        _save(machine, path)
+        _save(state_machine, path)
     finally:
         backend.close()
 
@@ -170,23 +170,23 @@ def salvage(data_dir: Path, path: Path, scratch: Path) -> None:
         size = database.stat().st_size + sum(len(entry.data) for entry in entries)
         backend = Backend(scratch, 4 * size + _MAP_HEADROOM_BYTES)
         resources.callback(backend.close)
-        machine = Machine(backend, SimpleTokens(lambda: 0.0))
-        applied, term = machine.applied_index, machine.applied_term
+        state_machine = StateMachine(backend, SimpleTokens(lambda: 0.0))
+        applied, term = state_machine.applied_index, state_machine.applied_term
         # A database that came from the leader just before a crash may be ahead of the log, or contradict it.
         if all(entry.term == term for entry in entries if entry.index == applied):
             for entry in entries:
                 if entry.index > applied and entry.data and entry.kind is not EntryKind.CONF_CHANGE:
                     kind, _, request, who = command.decode(entry.data)
-                    machine.apply(entry.index, entry.term, kind, request, who)
-        _save(machine, path)
+                    state_machine.apply(entry.index, entry.term, kind, request, who)
+        _save(state_machine, path)
 
 
-def _save(machine: Machine, path: Path) -> None:
-    machine.before_checkpoint()
-    machine.backend.write(machine.backend.take_checkpoint())
+def _save(state_machine: StateMachine, path: Path) -> None:
+    state_machine.before_checkpoint()
+    state_machine.backend.write(state_machine.backend.take_checkpoint())
     with path.open("w+b") as file:
         os.fchmod(file.fileno(), 0o600)  # it contains all secrets
-        copy(machine.backend, file.fileno())
+        copy(state_machine.backend, file.fileno())
         digest = hashlib.sha256()
         for block in _blocks(file.fileno(), os.fstat(file.fileno()).st_size):
             digest.update(block)
@@ -203,14 +203,14 @@ def _write_database(path: Path, directory: Path, size: int, config: Config, bump
         for fact in backend.stored_facts():
             if fact.startswith((b"raft/", b"alarm/", b"cluster/")):
                 backend.set_fact(fact, b"")
-        machine = Machine(backend, SimpleTokens(lambda: 0.0))
+        state_machine = StateMachine(backend, SimpleTokens(lambda: 0.0))
         if bump_revision > 0:
-            machine.store.jump(bump_revision)
-        machine.membership.begin(config.first_members())
-        machine.note_applied(_FIRST_INDEX - 1, 1)
-        machine.before_checkpoint()
+            state_machine.store.jump(bump_revision)
+        state_machine.membership.begin(config.first_members())
+        state_machine.note_applied(_FIRST_INDEX - 1, 1)
+        state_machine.before_checkpoint()
         backend.write(backend.take_checkpoint())
-        return machine.store.revision
+        return state_machine.store.revision
     finally:
         backend.close()
 

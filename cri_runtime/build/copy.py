@@ -20,7 +20,7 @@ from cri_runtime.build.parser import Heredoc
 from cri_runtime.build.state import CopyFiles
 from cri_runtime.build.walk import walk
 from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.tree import Found, Rel, Stack, split
+from cri_runtime.images.tree import Rel, Stack, StackEntry, split
 
 
 @dataclass(frozen=True)
@@ -37,7 +37,7 @@ class Source:
     mtime_ns: int | None = None
     """The modification time of everything; None: its own."""
 
-    def attributes(self, entry: Found) -> Attributes:
+    def attributes(self, entry: StackEntry) -> Attributes:
         """The attributes of a file in this source, before flags such as ``--chown`` apply."""
         st = entry.st
         uid, gid = (st.st_uid, st.st_gid) if self.keeps_owner else (0, 0)
@@ -93,7 +93,7 @@ class _Match:
     """Its path as written or found by the glob, without following links."""
     place: Rel
     """Its canonical path."""
-    entry: Found
+    entry: StackEntry
     pivot: int
     """How many components of ``named`` are before ``/./``."""
 
@@ -266,7 +266,7 @@ class _Planner:
             if entry.is_dir and self._stage.lookup(target) is None:
                 new = target
 
-    def _placed(self, part: Part, target: Rel, place: Rel, entry: Found, folder_fd: int = -1) -> Iterator[Item]:
+    def _placed(self, part: Part, target: Rel, place: Rel, entry: StackEntry, folder_fd: int = -1) -> Iterator[Item]:
         """Yield an item, unless it is a directory that exists and needs no change.
 
         Raises StepFailed if the stage has a file where a directory is needed, or the reverse.
@@ -284,11 +284,11 @@ class _Planner:
         if got != has:
             yield Item(target, *got, (self._source.stack, place, entry), None, folder_fd)
 
-    def _conflict(self, target: Rel, there: Found) -> StepFailed:
+    def _conflict(self, target: Rel, there: StackEntry) -> StepFailed:
         what = "a directory" if there.is_dir else "no directory"
         return self._fail(f'"/{"/".join(target)}" is {what} in the image')
 
-    def _item(self, part: Part, target: Rel, place: Rel, entry: Found, folder_fd: int = -1) -> Item:
+    def _item(self, part: Part, target: Rel, place: Rel, entry: StackEntry, folder_fd: int = -1) -> Item:
         """The item for a new file or directory, or for a file that replaces another."""
         got = self._source.attributes(entry)
         if part is not Part.COPIED or not self._is_plain:  # else skip the call: a context may have a million files

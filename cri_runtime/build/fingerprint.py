@@ -12,7 +12,7 @@ from cri_runtime.build.items import Item, hard_links, link_target, open_source
 from cri_runtime.build.walk import walk
 from cri_runtime.images.digest import Digest, Hasher
 from cri_runtime.images.layer import CHUNK_BYTES
-from cri_runtime.images.tree import Found, Rel, Stack
+from cri_runtime.images.tree import Rel, Stack, StackEntry
 from cri_runtime.images.xattrs import kept_xattrs
 
 
@@ -53,7 +53,7 @@ def _as_they_are(stack: Stack, place: Rel) -> Iterator[Item]:
             yield from _as_it_is(rel, stack, (*place, *rel), entry, fd)
 
 
-def _as_it_is(rel: Rel, stack: Stack, place: Rel, entry: Found, fd: int = -1) -> Iterator[Item]:
+def _as_it_is(rel: Rel, stack: Stack, place: Rel, entry: StackEntry, fd: int = -1) -> Iterator[Item]:
     st = entry.st
     if stat.S_IFMT(st.st_mode) in (stat.S_IFREG, stat.S_IFLNK, stat.S_IFDIR):
         yield Item(rel, st.st_uid, st.st_gid, stat.S_IMODE(st.st_mode), 0, (stack, place, entry), None, fd)

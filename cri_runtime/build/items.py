@@ -22,7 +22,7 @@ from cri_runtime.images.layer import (
     special_entry,
     symlink_entry,
 )
-from cri_runtime.images.tree import Found, Rel, Stack
+from cri_runtime.images.tree import Rel, Stack, StackEntry
 from cri_runtime.images.xattrs import kept_xattrs
 
 _KINDS = {stat.S_IFDIR: "dir", stat.S_IFLNK: "link", stat.S_IFREG: "file"}
@@ -38,7 +38,7 @@ class Item:
     gid: int
     mode: int
     mtime_ns: int
-    source: tuple[Stack, Rel, Found] | None = None
+    source: tuple[Stack, Rel, StackEntry] | None = None
     """The file to copy; None: the item has no source file."""
     content: bytes | None = None
     """The content of a file without a source. If both are None, the item is a directory."""

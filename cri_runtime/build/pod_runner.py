@@ -25,7 +25,7 @@ from cri_runtime.finishing import to_its_end
 from cri_runtime.images.manifest import ImageConfig
 from cri_runtime.network.errors import NetworkError
 from cri_runtime.network.types import PodIdentity
-from cri_runtime.pod import files, machine, spec
+from cri_runtime.pod import files, lifecycle, spec
 from cri_runtime.pod.client import Supervisor
 from cri_runtime.pod.documents import write_spec
 from cri_runtime.pod.errors import PodError
@@ -201,7 +201,7 @@ class _Run:
         except PodError as err:
             self._exits.pop(name, None)
             error = {key: getattr(err, key, "") for key in ("step", "errno", "path", "text")}
-            raise RunError(machine.start_error_text(error) if error["step"] else str(err)) from err
+            raise RunError(lifecycle.start_error_text(error) if error["step"] else str(err)) from err
 
     def _on_event(self, event: dict[str, Any]) -> None:
         if event["event"] != "exited":

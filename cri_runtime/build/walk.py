@@ -3,14 +3,14 @@
 import os
 from collections.abc import Iterator
 
-from cri_runtime.images.tree import Found, Rel, Stack, Tree, is_whiteout
+from cri_runtime.images.tree import Rel, Stack, StackEntry, Tree, is_whiteout
 
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _OPEN_MAX = 32
 """How many directories a walk keeps open at most."""
 
 
-def walk(stack: Stack, top: Rel) -> Iterator[tuple[Rel, Found, int]]:
+def walk(stack: Stack, top: Rel) -> Iterator[tuple[Rel, StackEntry, int]]:
     """Yield everything below the directory ``top``, sorted, parents first.
 
     Each row has the path relative to ``top``, the file, and a descriptor of its directory, or -1 if none is open. The
@@ -22,7 +22,7 @@ def walk(stack: Stack, top: Rel) -> Iterator[tuple[Rel, Found, int]]:
     yield from _walk_tree(stack.trees[0], top)
 
 
-def _walk_merged(stack: Stack, top: Rel, below: Rel) -> Iterator[tuple[Rel, Found]]:
+def _walk_merged(stack: Stack, top: Rel, below: Rel) -> Iterator[tuple[Rel, StackEntry]]:
     folders = [iter([(*below, name) for name in stack.listdir((*top, *below))])]
     while folders:
         rel = next(folders[-1], None)
@@ -36,7 +36,7 @@ def _walk_merged(stack: Stack, top: Rel, below: Rel) -> Iterator[tuple[Rel, Foun
                 folders.append(iter([(*rel, name) for name in stack.listdir((*top, *rel))]))
 
 
-def _walk_tree(tree: Tree, top: Rel) -> Iterator[tuple[Rel, Found, int]]:
+def _walk_tree(tree: Tree, top: Rel) -> Iterator[tuple[Rel, StackEntry, int]]:
     """Walk a single tree, with an open descriptor for each directory on the current path.
 
     Beyond ``_OPEN_MAX``, the upper directories are closed, and opened again on the way back.
@@ -50,7 +50,7 @@ def _walk_tree(tree: Tree, top: Rel) -> Iterator[tuple[Rel, Found, int]]:
                 folders.pop().close()
                 continue
             fd = folder.open()
-            entry = Found(os.stat(name, dir_fd=fd, follow_symlinks=False), tree)
+            entry = StackEntry(os.stat(name, dir_fd=fd, follow_symlinks=False), tree)
             if is_whiteout(entry.st):
                 continue
             rel = (*folder.below, name)

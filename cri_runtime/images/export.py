@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from cri_runtime.images.layer import CHUNK_BYTES, directory_entry, file_entry, symlink_entry
-from cri_runtime.images.tree import Found, Rel, Stack, Tree
+from cri_runtime.images.tree import Rel, Stack, StackEntry, Tree
 from cri_runtime.images.xattrs import kept_xattrs
 
 _SPECIAL = {stat.S_IFIFO: tarfile.FIFOTYPE, stat.S_IFCHR: tarfile.CHRTYPE, stat.S_IFBLK: tarfile.BLKTYPE}
@@ -27,7 +27,7 @@ def export(lower: list[Path]) -> Iterator[bytes]:
     yield b"\0" * tarfile.BLOCKSIZE * 2
 
 
-def _walk(stack: Stack, at: Rel = ()) -> Iterator[tuple[Rel, Found]]:
+def _walk(stack: Stack, at: Rel = ()) -> Iterator[tuple[Rel, StackEntry]]:
     for name in stack.listdir(at) if stack.trees else ():
         rel = (*at, name)
         entry = stack.lookup(rel)
@@ -37,7 +37,7 @@ def _walk(stack: Stack, at: Rel = ()) -> Iterator[tuple[Rel, Found]]:
                 yield from _walk(stack, rel)
 
 
-def _entry(stack: Stack, rel: Rel, entry: Found, links: dict[tuple[int, int], str]) -> Iterator[bytes]:
+def _entry(stack: Stack, rel: Rel, entry: StackEntry, links: dict[tuple[int, int], str]) -> Iterator[bytes]:
     st, name = entry.st, "/".join(rel)
     kind, common = stat.S_IFMT(st.st_mode), (stat.S_IMODE(st.st_mode), st.st_uid, st.st_gid, int(st.st_mtime))
     if kind == stat.S_IFDIR:
@@ -59,7 +59,7 @@ def _entry(stack: Stack, rel: Rel, entry: Found, links: dict[tuple[int, int], st
         yield from _content(rel, entry, common)
 
 
-def _content(rel: Rel, source: Found, common: tuple[int, int, int, int]) -> Iterator[bytes]:
+def _content(rel: Rel, source: StackEntry, common: tuple[int, int, int, int]) -> Iterator[bytes]:
     with open(source.tree.open(rel), "rb") as file:  # noqa: PTH123 (a descriptor)
         entry = file_entry("/".join(rel), source.st.st_size, *common)
         entry.pax_headers = kept_xattrs(file.fileno())

@@ -169,7 +169,7 @@ class Tree:
 
 
 @dataclass(frozen=True)
-class Found:
+class StackEntry:
     """A file in a stack: its attributes and the tree it comes from."""
 
     st: os.stat_result
@@ -192,12 +192,12 @@ class Stack:
     def __init__(self, trees: Sequence[Tree]) -> None:
         self.trees = tuple(trees)
 
-    def lookup(self, rel: Rel) -> Found | None:
+    def lookup(self, rel: Rel) -> StackEntry | None:
         """Find the file at ``rel``; None if there is none. Its parents must be directories of the stack."""
         for tree in self._candidates(rel):
             st = tree.lstat(rel)
             if st is not None:
-                return None if is_whiteout(st) else Found(st, tree)
+                return None if is_whiteout(st) else StackEntry(st, tree)
         return None
 
     def readlink(self, rel: Rel) -> str | None:

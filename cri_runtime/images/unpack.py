@@ -26,7 +26,7 @@ from cri_runtime.images.entry import WHITEOUT_PREFIX, check_owner, names_of, tar
 from cri_runtime.images.errors import UnsafeLayer
 from cri_runtime.images.headers import Header, headers
 from cri_runtime.images.layer import CHUNK_BYTES, LayerReader
-from cri_runtime.images.tree import Found, Rel, check_depth, is_whiteout, resolve
+from cri_runtime.images.tree import Rel, StackEntry, check_depth, is_whiteout, resolve
 from cri_runtime.images.upper import Below, Upper
 from cri_runtime.images.xattrs import set_xattr, xattr_allowed
 from knarr.files import write_all
@@ -233,10 +233,10 @@ class _Unpacker:
 
     def _link(self, tar: tarfile.TarFile, entry: Header, rel: Rel) -> None:
         names = names_of(entry.linkname)
-        place = names if self._upper.is_made(names[:-1]) else resolve(names, self._upper.readlink)
+        place = names if self._upper.is_known_directory(names[:-1]) else resolve(names, self._upper.readlink)
         present = self._upper.tree.lstat(place) if place else None
         if present is not None and not is_whiteout(present):
-            linked: Found | None = Found(present, self._upper.tree)
+            linked: StackEntry | None = StackEntry(present, self._upper.tree)
         else:
             linked = self._upper.stack.lookup(place) if place else None
         if linked is None or place == rel:
@@ -248,7 +248,7 @@ class _Unpacker:
         with self._upper.tree.directory(place[:-1]) as source:
             os.link(place[-1], rel[-1], src_dir_fd=source, dst_dir_fd=self._upper.at(rel[:-1]), follow_symlinks=False)
 
-    def _copy_up(self, lower: Found, rel: Rel, entry_name: str) -> None:
+    def _copy_up(self, lower: StackEntry, rel: Rel, entry_name: str) -> None:
         """Copy a lower layer's file into this layer, so that a hard link to it can be created."""
         if not stat.S_ISREG(lower.st.st_mode):
             raise UnsafeLayer(f'"{entry_name}": a hard link to a lower layer\'s special file or link')

@@ -16,13 +16,13 @@ from pathlib import Path
 from cri_runtime.images.entry import hidden_name, names_of
 from cri_runtime.images.errors import UnsafeLayer
 from cri_runtime.images.times import DirectoryTimes
-from cri_runtime.images.tree import OPAQUE_XATTR, Found, Rel, Stack, Tree, check_depth, is_whiteout, resolve
+from cri_runtime.images.tree import OPAQUE_XATTR, Rel, Stack, StackEntry, Tree, check_depth, is_whiteout, resolve
 from knarr.linux.trees import remove_tree
 
 OPAQUE_MARKER = ".wh..wh..opq"
 _AUFS_PREFIX = ".wh..wh."
 _ROOT: tuple[str, Rel] = ("", ())
-_MADE_MAX = 1024
+_KNOWN_DIRECTORIES_MAX = 1024
 _WHITEOUTS_MAX = 4096
 
 Below = Sequence[Path] | Callable[[], Sequence[Path]]
@@ -32,7 +32,7 @@ Below = Sequence[Path] | Callable[[], Sequence[Path]]
 class Upper:
     """The directory ``target``, on top of ``lowers``. The caller closes it.
 
-    Invariant: a path in ``_made`` is a directory of this tree, not a link.
+    Invariant: a path in ``_known_directories`` is a directory of this tree, not a link.
     """
 
     def __init__(self, target: Path, lowers: Below, implied_ns: int) -> None:
@@ -47,7 +47,7 @@ class Upper:
         the others saves a quarter of the processor time of a layer with many small files."""
         self.times = DirectoryTimes(target.parent)
         self._open.callback(self.times.close)
-        self._made: set[Rel] = {()}
+        self._known_directories: set[Rel] = {()}
         self._hidden: list[tuple[Rel, bool]] = []
         """Whiteouts to apply once the layers below are known; True: an opaque directory."""
         self._last = _ROOT
@@ -114,25 +114,25 @@ class Upper:
 
     def directory(self, path: Rel, entry_name: str) -> Rel:
         """The canonical path of an entry's parent directory, which is created in the upper tree if necessary."""
-        if path in self._made:
+        if path in self._known_directories:
             return path
-        if self.is_made(path):
+        if self.is_known_directory(path):
             self.note(path)
             return path
         place = resolve(path, self.readlink, follow_last=True)
         check_depth(place)
         for depth in range(1, len(place) + 1):
-            if place[:depth] not in self._made:
+            if place[:depth] not in self._known_directories:
                 self._ensure(place[:depth], entry_name)
         return place
 
     def note(self, rel: Rel) -> None:
         """Remember that ``rel`` is a directory of the upper tree, not a link."""
-        if len(self._made) >= _MADE_MAX:
-            self._made = {()}
-        self._made.add(rel)
+        if len(self._known_directories) >= _KNOWN_DIRECTORIES_MAX:
+            self._known_directories = {()}
+        self._known_directories.add(rel)
 
-    def is_made(self, rel: Rel) -> bool:
+    def is_known_directory(self, rel: Rel) -> bool:
         """Whether ``rel`` and all its parents are directories of the upper tree.
 
         Then links in the layers below do not matter.
@@ -175,7 +175,7 @@ class Upper:
         if hide:
             self._set_opaque(rel)
 
-    def _copy_attributes(self, below: Found, rel: Rel) -> None:
+    def _copy_attributes(self, below: StackEntry, rel: Rel) -> None:
         with self.tree.directory(rel) as fd:
             os.fchown(fd, below.st.st_uid, below.st.st_gid)
             os.fchmod(fd, stat.S_IMODE(below.st.st_mode))
@@ -200,7 +200,7 @@ class Upper:
             return
         self.tree.forget()
         remove_tree(Path(f"/proc/self/fd/{self.at(rel[:-1])}", rel[-1]))
-        self._made = {()}
+        self._known_directories = {()}
         self._last = _ROOT
 
     def make_over(self, rel: Rel, mode: int) -> bool:

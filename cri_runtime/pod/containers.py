@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from cri_runtime.cgroups.removal import remove_cgroup
-from cri_runtime.pod import machine
+from cri_runtime.pod import lifecycle
 from cri_runtime.pod.client import Supervisor
 from cri_runtime.pod.errors import NotFound, ShimFailed, StartFailed, SupervisorGone
 from cri_runtime.pod.events import Kind
@@ -39,9 +39,9 @@ class Containers:
 
     async def _start_locked(self, container: Container, size: tuple[int, ...]) -> None:
         record = container.record
-        machine.require_created(record)
+        lifecycle.require_created(record)
         sandbox = self._world.sandbox(record.sandbox_id)
-        machine.require_ready(sandbox.record)
+        lifecycle.require_ready(sandbox.record)
         await self._world.hooks.start_container(record)
         if record.log_path:
             Path(record.log_path).parent.mkdir(parents=True, exist_ok=True)
@@ -77,7 +77,7 @@ class Containers:
             write_last(str(self._world.container_home(container.record.id)), report)
             apply(self._world, container, report)
         name = container.record.message.metadata.name
-        return StartFailed(f'cannot start container "{name}": {machine.start_error_text(error)}')
+        return StartFailed(f'cannot start container "{name}": {lifecycle.start_error_text(error)}')
 
     # --- stop
 
@@ -165,10 +165,10 @@ class Containers:
     async def reopen_log(self, name: str) -> None:
         """Continue the log in a new file. Raises NotFound, WrongState, ShimFailed."""
         record = self._world.container(name).record
-        machine.require_running(record)
+        lifecycle.require_running(record)
         sandbox = self._world.sandbox(record.sandbox_id)
         try:
             await sandbox.require_supervisor().request("reopen", container=record.id)
         except ShimFailed:
-            machine.require_running(self._world.container(name).record)  # raises if it has ended
+            lifecycle.require_running(self._world.container(name).record)  # raises if it has ended
             raise

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from cri_runtime.cgroups.base import CgroupError
 from cri_runtime.cgroups.removal import remove_cgroup
-from cri_runtime.pod import cdi, machine, signals, spec
+from cri_runtime.pod import cdi, lifecycle, signals, spec
 from cri_runtime.pod.documents import read_spec, write_spec
 from cri_runtime.pod.errors import InvalidConfig, NameTaken
 from cri_runtime.pod.events import Kind
@@ -33,7 +33,7 @@ async def create_container(world: World, sandbox_name: str, config: cri.Containe
     """Create a container; returns its id. Raises NotFound, WrongState, InvalidConfig, NameTaken, ImageNotFound,
     ResourcesRefused."""
     sandbox = world.sandbox(sandbox_name)
-    machine.require_ready(sandbox.record)
+    lifecycle.require_ready(sandbox.record)
     device_hooks = cdi.inject(config, world.cdi_directories)
     validate_container(config)
     validate_user_namespace_of(config, sandbox.record.message)
@@ -53,7 +53,7 @@ async def create_container(world: World, sandbox_name: str, config: cri.Containe
         async with world.hooks.creating(sandbox.record, container_id, config):
             validate_container(config)  # again, since plugins may have changed it
             container = await _make(world, sandbox, container_id, config, image, volumes, apparmor, device_hooks)
-            machine.require_ready(sandbox.record)  # it may have been stopped or removed meanwhile
+            lifecycle.require_ready(sandbox.record)  # it may have been stopped or removed meanwhile
     except BaseException:
         try:
             await asyncio.shield(_unmake(world, container_id, [image.id, *volumes]))
@@ -132,7 +132,7 @@ def _require_target(world: World, sandbox: Sandbox, options: cri.NamespaceOption
     if target.sandbox_id != sandbox.record.id:
         field = "config.linux.security_context.namespace_options.target_id"
         raise InvalidConfig(field, f'container "{target.id[:13]}" is in another pod sandbox')
-    machine.require_running(target)
+    lifecycle.require_running(target)
     options.target_id = target.id  # expand an abbreviated id
     document = read_spec(world.container_home(target.id))
     if document is not None and document["pid"] == "host":

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from cri_runtime.linux.namespace import setns
-from cri_runtime.pod import machine
+from cri_runtime.pod import lifecycle
 from cri_runtime.pod.client import Supervisor
 from cri_runtime.pod.errors import ExecTimeout, InvalidConfig, ShimFailed, StartFailed, SupervisorGone, WrongState
 from cri_runtime.pod.extensions import ExecOptions
@@ -137,7 +137,7 @@ class Execs:
     def require_running(self, name: str) -> Container:
         """The container with this id or prefix. Raises NotFound, WrongState."""
         container = self._world.container(name)
-        machine.require_running(container.record)
+        lifecycle.require_running(container.record)
         return container
 
     def _running(self, name: str, command: list[str]) -> tuple[Container, Sandbox]:
@@ -232,7 +232,7 @@ class Execs:
         """Connect to ``port`` on localhost inside the pod: on 127.0.0.1, else on ::1. Raises NotFound, WrongState,
         OSError."""
         sandbox = self._world.sandbox(sandbox_name)
-        machine.require_ready(sandbox.record)
+        lifecycle.require_ready(sandbox.record)
         netns = self._world.sandbox_state(sandbox.record.id) / NETNS
         path = "/proc/self/ns/net" if sandbox.record.host_network else str(netns)
         loop = asyncio.get_running_loop()

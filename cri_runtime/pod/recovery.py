@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from cri_runtime.network.errors import NetworkError
-from cri_runtime.pod import machine
+from cri_runtime.pod import lifecycle
 from cri_runtime.pod.client import Supervisor
 from cri_runtime.pod.containers import Containers
 from cri_runtime.pod.documents import read_spec
@@ -80,7 +80,7 @@ async def _meet(world: World, sandboxes: Sandboxes, containers: Containers, sand
     for container_id, report in reports.items():
         container = world.containers.get(container_id)
         if container is not None and report is not None:
-            container.set(machine.observed(container.record, report))
+            container.set(lifecycle.observed(container.record, report))
     if supervisor is None or not record.ready:
         if record.ready:
             log.warning("sandbox died while the daemon was down", extra={"sandbox": record.id[:13]})

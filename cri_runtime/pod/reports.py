@@ -4,7 +4,7 @@ import time
 from typing import Any
 
 from cri_runtime.cgroups.removal import remove_cgroup
-from cri_runtime.pod import machine
+from cri_runtime.pod import lifecycle
 from cri_runtime.pod.events import Kind
 from cri_runtime.pod.world import Container, Sandbox, World
 from cri_runtime.shim.report import read as read_report
@@ -29,7 +29,7 @@ def apply(world: World, container: Container, report: dict[str, Any]) -> None:
     The end of a short program can be reported before the answer to the request that started it.
     """
     before = container.record.status.state
-    container.set(machine.observed(container.record, report))
+    container.set(lifecycle.observed(container.record, report))
     after = container.record.status.state
     if before == "created" != after and not report.get("error"):
         world.events.publish(container.record.id, container.record.sandbox_id, Kind.STARTED)
@@ -54,12 +54,12 @@ async def lose(world: World, sandbox_id: str) -> None:
 
 
 async def _lose(world: World, container: Container, report: dict[str, Any] | None) -> None:
-    record = machine.observed(container.record, report) if report else container.record
+    record = lifecycle.observed(container.record, report) if report else container.record
     await remove_cgroup(world.cgroups, record.cgroup)
     if record.status.state != "running":
         return
-    lost = machine.lost(record, time.time_ns())
-    write_last(str(world.container_home(record.id)), machine.report_of(lost))
+    lost = lifecycle.lost(record, time.time_ns())
+    write_last(str(world.container_home(record.id)), lifecycle.report_of(lost))
     container.set(lost)
     world.events.publish(record.id, record.sandbox_id, Kind.STOPPED)
     world.hooks.stopped(lost)

@@ -5,7 +5,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from cri_runtime.cgroups.base import CgroupError
-from cri_runtime.pod import machine, spec
+from cri_runtime.pod import lifecycle, spec
 from cri_runtime.pod.documents import read_spec, write_spec
 from cri_runtime.pod.errors import ResourcesRefused
 from cri_runtime.pod.records import ContainerRecord
@@ -26,7 +26,7 @@ async def update_resources(
     async with container.lock:
         record = container.record
         if record.status.state == "exited":
-            machine.require_running(record)
+            lifecycle.require_running(record)
         if ask_plugins:
             await world.hooks.update_container(record, change)
         old = cri.LinuxContainerResources.FromString(record.resources)

@@ -14,7 +14,7 @@ from typing import Any
 from cri_runtime.finishing import to_its_end, together
 from cri_runtime.network.errors import NetworkError
 from cri_runtime.network.types import PodIdentity
-from cri_runtime.pod import extensions, files, machine, spec
+from cri_runtime.pod import extensions, files, lifecycle, spec
 from cri_runtime.pod.ahead import Ahead
 from cri_runtime.pod.client import Supervisor
 from cri_runtime.pod.containers import Containers
@@ -156,7 +156,7 @@ class Sandboxes:
         if wanted in ("", "none"):
             return None
         record = self._world.sandbox(wanted).record
-        machine.require_ready(record)
+        lifecycle.require_ready(record)
         if record.host_network or has_user_namespace(record.message.linux.security_context.namespace_options):
             text = "shares a network only with a pod that has one of its own, and no user namespace"
             raise InvalidConfig(f'config.annotations["{extensions.NETWORK}"]', text)

@@ -20,7 +20,7 @@ from cri_runtime.pod.events import Kind
 from cri_runtime.pod.execs import Execs
 from cri_runtime.pod.extensions import aftercare, exec_options, terminal_size
 from cri_runtime.pod.layers import Layers
-from cri_runtime.pod.machine import require_ready
+from cri_runtime.pod.lifecycle import require_ready
 from cri_runtime.pod.resources import update_resources
 from cri_runtime.pod.sandboxes import HANDLERS, Sandboxes
 from cri_runtime.pod.stats import Stats

@@ -224,7 +224,7 @@ def parse_mount(text: str, volumes: Path) -> Mount:
     if source.startswith("."):
         source = str(Path(source).absolute())
     readonly, nocopy = _flag(words, "readonly") or _flag(words, "ro"), _flag(words, "volume-nocopy")
-    is_made = _flag(words, "bind-create-src")
+    creates_source = _flag(words, "bind-create-src")
     propagation = words.pop("bind-propagation", "rprivate")
     options = _tmpfs_options(words)
     if kind not in ("bind", "volume", "tmpfs"):
@@ -245,7 +245,7 @@ def parse_mount(text: str, volumes: Path) -> Mount:
         return Mount("tmpfs", target, readonly=readonly, options=options)
     if kind == "volume":
         return _volume(target, source, volumes, readonly, nocopy, labels)
-    if not source.startswith("/") or not (is_made or Path(source).exists()):
+    if not source.startswith("/") or not (creates_source or Path(source).exists()):
         fail(f'invalid mount config for type "bind": bind source path does not exist: {source}')
     return Mount("bind", target, source, readonly, propagation=propagation)
 

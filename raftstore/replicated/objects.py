@@ -8,8 +8,8 @@ from collections.abc import ItemsView, Iterable, KeysView, Mapping, ValuesView
 from copy import deepcopy
 from typing import Any, ClassVar
 
-from raftstore.replicated.machine import Command
 from raftstore.replicated.registry import acting_replica
+from raftstore.replicated.state_machine import Command
 
 _UNSET = "REPLICATED_DEFAULT"
 _REQUIRED = object()

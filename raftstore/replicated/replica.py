@@ -24,13 +24,13 @@ from raftstore.raft.node import Config as CoreConfig
 from raftstore.raft.node import Node as Core
 from raftstore.raft.node import Ready, Role
 from raftstore.raft.types import ConfState, Entry, Index, MemberId, ReadState, Snapshot
-from raftstore.replicated import machine
+from raftstore.replicated import state_machine
 from raftstore.replicated.callbacks import Callbacks
 from raftstore.replicated.config import Configuration
 from raftstore.replicated.errors import Misconfigured, NotALeaderException, NotRegistered, OutcomeUnknown
 from raftstore.replicated.files import Checkpoint, Files
-from raftstore.replicated.machine import Command, Machine
 from raftstore.replicated.peers import Address, Peers
+from raftstore.replicated.state_machine import Command, StateMachine
 from raftstore.replicated.writes import Writes
 from raftstore.wal.wal import Identity
 
@@ -72,7 +72,7 @@ class Replica:
         self._timeout_s = settings.request_timeout
         self._forwards = settings.forward_writes
         self._serializer = settings.serializer
-        self.machine = Machine(self._serializer)
+        self.state_machine = StateMachine(self._serializer)
         self.on_change: Callable[[], None] = lambda: None
         """Called when this node learns of another leader, and when it has stopped."""
         self._task: asyncio.Task[None] | None = None
@@ -177,7 +177,7 @@ class Replica:
     def _recover(self) -> Core:
         checkpoint = self._files.checkpoint
         if checkpoint.index:
-            self.machine.load(checkpoint.values)
+            self.state_machine.load(checkpoint.values)
         self._applied = (checkpoint.index, checkpoint.term)
         state, entries = self._files.recovered
         config = CoreConfig(
@@ -219,7 +219,7 @@ class Replica:
         assert isinstance(snapshot, _Full)
         async with self._checkpoint_lock:
             await self._in_thread(self._files.save, Checkpoint(snapshot.index, snapshot.term, snapshot.values))
-            self.machine.load(snapshot.values)
+            self.state_machine.load(snapshot.values)
             self._applied = (snapshot.index, snapshot.term)
         self._note_applied()
 
@@ -230,7 +230,7 @@ class Replica:
             self._bytes_since_checkpoint += len(entry.data)
             if not entry.data and entry.term == self._core.term:
                 self._led_term = entry.term
-            self._writes.note_applied(entry, self.machine.apply(entry.data) if entry.data else None)
+            self._writes.note_applied(entry, self.state_machine.apply(entry.data) if entry.data else None)
         self._note_applied()
         if self._bytes_since_checkpoint >= CHECKPOINT_BYTES:
             self._checkpoint_due.set()
@@ -305,7 +305,7 @@ class Replica:
         index, term = self._applied
         if index == 0:
             return None
-        return _Full(index, term, self._conf_state(), self.machine.save())
+        return _Full(index, term, self._conf_state(), self.state_machine.save())
 
     async def _checkpoint_repeatedly(self) -> None:
         while True:
@@ -314,7 +314,7 @@ class Replica:
             async with self._checkpoint_lock:
                 self._bytes_since_checkpoint = 0
                 index, term = self._applied
-                await self._in_thread(self._files.save, Checkpoint(index, term, self.machine.save()))
+                await self._in_thread(self._files.save, Checkpoint(index, term, self.state_machine.save()))
                 self._core.log.compact(min(index - KEPT_ENTRIES, self._core.log.applied))
                 await self._in_thread(self._files.trim, index)
 
@@ -326,7 +326,7 @@ class Replica:
         Raises the command's KeyError or TypeError, NotALeaderException, OutcomeUnknown, NotRegistered, StorageError.
         """
         id = self._new_id()
-        data = machine.encode(id, command, self._serializer)
+        data = state_machine.encode(id, command, self._serializer)
         try:
             async with asyncio.timeout(self._timeout_s):
                 await self._known_leader()
@@ -358,7 +358,7 @@ class Replica:
                 await self._linearize()
         except TimeoutError as err:
             raise OutcomeUnknown(f"no majority could be asked within {self._timeout_s:g} s") from err
-        return self.machine.get(name)
+        return self.state_machine.get(name)
 
     async def _linearize(self) -> None:
         while True:

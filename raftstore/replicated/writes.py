@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from raftstore.raft.types import Entry, Index
-from raftstore.replicated import machine
+from raftstore.replicated import state_machine
 from raftstore.replicated.errors import NotALeaderException
 
 
@@ -37,7 +37,7 @@ class Writes:
 
     def note_applied(self, entry: Entry, outcome: Any) -> None:
         """Answer the write that belongs to an applied entry, and fail a write that the entry has replaced."""
-        write = self._waiting.pop(machine.id_of(entry.data), None) if entry.data else None
+        write = self._waiting.pop(state_machine.id_of(entry.data), None) if entry.data else None
         if write is not None:
             self._proposed.pop(write.index, None)
             _complete(write.future, outcome)

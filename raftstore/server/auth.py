@@ -21,7 +21,7 @@ class Auth(rpc.AuthServicer):
 
     def __init__(self, member: Member) -> None:
         self._member = member
-        self._auth = member.machine.auth
+        self._auth = member.state_machine.auth
 
     async def _propose(self, kind: Kind, request: Any, context: Context) -> Any:
         return await self._member.propose(kind, request, identify(self._member, context))

@@ -27,8 +27,10 @@ class Cluster(rpc.ClusterServicer):
         """All members."""
         if request.linearizable:
             await self._member.linearize()
-        self._member.machine.auth.check_known(identify(self._member, context))
-        return pb.MemberListResponse(header=self._member.header(0), members=self._member.machine.membership.list())
+        self._member.state_machine.auth.check_known(identify(self._member, context))
+        return pb.MemberListResponse(
+            header=self._member.header(0), members=self._member.state_machine.membership.list()
+        )
 
     @unary
     async def MemberAdd(self, request: pb.MemberAddRequest, context: grpc.aio.ServicerContext) -> pb.MemberAddResponse:
@@ -57,7 +59,7 @@ class Cluster(rpc.ClusterServicer):
         return await self._change("MemberPromote", request, pb.MemberPromoteResponse, context)
 
     async def _change(self, method: str, request: Any, response: type[R], context: grpc.aio.ServicerContext) -> R:
-        self._member.machine.auth.check_admin(identify(self._member, context))
+        self._member.state_machine.auth.check_admin(identify(self._member, context))
         changed = await ask_leader(self._member, method, request, response)
         changed.header.CopyFrom(self._member.header(0))  # type: ignore[attr-defined]
         return changed

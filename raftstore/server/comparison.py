@@ -46,7 +46,7 @@ async def compare(member: Member) -> None:
     except EtcdError:
         return  # the revision has been compacted; the next comparison uses a newer one
     for id in sorted(suspects(reports)):
-        if (id, pb.CORRUPT) not in member.machine.alarms:
+        if (id, pb.CORRUPT) not in member.state_machine.alarms:
             await _raise_alarm(member, id, revision)
 
 
@@ -70,7 +70,7 @@ async def check_at_start(member: Member) -> None:
     if not member.born:
         return
     own = await hash_of(member, member.store.revision)
-    others = [other for id, other in sorted(member.machine.membership.members.items()) if id != member.id]
+    others = [other for id, other in sorted(member.state_machine.membership.members.items()) if id != member.id]
     answers = await asyncio.gather(*(_ask_at(member, other, own.revision) for other in others))
     if member.id in suspects([own, *(report for report in answers if report is not None)]):
         raise StorageError(

@@ -86,7 +86,7 @@ class Pages:
         )
 
     def _alarm(self, excluded: list[str]) -> str:
-        for alarm in self._member.machine.alarm_members():
+        for alarm in self._member.state_machine.alarm_members():
             name = pb.AlarmType.Name(alarm.alarm)
             if name not in excluded:
                 return f"ALARM {name}"
@@ -111,7 +111,7 @@ def _status(reason: str) -> int:
 def render(member: Member, clients: http2.Server | None) -> str:
     """Build the metrics page."""
     text = Text()
-    machine, store, node = member.machine, member.store, member.node
+    state_machine, store, node = member.state_machine, member.store, member.node
     size, used = member.backend.size_bytes()
     id = f"{member.id:x}"
     text.gauge("etcd_server_id", "ID of this member; always 1.", 1, server_id=id)
@@ -137,7 +137,9 @@ def render(member: Member, clients: http2.Server | None) -> str:
         connected = int(member.peers.connected(peer))
         text.gauge("etcd_network_active_peers", "Number of active peer connections.", connected, Local=id, Remote=to)
     text.gauge("etcd_server_proposals_committed_total", "Number of consensus proposals committed.", node.log.committed)
-    text.gauge("etcd_server_proposals_applied_total", "Number of consensus proposals applied.", machine.applied_index)
+    text.gauge(
+        "etcd_server_proposals_applied_total", "Number of consensus proposals applied.", state_machine.applied_index
+    )
     text.gauge("etcd_server_proposals_pending", "Number of pending proposals.", member.pending_proposals)
     text.counter("etcd_server_proposals_failed_total", "Number of failed proposals.", member.failed_proposals)
     text.gauge("etcd_server_quota_backend_bytes", "Storage quota in bytes.", member.config.quota_backend_bytes)
@@ -151,8 +153,8 @@ def render(member: Member, clients: http2.Server | None) -> str:
     text.gauge("etcd_debugging_mvcc_current_revision", "Current revision of the store.", store.revision)
     text.gauge("etcd_debugging_mvcc_compact_revision", "Revision of the last compaction.", store.compact_revision)
     text.gauge("etcd_debugging_mvcc_watcher_total", "Number of active watchers.", member.watches.count())
-    text.gauge("etcd_debugging_lease_total", "Number of active leases.", len(machine.lessor.leases))
-    text.gauge("etcd_debugging_auth_revision", "Current revision of the auth store.", machine.auth.revision)
+    text.gauge("etcd_debugging_lease_total", "Number of active leases.", len(state_machine.lessor.leases))
+    text.gauge("etcd_debugging_auth_revision", "Current revision of the auth store.", state_machine.auth.revision)
     text.histogram(
         "etcd_disk_wal_fsync_duration_seconds", "Latency of fsync calls of the write-ahead log.", member.log_durations
     )

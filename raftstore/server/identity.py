@@ -11,7 +11,7 @@ _COMMON_NAME = "x509_common_name"
 
 def identify(member: Member, context: grpc.aio.ServicerContext) -> Identity:
     """The caller's identity; ANONYMOUS if it gives none or authentication is off. Raises Unauthenticated."""
-    auth = member.machine.auth
+    auth = member.state_machine.auth
     if not auth.enabled:
         return ANONYMOUS
     token = _token(context)

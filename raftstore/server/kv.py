@@ -37,7 +37,7 @@ class KV(rpc.KVServicer):
         validate.check_range(request)
         if not request.serializable and not member.is_current():
             return False
-        member.machine.guard.check_range(identify(member, call), request)
+        member.state_machine.guard.check_range(identify(member, call), request)
         if is_long(member.store, request):
             return False
         call.reply(self._read(request))
@@ -50,7 +50,7 @@ class KV(rpc.KVServicer):
         validate.check_range(request)
         if not request.serializable:
             await self._member.linearize()
-        self._member.machine.guard.check_range(identify(self._member, context), request)
+        self._member.state_machine.guard.check_range(identify(self._member, context), request)
         if is_long(self._member.store, request):
             return await self._long_range(request, context)
         return self._read(request)
@@ -86,7 +86,7 @@ class KV(rpc.KVServicer):
                 raise Unimplemented("etcdserver: RangeStream does not support sorting or revision filters")
             if not request.serializable:
                 await self._member.linearize()
-            self._member.machine.guard.check_range(identify(self._member, context), request)
+            self._member.state_machine.guard.check_range(identify(self._member, context), request)
             store = self._member.store
             if is_long(store, request):
                 revision, pieces = await self._read_in_slices(request)
@@ -108,9 +108,9 @@ class KV(rpc.KVServicer):
             return await self._member.propose(Kind.TXN, request, identify(self._member, context))
         if not validate.is_serializable(request):
             await self._member.linearize()
-        who, machine = identify(self._member, context), self._member.machine
-        if machine.auth.enabled:
-            machine.guard.check_txn(who, request)
+        who, state_machine = identify(self._member, context), self._member.state_machine
+        if state_machine.auth.enabled:
+            state_machine.guard.check_txn(who, request)
         store = self._member.store
         response = execute_txn(store, self._member.lessor, store.write(), request)
         response.header.CopyFrom(self._member.header())

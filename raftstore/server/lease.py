@@ -60,9 +60,9 @@ class Lease(rpc.LeaseServicer):
 
     async def _renew(self, id: int, context: grpc.aio.ServicerContext) -> int:
         await self._member.linearize()
-        machine, who = self._member.machine, identify(self._member, context)
-        machine.auth.check_known(who)
-        machine.guard.check_lease_write(who, id)
+        state_machine, who = self._member.state_machine, identify(self._member, context)
+        state_machine.auth.check_known(who)
+        state_machine.guard.check_lease_write(who, id)
         request = pb.LeaseKeepAliveRequest(ID=id)
         return (await ask_leader(self._member, "LeaseKeepAlive", request, pb.LeaseKeepAliveResponse)).TTL
 
@@ -72,10 +72,10 @@ class Lease(rpc.LeaseServicer):
     ) -> pb.LeaseTimeToLiveResponse:
         """The remaining and the granted TTL of a lease. A TTL of -1 means that it does not exist."""
         await self._member.linearize()
-        machine, who = self._member.machine, identify(self._member, context)
-        machine.auth.check_known(who)
+        state_machine, who = self._member.state_machine, identify(self._member, context)
+        state_machine.auth.check_known(who)
         if request.keys:
-            machine.guard.check_lease_read(who, request.ID)
+            state_machine.guard.check_lease_read(who, request.ID)
         response = await ask_leader(self._member, "LeaseTimeToLive", request, pb.LeaseTimeToLiveResponse)
         response.header.CopyFrom(self._member.header())
         return response
@@ -86,7 +86,7 @@ class Lease(rpc.LeaseServicer):
     ) -> pb.LeaseLeasesResponse:
         """All leases, in the order in which they expire."""
         await self._member.linearize()
-        self._member.machine.guard.check_leases_read(identify(self._member, context))
+        self._member.state_machine.guard.check_leases_read(identify(self._member, context))
         response = await ask_leader(self._member, "LeaseLeases", request, pb.LeaseLeasesResponse)
         response.header.CopyFrom(self._member.header())
         return response

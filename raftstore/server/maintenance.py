@@ -38,7 +38,7 @@ class Maintenance(rpc.MaintenanceServicer):
     async def Status(self, request: pb.StatusRequest, context: grpc.aio.ServicerContext) -> pb.StatusResponse:
         """The status of this member."""
         member = self._member
-        member.machine.auth.check_known(identify(member, context))
+        member.state_machine.auth.check_known(identify(member, context))
         size, used = member.backend.size_bytes()
         return pb.StatusResponse(
             header=member.header(),
@@ -49,14 +49,14 @@ class Maintenance(rpc.MaintenanceServicer):
             leader=member.node.leader,
             raftIndex=member.node.log.committed,
             raftTerm=member.node.term,
-            raftAppliedIndex=member.machine.applied_index,
+            raftAppliedIndex=member.state_machine.applied_index,
             storageVersion=ETCD_VERSION,
             isLearner=member.is_learner,
             errors=([] if member.node.leader else ["etcdserver: no leader"])
             + ([member.room.trouble] if member.room.trouble else [])
             + [
                 f"memberID:{alarm.memberID} alarm:{pb.AlarmType.Name(alarm.alarm)}"
-                for alarm in member.machine.alarm_members()
+                for alarm in member.state_machine.alarm_members()
             ],
         )
 
@@ -66,8 +66,8 @@ class Maintenance(rpc.MaintenanceServicer):
         if request.action != pb.AlarmRequest.GET:
             return await self._member.propose(Kind.ALARM, request, identify(self._member, context))
         await self._member.linearize()
-        self._member.machine.auth.check_known(identify(self._member, context))
-        alarms = self._member.machine.alarm_members(request.memberID, request.alarm)
+        self._member.state_machine.auth.check_known(identify(self._member, context))
+        alarms = self._member.state_machine.alarm_members(request.memberID, request.alarm)
         return pb.AlarmResponse(header=self._member.header(), alarms=alarms)
 
     @unary
@@ -125,7 +125,7 @@ class Maintenance(rpc.MaintenanceServicer):
         raise InvalidDowngradeTarget("this store cannot become an older one")
 
     def _check_admin(self, context: grpc.aio.ServicerContext) -> None:
-        self._member.machine.auth.check_admin(identify(self._member, context))
+        self._member.state_machine.auth.check_admin(identify(self._member, context))
 
     @unary
     async def MoveLeader(

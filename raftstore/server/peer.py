@@ -38,7 +38,7 @@ class Raft(rpc.RaftServicer):
                 sender = request.sender.member_id
                 traffic = member.peers.traffic(sender)
                 member.peers.called_by(sender)
-            elif sender in member.machine.membership.removed:
+            elif sender in member.state_machine.membership.removed:
                 await _refuse(context, REMOVED)
             traffic.received_bytes += request.ByteSize()
             try:
@@ -61,12 +61,12 @@ class Raft(rpc.RaftServicer):
             version=_VERSION,
             term=member.node.term,
             leader=member.node.leader,
-            applied_index=member.machine.applied_index,
+            applied_index=member.state_machine.applied_index,
         )
 
     async def Members(self, request: pb.MembersRequest, context: grpc.aio.ServicerContext) -> pb.MembersResponse:
         """The members of the cluster, as far as this member knows."""
-        members = [member.SerializeToString() for member in self._member.machine.membership.list()]
+        members = [member.SerializeToString() for member in self._member.state_machine.membership.list()]
         return pb.MembersResponse(cluster_id=self._member.cluster_id, members=members)
 
     async def Snapshot(
@@ -117,7 +117,7 @@ def _objection(member: Member, sender: pb.Identity, to: int) -> str:
             f"cluster ID mismatch: the member {sender.member_id:x} is of cluster {sender.cluster_id:x}, "
             f"this one of {member.cluster_id:x}"
         )
-    if sender.member_id in member.machine.membership.removed:
+    if sender.member_id in member.state_machine.membership.removed:
         return REMOVED
     return "" if to == member.id else f"this is member {member.id:x}, not {to:x}"
 

@@ -74,7 +74,7 @@ class Queue:
         request = pb.RangeRequest(
             key=self.prefix, range_end=self.end, limit=1, sort_target=pb.RangeRequest.CREATE, **options
         )
-        self._member.machine.guard.check_range(identify(self._member, self._context), request)
+        self._member.state_machine.guard.check_range(identify(self._member, self._context), request)
         return list(read_range(self._member.store, request).kvs)
 
     @property

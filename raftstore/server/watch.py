@@ -125,13 +125,13 @@ class WatchStream:
             return _EMPTY_RANGE
         if request.start_revision < 0:
             return _COMPACTED
-        if self._member.machine.auth.enabled and (denial := self._denial(request)):
+        if self._member.state_machine.auth.enabled and (denial := self._denial(request)):
             return denial
         return _DUPLICATE_ID if request.watch_id in self._watchers and request.watch_id != 0 else ""
 
     def _denial(self, request: pb.WatchCreateRequest) -> str:
         try:
-            self._member.machine.auth.check_read(self._identity(), request.key or b"\0", request.range_end)
+            self._member.state_machine.auth.check_read(self._identity(), request.key or b"\0", request.range_end)
         except EtcdError as err:
             code, text = to_wire(err)
             name = "".join(word.capitalize() for word in code.name.split("_"))

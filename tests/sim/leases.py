@@ -31,12 +31,12 @@ class Clock:
     def begin(self) -> None:
         """The entry by which this leader begins its term is applied."""
         self.runs = True
-        for lease in sorted(self._member.machine.leases):
+        for lease in sorted(self._member.state_machine.leases):
             self.renew(lease)
 
     def has(self, lease: str) -> bool:
         """Whether it lives and is not about to be revoked."""
-        if not self.runs or lease not in self._member.machine.leases:
+        if not self.runs or lease not in self._member.state_machine.leases:
             return False
         return self._deadlines.remaining_s(hash_of(lease), self._member.world.now) > 0
 
@@ -50,7 +50,7 @@ class Clock:
         if self.runs and self._member.node.role is not Role.LEADER:
             self.stop()
         for id in self._deadlines.expired(self._member.world.now):
-            if self.runs and self._names[id] in self._member.machine.leases:
+            if self.runs and self._names[id] in self._member.state_machine.leases:
                 self.revoke(self._names[id])
 
     def stop(self) -> None:
@@ -85,7 +85,7 @@ class Holders:
         if not members:
             return
         member = dice.choice(members)  # also one that is stalled: it reads the request when it goes on
-        held = sorted(member.machine.leases)
+        held = sorted(member.state_machine.leases)
         if len(held) < 3:
             self._granted += 1
             lease = f"lease_{self._granted}_{dice.choice([15, 30])}"

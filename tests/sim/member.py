@@ -1,4 +1,4 @@
-"""One simulated member: core, disk, and a machine of registers. ``raftstore/member.py`` in virtual time."""
+"""One simulated member: core, disk, and a state machine of registers. ``raftstore/member.py`` in virtual time."""
 
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(slots=True)
-class Machine:
+class StateMachine:
     """The replicated state: registers, and the membership that goes with them."""
 
     index: int = 0
@@ -31,7 +31,7 @@ class Machine:
     digest: int = 0
     """The digest of all that was ever applied."""
 
-    def copy(self) -> "Machine":
+    def copy(self) -> "StateMachine":
         return replace(self, values=dict(self.values), leases=set(self.leases))
 
     def apply(self, entry: Entry) -> str | None:
@@ -73,14 +73,14 @@ class Member:
         self.speed = 1.0
         """Ticks of this member per tick of the world."""
         self.node: Node
-        self.machine = Machine()
+        self.state_machine = StateMachine()
         self.clock = Clock(self)
         self._writing = False
         self._inbox: list[Message] = []
         self._writes: dict[str, Operation] = {}
         self._asked: dict[int, Operation] = {}
         self._reads: list[Read] = []
-        self._snapshots: dict[int, Machine] = {}
+        self._snapshots: dict[int, StateMachine] = {}
 
     # -- life ----------------------------------------------------------------------------------------------------
 
@@ -89,13 +89,13 @@ class Member:
         self.life += 1
         self.alive, self.stalled, self._writing = True, False, False
         state, entries = self.disk.recover()
-        self.machine = self.disk.checkpoint.copy() if self.disk.checkpoint else Machine()
-        log = RaftLog.recover((self.machine.index, self.machine.term), entries, state.commit)
+        self.state_machine = self.disk.checkpoint.copy() if self.disk.checkpoint else StateMachine()
+        log = RaftLog.recover((self.state_machine.index, self.state_machine.term), entries, state.commit)
         dice, ticks = self.world.dice, self.settings["election_ticks"]
         config = Config(
             self.id, spread_ticks=lambda: dice.randrange(ticks), snapshot=self._make_snapshot, **self.settings
         )
-        self.node = Node(config, log, state, self.machine.conf_state)
+        self.node = Node(config, log, state, self.state_machine.conf_state)
         self.clock = Clock(self)
         self.world.facts.restarted(self.node)
         self.note("starts", f"term {state.term} log {log.first_index}..{log.last_index} applied {log.applied}")
@@ -204,15 +204,17 @@ class Member:
                 self.world.counts["reported unreachable"] += 1
                 self.node.report_unreachable(message.to)
 
-    # -- the machine ---------------------------------------------------------------------------------------------
+    # -- the state machine ---------------------------------------------------------------------------------------
 
     def _apply(self, entry: Entry) -> None:
-        before = self.machine.apply(entry)
+        before = self.state_machine.apply(entry)
         if entry.kind is EntryKind.CONF_CHANGE:
-            self.machine.conf_state = self.node.apply_conf_change(entry)
+            self.state_machine.conf_state = self.node.apply_conf_change(entry)
             self.note("applies", ConfChange.decode(entry.data))
-            self.world.counts["membership is joint" if self.machine.conf_state.joint else "membership is simple"] += 1
-        self.world.facts.applied(self.id, entry, self.machine.digest)
+            self.world.counts[
+                "membership is joint" if self.state_machine.conf_state.joint else "membership is simple"
+            ] += 1
+        self.world.facts.applied(self.id, entry, self.state_machine.digest)
         self._time_leases(entry)
         operation = self._writes.pop(entry.data.decode("latin-1"), None) if entry.data else None
         if operation is not None:
@@ -227,23 +229,23 @@ class Member:
             self.world.holders.revoked(entry.data.decode().split(" ")[1])
 
     def checkpoint(self, keep: int) -> None:
-        """Store the machine, and forget the log before it but for ``keep`` entries."""
-        self.disk.checkpoint = self.machine.copy()
-        self.disk.trim(self.machine.index)
-        self.node.log.compact(min(self.machine.index, self.node.log.applied) - keep)
-        self.note("stores a checkpoint", self.machine.index)
+        """Store the state machine, and forget the log before it but for ``keep`` entries."""
+        self.disk.checkpoint = self.state_machine.copy()
+        self.disk.trim(self.state_machine.index)
+        self.node.log.compact(min(self.state_machine.index, self.node.log.applied) - keep)
+        self.note("stores a checkpoint", self.state_machine.index)
 
     def _make_snapshot(self) -> Snapshot | None:
-        machine = self.machine
-        if machine.conf_state is None or self.world.dice.random() < 0.2:
+        state_machine = self.state_machine
+        if state_machine.conf_state is None or self.world.dice.random() < 0.2:
             return None
-        self._snapshots[machine.index] = machine.copy()
-        return Snapshot(machine.index, machine.term, machine.conf_state)
+        self._snapshots[state_machine.index] = state_machine.copy()
+        return Snapshot(state_machine.index, state_machine.term, state_machine.conf_state)
 
     def _send_snapshot(self, message: MsgSnap) -> None:
         data = self._snapshots.pop(message.snapshot.index, None)
         if data is None:
-            data = self.machine.copy()
+            data = self.state_machine.copy()
             assert data.index == message.snapshot.index, "a snapshot is sent in the step in which it is made"
         arrives = self.world.send(self.id, message, data)
         self.world.counts["snapshot sent"] += 1
@@ -256,15 +258,15 @@ class Member:
         self.node.report_snapshot(to, arrived)
         self.pump()
 
-    def receive_snapshot(self, message: MsgSnap, data: Machine) -> None:
+    def receive_snapshot(self, message: MsgSnap, data: StateMachine) -> None:
         """A snapshot has arrived whole."""
         if self.alive:
             self._snapshots[data.index] = data
             self.later(0, self._step, message)
 
     def _install(self, snapshot: Snapshot) -> None:
-        self.machine = self._snapshots.pop(snapshot.index).copy()
-        self.disk.checkpoint = self.machine.copy()
+        self.state_machine = self._snapshots.pop(snapshot.index).copy()
+        self.disk.checkpoint = self.state_machine.copy()
         self.world.counts["snapshot installed"] += 1
         self.note("installs a snapshot at", snapshot.index)
         if self.world.disk_fails(self, 0.1):
@@ -311,12 +313,12 @@ class Member:
     def _serve_reads(self) -> None:
         waiting = []
         for read in self._reads:
-            if read.index <= self.machine.index:
+            if read.index <= self.state_machine.index:
                 if read.operation.kind == "renew":
                     self._renew(read.operation)
                     continue
                 self.world.counts["read served"] += 1
-                self.world.answer(read.operation, self.machine.values.get(read.operation.key))
+                self.world.answer(read.operation, self.state_machine.values.get(read.operation.key))
             else:
                 waiting.append(read)
         self._reads = waiting

@@ -14,7 +14,7 @@ from sim.faults import Plan, draw
 from sim.invariants import Facts
 from sim.leases import Holders
 from sim.linearizability import Operation, is_linearizable
-from sim.member import Machine, Member
+from sim.member import Member, StateMachine
 from sim.network import Network, Weather
 from sim.trace import Trace
 
@@ -118,7 +118,7 @@ class World:
         member.speed = 1 + self.dice.uniform(-0.5, 1.0) * self.plan.skew
         return member
 
-    def send(self, sender: int, message: Message, data: Machine | None = None) -> bool:
+    def send(self, sender: int, message: Message, data: StateMachine | None = None) -> bool:
         """Put a message on the network; whether it will arrive."""
         receiver = self.members.get(message.to)
         if receiver is None:
@@ -147,9 +147,9 @@ class World:
     @property
     def membership(self) -> ConfState:
         """The latest that anybody has applied."""
-        latest = max(self.members.values(), key=lambda member: member.machine.index)
-        assert latest.machine.conf_state is not None or latest.machine.index == 0
-        return latest.machine.conf_state or ConfState(frozenset(range(1, self.plan.members + 1)))
+        latest = max(self.members.values(), key=lambda member: member.state_machine.index)
+        assert latest.state_machine.conf_state is not None or latest.state_machine.index == 0
+        return latest.state_machine.conf_state or ConfState(frozenset(range(1, self.plan.members + 1)))
 
     # -- misfortune ----------------------------------------------------------------------------------------------
 
@@ -358,9 +358,9 @@ class World:
         leader = self._leader()
         if leader is not None and not self._has_settled():
             if (
-                leader.machine.conf_state
-                and leader.machine.conf_state.joint
-                and not leader.machine.conf_state.auto_leave
+                leader.state_machine.conf_state
+                and leader.state_machine.conf_state.joint
+                and not leader.state_machine.conf_state.auto_leave
             ):
                 try:
                     leader.node.propose_conf_change(ConfChange.leave())
@@ -382,8 +382,8 @@ class World:
             return "the joint configuration is not left"
         for id in sorted(conf.members):
             member = self.members[id]
-            if member.machine.values.get("final") != str(self.seed):
+            if member.state_machine.values.get("final") != str(self.seed):
                 return f"member {id} lacks the last write"
-            if member.machine.index != self.facts.chosen_last:
-                return f"member {id} is at {member.machine.index} of {self.facts.chosen_last}"
+            if member.state_machine.index != self.facts.chosen_last:
+                return f"member {id} is at {member.state_machine.index} of {self.facts.chosen_last}"
         return ""

@@ -13,18 +13,18 @@ from pathlib import Path
 from typing import Any
 
 from protos.etcd import rpc_pb2 as pb
-from raftstore import __main__, limits, machine
+from raftstore import __main__, limits, state_machine
 from raftstore.auth.identity import CLUSTER
 from raftstore.command import Kind
 from raftstore.errors import EtcdError, LeaseNotFound
 from raftstore.lease import Lessor
 from raftstore.leaseclock import LeaseClock
-from raftstore.machine import Machine
 from raftstore.member import Member
 from raftstore.mvcc import index
 from raftstore.mvcc.backend import Backend
 from raftstore.mvcc.store import Store
 from raftstore.server.watch import WatchStream
+from raftstore.state_machine import StateMachine
 from raftstore.watch import Watcher, WatchHub
 
 
@@ -87,20 +87,20 @@ def forget_keys_of_leases(lessor: Lessor) -> None:
     lessor._lease_of.clear()
 
 
-_before_checkpoint = Machine.before_checkpoint
+_before_checkpoint = StateMachine.before_checkpoint
 
 
-def apply_twice(state: Machine) -> None:
+def apply_twice(state: StateMachine) -> None:
     """Stores the applied index apart from, and a little before, what it is the index of."""
     _before_checkpoint(state)
     if state.applied_index > 3:
-        state.backend.set_fact(machine.FACT_APPLIED, b"%d %d" % (state.applied_index - 1, state.applied_term))
+        state.backend.set_fact(state_machine.FACT_APPLIED, b"%d %d" % (state.applied_index - 1, state.applied_term))
 
 
-def skip_one(state: Machine) -> None:
+def skip_one(state: StateMachine) -> None:
     """Stores the applied index before the entry is."""
     _before_checkpoint(state)
-    state.backend.set_fact(machine.FACT_APPLIED, b"%d %d" % (state.applied_index + 1, state.applied_term))
+    state.backend.set_fact(state_machine.FACT_APPLIED, b"%d %d" % (state.applied_index + 1, state.applied_term))
 
 
 def keep_the_clock(clock: LeaseClock) -> None:
@@ -146,8 +146,8 @@ BUGS: dict[str, list[tuple[Any, str, Any]]] = {
     "keep the revision": [(Store, "jump", keep_the_revision)],
     "forget leases": [(Lessor, "reload", forget_leases)],
     "forget keys of leases": [(Lessor, "reload", forget_keys_of_leases)],
-    "apply twice": [(Machine, "before_checkpoint", apply_twice)],
-    "skip one": [(Machine, "before_checkpoint", skip_one)],
+    "apply twice": [(StateMachine, "before_checkpoint", apply_twice)],
+    "skip one": [(StateMachine, "before_checkpoint", skip_one)],
     "short log": [(limits, "CATCH_UP_ENTRIES", 50)],
     "leave watchers": [(WatchHub, "resync", leave_watchers)],
     "die before install": [(Backend, "replace", die_before_install)],

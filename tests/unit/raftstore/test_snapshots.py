@@ -54,7 +54,7 @@ async def test_snapshots_that_arrive_while_another_waits_to_be_installed(tmp_pat
             last = receive(member, files[2])
         for file in files:
             await until_removed(file)
-        assert member.machine.applied_index == last
+        assert member.state_machine.applied_index == last
 
 
 async def test_a_snapshot_that_is_not_needed_is_removed(tmp_path: Path) -> None:

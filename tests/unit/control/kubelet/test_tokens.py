@@ -21,14 +21,14 @@ class Api:
     """Numbers its tokens."""
 
     def __init__(self) -> None:
-        self.made = 0
+        self.issued = 0
 
     async def create_token(self, namespace: str, account: str, request: TokenRequest) -> TokenRequest:
         if account == "nobody":
             raise errors.NotFound('serviceaccounts "nobody" not found')
-        self.made += 1
+        self.issued += 1
         answer: TokenRequest = meta.copy_of(request)
-        answer.status.token = f"{account}-{self.made}"
+        answer.status.token = f"{account}-{self.issued}"
         return answer
 
 

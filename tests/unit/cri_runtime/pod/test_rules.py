@@ -8,7 +8,7 @@ import pytest
 
 from cri_runtime.cgroups.base import CgroupError
 from cri_runtime.images.manifest import ImageConfig
-from cri_runtime.pod import capabilities, extensions, files, machine, signals, spec
+from cri_runtime.pod import capabilities, extensions, files, lifecycle, signals, spec
 from cri_runtime.pod.errors import InvalidConfig, WrongState
 from cri_runtime.pod.execs import ANSWER_MAX, fit
 from cri_runtime.pod.extensions import ExecOptions
@@ -36,11 +36,11 @@ def exited(code: int, **more: object) -> dict:
 
 
 def test_a_container_moves_forward_only() -> None:
-    running = machine.observed(container(), RUNNING)
+    running = lifecycle.observed(container(), RUNNING)
     assert (running.status.state, running.status.pid) == ("running", 7)
-    done = machine.observed(running, exited(0))
+    done = lifecycle.observed(running, exited(0))
     assert (done.status.state, done.status.reason, done.status.pid) == ("exited", "Completed", 0)
-    assert machine.observed(done, RUNNING) == done == machine.observed(done, exited(1))
+    assert lifecycle.observed(done, RUNNING) == done == lifecycle.observed(done, exited(1))
 
 
 @pytest.mark.parametrize(
@@ -54,21 +54,21 @@ def test_a_container_moves_forward_only() -> None:
     ],
 )
 def test_reasons(report: dict, code: int, reason: str) -> None:
-    status = machine.observed(container("running"), report).status
+    status = lifecycle.observed(container("running"), report).status
     assert (status.exit_code, status.reason) == (code, reason)
 
 
 def test_a_lost_container_has_ended_with_255_and_stays_so() -> None:
-    lost = machine.lost(machine.observed(container(), RUNNING), 9)
+    lost = lifecycle.lost(lifecycle.observed(container(), RUNNING), 9)
     assert (lost.status.exit_code, lost.status.reason, lost.status.finished_at) == (255, "Unknown", 9)
-    assert machine.observed(container(), machine.report_of(lost)).status == lost.status
-    assert machine.lost(container(), 9) == container()
+    assert lifecycle.observed(container(), lifecycle.report_of(lost)).status == lost.status
+    assert lifecycle.lost(container(), 9) == container()
 
 
 def test_each_state_allows_only_its_own_operations() -> None:
-    machine.require_created(container())
-    machine.require_running(container("running"))
-    for check, state in ((machine.require_created, "running"), (machine.require_running, "exited")):
+    lifecycle.require_created(container())
+    lifecycle.require_running(container("running"))
+    for check, state in ((lifecycle.require_created, "running"), (lifecycle.require_running, "exited")):
         with pytest.raises(WrongState, match=state.upper()):
             check(container(state))
 

@@ -12,8 +12,8 @@ from raftstore.raft.types import Snapshot
 from raftstore.replicated import replica as module
 from raftstore.replicated.config import Configuration
 from raftstore.replicated.errors import Misconfigured, NotALeaderException, NotRegistered, OutcomeUnknown
-from raftstore.replicated.machine import Command, encode
 from raftstore.replicated.replica import Replica
+from raftstore.replicated.state_machine import Command, encode
 
 pytestmark = pytest.mark.timeout(60)
 
@@ -117,14 +117,14 @@ async def test_a_snapshot_arrives_while_another_is_installed(addresses: Any, set
     await node.start()
     arriving = []
     for index in (10, 20):
-        node.machine.apply(encode(0, put(index), settings.serializer))
-        arriving.append((Snapshot(index, 9, node._conf_state()), node.machine.save()))
+        node.state_machine.apply(encode(0, put(index), settings.serializer))
+        arriving.append((Snapshot(index, 9, node._conf_state()), node.state_machine.save()))
     async with node._checkpoint_lock:  # the first has to wait
         for snapshot, values in arriving:
             node._receive(MsgSnap(node.id, 1, 9, snapshot), values)
             await until(lambda: node._core._under_way)
     await until(lambda: node._applied == (20, 9))
-    assert node.machine.get("x") == 20
+    assert node.state_machine.get("x") == 20
     node.stop()
     await node.stopped()
 

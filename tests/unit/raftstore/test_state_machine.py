@@ -14,11 +14,11 @@ from raftstore.auth.identity import ANONYMOUS
 from raftstore.auth.tokens import SimpleTokens
 from raftstore.client import compare_version, op_delete, op_put, op_range
 from raftstore.command import Kind
-from raftstore.machine import Machine
 from raftstore.mvcc import digest
 from raftstore.mvcc import store as mvcc
 from raftstore.mvcc.backend import Backend
 from raftstore.mvcc.revision import Rev
+from raftstore.state_machine import StateMachine
 
 
 def random_commands(seed: int, count: int) -> list[bytes]:
@@ -49,24 +49,24 @@ def random_commands(seed: int, count: int) -> list[bytes]:
     return commands
 
 
-def apply(machine: Machine, log: list[bytes]) -> list[Any]:
+def apply(state_machine: StateMachine, log: list[bytes]) -> list[Any]:
     """Apply what the machine has not applied yet."""
     outcomes = []
     for index, data in enumerate(log, 1):
-        if index > machine.applied_index:
+        if index > state_machine.applied_index:
             kind, _, request, _ = command.decode(data)
-            outcomes.append(machine.apply(index, 1, kind, request)[0])
+            outcomes.append(state_machine.apply(index, 1, kind, request)[0])
     return outcomes
 
 
-def state(machine: Machine) -> Any:
-    store = machine.store
+def state(state_machine: StateMachine) -> Any:
+    store = state_machine.store
     store.finish_compaction()
-    leases = {id: (lease.ttl_s, sorted(lease.keys)) for id, lease in machine.lessor.leases.items()}
+    leases = {id: (lease.ttl_s, sorted(lease.keys)) for id, lease in state_machine.lessor.leases.items()}
     records = store.backend.history(Rev(0))
     history = [(rev, record) for rev, record in records if store.index.has(KeyValue.FromString(record).key, rev)]
     assert store.digest == reduce(lambda total, each: digest.plus(total, *each), history, 0)
-    return store.revision, store.compact_revision, history, leases, machine.alarms, machine.applied_index
+    return store.revision, store.compact_revision, history, leases, state_machine.alarms, state_machine.applied_index
 
 
 def comparable(outcome: Any) -> Any:
@@ -79,21 +79,21 @@ def test_replay_from_any_checkpoint_is_exact(seed: int, tmp_path: Path) -> None:
     log = random_commands(seed, 120)
     (tmp_path / "steady").mkdir()
     (tmp_path / "crashing").mkdir()
-    steady = Machine(Backend(tmp_path / "steady", 64 << 20), SimpleTokens(lambda: 0.0))
+    steady = StateMachine(Backend(tmp_path / "steady", 64 << 20), SimpleTokens(lambda: 0.0))
     expected = [comparable(outcome) for outcome in apply(steady, log)]
     for _ in range(4):
         # Up to here it had applied and stored; beyond, applied only; then it crashed.
-        machine = Machine(Backend(tmp_path / "crashing", 64 << 20), SimpleTokens(lambda: 0.0))
-        done = machine.applied_index
-        assert [comparable(o) for o in apply(machine, log[: done + dice.randint(0, 30)])] == expected[
-            done : machine.applied_index
+        state_machine = StateMachine(Backend(tmp_path / "crashing", 64 << 20), SimpleTokens(lambda: 0.0))
+        done = state_machine.applied_index
+        assert [comparable(o) for o in apply(state_machine, log[: done + dice.randint(0, 30)])] == expected[
+            done : state_machine.applied_index
         ]
-        machine.before_checkpoint()
-        machine.backend.write(machine.backend.take_checkpoint())
-        machine.backend.finish_checkpoint()
-        apply(machine, log[: machine.applied_index + dice.randint(0, 30)])
-        machine.backend.close()
-    last = Machine(Backend(tmp_path / "crashing", 64 << 20), SimpleTokens(lambda: 0.0))
+        state_machine.before_checkpoint()
+        state_machine.backend.write(state_machine.backend.take_checkpoint())
+        state_machine.backend.finish_checkpoint()
+        apply(state_machine, log[: state_machine.applied_index + dice.randint(0, 30)])
+        state_machine.backend.close()
+    last = StateMachine(Backend(tmp_path / "crashing", 64 << 20), SimpleTokens(lambda: 0.0))
     apply(last, log)
     assert state(last) == state(steady)
     last.backend.close()
@@ -106,7 +106,7 @@ def test_a_compaction_by_and_by_ends_as_one_at_once(seed: int, tmp_path: Path, m
     machines = []
     for name in ("quick", "slow"):
         (tmp_path / name).mkdir()
-        machines.append(Machine(Backend(tmp_path / name, 64 << 20), SimpleTokens(lambda: 0.0)))
+        machines.append(StateMachine(Backend(tmp_path / name, 64 << 20), SimpleTokens(lambda: 0.0)))
     quick, slow = machines
     log = random_commands(seed, 120)
     for count in range(1, len(log) + 1):
@@ -116,12 +116,12 @@ def test_a_compaction_by_and_by_ends_as_one_at_once(seed: int, tmp_path: Path, m
         slow.store.compact_some()
     assert slow.store.hash_at(slow.store.revision) == quick.store.hash_at(quick.store.revision)
     assert state(slow) == state(quick)
-    for machine in machines:
-        machine.backend.close()
+    for state_machine in machines:
+        state_machine.backend.close()
 
 
 def test_without_space_only_what_makes_room_is_applied(tmp_path: Path) -> None:
-    machine = Machine(Backend(tmp_path, 64 << 20), SimpleTokens(lambda: 0.0))
+    state_machine = StateMachine(Backend(tmp_path, 64 << 20), SimpleTokens(lambda: 0.0))
     requests = [
         (Kind.PUT, pb.PutRequest(key=b"a")),
         (Kind.ALARM, pb.AlarmRequest(action=1, memberID=1, alarm=pb.NOSPACE)),
@@ -133,11 +133,11 @@ def test_without_space_only_what_makes_room_is_applied(tmp_path: Path) -> None:
         (Kind.ALARM, pb.AlarmRequest(action=2, memberID=1, alarm=pb.NOSPACE)),
         (Kind.PUT, pb.PutRequest(key=b"a")),
     ]
-    outcomes = [machine.apply(index, 1, *request)[0] for index, request in enumerate(requests, 1)]
+    outcomes = [state_machine.apply(index, 1, *request)[0] for index, request in enumerate(requests, 1)]
     refused = [index for index, outcome in enumerate(outcomes) if isinstance(outcome, errors.NoSpace)]
     assert refused == [2, 3, 4]
     assert not any(isinstance(outcome, errors.EtcdError) for i, outcome in enumerate(outcomes) if i not in refused)
-    machine.backend.close()
+    state_machine.backend.close()
 
 
 def test_a_command_goes_to_bytes_and_back() -> None:
@@ -150,19 +150,19 @@ def test_a_command_goes_to_bytes_and_back() -> None:
 
 
 def test_no_alarm_can_be_raised_that_is_none(tmp_path: Path) -> None:
-    machine = Machine(Backend(tmp_path, 64 << 20), SimpleTokens(lambda: 0.0))
+    state_machine = StateMachine(Backend(tmp_path, 64 << 20), SimpleTokens(lambda: 0.0))
     none, space = pb.AlarmRequest(action=1, memberID=1), pb.AlarmRequest(action=1, memberID=1, alarm=pb.NOSPACE)
     unknown = pb.AlarmRequest(action=9, memberID=1, alarm=pb.NOSPACE)  # type: ignore[arg-type]
-    outcomes = [machine.apply(at, 1, Kind.ALARM, it)[0] for at, it in enumerate((none, space, space, unknown), 1)]
+    outcomes = [state_machine.apply(at, 1, Kind.ALARM, it)[0] for at, it in enumerate((none, space, space, unknown), 1)]
     assert [len(outcome.alarms) for outcome in outcomes] == [0, 1, 1, 0]
-    assert machine.alarms == {(1, pb.NOSPACE)}
-    machine.backend.close()
+    assert state_machine.alarms == {(1, pb.NOSPACE)}
+    state_machine.backend.close()
 
 
 def test_no_token_outlives_a_snapshot_that_skips_what_may_have_ended_it(tmp_path: Path) -> None:
     tokens = SimpleTokens(lambda: 0.0)
-    machine = Machine(Backend(tmp_path, 64 << 20), tokens)
-    machine.auth.add_user("ann", b"hash", False)
+    state_machine = StateMachine(Backend(tmp_path, 64 << 20), tokens)
+    state_machine.auth.add_user("ann", b"hash", False)
     token = tokens.register("ann", "x" * 16, 7)
-    machine.reload()
-    assert tokens.recognise(token, machine.auth.revision) is None
+    state_machine.reload()
+    assert tokens.recognise(token, state_machine.auth.revision) is None

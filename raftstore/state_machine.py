@@ -26,7 +26,7 @@ _CHANGES = {Kind.PUT, Kind.DELETE_RANGE, Kind.TXN, Kind.COMPACT, Kind.LEASE_GRAN
 """Commands that are refused while a CORRUPT alarm is raised."""
 
 
-class Machine:
+class StateMachine:
     """The state of the store: keys, leases, alarms, users, roles and members."""
 
     def __init__(self, backend: Backend, tokens: Tokens) -> None:

@@ -35,7 +35,7 @@ def id_of(data: bytes) -> int:
     return int.from_bytes(data[:_ID_BYTES], "big")
 
 
-class Machine:
+class StateMachine:
     """The values by name."""
 
     def __init__(self, serializer: Serializer) -> None:
