@@ -11,7 +11,7 @@ from pathlib import Path
 
 PROJECT = Path(__file__).parents[1]
 UNIT = PROJECT / "tests" / "unit"
-ROOMS = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
+PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
 
 
 def main() -> int:
@@ -47,19 +47,19 @@ def lints(files: Iterable[Path]) -> Iterator[list[str]]:
     if code:
         yield [sys.executable, "-m", "ruff", "check", "--quiet", *code]
         yield [sys.executable, "-m", "ruff", "format", "--quiet", "--check", *code]
-    if typed := [name for name in code if name.startswith(ROOMS)]:
+    if typed := [name for name in code if name.startswith(PACKAGES)]:
         yield [sys.executable, "-m", "mypy", "--no-error-summary", *typed]
 
 
 def tests_of(file: Path) -> list[Path]:
     """The unit tests that import a module, else those of its folder; of a test, itself; of others, those of docs."""
-    room = file.parts[0]
-    if room == "tests":
+    package = file.parts[0]
+    if package == "tests":
         own = PROJECT / file
         if not own.is_relative_to(UNIT) or file.suffix != ".py":
             return []
         return [own] if file.name.startswith("test_") else [own.parent]
-    if room not in ROOMS or file.suffix == ".md":
+    if package not in PACKAGES or file.suffix == ".md":
         return [UNIT / "docs"]
     *package, name = [part for part in file.with_suffix("").parts if part != "__init__"]
     above = ".".join(package)
@@ -67,7 +67,7 @@ def tests_of(file: Path) -> list[Path]:
     imports = re.compile(
         rf"^\s*(from {module} import |import {module}\b|from {above or '-'} import [^\n]*\b{name}\b)", re.MULTILINE
     )
-    test_files = [test for test in (UNIT / room).rglob("test_*.py") if imports.search(test.read_text())]
+    test_files = [test for test in (UNIT / package).rglob("test_*.py") if imports.search(test.read_text())]
     folder = next(folder for folder in (UNIT / each for each in file.parents) if folder.is_dir())
     return test_files or [*folder.glob("test_*.py")]
 

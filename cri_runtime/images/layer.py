@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 CHUNK_BYTES = 1 << 18
 _GZIP_MAGIC = b"\x1f\x8b"
 _ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
-_ZSTD_WINDOW_MAX = 1 << 27  # what the zstd program accepts by default
+_ZSTD_WINDOW_MAX = 1 << 27  # the default limit of the zstd program
 _AHEAD = 4
 """How many chunks are decompressed ahead of the reader."""
 _GZIP_LEVEL = 4  # measured on interpreter files: 2% larger than level 6 in less than half its time

@@ -140,11 +140,11 @@ function ofService({ object: service, model, answer }) {
 }
 
 function ofIngress({ object: ingress, model, answer }) {
-  const doors = model.services.flatMap((way) => way.doors.filter((each) => each.ingress.metadata.uid === ingress.metadata.uid).map((each) => ({ ...each, way })));
-  const address = doors[0]?.address;
+  const routes = model.services.flatMap((way) => way.routes.filter((each) => each.ingress.metadata.uid === ingress.metadata.uid).map((each) => ({ ...each, way })));
+  const address = routes[0]?.address;
   return [
     sentence({ sentence: address ? `It answers at ${address}.` : "It has no address yet.", mood: address ? "ready" : "waiting" }, answer),
-    facts(Object.fromEntries(doors.map(({ text, way }) => [text, el("a", { href: linkTo(way.service, "services") }, way.name)]))),
+    facts(Object.fromEntries(routes.map(({ text, way }) => [text, el("a", { href: linkTo(way.service, "services") }, way.name)]))),
   ].flat();
 }
 

@@ -16,7 +16,7 @@ export class Live {
   #unopened = 0;
   #socket = null;
   #timer = 0;
-  #told = 0;
+  #frameRequest = 0;
 
   constructor(path, changed, query = "") {
     this.path = path;
@@ -117,8 +117,8 @@ export class Live {
 
   #tell(state) {
     this.state = state;
-    this.#told ||= requestAnimationFrame(() => {
-      this.#told = 0;
+    this.#frameRequest ||= requestAnimationFrame(() => {
+      this.#frameRequest = 0;
       this.changed(this);
     });
   }

@@ -133,8 +133,8 @@ function redraw() {
 }
 
 function drawSummary(now) {
-  const told = lists.pods.state === "refused" ? ["You may not see these pods."] : summary(now);
-  const parts = told.map((part) => (typeof part === "string" ? [part] : part));
+  const phrases = lists.pods.state === "refused" ? ["You may not see these pods."] : summary(now);
+  const parts = phrases.map((part) => (typeof part === "string" ? [part] : part));
   const target = (mood, machine) => (machine ? linkTo(machine.node, "nodes") : linkToFilter(`is:${mood}`));
   const part = ([words, mood, machine]) => el(mood ? "a" : "span", { "data-mood": mood, href: mood && target(mood, machine) }, `${words} `);
   const heading = byId("summary");
@@ -171,13 +171,13 @@ function tellState() {
   const link = byId("link");
   link.dataset.state = isLost ? "lost" : isPolling ? "polling" : "live";
   say(link, isLost ? "Connection lost. Trying again …" : isPolling ? "Every few seconds" : "Live");
-  const told = [];
-  if (lists.pods.state === "refused") told.push(`${lists.pods.why}. Choose a namespace whose pods you may see.`);
-  else if (lists.nodes.state === "refused") told.push("You may not see machines, only which pods are on each.");
-  if (isPolling) told.push(`${hasSockets() ? "Something refuses WebSockets on the way to the cluster" : "This browser has no WebSocket"}, so changes appear late and there is no terminal.`);
-  if (storeTrouble) told.push(`Nothing can change: ${storeTrouble}. “ctl status” names the directory.`);
-  if (isLost) told.push("The cluster does not answer, so this is how it was last seen. The page goes on when it is back: “ctl up” starts it.");
-  show(told.join(" "));
+  const notices = [];
+  if (lists.pods.state === "refused") notices.push(`${lists.pods.why}. Choose a namespace whose pods you may see.`);
+  else if (lists.nodes.state === "refused") notices.push("You may not see machines, only which pods are on each.");
+  if (isPolling) notices.push(`${hasSockets() ? "Something refuses WebSockets on the way to the cluster" : "This browser has no WebSocket"}, so changes appear late and there is no terminal.`);
+  if (storeTrouble) notices.push(`Nothing can change: ${storeTrouble}. “ctl status” names the directory.`);
+  if (isLost) notices.push("The cluster does not answer, so this is how it was last seen. The page goes on when it is back: “ctl up” starts it.");
+  show(notices.join(" "));
 }
 
 function show(text) {

@@ -86,7 +86,7 @@ function wayOf(service, slices, ingresses) {
     others: endpoints.filter((each) => isReady(each) && !named(each)).length,
     silent: new Set(endpoints.filter((each) => !isReady(each)).map(named).filter(Boolean)),
     addresses: addressesOf(service),
-    doors: ingresses.filter((each) => each.metadata.namespace === namespace).flatMap((each) => doorsOf(each, name)),
+    routes: ingresses.filter((each) => each.metadata.namespace === namespace).flatMap((each) => routesOf(each, name)),
   };
 }
 
@@ -98,15 +98,15 @@ function addressesOf({ spec, status }) {
   return hosts.flatMap((host) => ports.map((port) => `${host}:${port}`));
 }
 
-function doorsOf(ingress, service) {
+function routesOf(ingress, service) {
   const leads = (backend) => backend?.service?.name === service;
   const address = ingress.status?.loadBalancer?.ingress?.[0]?.ip ?? "";
-  const found = (ingress.spec.rules ?? []).flatMap((rule) =>
+  const byRule = (ingress.spec.rules ?? []).flatMap((rule) =>
     (rule.http?.paths ?? [])
       .filter((path) => leads(path.backend))
       .map((path) => ({ ingress, text: `${rule.host ?? "any host"}${path.path ?? "/"}`, address })),
   );
-  return leads(ingress.spec.defaultBackend) ? [...found, { ingress, text: "everything else", address }] : found;
+  return leads(ingress.spec.defaultBackend) ? [...byRule, { ingress, text: "everything else", address }] : byRule;
 }
 
 /** The sentence above the picture, in parts: texts, [text, mood] and [text, mood, machine]. */

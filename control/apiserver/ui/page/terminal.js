@@ -63,7 +63,7 @@ export class Terminal {
     socket.binaryType = "arraybuffer";
     say(this.state, "Connecting …");
     const decoder = new TextDecoder();
-    let told = "";
+    let farewell = "";
     socket.onopen = () => {
       say(this.state, "");
       this.size = "";
@@ -72,12 +72,12 @@ export class Terminal {
     };
     socket.onmessage = ({ data }) => {
       const bytes = new Uint8Array(typeof data === "string" ? new TextEncoder().encode(data) : data);
-      if (bytes[0] === STATUS) told = ending(new TextDecoder().decode(bytes.subarray(1)));
+      if (bytes[0] === STATUS) farewell = ending(new TextDecoder().decode(bytes.subarray(1)));
       else this.#show(decoder.decode(bytes.subarray(1), { stream: true }));
     };
     socket.onclose = () => {
       if (this.#socket !== socket) return;
-      say(this.state, told || "The connection has ended. Is the container running, and may you start programs in it?");
+      say(this.state, farewell || "The connection has ended. Is the container running, and may you start programs in it?");
     };
   }
 

@@ -19,19 +19,19 @@ function way(each) {
   const { uid } = each.service.metadata;
   let parts = items.get(uid);
   if (!parts) {
-    const [link, doors] = [el("a", { href: linkTo(each.service, "services") }, each.name), el("span", { class: "doors" })];
-    parts = { link, doors, addresses: el("span", { class: "addresses" }), answer: el("span", { class: "answer" }) };
-    parts.root = el("li", {}, el("span", { class: "in" }, doors, link, parts.addresses), parts.answer);
+    const [link, routes] = [el("a", { href: linkTo(each.service, "services") }, each.name), el("span", { class: "routes" })];
+    parts = { link, routes, addresses: el("span", { class: "addresses" }), answer: el("span", { class: "answer" }) };
+    parts.root = el("li", {}, el("span", { class: "in" }, routes, link, parts.addresses), parts.answer);
     const mark = () => highlight(parts.answering);
     for (const name of ["pointerenter", "focusin"]) parts.root.addEventListener(name, mark);
     for (const name of ["pointerleave", "focusout"]) parts.root.addEventListener(name, () => highlight(null));
     items.set(uid, parts);
   }
   parts.answering = each.answering;
-  const key = JSON.stringify(each.doors.map(({ text, address }) => [text, address]));
+  const key = JSON.stringify(each.routes.map(({ text, address }) => [text, address]));
   if (parts.key !== key) {
     parts.key = key;
-    arrange(parts.doors, each.doors.map(door));
+    arrange(parts.routes, each.routes.map(routeLink));
   }
   say(parts.addresses, each.addresses.join(", "));
   say(parts.answer, answers(each));
@@ -39,7 +39,7 @@ function way(each) {
   return parts.root;
 }
 
-const door = ({ ingress, text, address }) =>
+const routeLink = ({ ingress, text, address }) =>
   el("span", {}, el("a", { href: linkTo(ingress, "ingresses"), title: address ? `at ${address}` : "has no address yet" }, text), " → ");
 
 /** The cluster's DNS and ingresses have no pods: the proxy of each machine answers. */

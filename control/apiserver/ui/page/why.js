@@ -43,9 +43,9 @@ export class Reasons {
 
   async #ask(names) {
     const work = names.map(async (name) => {
-      const found = await read(`/knarr/v1/${name}?${this.query}${moment() ? "&limit=1000" : ""}`);
-      if (found.versions) found.versions = found.versions.filter((each) => Number(each.resourceVersion) <= this.until).slice(0, 50);
-      this.answer = { ...this.answer, [name]: found };
+      const reply = await read(`/knarr/v1/${name}?${this.query}${moment() ? "&limit=1000" : ""}`);
+      if (reply.versions) reply.versions = reply.versions.filter((each) => Number(each.resourceVersion) <= this.until).slice(0, 50);
+      this.answer = { ...this.answer, [name]: reply };
       this.changed();
     });
     await Promise.allSettled(work); // another cluster, or a user without the right, has none of them

@@ -126,9 +126,9 @@ const AGAINST = [
 const PLURAL = { has: "have", is: "are" };
 
 function waiting(pod) {
-  const told = condition(pod, "PodScheduled");
-  if (!told?.message) return { mood: "waiting", sentence: "It waits until the scheduler has chosen a machine for it." };
-  return { mood: "waiting", detail: told.message, ...refusal(told.message) };
+  const scheduled = condition(pod, "PodScheduled");
+  if (!scheduled?.message) return { mood: "waiting", sentence: "It waits until the scheduler has chosen a machine for it." };
+  return { mood: "waiting", detail: scheduled.message, ...refusal(scheduled.message) };
 }
 
 /** Why no machine can take a pod, from the scheduler's message: {sentence, next}. */

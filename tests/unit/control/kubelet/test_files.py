@@ -112,7 +112,7 @@ def test_containers_that_start_at_the_same_time_share_a_volume(tmp_path: Path, p
         assert {(Path(path) / "e").read_text() for path in paths} == {"e"}
 
 
-def test_what_a_pod_nested_deeper_than_any_stack_goes_with_it(tmp_path: Path, pod: Any) -> None:
+def test_a_directory_tree_deeper_than_any_stack_goes_with_its_pod(tmp_path: Path, pod: Any) -> None:
     volumes = Volumes(tmp_path / "pods")
     here = os.open(volumes.mount(pod(volumes=[{"name": "v", "emptyDir": {}}]), Sources())["v"], os.O_RDONLY)
     for _ in range(3000):

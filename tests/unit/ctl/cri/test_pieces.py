@@ -140,7 +140,7 @@ def test_a_tail_counts_whole_lines(lines: int, start: bytes) -> None:
 
 
 @pytest.mark.parametrize("line", [b"\n", b"no log\n", b"2026-01-31T12:00:00Z stdin F x\n"])
-def test_what_is_no_log_line_is_said(line: bytes) -> None:
+def test_a_malformed_log_line_is_reported(line: bytes) -> None:
     with pytest.raises(CtlError, match="not a CRI log line"):
         log_format.parse_line(line)
 
@@ -160,7 +160,7 @@ def test_a_log_that_grows_while_it_is_read_has_an_end(tmp_path: Path) -> None:
     assert len(list(reader.lines())) == read * read
 
 
-def test_what_came_just_before_a_rotation_is_read(tmp_path: Path) -> None:
+def test_lines_written_just_before_a_rotation_are_read(tmp_path: Path) -> None:
     log = tmp_path / "0.log"
     log.write_bytes(b"1\n")
     reader = LogReader(log)
