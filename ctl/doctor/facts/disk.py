@@ -52,7 +52,10 @@ class DiskAndClock(Kernel):
 
     @cached_property
     def is_clock_synchronised(self) -> bool:
-        """Whether a program synchronises the clock."""
-        from knarr.linux.clock import is_synchronised
+        """Whether a program synchronises the clock, such as systemd-timesyncd or chronyd. Source: adjtimex(2)."""
+        import ctypes
 
-        return is_synchronised()
+        from knarr.linux.libc import syscall
+
+        timex_bytes, time_error = 208, 5
+        return syscall("adjtimex", ctypes.create_string_buffer(timex_bytes)) != time_error
