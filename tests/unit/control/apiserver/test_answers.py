@@ -212,7 +212,7 @@ async def test_quick_commands_import_only_these_modules(state: Path) -> None:
     out, _ = await process.communicate()
     loaded = out.decode().splitlines()[-1].split()
     assert {name for name in loaded if name.partition(".")[0] not in ("ctl", "knarr", "protos")} == {
-        *("__future__", "_json", "_socket", "_ssl", "gc", "types")
+        *("__future__", "_json", "_socket", "_ssl", "_struct", "gc", "struct", "types")
     }
     assert not [name for name in loaded if name.startswith(("ctl.verbs", "protos.k8s"))]
 
