@@ -16,6 +16,7 @@ from control.client.connection import Connection
 from control.controllers.certificates import CertificateController
 from control.controllers.controller import Environment
 from control.kubelet.rotation import Own, run_rotation
+from protos.k8s import core_v1_pb2 as core
 
 
 @pytest.fixture
@@ -52,6 +53,7 @@ async def test_new_files_replace_the_old_ones(store: Any, make_server: Any, tmp_
         Client(server.address, tls=authority.issue("system:node:n", "system:nodes")) as client,
         asyncio.TaskGroup() as tasks,
     ):
+        await controller.create(core.Node(metadata={"name": "n"}))  # only a node that exists may renew
         env = Environment(controller)
         signer = CertificateController(env, authority.ca, authority.ca_key)
         running = [tasks.create_task(env.run()), tasks.create_task(signer.run())]
