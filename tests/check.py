@@ -61,8 +61,8 @@ def tests_of(file: Path) -> list[Path]:
         return [own] if file.name.startswith("test_") else [own.parent]
     if package not in PACKAGES or file.suffix == ".md":
         return [UNIT / "docs"]
-    *package, name = [part for part in file.with_suffix("").parts if part != "__init__"]
-    above = ".".join(package)
+    *parents, name = [part for part in file.with_suffix("").parts if part != "__init__"]
+    above = ".".join(parents)
     module = f"{above}.{name}" if above else name
     imports = re.compile(
         rf"^\s*(from {module} import |import {module}\b|from {above or '-'} import [^\n]*\b{name}\b)", re.MULTILINE

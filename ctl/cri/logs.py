@@ -113,9 +113,9 @@ class LogReader:
         fd = self._file.fileno()
         start = tail_offset(lambda offset, length: os.pread(fd, length, offset), os.fstat(fd).st_size, lines)
         self._file.seek(0)
-        found = lines if start else sum(not entry.partial for line in self._complete() if (entry := parse(line[:-1])))
+        count = lines if start else sum(not entry.partial for line in self._complete() if (entry := parse(line[:-1])))
         self._file.seek(start)
-        return found
+        return count
 
     def lines(self) -> Iterator[bytes]:
         """The complete lines since the last call."""
