@@ -9,9 +9,7 @@ from pathlib import Path
 import grpc
 
 from cri_runtime.build.execute import Builder
-from cri_runtime.images.hosts import Auth, load_registries
-from cri_runtime.images.image import Image
-from cri_runtime.images.manifest import Platform
+from cri_runtime.images.hosts import load_registries
 from cri_runtime.images.pull import Puller
 from cri_runtime.images.push import Pusher
 from cri_runtime.images.remote import Session
@@ -46,11 +44,7 @@ async def open_images(root: Path, registries: Path | None = None) -> AsyncIterat
     store = await asyncio.to_thread(ImageStore, root)
     async with Session() as session:
         puller = Puller(store, hosts, session)
-
-        async def fetch(reference: str, platform: Platform, auth: Auth | None) -> Image:
-            return await puller.pull(reference, platform, auth)
-
-        yield ImageSubsystem(store, puller, Pusher(store, hosts, session), Builder(store, fetch, session))
+        yield ImageSubsystem(store, puller, Pusher(store, hosts, session), Builder(store, puller.pull, session))
 
 
 def add_image_services(
