@@ -206,7 +206,7 @@ def test_a_second_terminal_learns_whose_the_context_is_and_starts_nothing(
     assert not (tmp_path / "state").exists()
 
 
-def test_a_file_that_cannot_be_changed_is_left_alone_and_told(home: Path) -> None:
+def test_a_file_that_cannot_be_changed_is_left_alone_and_reported(home: Path) -> None:
     file = home / ".kube/config"
     file.parent.mkdir(parents=True)
     for text in ("- a\n- list\n", "{broken: [", "clusters: text\n"):

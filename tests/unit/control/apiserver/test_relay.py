@@ -129,7 +129,7 @@ async def test_usage_is_measured_when_it_is_read(cluster: Client, free_port: int
             assert (await response.json())["timestamp"] == "1970-01-01T00:00:07Z"
 
 
-async def test_an_unreachable_target_is_told(cluster: Client) -> None:
+async def test_an_unreachable_target_is_reported(cluster: Client) -> None:
     async def fail(request: stream.LogRequest) -> None:
         async for _ in cluster.log(request):
             pass

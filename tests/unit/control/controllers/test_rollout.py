@@ -158,7 +158,7 @@ def test_a_stuck_rollout_that_is_scaled_grows_in_proportion() -> None:
     assert images(world) == {"app:1": 11, "app:bad": 7}
 
 
-def test_the_failure_that_keeps_a_replica_set_from_its_pods_is_told() -> None:
+def test_the_failure_that_keeps_a_replica_set_from_its_pods_is_reported() -> None:
     world, web = World(), deployment()
     world.run(web)
     (rs,) = world.sets.values()

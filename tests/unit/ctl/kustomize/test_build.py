@@ -65,7 +65,9 @@ def test_the_output_is_kubectls(name: str, tmp_path: Path) -> None:
         ),
     ],
 )
-def test_a_kustomization_that_cannot_be_built_is_told_with_its_field(text: str, message: str, tmp_path: Path) -> None:
+def test_a_kustomization_that_cannot_be_built_is_reported_with_its_field(
+    text: str, message: str, tmp_path: Path
+) -> None:
     objects = "## one.yaml\n{apiVersion: v1, kind: ConfigMap, metadata: {name: one}}\n## two.yaml\n"
     write(f"{text}\n{objects}{{apiVersion: v1, kind: Secret, metadata: {{name: two}}}}\n", tmp_path)
     with pytest.raises(KustomizeError, match=message):

@@ -206,7 +206,7 @@ async def test_each_cluster_ip_has_an_object_of_its_own(client: Client) -> None:
         await service("web", "10.96.7.8")
 
 
-async def test_an_object_that_the_store_cannot_hold_or_has_damaged_is_told(client: Client, store: Any) -> None:
+async def test_an_object_that_the_store_cannot_hold_or_has_damaged_is_reported(client: Client, store: Any) -> None:
     big = config_map("big", a="x" * 900_000)
     big.metadata.annotations["a"] = "x" * 200_000
     for index in range(3):
