@@ -332,7 +332,9 @@ def test_it_goes_on_while_most_members_run(grown: OnEngines, etcd: Etcd, eventua
 
 
 def test_the_pods_of_others_stay_when_the_cluster_goes(grown: OnEngines, containerd: Containerd) -> None:
-    assert "keeps it: begin anew" in refused(grown, "up", f"--runtime-endpoint={containerd.directory}/other.sock")
+    assert "keeps it: choose another --state-dir" in refused(
+        grown, "up", f"--runtime-endpoint={containerd.directory}/other.sock"
+    )
     assert "from unix://" in grown.ctl("down")
     assert list(containerd.pods()) == [containerd.foreign]
     assert not list((containerd.directory / "cni").iterdir())
