@@ -42,7 +42,7 @@ demo: $(VENV)/knarr
 # kubectl, one of the judges, comes from PyPI into the environment.
 test bench: export PATH := $(PATH):$(CURDIR)/$(BIN)
 
-# FILE="ctl/main.py ctl/cli.py" looks at these.
+# FILE="ctl/main.py ctl/parsing/cli.py" looks at these.
 FILE ?=
 check: $(VENV)/tests
 	@$(BIN)/python -m tests.check $(FILE)

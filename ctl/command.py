@@ -4,11 +4,11 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from typing import Any
 
 from control.api import errors
-from ctl import cli
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError, Failure, explain
-from ctl.flags import all_namespaces, dry_run, filenames, output, saving, selectors, validation
-from ctl.learning import Learning
+from ctl.objects.learning import Learning
+from ctl.parsing import cli
+from ctl.parsing.flags import all_namespaces, dry_run, filenames, output, saving, selectors, validation
 from knarr.rpc.calls import finish
 
 __all__ = [
@@ -92,6 +92,6 @@ def named_files(files: Sequence[str], kustomization: str) -> Sequence[str]:
         return files
     if files:
         raise CtlError("only one of -f or -k can be specified")
-    from ctl.manifests import Kustomization
+    from ctl.objects.manifests import Kustomization
 
     return (Kustomization(kustomization),)

@@ -9,9 +9,9 @@ from __future__ import annotations
 import os
 import sys
 
-from ctl.cli import Group, echo, option
-from ctl.context import Context
-from ctl.words import HelpWanted, UsageError, read
+from ctl.connecting.context import Context
+from ctl.parsing.cli import Group, echo, option
+from ctl.parsing.words import HelpWanted, UsageError, read
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -20,23 +20,23 @@ if TYPE_CHECKING:
 
 SECTIONS = {
     "Local cluster": {
-        "up": ("ctl.lab.up:up", "Start the cluster, or the components of it that do not run"),
-        "down": ("ctl.lab.down:down", "Stop the cluster, and remove its network, mounts and cgroups"),
+        "up": ("ctl.local.up:up", "Start the cluster, or the components of it that do not run"),
+        "down": ("ctl.local.down:down", "Stop the cluster, and remove its network, mounts and cgroups"),
         "token": ("ctl.verbs.token:token", "Manage the tokens with which other machines join the cluster"),
-        "join": ("ctl.lab.join:join", "Add this machine to a cluster on others, as a node or control plane"),
-        "leave": ("ctl.lab.leave:leave", "Remove this machine from its cluster"),
+        "join": ("ctl.local.join:join", "Add this machine to a cluster on others, as a node or control plane"),
+        "leave": ("ctl.local.leave:leave", "Remove this machine from its cluster"),
         "ui": ("ctl.ui.command:ui", "Open the cluster's page in the browser, or show its picture in the terminal"),
-        "status": ("ctl.lab.status:status", "Show the health, uptime and memory of all components"),
-        "upgrade": ("ctl.lab.rolling:upgrade", "Restart this machine's components with the installed version"),
-        "recover": ("ctl.lab.recover:recover", "Go on as the only control plane, after a loss or with new keys"),
-        "backup": ("ctl.lab.backup:backup", "Save the whole cluster in a file, or begin a new one from it"),
+        "status": ("ctl.local.status:status", "Show the health, uptime and memory of all components"),
+        "upgrade": ("ctl.local.rolling:upgrade", "Restart this machine's components with the installed version"),
+        "recover": ("ctl.local.recover:recover", "Go on as the only control plane, after a loss or with new keys"),
+        "backup": ("ctl.local.backup:backup", "Save the whole cluster in a file, or begin a new one from it"),
         "metrics": ("ctl.metrics.command:metrics", "Print the metrics of all components, or set up Prometheus"),
         "doctor": ("ctl.doctor.command:doctor", "Find problems that prevent a cluster on this machine"),
         "env": ("ctl.verbs.env:env", "Print the endpoints as environment variables for other tools"),
         "example": ("ctl.verbs.example:example", "Print the directory of the example that comes with ctl"),
         "demo": ("ctl.demo:demo", "Run the demo, from a Dockerfile to a service that recovers"),
         "learn": ("ctl.verbs.learn:learn", "Verify your answers to the tasks of the lessons"),
-        "lab": ("ctl.lab.machines.commands:lab", "Start machines on this computer, and cut, kill or pause them"),
+        "lab": ("ctl.lab.commands:lab", "Start machines on this computer, and cut, kill or pause them"),
     },
     "Objects": {
         "get": ("ctl.quick.get:get", "Display one or many resources"),
@@ -179,7 +179,7 @@ def run(words: Sequence[str]) -> Any:
 
 def help_of(path: Sequence[str]) -> str:
     """The help page of the command that ``path`` leads to."""
-    from ctl.helptext import page_of
+    from ctl.parsing.helptext import page_of
 
     return page_of(ROOT, path, SECTIONS)
 

@@ -14,7 +14,7 @@ CALM = ("--eviction-hard=", "--image-gc-high-threshold=100")
 
 
 async def pods_in_runtime(plane: Any) -> list[str]:
-    from control.kubelet.runtime import Runtime
+    from control.kubelet.cri.runtime import Runtime
 
     runtime = Runtime(plane.runtime.endpoint)
     try:

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
-from ctl.lab.machines.lab import NETWORKS, Lab
-from ctl.lab.machines.machine import Machine as Namespaces
+from ctl.lab.lab import NETWORKS, Lab
+from ctl.lab.machine import Machine as Namespaces
 
 NETWORK = NETWORKS[0]
 TIMEOUT_S = 600.0 * int(os.environ.get("KNARR_TEST_PATIENCE", "1"))

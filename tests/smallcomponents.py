@@ -5,9 +5,9 @@ import select
 import signal
 import sys
 
-from ctl.lab import processes
-from ctl.lab.components import Component, Probe
-from ctl.lab.settings import Settings
+from ctl.local.running import processes
+from ctl.local.state.components import Component, Probe
+from ctl.local.state.settings import Settings
 
 SETTINGS = Settings("node", "127.0.0.1")
 SERVE = """

@@ -14,7 +14,7 @@ import grpc
 from control.api import claims, meta
 from control.client import Client, Informer, errors
 from control.client.events import reference_to
-from control.kubelet.mounts import bind, unmount
+from control.kubelet.storage.mounts import bind, unmount
 from protos.csi import csi_pb2 as csi
 from protos.csi import registration_pb2 as registration
 from protos.csi.csi_pb2_grpc import NodeServicer, add_NodeServicer_to_server

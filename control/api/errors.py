@@ -18,7 +18,7 @@ ApiError
 ├── Unavailable         503  the server or its store cannot be reached: retry
 └── Timeout             504  no answer in time; the request may have taken effect
 
-This module is independent of the transport: control/apiserver/wire.py and control/client/wire.py map errors to gRPC.
+This module knows no transport: control/apiserver/rpc/wire.py and control/client/wire.py map errors to gRPC.
 """
 
 from collections.abc import Sequence

@@ -17,39 +17,39 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from control.api import errors, quantity
-from control.apiserver.addresses import Allocator
-from control.apiserver.audit import Auditor, PolicyError, log_file, read_policy
-from control.apiserver.authorization import authorize_path
-from control.apiserver.bootstrap import bootstrap
-from control.apiserver.compaction import INTERVAL_S, Retention, run_compaction
-from control.apiserver.conversion import ConvertingStorage
-from control.apiserver.definitions import run_definition_lifecycle
-from control.apiserver.events import EventLeases
-from control.apiserver.exporting import run_export
-from control.apiserver.fairness import SEATS, Fairness
-from control.apiserver.feed import Feed
-from control.apiserver.flowstatus import run_flow_status
-from control.apiserver.givens import run_givens
-from control.apiserver.handling import SERVICE
-from control.apiserver.identity import user_of_der
-from control.apiserver.issuer import read_issuer
-from control.apiserver.measures import write_objects
-from control.apiserver.namespaces import run_namespace_lifecycle
-from control.apiserver.policystatus import run_policy_status
-from control.apiserver.presence import Presence
-from control.apiserver.quotas import run_quota_counting
-from control.apiserver.ranges import run_ranges
-from control.apiserver.registry import Registry
-from control.apiserver.relay import NodeRelay
-from control.apiserver.revoked import admitted
-from control.apiserver.sealing import read_sealer
-from control.apiserver.service import Cluster
-from control.apiserver.storage import UNSEALED
-from control.apiserver.storestatus import StoreStatus
+from control.apiserver.auth.authorization import authorize_path
+from control.apiserver.auth.issuer import read_issuer
+from control.apiserver.auth.revoked import admitted
+from control.apiserver.jobs.bootstrap import bootstrap
+from control.apiserver.jobs.definitions import run_definition_lifecycle
+from control.apiserver.jobs.exporting import run_export
+from control.apiserver.jobs.flowstatus import run_flow_status
+from control.apiserver.jobs.givens import run_givens
+from control.apiserver.jobs.namespaces import run_namespace_lifecycle
+from control.apiserver.jobs.policystatus import run_policy_status
+from control.apiserver.jobs.presence import Presence
+from control.apiserver.jobs.quotas import run_quota_counting
+from control.apiserver.jobs.ranges import run_ranges
+from control.apiserver.nodes.relay import NodeRelay
+from control.apiserver.nodes.usage import Usage
+from control.apiserver.objects.addresses import Allocator
+from control.apiserver.objects.events import EventLeases
+from control.apiserver.objects.registry import Registry
+from control.apiserver.objects.versions import VersionedRegistry
+from control.apiserver.requests.audit import Auditor, PolicyError, log_file, read_policy
+from control.apiserver.requests.fairness import SEATS, Fairness
+from control.apiserver.requests.measures import write_objects
+from control.apiserver.rpc.handling import SERVICE
+from control.apiserver.rpc.service import Cluster
+from control.apiserver.rpc.storestatus import StoreStatus
+from control.apiserver.store.compaction import INTERVAL_S, Retention, run_compaction
+from control.apiserver.store.conversion import ConvertingStorage
+from control.apiserver.store.feed import Feed
+from control.apiserver.store.identity import user_of_der
+from control.apiserver.store.sealing import read_sealer
+from control.apiserver.store.storage import UNSEALED
+from control.apiserver.store.webhookline import Line
 from control.apiserver.ui.serving import Authenticate, Page
-from control.apiserver.usage import Usage
-from control.apiserver.versions import VersionedRegistry
-from control.apiserver.webhookline import Line
 from knarr.metrics import Text
 from knarr.rpc.measured import measured_server
 from knarr.rpc.measured import page as page_of

@@ -10,9 +10,9 @@ from control.client.events import EventRecorder
 from control.client.flags import add_client_flags, client_of
 from control.hollow.node import HollowNode, HollowReporter, Turns
 from control.hollow.runtime import HollowRuntime, addresses_in
-from control.kubelet.config import Node
-from control.kubelet.machine import Machine
-from control.kubelet.nodestatus import Identity
+from control.kubelet.decisions.config import Node
+from control.kubelet.node.machine import Machine
+from control.kubelet.node.nodestatus import Identity
 from control.kubelet.services import Services
 from knarr.rpc.serving import new_server, running
 from protos.k8s import core_v1_pb2 as core

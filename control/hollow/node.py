@@ -10,12 +10,12 @@ from typing import Any
 
 from control.client import Informer, errors
 from control.hollow.runtime import HollowExecutor, HollowProber, HollowRuntime
-from control.kubelet.admission import rejection
-from control.kubelet.machine import Machine
-from control.kubelet.nodestatus import STATUS_EVERY_S, Identity, NodeReporter, offer
-from control.kubelet.plan import View
+from control.kubelet.decisions.admission import rejection
+from control.kubelet.decisions.plan import View
+from control.kubelet.decisions.state import PodRuntime
+from control.kubelet.node.machine import Machine
+from control.kubelet.node.nodestatus import STATUS_EVERY_S, Identity, NodeReporter, offer
 from control.kubelet.services import Services
-from control.kubelet.state import PodRuntime
 from control.kubelet.worker import PodWorker
 from protos.k8s import core_v1_pb2 as core
 

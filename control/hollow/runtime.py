@@ -7,8 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from itertools import count
 
-from control.kubelet.execute import Executor
-from control.kubelet.plan import (
+from control.kubelet.decisions.plan import (
     Action,
     FinishPod,
     PullImage,
@@ -22,10 +21,11 @@ from control.kubelet.plan import (
     is_sidecar,
     spec_hash,
 )
-from control.kubelet.probes import Answer, Prober
-from control.kubelet.qos import limits_of
+from control.kubelet.decisions.qos import limits_of
+from control.kubelet.decisions.state import Container, PodRuntime, Sandbox, State, pod_runtime
+from control.kubelet.execute import Executor
+from control.kubelet.probing.probes import Answer, Prober
 from control.kubelet.services import Subject
-from control.kubelet.state import Container, PodRuntime, Sandbox, State, pod_runtime
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 
@@ -44,11 +44,11 @@ class HollowRuntime:
         self._ids = count(1)
 
     async def version(self) -> cri.VersionResponse:
-        """See ``control.kubelet.runtime``."""
+        """See ``control.kubelet.cri.runtime``."""
         return cri.VersionResponse(runtime_name=NAME, runtime_version=VERSION)
 
     async def status(self) -> cri.StatusResponse:
-        """See ``control.kubelet.runtime``: it is always well."""
+        """See ``control.kubelet.cri.runtime``: it is always well."""
         return cri.StatusResponse()
 
     async def call(self, name: str, request: object, timeout_s: float | None = None) -> None:

@@ -9,8 +9,10 @@ from typing import Any
 
 from control.api import claims
 from control.client import errors
-from control.kubelet import nfs, qos, userns
-from control.kubelet.config import (
+from control.kubelet.allocation import userns
+from control.kubelet.cri.images import Backoffs, Image, credentials
+from control.kubelet.decisions import qos
+from control.kubelet.decisions.config import (
     Inputs,
     Node,
     container_config,
@@ -20,11 +22,8 @@ from control.kubelet.config import (
     subpath_of,
     volume_path,
 )
-from control.kubelet.env import ConfigError, Sources, environment
-from control.kubelet.hooks import HookFailed, run_hook
-from control.kubelet.housekeeping.podlogs import link_log, link_name, remove_log
-from control.kubelet.images import Backoffs, Image, credentials
-from control.kubelet.plan import (
+from control.kubelet.decisions.env import ConfigError, Sources, environment
+from control.kubelet.decisions.plan import (
     Action,
     FinishPod,
     PullImage,
@@ -37,10 +36,13 @@ from control.kubelet.plan import (
     StopSandbox,
     grace_of,
 )
-from control.kubelet.resize import allotted
+from control.kubelet.decisions.resize import allotted
+from control.kubelet.housekeeping.podlogs import link_log, link_name, remove_log
+from control.kubelet.probing.hooks import HookFailed, run_hook
 from control.kubelet.services import Subject
+from control.kubelet.storage import nfs
+from control.kubelet.storage.volumes import wanted_objects
 from control.kubelet.tokens import Tokens
-from control.kubelet.volumes import wanted_objects
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.node_v1_pb2 import RuntimeClass

@@ -11,16 +11,16 @@ from pathlib import Path
 
 from control.api.staticpods import is_mirror
 from control.client import Client, Informer
-from control.kubelet.admission import rejection, resize_refusal, unsupported
+from control.kubelet.cri.pleg import Listener
+from control.kubelet.decisions.admission import rejection, resize_refusal, unsupported
+from control.kubelet.decisions.resize import Refusal
 from control.kubelet.housekeeping.housekeeper import Housekeeper
 from control.kubelet.housekeeping.ranking import refusal
 from control.kubelet.housekeeping.settings import DEFAULTS, Settings
-from control.kubelet.nodestatus import NodeReporter, offer
-from control.kubelet.pleg import Listener
-from control.kubelet.provisioner import Provisioner
-from control.kubelet.resize import Refusal
+from control.kubelet.node.nodestatus import NodeReporter, offer
 from control.kubelet.services import Services
 from control.kubelet.staticpods import StaticPods
+from control.kubelet.storage.provisioner import Provisioner
 from control.kubelet.worker import PodWorker
 from protos.k8s import core_v1_pb2 as core
 

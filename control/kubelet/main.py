@@ -17,28 +17,28 @@ from control.api import nodecertificates
 from control.client import Informer
 from control.client.events import EventRecorder
 from control.client.flags import add_client_flags, client_of, client_tls
-from control.kubelet.apiservers import follow
-from control.kubelet.config import DNS, Node, parse_resolv_conf
+from control.kubelet.allocation.deviceplugins import DevicePlugins
+from control.kubelet.allocation.devices import Devices
+from control.kubelet.api.rpc import SERVICE, NodeService
+from control.kubelet.cri.images import Images
+from control.kubelet.cri.neighbours import Neighbours
+from control.kubelet.cri.podnetwork import PodNetwork, uses_systemd
+from control.kubelet.cri.runtime import Runtime, RuntimeFailed
 from control.kubelet.csi.mounter import Mounter
 from control.kubelet.csi.plugins import Plugins
-from control.kubelet.deviceplugins import DevicePlugins
-from control.kubelet.devices import Devices
+from control.kubelet.decisions.config import DNS, Node, parse_resolv_conf
+from control.kubelet.decisions.hugepages import limits_hugepages
 from control.kubelet.housekeeping.settings import DEFAULTS, Settings, add_housekeeping_flags, read_settings
 from control.kubelet.housekeeping.thresholds import SettingError
-from control.kubelet.http import Http
-from control.kubelet.hugepages import limits_hugepages
-from control.kubelet.images import Images
 from control.kubelet.kubelet import Kubelet
-from control.kubelet.machine import read_machine
-from control.kubelet.neighbours import Neighbours
-from control.kubelet.nodestatus import PODS_MAX, Identity, NodeReporter
-from control.kubelet.podnetwork import PodNetwork, uses_systemd
-from control.kubelet.provisioner import Provisioner
-from control.kubelet.rotation import Own, run_rotation
-from control.kubelet.runtime import Runtime, RuntimeFailed
-from control.kubelet.server import SERVICE, NodeService
+from control.kubelet.node.apiservers import follow
+from control.kubelet.node.machine import read_machine
+from control.kubelet.node.nodestatus import PODS_MAX, Identity, NodeReporter
+from control.kubelet.node.rotation import Own, run_rotation
+from control.kubelet.probing.http import Http
 from control.kubelet.services import Services
-from control.kubelet.volumes import Volumes
+from control.kubelet.storage.provisioner import Provisioner
+from control.kubelet.storage.volumes import Volumes
 from knarr.linux import resolver
 from knarr.release import release
 from knarr.rpc.serving import TLS, running, shared_server

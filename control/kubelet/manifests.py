@@ -13,7 +13,7 @@ from control.api.defaults import set_defaults
 from control.api.documents import yaml_documents
 from control.api.staticpods import HASH, SOURCE
 from control.api.validation import validate
-from control.kubelet.volumes import wanted_objects
+from control.kubelet.storage.volumes import wanted_objects
 from knarr.text import decode_text
 from protos.k8s import core_v1_pb2 as core
 

@@ -7,17 +7,17 @@ from dataclasses import dataclass, field, replace
 from control.api import meta
 from control.client import Client
 from control.client.events import EventRecorder
-from control.kubelet.config import DNS, Node
+from control.kubelet.allocation.deviceplugins import DevicePlugins
+from control.kubelet.allocation.devices import Devices
+from control.kubelet.cri.images import Images
+from control.kubelet.cri.runtime import Runtime
 from control.kubelet.csi.mounter import Mounter
-from control.kubelet.deviceplugins import DevicePlugins
-from control.kubelet.devices import Devices
+from control.kubelet.decisions.config import DNS, Node
+from control.kubelet.decisions.plan import ephemeral, specs
+from control.kubelet.decisions.state import PodRuntime
 from control.kubelet.housekeeping.settings import DEFAULTS, DeadPolicy
-from control.kubelet.http import Http
-from control.kubelet.images import Images
-from control.kubelet.plan import ephemeral, specs
-from control.kubelet.runtime import Runtime
-from control.kubelet.state import PodRuntime
-from control.kubelet.volumes import Volumes
+from control.kubelet.probing.http import Http
+from control.kubelet.storage.volumes import Volumes
 from protos.k8s import core_v1_pb2 as core
 
 

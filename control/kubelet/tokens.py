@@ -3,9 +3,9 @@
 import asyncio
 from collections.abc import Iterator
 
-from control.kubelet.env import TokenKey
+from control.kubelet.decisions.env import TokenKey
 from control.kubelet.services import Services
-from control.kubelet.tokenrequests import request_token
+from control.kubelet.storage.tokenrequests import request_token
 from protos.k8s import core_v1_pb2 as core
 
 RENEW_AFTER = 0.8

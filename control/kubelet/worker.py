@@ -13,14 +13,14 @@ from pathlib import Path
 
 from control.api import claims, meta
 from control.client import errors
-from control.kubelet import cgroups, qos
+from control.kubelet.cri import cgroups
+from control.kubelet.cri.images import ImageProblem
+from control.kubelet.cri.runtime import RuntimeFailed
+from control.kubelet.cri.spans import pod_uid
 from control.kubelet.csi.mounter import DriverFailed
-from control.kubelet.env import ConfigError
-from control.kubelet.execute import Executor
-from control.kubelet.housekeeping.podlogs import remove_logs
-from control.kubelet.images import ImageProblem
-from control.kubelet.logs import last_output
-from control.kubelet.plan import (
+from control.kubelet.decisions import qos
+from control.kubelet.decisions.env import ConfigError
+from control.kubelet.decisions.plan import (
     EVICTED,
     Action,
     Eviction,
@@ -37,15 +37,16 @@ from control.kubelet.plan import (
     plan_pod,
     specs,
 )
-from control.kubelet.podstatus import IMAGE_BACKOFF_SHOWS_AFTER_S, pod_status
-from control.kubelet.probes import Prober
-from control.kubelet.resize import Refusal, grows
-from control.kubelet.runtime import RuntimeFailed
+from control.kubelet.decisions.podstatus import IMAGE_BACKOFF_SHOWS_AFTER_S, pod_status
+from control.kubelet.decisions.resize import Refusal, grows
+from control.kubelet.decisions.state import Container, Limits, PodRuntime
+from control.kubelet.execute import Executor
+from control.kubelet.housekeeping.podlogs import remove_logs
+from control.kubelet.logs.logs import last_output
+from control.kubelet.probing.probes import Prober
 from control.kubelet.services import Services, Subject
-from control.kubelet.spans import pod_uid
-from control.kubelet.state import Container, Limits, PodRuntime
+from control.kubelet.storage.volumes import wanted_objects
 from control.kubelet.tokens import wanted_tokens
-from control.kubelet.volumes import wanted_objects
 from protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)

@@ -6,10 +6,10 @@ paths, ``:nospace`` means that the word is incomplete.
 
 from __future__ import annotations
 
-from ctl import cli
 from ctl.completion.line import Spot, split, spot_of
 from ctl.completion.offers import offers_of
-from ctl.context import Context
+from ctl.connecting.context import Context
+from ctl.parsing import cli
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

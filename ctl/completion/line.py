@@ -3,8 +3,8 @@ Pure."""
 
 from __future__ import annotations
 
-from ctl import cli
-from ctl.cli import Command, Group, Parameter
+from ctl.parsing import cli
+from ctl.parsing.cli import Command, Group, Parameter
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ctl import cli
 from ctl.completion.line import Spot, load
+from ctl.parsing import cli
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -6,9 +6,9 @@ Such a script sets ``_CTL_COMPLETE``, and gets type, word and description of eac
 import os
 from typing import TYPE_CHECKING
 
-from ctl.cli import Group
 from ctl.completion.line import Offer, split, spot_of
 from ctl.completion.offers import offers_of
+from ctl.parsing.cli import Group
 
 if TYPE_CHECKING:
     from ctl.completion.offers import Sections

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import os
 
-from ctl.cli import PATH, Choice
+from ctl.parsing.cli import PATH, Choice
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from ctl.completion.line import Offer, Spot
-    from ctl.context import Context
+    from ctl.connecting.context import Context
 
     Source = Callable[[Spot], Iterable[Offer]]
 
@@ -71,7 +71,7 @@ def context_of(spot: Spot) -> Context:
     """The context with the global options that were typed so far."""
     from pathlib import Path
 
-    from ctl.context import Context
+    from ctl.connecting.context import Context
 
     given = {name: texts[-1] for name, texts in spot.given.items()}
     state_dir, config = given.get("state_dir") or os.environ.get("KNARR_STATE_DIR"), given.get("config")
@@ -88,8 +88,8 @@ def context_of(spot: Spot) -> Context:
 def _objects(spot: Spot, word: str, everywhere: bool = False) -> list[object]:
     """All objects of a kind in the selected namespace."""
     from control.client import Client
-    from ctl.learning import Learning
-    from ctl.resources import kind_named
+    from ctl.objects.learning import Learning
+    from ctl.objects.resources import kind_named
     from knarr.rpc.calls import finish
 
     context = context_of(spot)
@@ -164,7 +164,7 @@ def pods(spot: Spot) -> Iterator[Offer]:
 
 def containers(spot: Spot) -> Iterator[Offer]:
     """The containers of the typed pod; those of all pods if there is none."""
-    from ctl.pods import container_names
+    from ctl.objects.pods import container_names
 
     word = (spot.arguments or [""])[-1 if spot.path[0] == "set" else 0].removeprefix("pods/").removeprefix("pod/")
     pods = _objects(spot, "pods")
@@ -192,7 +192,7 @@ def section(name: str) -> Source:
 
     def source(spot: Spot) -> Iterator[Offer]:
         from control.client.kubeconfig import entries
-        from ctl.contexts import Foreign, source_of
+        from ctl.connecting.contexts import Foreign, source_of
 
         try:
             config = source_of(context_of(spot)).config
@@ -212,8 +212,8 @@ def _printed(spot: Spot, *words: str) -> list[str]:
     from contextlib import redirect_stdout
     from pathlib import Path
 
-    from ctl.context import Context
-    from ctl.words import read
+    from ctl.connecting.context import Context
+    from ctl.parsing.words import read
 
     context = context_of(spot)
     endpoint = context.runtime_endpoint
@@ -248,7 +248,7 @@ def node_containers(*flags: str) -> Source:
 
 def _commands(spot: Spot) -> Iterator[Offer]:
     """Complete names of commands, for ``ctl help``."""
-    from ctl.cli import Group
+    from ctl.parsing.cli import Group
 
     command: object = spot.root
     for word in spot.arguments:

@@ -24,7 +24,7 @@ from ctl.container.node import Node
 from ctl.container.restarts import DELAY_MAX_MS, DELAY_MIN_MS, marks_after
 from ctl.errors import CtlError, WordedErrors
 from ctl.image.contract import images_at
-from ctl.lab.layout import Layout
+from ctl.local.state.layout import Layout
 from knarr.rpc.calls import Service, finish, methods_of
 
 STARTED_AT = "KNARR_RUNTIME_STARTED_AT"

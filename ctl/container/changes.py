@@ -10,10 +10,10 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from ctl import cli
 from ctl.container.errors import DaemonError
 from ctl.container.group import container_command
 from ctl.container.node import Node
+from ctl.parsing import cli
 
 OPAQUE = "trusted.overlay.opaque"
 RUNTIME_MOUNTS = ("/dev", "/proc", "/sys")

@@ -9,7 +9,6 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from ctl import cli
 from ctl.container.containers import Container
 from ctl.container.copy import copy_out
 from ctl.container.errors import DaemonError
@@ -21,6 +20,7 @@ from ctl.container.roots import root_of
 from ctl.errors import fail
 from ctl.image.changes import changes_option
 from ctl.image.contract import pb as images_pb
+from ctl.parsing import cli
 
 INDEX, MANIFEST = "application/vnd.oci.image.index.v1+json", "application/vnd.oci.image.manifest.v1+json"
 DOCKERS_LAYER = "application/vnd.docker.image.rootfs.diff.tar.gzip"

@@ -14,13 +14,13 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-from ctl import cli
 from ctl.container.errors import DaemonError
 from ctl.container.group import container_command
 from ctl.container.node import Node
 from ctl.container.roots import root_of
 from ctl.container.tree import Owner, copy_contents, copy_entry, opened
 from ctl.errors import fail
+from ctl.parsing import cli
 
 KERNELS = ("dev", "proc", "sys")
 """Where the kernel's file systems are mounted in the root of a running container. A copy of the root has them empty."""

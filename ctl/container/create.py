@@ -10,7 +10,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from ctl import cli
 from ctl.container import flags
 from ctl.container.containers import Container, choose
 from ctl.container.errors import DaemonError
@@ -21,6 +20,7 @@ from ctl.container.restarts import parse_policy
 from ctl.container.spec import Mount, Port, Spec, beyond_cri, command_line
 from ctl.errors import fail
 from ctl.image.contract import pb as images_pb
+from ctl.parsing import cli
 from knarr.linux import resolver
 from knarr.rpc.calls import CallFailed
 

@@ -5,13 +5,14 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
-from ctl import cli, template
 from ctl.container import marks
 from ctl.container.containers import Container
 from ctl.container.group import container_command
 from ctl.container.node import Node
 from ctl.container.spec import SPEC_ANNOTATION, Spec, decode, is_ours
 from ctl.errors import fail
+from ctl.parsing import cli
+from ctl.printing import template
 
 FILTERS = ("container", "event", "image", "label", "type")
 

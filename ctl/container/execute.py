@@ -4,7 +4,7 @@ import asyncio
 import json
 from typing import Any
 
-from ctl import cli
+from ctl.console.terminal import raw_terminal
 from ctl.container import flags, session
 from ctl.container.containers import code_of_failed_start
 from ctl.container.errors import DaemonError
@@ -14,7 +14,7 @@ from ctl.container.pausing import refuse_paused
 from ctl.container.run import detach_keys, require_terminal
 from ctl.cri.stream_client import V4, V5, StreamTLS, connected
 from ctl.errors import CtlError, Failure, fail
-from ctl.terminal import raw_terminal
+from ctl.parsing import cli
 from knarr.rpc.calls import CallFailed
 
 CANNOT_INVOKE = 126

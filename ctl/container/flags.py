@@ -7,11 +7,11 @@ from collections.abc import Iterable, Mapping
 from decimal import Decimal, InvalidOperation
 from pathlib import Path
 
+from ctl.console.envfiles import env_lines
 from ctl.container.spec import PROTOCOLS, Mount, Port
 from ctl.container.volumes import DATA, check_volume_name
-from ctl.envfiles import env_lines
 from ctl.errors import fail
-from ctl.words import BOOLEANS
+from ctl.parsing.words import BOOLEANS
 from knarr import units
 
 MEMORY_MIN = 6 << 20

@@ -3,10 +3,10 @@
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from ctl import cli
 from ctl.container.errors import DaemonError
 from ctl.errors import CtlError, Failure, WordedErrors, explain
 from ctl.image.contract import images_at
+from ctl.parsing import cli
 from knarr.rpc.calls import Service, finish, methods_of
 
 REFUSED = 125

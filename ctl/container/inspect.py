@@ -4,7 +4,6 @@ import json
 from datetime import UTC, datetime
 from typing import Any
 
-from ctl import cli, template, zero
 from ctl.container.containers import Container, choose
 from ctl.container.errors import DaemonError
 from ctl.container.group import container_command
@@ -16,6 +15,8 @@ from ctl.container.restarts import policy_of
 from ctl.container.spec import LOG_NAME, Mount, Spec, command_line
 from ctl.container.state import shown_code, state_of
 from ctl.errors import Failure
+from ctl.parsing import cli
+from ctl.printing import template, zero
 
 SHM_BYTES = 64 << 20
 """The size of a pod's /dev/shm when --shm-size does not set another."""

@@ -4,7 +4,6 @@ import contextlib
 import signal
 from collections.abc import Callable
 
-from ctl import cli
 from ctl.container import flags
 from ctl.container.containers import Container, choose
 from ctl.container.errors import DaemonError
@@ -16,6 +15,7 @@ from ctl.container.prompts import agreed, tell_removed
 from ctl.container.spec import Spec
 from ctl.cri.log_format import parse_since
 from ctl.errors import fail
+from ctl.parsing import cli
 
 names_of = cli.argument("names", nargs=-1, required=True, metavar="CONTAINER...")
 grace = cli.option(

@@ -7,7 +7,6 @@ from datetime import datetime
 from itertools import compress
 from typing import Any
 
-from ctl import cli, rows
 from ctl.container.containers import Container, choose
 from ctl.container.errors import DaemonError
 from ctl.container.group import container_command
@@ -18,6 +17,8 @@ from ctl.container.state import ports_text, since, state_of, status_text
 from ctl.cri.show import human_duration, human_size
 from ctl.errors import fail
 from ctl.image.contract import pb as images_pb
+from ctl.parsing import cli
+from ctl.printing import rows
 from knarr.rpc.calls import CallFailed, failure_of
 
 COMMAND_CHARACTERS = 20

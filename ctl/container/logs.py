@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Iterator
 
-from ctl import cli
+from ctl.console.terminal import write_all
 from ctl.container.containers import Container
 from ctl.container.group import container_command
 from ctl.container.node import Node
@@ -12,7 +12,7 @@ from ctl.container.spec import LOG_NAME
 from ctl.cri.log_format import Printer, parse_line, parse_since, seconds_of
 from ctl.cri.logs import FOLLOW_S, LogReader
 from ctl.errors import fail
-from ctl.terminal import write_all
+from ctl.parsing import cli
 from knarr.crilog import Entry
 
 

@@ -16,7 +16,7 @@ from ctl.container.spec import ID_LABEL, SPEC_ANNOTATION
 from knarr.files import replace_file
 
 if TYPE_CHECKING:
-    from ctl.lab.layout import Layout
+    from ctl.local.state.layout import Layout
     from protos.cri.runtime_pb2_grpc import RuntimeServiceStub
     from protos.knarr.images_pb2_grpc import ImagesStub
 

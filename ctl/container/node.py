@@ -26,7 +26,7 @@ from ctl.trees import remove_tree
 from knarr.rpc.calls import CallFailed
 
 if TYPE_CHECKING:
-    from ctl.lab.layout import Layout
+    from ctl.local.state.layout import Layout
     from protos.cri.runtime_pb2_grpc import RuntimeServiceStub
     from protos.knarr.images_pb2_grpc import ImagesStub
 

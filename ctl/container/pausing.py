@@ -6,11 +6,11 @@ CRI knows no such state: to other clients the container runs, and does not answe
 
 from typing import Any
 
-from ctl import cli
 from ctl.container.containers import Container
 from ctl.container.errors import DaemonError
 from ctl.container.group import container_command, for_all
 from ctl.container.node import Node
+from ctl.parsing import cli
 
 names_of = cli.argument("names", nargs=-1, required=True, metavar="CONTAINER...")
 

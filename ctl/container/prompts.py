@@ -3,8 +3,8 @@ summary."""
 
 from collections.abc import Collection
 
-from ctl import cli
 from ctl.container.errors import DaemonError
+from ctl.parsing import cli
 
 
 def parse_filters(texts: Collection[str], keys: Collection[str]) -> dict[str, list[str]]:

@@ -5,7 +5,6 @@ import os
 from contextlib import ExitStack
 from typing import Any
 
-from ctl import cli
 from ctl.container import flags, session
 from ctl.container.containers import Container
 from ctl.container.create import create_container, creation_flags
@@ -16,6 +15,7 @@ from ctl.container.node import Node
 from ctl.container.pausing import refuse_paused
 from ctl.container.session import Detached
 from ctl.errors import Failure, fail
+from ctl.parsing import cli
 
 detach_keys = cli.option(
     "--detach-keys",

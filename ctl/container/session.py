@@ -11,14 +11,14 @@ import signal
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from typing import Any, TypeVar
 
-from ctl import cli
+from ctl.console.terminal import raw_terminal, read_input, window_size, window_sizes, write_all
 from ctl.container.containers import Container
 from ctl.container.errors import DaemonError
 from ctl.container.node import Node
 from ctl.container.state import shown_code
 from ctl.cri.stream_client import CLOSE_STDIN, StreamTLS, connected, exit_code_of
 from ctl.errors import CtlError
-from ctl.terminal import raw_terminal, read_input, window_size, window_sizes, write_all
+from ctl.parsing import cli
 from knarr.rpc.calls import CallFailed
 from knarr.streams.channels import ERROR, RESIZE, STDERR, STDIN, STDOUT, V4, V5
 from knarr.streams.websocket.connection import WebSocket

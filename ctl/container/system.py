@@ -4,7 +4,6 @@ import json
 from collections.abc import Iterable
 from typing import Any
 
-from ctl import cli, rows
 from ctl.container.errors import DaemonError
 from ctl.container.group import container_command
 from ctl.container.lifecycle import remove_stopped, spec_test
@@ -15,6 +14,8 @@ from ctl.container.volume import remove_unused, used_volumes
 from ctl.container.volumes import Volumes
 from ctl.cri.show import human_size
 from ctl.image.contract import pb
+from ctl.parsing import cli
+from ctl.printing import rows
 
 COLUMNS = {
     "Type": "TYPE",

@@ -2,7 +2,6 @@
 
 from typing import Any
 
-from ctl import cli
 from ctl.container import flags, marks
 from ctl.container.containers import Container
 from ctl.container.errors import DaemonError
@@ -12,6 +11,7 @@ from ctl.container.node import Node
 from ctl.container.restarts import parse_policy
 from ctl.container.spec import CPU_PERIOD_US
 from ctl.errors import Failure
+from ctl.parsing import cli
 
 
 @container_command("update")

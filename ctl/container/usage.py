@@ -8,14 +8,14 @@ import time
 from pathlib import Path
 from typing import Any
 
-from ctl import cli
 from ctl.container.containers import Container, choose
 from ctl.container.errors import DaemonError
 from ctl.container.group import container_command
 from ctl.container.node import Node
 from ctl.cri.show import human_size
 from ctl.errors import fail
-from ctl.rows import shown, table
+from ctl.parsing import cli
+from ctl.printing.rows import shown, table
 
 CLEAR_SCREEN = "\033[2J\033[H"
 SAMPLE_S = 0.5

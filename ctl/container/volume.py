@@ -2,7 +2,6 @@
 
 import json
 
-from ctl import cli, rows
 from ctl.container.errors import DaemonError
 from ctl.container.flags import parse_pairs
 from ctl.container.group import container_command, for_all
@@ -10,7 +9,9 @@ from ctl.container.node import Node
 from ctl.container.prompts import agreed, parse_filters, tell_removed
 from ctl.container.volumes import Volumes, matching, users_of
 from ctl.errors import Failure, fail
-from ctl.template import render
+from ctl.parsing import cli
+from ctl.printing import rows
+from ctl.printing.template import render
 
 COLUMNS = {"Driver": "DRIVER", "Name": "VOLUME NAME"}
 FILTERS = ("dangling", "driver", "label", "name")

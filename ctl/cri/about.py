@@ -3,10 +3,10 @@ events."""
 
 import asyncio
 
-from ctl import cli
 from ctl.cri import options, show
 from ctl.cri.client import Cri, cri_command
 from ctl.cri.group import cri
+from ctl.parsing import cli
 
 WATCH_S = 0.5
 

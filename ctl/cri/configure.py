@@ -2,14 +2,14 @@
 
 from pathlib import Path
 
-from ctl import cli
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.cri import show
 from ctl.cri.group import cri, file_of
 from ctl.cri.settings import KEYS, Settings, read, write
 from ctl.errors import CtlError
+from ctl.parsing import cli
+from ctl.parsing.words import HelpWanted
 from ctl.verbs.completion import completion
-from ctl.words import HelpWanted
 
 
 @cli.command("config")

@@ -3,7 +3,6 @@
 from pathlib import Path
 from typing import Any
 
-from ctl import cli
 from ctl.cri import options, show
 from ctl.cri.client import Cri, cri_command, for_each
 from ctl.cri.config import SIGNAL_PREFIX, load_container_config, load_pod_config
@@ -12,6 +11,7 @@ from ctl.cri.images import credentials, pull_image
 from ctl.cri.pods import run_pod
 from ctl.cri.selection import find_containers, id_of_image, namespace_of, pod_name_of
 from ctl.errors import CtlError
+from ctl.parsing import cli
 
 COLUMNS = ("CONTAINER", "IMAGE", "CREATED", "STATE", "NAME", "ATTEMPT", "POD ID", "POD", "NAMESPACE")
 STATES = ("Created", "Running", "Exited", "Unknown")

@@ -6,11 +6,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from ctl import cli
-from ctl.context import RUNTIME_VARIABLE, Context
+from ctl.connecting.context import RUNTIME_VARIABLE, Context
 from ctl.cri.options import duration
 from ctl.cri.settings import DEFAULT_PATH, Settings, read
 from ctl.errors import CtlError
+from ctl.parsing import cli
 
 
 def seconds(text: str) -> int:

@@ -3,7 +3,6 @@
 from pathlib import Path
 from typing import Any
 
-from ctl import cli
 from ctl.cri import options, show
 from ctl.cri.client import Cri, cri_command
 from ctl.cri.config import load_pod_config
@@ -11,6 +10,7 @@ from ctl.cri.group import cri
 from ctl.cri.image_filter import matching
 from ctl.cri.selection import find_containers
 from ctl.errors import CtlError
+from ctl.parsing import cli
 
 by_condition = cli.option(
     *("-f", "--filter", "conditions"),

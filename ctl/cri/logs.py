@@ -8,13 +8,13 @@ from itertools import count
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from ctl import cli
+from ctl.console.terminal import write_all
 from ctl.cri.client import Cri, cri_command
 from ctl.cri.containers import status_of
 from ctl.cri.group import cri
 from ctl.cri.log_format import Printer, parse_line, parse_since
 from ctl.errors import CtlError
-from ctl.terminal import write_all
+from ctl.parsing import cli
 from knarr.crilog import parse, tail_offset
 
 FOLLOW_S = 0.2

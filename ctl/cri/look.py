@@ -8,7 +8,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from ctl import cli
 from ctl.cri import machine, options, show
 from ctl.cri.client import Cri, cri_command
 from ctl.cri.containers import STATES, status_of
@@ -17,6 +16,7 @@ from ctl.cri.pods import STATES as POD_STATES
 from ctl.cri.selection import find_pods
 from ctl.cri.stats import CLEAR_SCREEN, cpu_percent
 from ctl.errors import CtlError
+from ctl.parsing import cli
 
 TOP_COLUMNS = ("POD", "CONTAINER", "CPU %", "MEM", "LIMIT", "SWAP", "PIDS", "ID")
 

@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from typing import Any
 
-from ctl import cli
-from ctl.cli import Choice
-from ctl.durations import parse_duration
+from ctl.parsing import cli
+from ctl.parsing.cli import Choice
+from ctl.parsing.durations import parse_duration
 
 Function = Callable[..., Any]
 

@@ -3,13 +3,13 @@
 from pathlib import Path
 from typing import Any
 
-from ctl import cli
 from ctl.cri import options, show
 from ctl.cri.client import Cri, cri_command, for_each
 from ctl.cri.config import load_pod_config
 from ctl.cri.group import cri
 from ctl.cri.selection import find_pods
 from ctl.errors import CtlError
+from ctl.parsing import cli
 
 COLUMNS = ("POD ID", "CREATED", "STATE", "NAME", "NAMESPACE", "ATTEMPT", "RUNTIME")
 STATES = {0: "Ready", 1: "NotReady"}

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
-from ctl import cli
 from ctl.errors import CtlError
+from ctl.parsing import cli
 from ctl.printable import cell
 
 MIN_WIDTH, PADDING = 20, 3
@@ -114,7 +114,7 @@ def print_data(data: Any, form: str, sort: bool = False) -> None:
 
         cli.echo(yaml.safe_dump(data, sort_keys=True, allow_unicode=True), nl=False)
     elif form.startswith("go-template="):
-        from ctl.template import render
+        from ctl.printing.template import render
 
         cli.echo(render(form.removeprefix("go-template="), data), raw=True)
     else:

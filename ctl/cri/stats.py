@@ -4,12 +4,12 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from ctl import cli
 from ctl.cri import options, show
 from ctl.cri.client import Cri, cri_command
 from ctl.cri.config import labels_of
 from ctl.cri.group import cri
 from ctl.errors import CtlError
+from ctl.parsing import cli
 
 CONTAINER_COLUMNS = ("CONTAINER", "NAME", "CPU %", "MEM", "DISK", "INODES", "SWAP")
 POD_COLUMNS = ("POD", "POD ID", "CPU %", "MEM")

@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
+from ctl.console.terminal import raw_terminal, read_input, window_sizes, write_all
 from ctl.errors import CtlError
-from ctl.terminal import raw_terminal, read_input, window_sizes, write_all
 from knarr.rpc.tls import default_context
 from knarr.streams.channels import CLOSE, ERROR, RESIZE, STDERR, STDIN, STDOUT, V4, V5
 from knarr.streams.websocket.connection import Broken, WebSocket

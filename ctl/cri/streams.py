@@ -6,13 +6,13 @@ import sys
 from contextlib import suppress
 from typing import Any
 
-from ctl import cli
 from ctl.cri import options
 from ctl.cri.client import Cri, cri_command
 from ctl.cri.group import cri
 from ctl.cri.selection import find_containers
 from ctl.cri.stream_client import StreamTLS, forward_connection, join_command
 from ctl.errors import CtlError, Failure
+from ctl.parsing import cli
 
 tls_flags = cli.options(
     cli.option("--tls-sni", "--tls-server-name", default="localhost", metavar="NAME", help="Server name to verify."),

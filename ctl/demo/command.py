@@ -6,16 +6,16 @@ import sys
 import time
 from pathlib import Path
 
-from ctl import cli
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.demo import traces
 from ctl.demo.stage import Stage, StepFailed
 from ctl.demo.steps import Step, story
 from ctl.errors import CtlError, Failure
-from ctl.lab.errors import NotRoot
-from ctl.lab.layout import Layout
 from ctl.lab.offset import free_offset
-from ctl.lab.ports import SHIFTS
+from ctl.local.running.ports import SHIFTS
+from ctl.local.state.errors import NotRoot
+from ctl.local.state.layout import Layout
+from ctl.parsing import cli
 
 DEMO_STATE_DIR = Path("/var/lib/knarr-demo")
 

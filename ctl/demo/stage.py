@@ -9,11 +9,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeVar
 
-from ctl import cli
-from ctl.context import environment_for
+from ctl.connecting.context import environment_for
 from ctl.demo.traces import Marks
-from ctl.lab.layout import Layout
-from ctl.lab.settings import Settings, read_settings
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings, read_settings
+from ctl.parsing import cli
 
 T = TypeVar("T")
 

@@ -15,7 +15,7 @@ from ctl.demo import traces
 from ctl.demo.stage import Stage, StepFailed, expect
 from ctl.demo.terminal import Person
 from ctl.demo.traffic import Traffic, hit
-from ctl.lab import processes
+from ctl.local.running import processes
 
 PORT = 8080
 EXAMPLE = (Path(__file__).parent / "kubia").resolve()

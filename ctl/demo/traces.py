@@ -20,9 +20,9 @@ from pathlib import Path
 import grpc
 from pyroute2 import IPRoute
 
-from ctl.lab.layout import Layout
-from ctl.lab.processes import pids
-from ctl.lab.settings import Settings
+from ctl.local.running.processes import pids
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings
 from protos.cri import runtime_pb2 as cri
 from protos.cri import runtime_pb2_grpc
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from ctl.doctor.facts import Facts
 from ctl.doctor.finding import Finding, error, ok, warning
-from ctl.lab.layout import ETCD, ETCD_CA
+from ctl.local.state.layout import ETCD, ETCD_CA
 
 DAY_S = 86400
 RUNTIME = "cri_runtime"

@@ -2,13 +2,13 @@
 
 from typing import TYPE_CHECKING
 
-from ctl import cli
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import Failure
+from ctl.parsing import cli
 
 if TYPE_CHECKING:
-    from ctl.lab.layout import Layout
-    from ctl.lab.settings import Settings
+    from ctl.local.state.layout import Layout
+    from ctl.local.state.settings import Settings
 
 
 @cli.command()

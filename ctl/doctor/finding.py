@@ -6,7 +6,7 @@ from enum import IntEnum
 from typing import NamedTuple
 
 from ctl.doctor.facts import Facts, Unseen
-from ctl.lab.errors import LabError
+from ctl.local.state.errors import LabError
 
 
 class Level(IntEnum):

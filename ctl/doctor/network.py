@@ -5,7 +5,7 @@ from ipaddress import IPv4Network
 
 from ctl.doctor.facts import Facts
 from ctl.doctor.finding import Finding, error, note, ok, warning
-from ctl.lab.settings import NETWORKS, Settings
+from ctl.local.state.settings import NETWORKS, Settings
 from knarr.linux import resolver
 from knarr.proxies import is_exempt
 

@@ -4,7 +4,7 @@ import json
 from collections.abc import Sequence
 
 from ctl.doctor.finding import Level, Result
-from ctl.table import render
+from ctl.printing.table import render
 
 
 def as_json(results: Sequence[Result]) -> str:

@@ -11,12 +11,12 @@ from control.client import errors
 from cri_runtime.build import parser, plan
 from cri_runtime.build.errors import BuildError
 from cri_runtime.build.instructions import read
-from ctl import cli
 from ctl.image.contract import pb
 from ctl.image.spread import CHUNK_BYTES
-from ctl.lab.layout import Layout
-from ctl.lab.servers import kubelet_of, other_nodes
-from ctl.lab.settings import read_settings
+from ctl.local.running.servers import kubelet_of, other_nodes
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import read_settings
+from ctl.parsing import cli
 from knarr.rpc.calls import CallFailed
 from knarr.rpc.serving import open_channel
 from protos.knarr.node_pb2 import ImageRequest

@@ -8,8 +8,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 
-from ctl import cli
-from ctl.access import has_more_servers
+from ctl.connecting.access import has_more_servers
 from ctl.errors import CtlError
 from ctl.image import elsewhere
 from ctl.image.context import CHUNK_BYTES, DOCKERFILE, joined, read_dockerfile, read_ignore, tar_directory
@@ -20,10 +19,11 @@ from ctl.image.group import familiar, image_command
 from ctl.image.ignore import Ignore
 from ctl.image.output import parse_output, write_output
 from ctl.image.progress import Steps, Transfer, steps_on
+from ctl.parsing import cli
 from knarr.rpc.calls import CallFailed
 
 if TYPE_CHECKING:
-    from ctl.context import Context
+    from ctl.connecting.context import Context
     from protos.knarr.images_pb2 import BuildRequest, BuildStart
     from protos.knarr.images_pb2_grpc import ImagesStub
 

@@ -1,6 +1,6 @@
 """The option that gives a new image further Dockerfile instructions."""
 
-from ctl import cli
+from ctl.parsing import cli
 
 changes_option = cli.option(
     "-c",

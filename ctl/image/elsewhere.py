@@ -66,7 +66,7 @@ def download(url: str, opened: ExitStack) -> IO[bytes]:
     import urllib.request
 
     from cri_runtime.build.git import without_login
-    from ctl.reading import open_url
+    from ctl.console.reading import open_url
     from knarr.redaction import redacted
 
     url, login = without_login(url)

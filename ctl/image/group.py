@@ -3,10 +3,10 @@ errors."""
 
 from __future__ import annotations
 
-from ctl import cli
 from ctl.errors import WordedErrors
 from ctl.image.contract import images_at
 from ctl.image.spread import spread
+from ctl.parsing import cli
 from knarr.rpc.calls import finish
 
 TYPE_CHECKING = False

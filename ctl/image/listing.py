@@ -5,11 +5,12 @@ import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from ctl import cli, zero
 from ctl.cri.show import human_duration, human_size
 from ctl.image.contract import pb
 from ctl.image.group import familiar, filter_option, image_command
-from ctl.rows import shown
+from ctl.parsing import cli
+from ctl.printing import zero
+from ctl.printing.rows import shown
 
 if TYPE_CHECKING:
     from protos.knarr.images_pb2 import HistoryEntry, Image

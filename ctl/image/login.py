@@ -3,12 +3,12 @@
 import sys
 from typing import TYPE_CHECKING
 
-from ctl import cli
 from ctl.errors import CtlError
 from ctl.image.contract import pb
 from ctl.image.credentials import Login, find_login, place_of
 from ctl.image.group import image_command
 from ctl.image.logins import forget, keep
+from ctl.parsing import cli
 
 if TYPE_CHECKING:
     from protos.knarr.images_pb2_grpc import ImagesStub

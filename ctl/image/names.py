@@ -2,11 +2,11 @@
 
 from typing import TYPE_CHECKING
 
-from ctl import cli
 from ctl.cri.show import human_size
 from ctl.errors import Failure
 from ctl.image.contract import pb
 from ctl.image.group import familiar, filter_option, image_command
+from ctl.parsing import cli
 from knarr.rpc.calls import CallFailed
 
 if TYPE_CHECKING:

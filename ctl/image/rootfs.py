@@ -14,7 +14,6 @@ from contextlib import ExitStack
 from typing import IO, TYPE_CHECKING
 
 from cri_runtime.images.tarheader import header_bytes
-from ctl import cli
 from ctl.errors import CtlError
 from ctl.image import elsewhere
 from ctl.image.build import COMPRESSED, TAR_MAGIC_AT, follow
@@ -23,6 +22,7 @@ from ctl.image.context import CHUNK_BYTES
 from ctl.image.contract import pb
 from ctl.image.group import image_command
 from ctl.image.progress import Steps
+from ctl.parsing import cli
 from knarr.rpc.calls import CallFailed
 
 if TYPE_CHECKING:

@@ -17,7 +17,7 @@ CHUNK_BYTES = 1 << 20
 
 
 def neighbours(state_dir: Path | str) -> list[str]:
-    """The endpoints of the runtimes of the cluster's other nodes, see ``ctl.lab.nodes``."""
+    """The endpoints of the runtimes of the cluster's other nodes, see ``ctl.local.state.nodes``."""
     try:
         names = sorted(os.listdir(f"{state_dir}/nodes"))  # noqa: PTH208 importing pathlib would slow down every command
     except OSError:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from ctl import cli
 from ctl.errors import fail
 from ctl.image.contract import pb
 from ctl.image.credentials import find_login
 from ctl.image.group import familiar, image_command
 from ctl.image.progress import Transfer
+from ctl.parsing import cli
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -120,7 +120,7 @@ async def referrers(images: ImagesStub, name: str, artifact_type: str, remote: b
     import json
 
     from ctl.cri.show import human_size
-    from ctl.table import render
+    from ctl.printing.table import render
 
     auth = auth_for(name, creds) if remote else None
     request = pb.ReferrersRequest(image=name, artifact_type=artifact_type, remote=remote, auth=auth)

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from control.api.codec import DecodeError, yaml_documents
-from ctl import yamltext
+from ctl.console.reading import text_of
 from ctl.kustomize import places
 from ctl.kustomize.files import Directory
 from ctl.kustomize.generators import absorb, generate, hash_of
@@ -18,7 +18,7 @@ from ctl.kustomize.replacements import replace
 from ctl.kustomize.resource import KustomizeError, Resource, Type, add
 from ctl.kustomize.schema import FIELDS, parse
 from ctl.kustomize.values import load
-from ctl.reading import text_of
+from ctl.printing import yamltext
 
 COMPONENT = "Component"
 LOCAL = "config.kubernetes.io/local-config"

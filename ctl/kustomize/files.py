@@ -3,8 +3,8 @@
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from ctl.console.reading import SUFFIXES, download, read_text
 from ctl.kustomize.resource import KustomizeError
-from ctl.reading import SUFFIXES, download, read_text
 
 NAMES = ("kustomization.yaml", "kustomization.yml", "Kustomization")
 REMOTE = ("http://", "https://", "git@", "ssh://", "git::", "github.com/")

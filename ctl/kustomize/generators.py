@@ -7,9 +7,9 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-from ctl.envfiles import env_lines
+from ctl.console.envfiles import env_lines
 from ctl.kustomize.resource import KustomizeError, Resource
-from ctl.output import json_text
+from ctl.printing.output import json_text
 
 LINE = 70
 """Characters per line of base64."""

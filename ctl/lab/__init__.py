@@ -1,1 +1,1 @@
-"""The local cluster of ``ctl up``: its files, its processes, how it starts, and how it is removed completely."""
+"""Clusters for experiments and tests: ``ctl lab`` with its machines, and a cluster as a Python object."""

@@ -4,7 +4,7 @@
 networks, runs beside others, and leaves nothing behind.
 
 ``with Cluster(machines=3) as cluster: cluster.kill("a")``: the same on several machines, which can be cut off from each
-other, killed and paused (``ctl.lab.machines``).
+other, killed and paused (``ctl.lab``).
 """
 
 import json
@@ -15,17 +15,17 @@ import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
-from ctl.context import environment_for
+from ctl.connecting.context import environment_for
 from ctl.errors import CtlError, explain
-from ctl.lab.layout import Layout
 from ctl.lab.offset import free_offset, give_back
-from ctl.lab.ports import SHIFTS
-from ctl.lab.settings import read_settings
+from ctl.local.running.ports import SHIFTS
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import read_settings
 
 if TYPE_CHECKING:
     from control.client import Client
-    from ctl.lab.machines.lab import Lab
-    from ctl.lab.machines.machine import Machine
+    from ctl.lab.lab import Lab
+    from ctl.lab.machine import Machine
 
 OFFSETS = SHIFTS[37:]
 """Port offsets to choose from, above the ports of the default cluster."""
@@ -58,7 +58,7 @@ class Cluster:
         self.state_dir = state_dir or Path(tempfile.mkdtemp(prefix="knarr-", dir="/tmp"))
         self._lab: Lab | None = None
         if machines:
-            from ctl.lab.machines import lab  # not above: clusters of one machine work beside foreign packages
+            from ctl.lab import lab  # not above: clusters of one machine work beside foreign packages
 
             self._lab = lab.Lab(self.state_dir)
         self.layout = Layout(self.state_dir / "a" / "state" if machines else self.state_dir)
@@ -82,7 +82,7 @@ class Cluster:
     def up(self) -> str:
         """Start the components that do not run, like ``ctl up``, and machines that are off."""
         if self._lab:
-            from ctl.lab.machines import forming
+            from ctl.lab import forming
 
             lines: list[str] = []
             self._lab.start(self.machines)
@@ -183,7 +183,7 @@ class Cluster:
 
     def start(self, *machines: str) -> None:
         """Start machines that were killed, and what they had of the cluster."""
-        from ctl.lab.machines.forming import start
+        from ctl.lab.forming import start
 
         for machine in machines:
             self._several.revive(machine)

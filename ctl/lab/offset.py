@@ -3,12 +3,12 @@
 import socket
 from collections.abc import Iterable
 
-from ctl.lab.components import components
-from ctl.lab.errors import AddressTaken, LabError
-from ctl.lab.layout import Layout
-from ctl.lab.lock import claim
-from ctl.lab.ports import check_ports
-from ctl.lab.settings import Settings, node_address
+from ctl.local.running.ports import check_ports
+from ctl.local.state.components import components
+from ctl.local.state.errors import AddressTaken, LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.lock import claim
+from ctl.local.state.settings import Settings, node_address
 
 _claimed: dict[int, socket.socket] = {}
 

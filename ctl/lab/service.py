@@ -1,65 +1,6 @@
-"""The program that systemd (see ``ctl.lab.boot``) and the supervisor run: ``python -m ctl.lab.service start|stop|follow
-DIR``.
+"""Units of systemd that older versions have installed run ``python -m ctl.lab.service``."""
 
-systemd passes the pid of the unit's main process, the supervisor, in MAINPID.
-"""
-
-import os
-import sys
-from pathlib import Path
-
-from ctl.errors import report
-from ctl.lab import gateway, supervision
-from ctl.lab.boot import read_environment
-from ctl.lab.down import bring_down
-from ctl.lab.layout import Layout
-from ctl.lab.lock import exclusive
-from ctl.lab.processes import identify
-from ctl.lab.settings import settle
-from ctl.lab.up import bring_up
-
-
-def start(layout: Layout) -> None:
-    """Start the cluster when the machine boots, or when systemd has restarted the supervisor.
-
-    Do nothing if the supervisor was stopped meanwhile, for example by ``ctl down``. Do nothing either if it already has
-    components: then a command started it by systemd, perhaps only for the node runtime, as ``ctl image build`` does.
-    """
-    for name, value in read_environment(layout).items():
-        os.environ.setdefault(name, value)
-    with exclusive(layout):
-        if _is_supervisor_there() and not supervision.history(layout):
-            bring_up(layout, gateway.decide(layout, settle(layout), None)[0], print)
-
-
-def stop(layout: Layout) -> None:
-    """Stop the cluster if the unit is stopped. systemd also runs this when only the supervisor has ended; then do
-    nothing."""
-    if _is_supervisor_there():
-        with exclusive(layout):
-            bring_down(layout, print)
-
-
-def follow(layout: Layout) -> None:
-    """Go on with the machine's new address, or the cluster's new range for load balancers."""
-    with exclusive(layout):
-        if supervision.running(layout):  # else 'ctl down' had the lock
-            bring_up(layout, settle(layout), print)
-
-
-def _is_supervisor_there() -> bool:
-    pid = os.environ.get("MAINPID", "")
-    return pid.isdigit() and identify(int(pid)) is not None
-
-
-def main() -> None:
-    """Run one of the commands."""
-    action, state_dir = sys.argv[1:]
-    try:
-        {"start": start, "stop": stop, "follow": follow}[action](Layout(Path(state_dir)))
-    except BaseException as err:  # the edge: every failure becomes one line and an exit code
-        sys.exit(report(err))
-
+import runpy
 
 if __name__ == "__main__":
-    main()
+    runpy.run_module("ctl.local.service", run_name="__main__")

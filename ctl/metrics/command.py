@@ -4,13 +4,13 @@ import json
 from urllib.error import URLError
 from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
-from ctl import cli
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError, Failure
-from ctl.lab.components import components
-from ctl.lab.servers import store_tls
-from ctl.lab.settings import read_settings
+from ctl.local.running.servers import store_tls
+from ctl.local.state.components import components
+from ctl.local.state.settings import read_settings
 from ctl.metrics.targets import scrape_config, targets
+from ctl.parsing import cli
 
 TIMEOUT_S = 10.0
 

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from ctl import cli
-from ctl.flags import deletion, dry_run, filenames, output, validation
+from ctl.parsing import cli
+from ctl.parsing.flags import deletion, dry_run, filenames, output, validation
 from ctl.quick.server import in_general, server_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from ctl.context import Context
+    from ctl.connecting.context import Context
 
 
 @cli.command("apply")

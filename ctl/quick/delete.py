@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from ctl import cli
-from ctl.access import has_more_servers
+from ctl.connecting.access import has_more_servers
 from ctl.errors import CtlError
-from ctl.flags import CASCADES, all_namespaces, dry_run, selection
+from ctl.parsing import cli
+from ctl.parsing.flags import CASCADES, all_namespaces, dry_run, selection
 from ctl.quick.server import in_general, server_of, split, wanted_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from ctl.context import Context
+    from ctl.connecting.context import Context
 
 
 @cli.command()

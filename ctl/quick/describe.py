@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from ctl import cli
-from ctl.flags import all_namespaces, filenames, selectors
+from ctl.parsing import cli
+from ctl.parsing.flags import all_namespaces, filenames, selectors
 from ctl.quick.server import in_general, server_of, split, wanted_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from ctl.context import Context
+    from ctl.connecting.context import Context
 
 
 @cli.command()
@@ -48,7 +48,7 @@ def _print(context: Context, values: dict[str, Any]) -> bool:
     answer = server.ask("Describe", request, "DescribeResponse")
     if answer is None:
         return False
-    from ctl.tabs import layout
+    from ctl.printing.tabs import layout
 
     for number, each in enumerate(answer.descriptions):
         lines = [_with_moments(line, answer.mark) for line in each.lines]

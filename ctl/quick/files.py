@@ -18,7 +18,7 @@ DEFINITION = "CustomResourceDefinition"
 
 
 def manifests_of(files: Sequence[str], values: dict[str, Any]) -> list[str] | None:
-    """The texts of ``-f``. None if there is a directory, a URL or something else that only ``ctl.manifests`` reads."""
+    """The texts of ``-f``. None if there is a directory, a URL or something else that only ``verbs`` reads."""
     if values["recursive"] or values["kustomization"] or any("://" in name for name in files):
         return None
     try:

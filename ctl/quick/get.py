@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from ctl import cli
-from ctl.access import has_more_servers
-from ctl.flags import FORMATS, all_namespaces, filenames, output, selectors
+from ctl.connecting.access import has_more_servers
+from ctl.parsing import cli
+from ctl.parsing.flags import FORMATS, all_namespaces, filenames, output, selectors
+from ctl.printing.table import Growing, render
 from ctl.quick.server import DETAILS, in_general, server_of, split, wanted_of
-from ctl.table import Growing, render
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from ctl.context import Context
+    from ctl.connecting.context import Context
 
 UNTOUCHED = ("files", "kustomization", "sort_by", "moment", "raw", "ignore_not_found", "subresource", "with_events")
 """Options of which the server knows nothing."""
@@ -90,7 +90,7 @@ def _print(context: Context, values: dict[str, Any]) -> bool:
     if form in TEMPLATES:
         import json
 
-        from ctl.templates import fill
+        from ctl.printing.templates import fill
 
         text = fill(form, template, json.loads(text), not values["no_headers"])
     cli.echo(text, nl=False, raw=True)

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from ctl import cli
-from ctl.access import has_more_servers
+from ctl.connecting.access import has_more_servers
+from ctl.console.writing import write_all
+from ctl.parsing import cli
 from ctl.quick.server import NotDone, in_general, server_of
-from ctl.writing import write_all
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from ctl.context import Context
+    from ctl.connecting.context import Context
 
 STDOUT = 1
 UNTOUCHED = ("selector", "all_containers", "all_pods", "prefix", "since", "since_time", "ignore_errors")

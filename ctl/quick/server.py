@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import os
 
-from ctl import cli
+from ctl.parsing import cli
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from typing import Any
 
-    from ctl.context import Context
+    from ctl.connecting.context import Context
     from knarr.rpc.calls import CallFailed
 
 TIMEOUT_S = 30.0
@@ -101,7 +101,7 @@ class NotDone(Exception):
 
 def server_of(context: Context, file: str = "answers") -> Server | None:
     """The server to ask with the messages of a .proto file. None if the flags or the config need more than this."""
-    from ctl.access import access_of
+    from ctl.connecting.access import access_of
 
     has_more = context.request_timeout is not None or context.field_manager is not None
     access = None if has_more else access_of(context)

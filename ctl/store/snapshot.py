@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from contextlib import aclosing, contextmanager
 from pathlib import Path
 
-from ctl import cli
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.table import render
+from ctl.parsing import cli
+from ctl.printing.table import render
 
 
 @cli.command()

@@ -41,7 +41,7 @@ def spawn(part: Part) -> int:
 
 
 def write_pid(path: str, pid: int) -> None:
-    """Record a running process in the format that ``ctl.lab.processes`` reads."""
+    """Record a running process in the format that ``ctl.local.running.processes`` reads."""
     with open(f"{path}.new", "w") as file:  # noqa: PTH123 - pathlib would double what this process imports
         file.write(json.dumps({"pid": pid, "started_ticks": started_ticks(pid)}) + "\n")
     os.replace(f"{path}.new", path)  # noqa: PTH105

@@ -5,9 +5,9 @@ from collections.abc import Mapping
 from urllib.parse import quote, urlsplit
 
 from control.client import Client
-from ctl import cli
 from ctl.command import all_namespaces, cluster_command, run_in_loop
-from ctl.context import Context
+from ctl.connecting.context import Context
+from ctl.parsing import cli
 from knarr.process import boot_id
 
 

@@ -7,9 +7,9 @@ from control.answers.applying import LAST_APPLIED, applied_text, apply_one, appl
 from control.api.encode import to_json
 from control.api.selectors import parse_labels
 from control.client import Client, errors
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.manifests import place, read_objects
+from ctl.objects.manifests import place, read_objects
 from ctl.verbs.pruning import Deletion, pruned
 from ctl.verbs.writing import write_each
 

@@ -1,12 +1,12 @@
 """``ctl attach``: connects to the streams of a container's first process."""
 
 from control.client import Client
-from ctl import cli
 from ctl.command import cluster_command
-from ctl.context import Context
+from ctl.connecting.context import Context
+from ctl.console.streams import attach_to
 from ctl.errors import Failure
-from ctl.pods import container_of, pod_named
-from ctl.streams import attach_to
+from ctl.objects.pods import container_of, pod_named
+from ctl.parsing import cli
 
 
 @cluster_command(in_loop=True)

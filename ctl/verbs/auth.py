@@ -5,12 +5,12 @@ from collections.abc import Sequence
 from control.api.describers import access
 from control.api.kinds import UnknownKind, by_name
 from control.client import Client
-from ctl import cli
 from ctl.command import cluster_command, output
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError, Failure
-from ctl.output import format_objects, parse_output
-from ctl.table import render
+from ctl.parsing import cli
+from ctl.printing.output import format_objects, parse_output
+from ctl.printing.table import render
 from protos.k8s import authorization_v1_pb2 as pb
 from protos.k8s.authentication_v1_pb2 import SelfSubjectReview
 

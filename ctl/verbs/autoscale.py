@@ -4,14 +4,14 @@ from collections.abc import Sequence
 
 from control.answers.applying import remember
 from control.client import Client
-from ctl import cli
 from ctl.command import cluster_command, dry_run, filenames, output, saving
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.generators import autoscaler
-from ctl.manifests import place, requests_of
-from ctl.output import dry_run_note, echo_objects, parse_output
-from ctl.resources import one_object
+from ctl.objects.generators import autoscaler
+from ctl.objects.manifests import place, requests_of
+from ctl.objects.resources import one_object
+from ctl.parsing import cli
+from ctl.printing.output import dry_run_note, echo_objects, parse_output
 
 
 @cluster_command()

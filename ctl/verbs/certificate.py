@@ -10,10 +10,10 @@ from control.api import errors, meta, revocations
 from control.api.nodecertificates import PREFIX
 from control.api.nodes import CONTROL_PLANE
 from control.client import Client
-from ctl import cli
 from ctl.command import cluster_command
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
+from ctl.parsing import cli
 from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 from protos.k8s.core_v1_pb2 import ConfigMap, Node
 
@@ -59,8 +59,8 @@ async def revoke(context: Context, client: Client, names: Sequence[str]) -> None
     planes = (await client.list(Node, label_selector=CONTROL_PLANE)).items
     fixed = {PREFIX + node.metadata.name for node in planes}
     if context.is_own_cluster():
-        from ctl.lab.pki import identities
-        from ctl.lab.settings import read_settings
+        from ctl.local.state.pki import identities
+        from ctl.local.state.settings import read_settings
 
         fixed |= {each.user for each in identities(read_settings(context.layout))}
     for user in users:

@@ -1,9 +1,9 @@
 """``ctl cluster-info``: prints the cluster's address."""
 
 from control.client import Client
-from ctl import cli
 from ctl.command import cluster_command
-from ctl.context import Context
+from ctl.connecting.context import Context
+from ctl.parsing import cli
 
 
 @cluster_command("cluster-info")

@@ -1,8 +1,8 @@
 """``ctl completion``: prints a shell's completion script."""
 
-from ctl import cli
 from ctl.completion.scripts import SCRIPTS
-from ctl.context import Context
+from ctl.connecting.context import Context
+from ctl.parsing import cli
 
 
 @cli.command()

@@ -6,14 +6,14 @@ from pathlib import Path
 from typing import Any
 
 from control.client.kubeconfig import entries
-from ctl import cli
-from ctl.config import NoCluster
-from ctl.context import Context
-from ctl.contexts import Foreign, Source, source_of
+from ctl.connecting.config import NoCluster
+from ctl.connecting.context import Context
+from ctl.connecting.contexts import Foreign, Source, source_of
 from ctl.errors import CtlError
-from ctl.flags import output
-from ctl.output import format_document, parse_output
-from ctl.table import render
+from ctl.parsing import cli
+from ctl.parsing.flags import output
+from ctl.printing.output import format_document, parse_output
+from ctl.printing.table import render
 
 FIELDS = ("cluster", "user", "namespace")
 """The fields of a context."""
@@ -37,7 +37,7 @@ def config_source(context: Context) -> Source:
 
 def change_config(context: Context, change: Callable[[dict[str, Any]], None]) -> Path:
     """Change the config with ``change``; returns the changed file. Raises CtlError."""
-    from ctl.kubeconfig import change_merged
+    from ctl.connecting.kubeconfig import change_merged
 
     return change_merged(config_source(context).files, change)
 
@@ -184,9 +184,9 @@ def add_user(context: Context, name: str, group: str) -> None:
     The user may do what roles allow: 'ctl create rolebinding ann --clusterrole=view --user=ann'. kubectl gets the
     context, too: in the cluster's file kubeconfig, and in the files to which 'ctl up' has added the cluster.
     """
-    from ctl.kubeconfig import change_merged, put
-    from ctl.lab import kubectl
-    from ctl.lab.pki import issue_user
+    from ctl.connecting.kubeconfig import change_merged, put
+    from ctl.local import kubectl
+    from ctl.local.state.pki import issue_user
 
     layout = context.layout
     tls = layout.tls(f"user-{name}")

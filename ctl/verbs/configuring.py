@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import Any
 
 from control.client.kubeconfig import entries
-from ctl import cli
-from ctl.context import Context
+from ctl.connecting.context import Context
+from ctl.connecting.kubeconfig import put
 from ctl.errors import CtlError
-from ctl.kubeconfig import put
+from ctl.parsing import cli
 from ctl.verbs.config import change_config, config_source
 
 STABLE = "client.authentication.k8s.io/v1"
@@ -232,7 +232,7 @@ def set_credentials(
     variables: tuple[str, ...],
 ) -> None:
     """Add a user, or change it: 'ctl config set-credentials ann --token=...'."""
-    from ctl.generators import parse_pairs
+    from ctl.objects.generators import parse_pairs
 
     if token and (username or password):
         raise CtlError("you cannot specify more than one authentication method at the same time: --token, --username")

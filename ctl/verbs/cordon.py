@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 
 from control.client import Client
-from ctl import cli
 from ctl.command import cluster_command, dry_run
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.output import dry_run_note
+from ctl.parsing import cli
+from ctl.printing.output import dry_run_note
 from protos.k8s import core_v1_pb2 as core
 
 

@@ -10,13 +10,13 @@ from pathlib import Path, PurePosixPath
 from typing import BinaryIO, NamedTuple
 
 from control.client import Client, errors
-from ctl import cli
 from ctl.command import cluster_command
+from ctl.connecting.context import Context
+from ctl.console.streams import exec_with_files
 from ctl.container.copy import copy_in
-from ctl.context import Context
 from ctl.errors import CtlError
-from ctl.pods import container_of, pod_named
-from ctl.streams import exec_with_files
+from ctl.objects.pods import container_of, pod_named
+from ctl.parsing import cli
 from protos.k8s import core_v1_pb2 as core
 
 NOT_FOUND = (126, 127)

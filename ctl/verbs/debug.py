@@ -4,14 +4,14 @@ import random
 from collections.abc import Sequence
 
 from control.client import Client
-from ctl import cli
 from ctl.command import cluster_command
-from ctl.context import Context
-from ctl.debugging import PROFILES, addition, copy_of, on_node
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.generators import parse_pairs
-from ctl.pods import container_of
-from ctl.resources import one_object
+from ctl.objects.debugging import PROFILES, addition, copy_of, on_node
+from ctl.objects.generators import parse_pairs
+from ctl.objects.pods import container_of
+from ctl.objects.resources import one_object
+from ctl.parsing import cli
 from ctl.verbs.joining import join, wait_until_started
 from protos.k8s import core_v1_pb2 as core
 

@@ -9,11 +9,11 @@ from typing import Any
 
 from control.answers.wording import FORCE_WARNING, deleted, named
 from control.client import Client, errors
-from ctl import cli
-from ctl.context import Context
-from ctl.durations import parse_duration
+from ctl.connecting.context import Context
 from ctl.errors import CtlError, Failure, explain
-from ctl.output import dry_run_note
+from ctl.parsing import cli
+from ctl.parsing.durations import parse_duration
+from ctl.printing.output import dry_run_note
 from ctl.quick.delete import grace_s
 from ctl.verbs.targets import Target, find_targets
 
@@ -60,7 +60,7 @@ async def delete(
     planes = _control_planes(context, targets, force) if dry_run == "none" else []
     done = await _delete(client, targets, grace, cascade, force, ignore_not_found, dry_run, output_format)
     for name in planes:
-        from ctl.lab.controlplane import forget
+        from ctl.local.machines.controlplane import forget
 
         cli.echo(forget(context.layout, name), err=output_format == "name")
     if wait and not force and dry_run == "none":
@@ -86,7 +86,7 @@ def _control_planes(context: Context, targets: Sequence[Target], force: bool) ->
     nodes = [target.name for target in targets if target.kind.plural == "nodes"]
     if not nodes or not context.is_own_cluster():
         return []
-    from ctl.lab.controlplane import lost_among  # here: other objects need none of this
+    from ctl.local.machines.controlplane import lost_among  # here: other objects need none of this
 
     return lost_among(context.layout, nodes, force)
 

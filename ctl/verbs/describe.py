@@ -7,11 +7,12 @@ from control.answers.describing import description_of
 from control.answers.listing import list_all
 from control.api.kind import Kind
 from control.client import Client, errors
-from ctl import cli, tabs
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError, Failure, explain
-from ctl.manifests import requests_of
-from ctl.resources import Request
+from ctl.objects.manifests import requests_of
+from ctl.objects.resources import Request
+from ctl.parsing import cli
+from ctl.printing import tabs
 
 
 async def describe(

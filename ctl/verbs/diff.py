@@ -8,13 +8,13 @@ from control.api.encode import neat
 from control.api.kinds import by_message
 from control.api.selectors import parse_labels
 from control.client import Client, errors
-from ctl import cli
 from ctl.command import cluster_command, filenames
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError, Failure
-from ctl.manifests import place, read_objects
-from ctl.output import to_yaml
-from ctl.resources import named, one_object
+from ctl.objects.manifests import place, read_objects
+from ctl.objects.resources import named, one_object
+from ctl.parsing import cli
+from ctl.printing.output import to_yaml
 from ctl.verbs.apply import LAST_APPLIED, apply_on_server, apply_one
 
 FAILED = 2
@@ -93,7 +93,7 @@ async def _past(context: Context, client: Client, words: Sequence[str], start: s
     """The changes of an object between two moments."""
     from datetime import datetime
 
-    from ctl.moments import local, parse_moment
+    from ctl.parsing.moments import local, parse_moment
     from ctl.verbs.get import get_one
     from ctl.verbs.history import reference
     from protos.knarr import insight_pb2 as pb

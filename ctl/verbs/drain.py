@@ -9,12 +9,12 @@ from dataclasses import dataclass
 from control.api.kinds import by_message
 from control.api.staticpods import is_mirror
 from control.client import Client, errors
-from ctl import cli
 from ctl.command import cluster_command, dry_run
-from ctl.context import Context
-from ctl.durations import parse_duration
+from ctl.connecting.context import Context
 from ctl.errors import CtlError, Failure, explain
-from ctl.output import dry_run_note
+from ctl.parsing import cli
+from ctl.parsing.durations import parse_duration
+from ctl.printing.output import dry_run_note
 from ctl.verbs.cordon import SELECTOR, chosen, set_unschedulable
 from ctl.verbs.delete import wait_until_gone
 from ctl.verbs.get import list_all

@@ -14,13 +14,13 @@ from control.api.codec import DecodeError, from_json, typed_in, yaml_documents
 from control.api.encode import neat
 from control.api.kind import Kind
 from control.client import Client, errors
-from ctl import cli
 from ctl.command import cluster_command, filenames
-from ctl.context import Context
+from ctl.connecting.context import Context
+from ctl.console.reading import read_text
 from ctl.errors import CtlError
-from ctl.output import to_yaml
-from ctl.reading import read_text
-from ctl.resources import named
+from ctl.objects.resources import named
+from ctl.parsing import cli
+from ctl.printing.output import to_yaml
 from ctl.verbs.targets import find_targets
 
 HEADER = """# Please edit the object below. Lines beginning with a '#' will be ignored,

@@ -4,10 +4,10 @@ import shlex
 from pathlib import Path
 
 import protos
-from ctl import cli
-from ctl.context import Context
-from ctl.lab.servers import store_access
-from ctl.lab.settings import read_settings
+from ctl.connecting.context import Context
+from ctl.local.running.servers import store_access
+from ctl.local.state.settings import read_settings
+from ctl.parsing import cli
 
 
 @cli.command()

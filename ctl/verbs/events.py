@@ -8,13 +8,13 @@ from typing import Any
 from control.answers.happenings import events_about, happened, selector_for
 from control.api.printers.core import seen
 from control.client import Client, errors
-from ctl import cli
 from ctl.command import all_namespaces, cluster_command, output
-from ctl.context import Context
-from ctl.output import format_objects, parse_output
+from ctl.connecting.context import Context
+from ctl.objects.resources import one_object
+from ctl.parsing import cli
 from ctl.printable import printable
-from ctl.resources import one_object
-from ctl.table import render
+from ctl.printing.output import format_objects, parse_output
+from ctl.printing.table import render
 from protos.k8s import core_v1_pb2 as core
 
 __all__ = ["events", "events_about", "happened", "selector_for"]

@@ -1,7 +1,7 @@
 """``ctl example``: prints the path of an example to build."""
 
-from ctl import cli
-from ctl.context import Context
+from ctl.connecting.context import Context
+from ctl.parsing import cli
 
 
 @cli.command()

@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 
 from control.client import Client
-from ctl import cli
 from ctl.command import cluster_command
-from ctl.context import Context
+from ctl.connecting.context import Context
+from ctl.console.streams import exec_in
 from ctl.errors import CtlError, Failure
-from ctl.pods import container_of, pod_named
-from ctl.streams import exec_in
+from ctl.objects.pods import container_of, pod_named
+from ctl.parsing import cli
 
 
 @cluster_command("exec", in_loop=True)

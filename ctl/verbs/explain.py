@@ -5,11 +5,11 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from control.api.kinds import by_message, message_type
 from control.api.schemas import Schema, name_of, schemas_of
-from ctl import cli
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.learning import Learning
-from ctl.resources import kind_named
+from ctl.objects.learning import Learning
+from ctl.objects.resources import kind_named
+from ctl.parsing import cli
 
 WIDTH = 76
 

@@ -4,13 +4,13 @@ from collections.abc import Sequence
 
 from control.answers.applying import remember
 from control.client import Client
-from ctl import cli
 from ctl.command import cluster_command, dry_run, filenames, output, saving
-from ctl.context import Context
-from ctl.generators import SERVICE_TYPES, parse_pairs, service
-from ctl.manifests import place, read_objects
-from ctl.output import dry_run_note, echo_objects, parse_output
-from ctl.resources import one_object
+from ctl.connecting.context import Context
+from ctl.objects.generators import SERVICE_TYPES, parse_pairs, service
+from ctl.objects.manifests import place, read_objects
+from ctl.objects.resources import one_object
+from ctl.parsing import cli
+from ctl.printing.output import dry_run_note, echo_objects, parse_output
 from ctl.verbs.run import overriding, patched
 
 

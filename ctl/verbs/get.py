@@ -12,14 +12,14 @@ from control.api.encode import neat, to_json
 from control.api.kind import Kind
 from control.api.printers.columns import Columns
 from control.client import Client, errors
-from ctl import cli
 from ctl.command import run_in_loop
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError, Failure, explain
-from ctl.manifests import requests_of
-from ctl.output import Output, format_document, format_objects, parse_output, sort_key
-from ctl.resources import Request
-from ctl.table import Growing, render
+from ctl.objects.manifests import requests_of
+from ctl.objects.resources import Request
+from ctl.parsing import cli
+from ctl.printing.output import Output, format_document, format_objects, parse_output, sort_key
+from ctl.printing.table import Growing, render
 
 
 @dataclass(frozen=True)
@@ -106,7 +106,7 @@ async def _in_the_past(client: Client, text: str, options: Options) -> Options:
     """The options to show the objects as they were, and a line that says when that was."""
     from datetime import datetime
 
-    from ctl.moments import age, local, parse_moment
+    from ctl.parsing.moments import age, local, parse_moment
 
     now = datetime.now().astimezone()
     wanted = parse_moment(text, now)

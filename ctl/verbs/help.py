@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
-from ctl import cli
-from ctl.context import Context
+from ctl.connecting.context import Context
+from ctl.parsing import cli
 
 
 @cli.command("help")
@@ -11,7 +11,7 @@ from ctl.context import Context
 def help_(context: Context, words: Sequence[str]) -> None:
     """Show the help of a command: 'ctl help get', 'ctl help create secret tls'."""
     from ctl.main import ROOT
-    from ctl.words import read
+    from ctl.parsing.words import read
 
     read(ROOT, [*words, "--help"], Context)
 
@@ -19,7 +19,7 @@ def help_(context: Context, words: Sequence[str]) -> None:
 @cli.command()
 def options(context: Context) -> None:
     """Show the options that every command takes."""
-    from ctl.helptext import global_options
     from ctl.main import ROOT
+    from ctl.parsing.helptext import global_options
 
     cli.echo(f"The following options can be passed to any command:\n\n{global_options(ROOT)}", nl=False)

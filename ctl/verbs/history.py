@@ -7,20 +7,20 @@ from typing import TYPE_CHECKING
 
 from control.api.times import format_seconds
 from control.client import Client
-from ctl import cli
 from ctl.command import all_namespaces, cluster_command
-from ctl.context import Context
-from ctl.moments import age, local
-from ctl.output import json_text
-from ctl.resources import kind_named, one_object
-from ctl.table import render
+from ctl.connecting.context import Context
+from ctl.objects.resources import kind_named, one_object
+from ctl.parsing import cli
+from ctl.parsing.moments import age, local
+from ctl.printing.output import json_text
+from ctl.printing.table import render
 from protos.knarr import insight_pb2 as pb
 
 if TYPE_CHECKING:
     from protos.k8s import core_v1_pb2 as core
 
 LAB = "lab"
-"""The author that cuts, kills and pauses machines (``ctl.lab.machines.news``)."""
+"""The author that cuts, kills and pauses machines (``ctl.lab.announcing``)."""
 COMPONENTS = "system:"
 BOOKKEEPING = ("status", "metadata.annotations.deployment.kubernetes.io/", "and ")
 """The beginnings of changes that nobody has decided. The last is that of "and 3 more"."""

@@ -4,8 +4,8 @@ import asyncio
 
 from control.api.kinds import by_message
 from control.client import Client, errors
+from ctl.console.streams import RUNNING_DEADLINE_S, attach_to
 from ctl.errors import CtlError
-from ctl.streams import RUNNING_DEADLINE_S, attach_to
 from ctl.verbs.logs import print_whole
 from ctl.verbs.wait import until
 from protos.k8s import core_v1_pb2 as core

@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from ctl import cli
-from ctl.context import Context
+from ctl.connecting.context import Context
+from ctl.parsing import cli
 
 
 @cli.command()

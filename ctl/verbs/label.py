@@ -4,11 +4,11 @@ from collections.abc import Mapping, MutableMapping, Sequence
 from typing import Any
 
 from control.client import Client
-from ctl import cli
 from ctl.command import all_namespaces, cluster_command, dry_run, output
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.flags import expected_version, local
+from ctl.parsing import cli
+from ctl.parsing.flags import expected_version, local
 from ctl.verbs.targets import Target, find_targets, selection
 from ctl.verbs.writing import write_each, write_local
 

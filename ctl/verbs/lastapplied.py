@@ -8,12 +8,12 @@ from control.answers.applying import LAST_APPLIED, applied_text, manifest_of
 from control.answers.documents import json_text, to_yaml
 from control.api.kinds import by_message
 from control.client import Client
-from ctl import cli
 from ctl.command import cluster_command, dry_run, filenames, output
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.manifests import place, read_objects
-from ctl.resources import named
+from ctl.objects.manifests import place, read_objects
+from ctl.objects.resources import named
+from ctl.parsing import cli
 from ctl.verbs.edit import edited
 from ctl.verbs.targets import Target, find_targets, selection
 from ctl.verbs.writing import write_each

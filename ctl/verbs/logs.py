@@ -5,14 +5,14 @@ from collections.abc import Sequence
 from datetime import datetime
 
 from control.client import Client, errors
-from ctl import cli
 from ctl.command import run_in_loop
-from ctl.context import Context
-from ctl.durations import parse_duration
+from ctl.connecting.context import Context
+from ctl.console.terminal import write_all
 from ctl.errors import CtlError, explain
-from ctl.pods import container_names, container_of, pod_named, pods_of
-from ctl.resources import by_name, one_object
-from ctl.terminal import write_all
+from ctl.objects.pods import container_names, container_of, pod_named, pods_of
+from ctl.objects.resources import by_name, one_object
+from ctl.parsing import cli
+from ctl.parsing.durations import parse_duration
 from ctl.verbs.get import list_all
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import stream_pb2 as stream

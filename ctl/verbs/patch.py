@@ -5,12 +5,12 @@ from pathlib import Path
 from typing import Any
 
 from control.client import Client
-from ctl import cli
 from ctl.command import cluster_command, dry_run, filenames, output
-from ctl.context import Context
+from ctl.connecting.context import Context
+from ctl.console.reading import read_text
 from ctl.errors import CtlError
-from ctl.flags import local
-from ctl.reading import read_text
+from ctl.parsing import cli
+from ctl.parsing.flags import local
 from ctl.verbs.patching import parse_patch, patched
 from ctl.verbs.targets import Target, find_targets
 from ctl.verbs.writing import write_each, write_local

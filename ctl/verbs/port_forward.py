@@ -10,13 +10,13 @@ from typing import Any
 import grpc
 
 from control.client import Client, errors
-from ctl import cli
 from ctl.command import cluster_command
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.generators import check_port
-from ctl.pods import pod_named
-from ctl.resources import one_object
+from ctl.objects.generators import check_port
+from ctl.objects.pods import pod_named
+from ctl.objects.resources import one_object
+from ctl.parsing import cli
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import stream_pb2 as stream
 

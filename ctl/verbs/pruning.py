@@ -11,11 +11,11 @@ from control.answers.listing import list_all
 from control.api.kind import Kind
 from control.api.kinds import UnknownKind, by_message, by_name, message_type
 from control.client import Client, errors
-from ctl import cli
-from ctl.durations import parse_duration
 from ctl.errors import CtlError
-from ctl.output import dry_run_note
-from ctl.resources import full_name
+from ctl.objects.resources import full_name
+from ctl.parsing import cli
+from ctl.parsing.durations import parse_duration
+from ctl.printing.output import dry_run_note
 from ctl.verbs.delete import wait_until_gone
 from ctl.verbs.targets import Target
 
@@ -29,7 +29,7 @@ PRUNED = (
 
 @dataclass(frozen=True)
 class Deletion:
-    """How to delete objects: the values of ``ctl.flags.deletion``."""
+    """How to delete objects: the values of ``ctl.parsing.flags.deletion``."""
 
     cascade: str = "background"
     grace_period: int = -1

@@ -10,8 +10,8 @@ from control.client.config import read_target
 from control.client.http.blocking import Blocking
 from control.client.http.login import Login
 from control.client.http.messages import Call
-from ctl.config import configured
-from ctl.context import Context
+from ctl.connecting.config import configured
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
 from knarr.rpc.calls import finish
 

@@ -5,12 +5,12 @@ from typing import Any
 
 from control.answers.applying import LAST_APPLIED, remember
 from control.client import Client
-from ctl import cli
 from ctl.command import cluster_command, dry_run, filenames, output, saving, validation
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.flags import deletion
-from ctl.manifests import place, read_objects
+from ctl.objects.manifests import place, read_objects
+from ctl.parsing import cli
+from ctl.parsing.flags import deletion
 from ctl.verbs.pruning import Deletion
 from ctl.verbs.raw import send_raw
 from ctl.verbs.writing import write_each

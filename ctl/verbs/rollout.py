@@ -10,14 +10,15 @@ from control.api.describers.workload import template
 from control.api.kind import label_of
 from control.api.kinds import Kind, by_name
 from control.client import Client, errors
-from ctl import cli, tabs
 from ctl.command import cluster_command, dry_run, named_files, output
-from ctl.context import Context
-from ctl.durations import parse_duration
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.output import format_objects, parse_output
-from ctl.pods import selector_text
-from ctl.resources import named
+from ctl.objects.pods import selector_text
+from ctl.objects.resources import named
+from ctl.parsing import cli
+from ctl.parsing.durations import parse_duration
+from ctl.printing import tabs
+from ctl.printing.output import format_objects, parse_output
 from ctl.verbs.get import list_all
 from ctl.verbs.progress import progress
 from ctl.verbs.targets import find_targets, selection

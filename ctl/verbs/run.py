@@ -4,12 +4,12 @@ from collections.abc import Sequence
 from typing import Any
 
 from control.client import Client
-from ctl import cli
 from ctl.command import dry_run, output, run_in_loop, saving
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError, Failure
-from ctl.generators import check_name, container, parse_pairs, pod, replication_controller, service
-from ctl.manifests import place
+from ctl.objects.generators import check_name, container, parse_pairs, pod, replication_controller, service
+from ctl.objects.manifests import place
+from ctl.parsing import cli
 from ctl.verbs.create.storing import create_objects
 from ctl.verbs.patching import patched
 
@@ -111,7 +111,7 @@ def run(
 
 
 async def _create_and_attach(client: Client, obj: Any, stdin: bool, tty: bool, remove: bool, quiet: bool) -> None:
-    from ctl.streams import wait_until_running
+    from ctl.console.streams import wait_until_running
     from ctl.verbs.joining import join
 
     stored = await client.create(obj)

@@ -6,12 +6,12 @@ from typing import Any
 
 from control.api.kind import label_of
 from control.client import Client
-from ctl import cli
 from ctl.command import cluster_command, dry_run, output
-from ctl.context import Context
-from ctl.durations import parse_duration
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.flags import expected_version
+from ctl.parsing import cli
+from ctl.parsing.durations import parse_duration
+from ctl.parsing.flags import expected_version
 from ctl.verbs.targets import Target, find_targets, selection
 from ctl.verbs.writing import write_each
 

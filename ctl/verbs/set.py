@@ -5,13 +5,13 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from control.client import Client
-from ctl import cli
 from ctl.command import cluster_command, dry_run, output
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.flags import local
-from ctl.generators import parse_pairs
-from ctl.resources import one_object
+from ctl.objects.generators import parse_pairs
+from ctl.objects.resources import one_object
+from ctl.parsing import cli
+from ctl.parsing.flags import local
 from ctl.verbs.create.access import SUBJECTS, subjects_of
 from ctl.verbs.label import split_changes
 from ctl.verbs.targets import Target, find_targets, selection

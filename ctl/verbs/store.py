@@ -5,11 +5,11 @@ import sys
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from ctl import cli
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
+from ctl.parsing import cli
+from ctl.printing.table import render
 from ctl.store.snapshot import snapshot
-from ctl.table import render
 
 Work = Callable[[Any], Awaitable[None]]
 

@@ -5,10 +5,10 @@ from typing import Any
 
 from control.api.kinds import by_name
 from control.client import Client
-from ctl import cli
 from ctl.command import cluster_command, dry_run, output, validation
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
+from ctl.parsing import cli
 from ctl.verbs.updating import update
 from ctl.verbs.writing import write_each
 from protos.k8s import core_v1_pb2 as core

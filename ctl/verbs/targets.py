@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from control.answers.listing import list_all
 from control.api.kind import Kind
 from control.client import Client
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.flags import selection
-from ctl.manifests import requests_of
+from ctl.objects.manifests import requests_of
+from ctl.parsing.flags import selection
 
 __all__ = ["Target", "find_targets", "selection"]
 

@@ -8,14 +8,14 @@ from typing import Any
 from control.api import errors, jointokens, meta
 from control.api.times import human_duration
 from control.client import Client
-from ctl import cli
 from ctl.command import cluster_command
-from ctl.context import Context
-from ctl.durations import parse_duration
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.lab.invitation import objects
-from ctl.lab.settings import Settings, read_settings
-from ctl.table import render
+from ctl.local.machines.invitation import objects
+from ctl.local.state.settings import Settings, read_settings
+from ctl.parsing import cli
+from ctl.parsing.durations import parse_duration
+from ctl.printing.table import render
 from protos.k8s import core_v1_pb2 as core
 
 DAY_S = 86400.0
@@ -80,7 +80,7 @@ async def _is_signed(client: Client, token: jointokens.Token) -> bool:
 
 
 def _api_servers(context: Context, settings: Settings) -> str:
-    from ctl.lab import members  # here: it takes longer to load than most of these commands run
+    from ctl.local.machines import members  # here: it takes longer to load than most of these commands run
 
     return ",".join(members.api_servers(members.known(context.layout, settings)))
 
@@ -89,7 +89,7 @@ async def _send_keys(
     context: Context, client: Client, settings: Settings, token: jointokens.Token, stored: core.Secret
 ) -> str:
     """Store what a new control plane needs, encrypted, and return the key. The store listens for others from now on."""
-    from ctl.lab import members, parcel
+    from ctl.local.machines import members, parcel
 
     layout = context.layout
     settings = members.opened(layout, settings, lambda line: cli.echo(line, err=True))

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Self
 from control.api.errors import NotFound
 from control.api.quantity import milli, whole
 from control.client import Client
-from ctl import cli
 from ctl.command import all_namespaces, cluster_command
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.table import render
+from ctl.parsing import cli
+from ctl.printing.table import render
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.metrics_v1beta1_pb2 import NodeMetrics, PodMetrics
 

@@ -6,12 +6,12 @@ from collections.abc import Iterator, Sequence
 
 from control.client import Client
 from control.insight.otlp import PATH, request_of
-from ctl import cli
 from ctl.command import cluster_command
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.output import json_text
-from ctl.table import render
+from ctl.parsing import cli
+from ctl.printing.output import json_text
+from ctl.printing.table import render
 from ctl.verbs.history import reference
 from protos.knarr import insight_pb2 as pb
 
@@ -72,7 +72,7 @@ def _send(endpoint: str, response: pb.TraceResponse) -> None:
     from urllib.error import URLError
     from urllib.request import Request
 
-    from ctl.reading import open_url
+    from ctl.console.reading import open_url
 
     if not endpoint.startswith(("http://", "https://")):
         raise CtlError(f"${ENDPOINT} is {endpoint!r}, and no URL such as http://localhost:4318")

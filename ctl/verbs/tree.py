@@ -3,10 +3,10 @@
 from collections.abc import Iterator, Sequence
 
 from control.client import Client
-from ctl import cli
 from ctl.command import cluster_command
-from ctl.context import Context
-from ctl.output import json_text
+from ctl.connecting.context import Context
+from ctl.parsing import cli
+from ctl.printing.output import json_text
 from ctl.verbs.history import reference
 from protos.knarr import insight_pb2 as pb
 
@@ -18,7 +18,7 @@ async def tree(context: Context, client: Client, words: Sequence[str], output_fo
     """Show what belongs together: 'ctl tree deployment/web' its pods, 'ctl tree ingress/shop' the way to them."""
     wanted = reference(context, words)
     if client.is_http:
-        from ctl import explaining
+        from ctl.objects import explaining
 
         response = await explaining.tree(client, wanted)
     else:

@@ -10,12 +10,12 @@ from control.api.codec import from_json, to_json
 from control.api.kinds import by_message, message_type
 from control.client import Client, errors
 from control.insight.changes import changes
-from ctl import cli
 from ctl.command import cluster_command
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError, Failure
-from ctl.resources import named
-from ctl.reversal import ChangedSince, body, fresh, reverted
+from ctl.objects.resources import named
+from ctl.objects.reversal import ChangedSince, body, fresh, reverted
+from ctl.parsing import cli
 from ctl.verbs.history import is_component, reference, who
 from protos.k8s.authentication_v1_pb2 import SelfSubjectReview
 from protos.knarr import insight_pb2 as pb

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from ctl import cli
-from ctl.context import Context
+from ctl.connecting.context import Context
+from ctl.parsing import cli
 
 
 @cli.command()
@@ -46,7 +46,7 @@ def _parts(version: str) -> dict[str, str]:
 
 def _print(said: dict[str, dict[str, str]], output_format: str) -> None:
     if output_format == "yaml":
-        from ctl.output import to_yaml
+        from ctl.printing.output import to_yaml
 
         return cli.echo(to_yaml(said), nl=False)
     import json

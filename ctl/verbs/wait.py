@@ -10,12 +10,12 @@ from control.api import jsonpath
 from control.api.codec import to_json
 from control.api.kind import Kind
 from control.client import Client, errors
-from ctl import cli
 from ctl.command import all_namespaces, cluster_command
-from ctl.context import Context
-from ctl.durations import parse_duration
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.resources import named
+from ctl.objects.resources import named
+from ctl.parsing import cli
+from ctl.parsing.durations import parse_duration
 from ctl.verbs.targets import Target, find_targets, selection
 
 FOREVER_S = 7 * 24 * 3600.0

@@ -6,13 +6,13 @@ from shutil import get_terminal_size
 
 from control.api.kinds import UnknownKind
 from control.client import Client, errors
-from ctl import cli
 from ctl.command import all_namespaces, cluster_command
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.output import json_text
-from ctl.pods import WORKLOADS, object_named
-from ctl.resources import full_name, parse_requests
+from ctl.objects.pods import WORKLOADS, object_named
+from ctl.objects.resources import full_name, parse_requests
+from ctl.parsing import cli
+from ctl.printing.output import json_text
 from ctl.verbs.history import reference
 from protos.knarr import insight_pb2 as pb
 
@@ -52,7 +52,7 @@ async def why(
     if all_namespaces:
         wanted.namespace = ""
     if client.is_http and not verb:
-        from ctl import explaining
+        from ctl.objects import explaining
 
         response = await explaining.why(client, wanted)
     else:

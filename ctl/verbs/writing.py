@@ -3,11 +3,11 @@
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any
 
-from ctl import cli
 from ctl.command import for_each
 from ctl.errors import CtlError
-from ctl.manifests import read_objects
-from ctl.output import dry_run_note, echo_objects, parse_output, warnings_about
+from ctl.objects.manifests import read_objects
+from ctl.parsing import cli
+from ctl.printing.output import dry_run_note, echo_objects, parse_output, warnings_about
 
 
 async def write_each(

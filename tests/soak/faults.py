@@ -16,7 +16,7 @@ from soak.load import Promises, Times
 from control.api.meta import condition_is
 from control.client import Client, errors
 from ctl.lab.cluster import Cluster
-from ctl.lab.machines.lab import Lab
+from ctl.lab.lab import Lab
 from ctl.trees import remove_tree
 from protos.k8s import core_v1_pb2 as core
 

@@ -6,10 +6,10 @@ from contextlib import suppress
 from pathlib import Path
 from statistics import median
 
-from ctl.lab.components import components
-from ctl.lab.layout import Layout
-from ctl.lab.processes import command_line, pids
-from ctl.lab.settings import read_settings
+from ctl.local.running.processes import command_line, pids
+from ctl.local.state.components import components
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import read_settings
 
 EVERY_S = 15.0
 MEMORY_MAX_KIB, DESCRIPTORS_MAX = 32 << 10, 32

@@ -11,8 +11,8 @@ from control.api.kinds import KNOWN
 from control.apiserver.rest import health, insight
 from control.kubelet.api.server import NodeApi
 from cri_runtime.registry.app import Registry
-from ctl.cli import Group
 from ctl.main import ROOT
+from ctl.parsing.cli import Group
 from raftstore.server.http import Pages
 
 Line = tuple[str, list[str]]

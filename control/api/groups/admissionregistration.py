@@ -32,7 +32,7 @@ KINDS = (
         defaults="control.api.interception:default_policy",
         validation="control.api.validation.policies:validate_validating_policy",
         status_validation="control.api.validation.statuses:validate_policy_status",
-        completion="control.apiserver.policystatus:complete_policy",
+        completion="control.apiserver.jobs.policystatus:complete_policy",
         columns="NAME|VALIDATIONS=len(spec.validations)|PARAMKIND|AGE",
         cells="control.api.printers.admission:policy_cells",
     ),

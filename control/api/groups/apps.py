@@ -50,8 +50,8 @@ KINDS = (
         validation="control.api.validation.workloads:validate_daemon_set",
         update_validation="control.api.validation.workloads:validate_fixed_selector",
         status_validation="control.api.validation.statuses:validate_daemon_set_status",
-        on_create="control.apiserver.strategy:create_daemon_set",
-        on_update="control.apiserver.strategy:update_daemon_set",
+        on_create="control.apiserver.admission.strategy:create_daemon_set",
+        on_update="control.apiserver.admission.strategy:update_daemon_set",
         warnings="control.api.warnings:template_warnings",
         columns="NAME|DESIRED=status.desiredNumberScheduled|CURRENT=status.currentNumberScheduled"
         "|READY=status.numberReady|UP-TO-DATE=status.updatedNumberScheduled|AVAILABLE=status.numberAvailable"

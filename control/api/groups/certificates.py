@@ -15,7 +15,7 @@ KINDS = (
         validation="control.api.validation.certificates:validate_request",
         update_validation="control.api.validation.certificates:validate_request_update",
         status_is_checked=True,
-        on_update="control.apiserver.strategy:update_certificate_request",
+        on_update="control.apiserver.admission.strategy:update_certificate_request",
         fields="control.api.selectable:CERTIFICATE_REQUEST",
         columns="NAME|AGE|SIGNERNAME=spec.signerName or <none>|REQUESTOR=spec.username|REQUESTEDDURATION|CONDITION",
         cells="control.api.printers.certificates:request_cells",

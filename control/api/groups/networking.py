@@ -47,7 +47,7 @@ KINDS = (
         namespaced=False,
         subresources="status",
         validation="control.api.validation.addresses:validate_range",
-        on_create="control.apiserver.strategy:create_range",
+        on_create="control.apiserver.admission.strategy:create_range",
         update_validation="control.api.validation.addresses:validate_range_update",
         columns="NAME|CIDRS=spec.cidrs|AGE",
         description="control.api.describers.addresses:describe_service_cidr",

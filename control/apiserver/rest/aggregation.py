@@ -23,13 +23,13 @@ from control.api.codec import from_json
 from control.api.kind import Kind
 from control.api.kinds import by_name
 from control.api.selectors import required_value
-from control.apiserver.authorization import Attributes, authorize, authorize_path
-from control.apiserver.backends import SERVICE_LABEL, SERVICES, SLICES, ready_endpoint
-from control.apiserver.identity import MASTERS, User
-from control.apiserver.registry import Registry
+from control.apiserver.auth.authorization import Attributes, authorize, authorize_path
+from control.apiserver.objects.registry import Registry
 from control.apiserver.rest import others
 from control.apiserver.rest.proxying import ADDED, CONNECT_S, OF_ONE_CONNECTION, passed_on
-from control.apiserver.storage import key_of, prefix_of
+from control.apiserver.store.backends import SERVICE_LABEL, SERVICES, SLICES, ready_endpoint
+from control.apiserver.store.identity import MASTERS, User
+from control.apiserver.store.storage import key_of, prefix_of
 from control.client.http.messages import JSON, Reply
 from control.tunnel import Unreachable, tunnel, wants_upgrade
 from knarr.rpc.tls import TLS, default_context

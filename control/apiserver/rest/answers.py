@@ -14,7 +14,7 @@ from control.api.codec import to_envelope, to_json, to_yaml
 from control.api.encode import encode
 from control.api.kind import Kind
 from control.api.status import to_status
-from control.apiserver.reading import Listing
+from control.apiserver.objects.reading import Listing
 from control.apiserver.rest.negotiation import JSON, PROTOBUF, YAML, Form
 from control.apiserver.rest.tables import partial, row_of, table
 from control.apiserver.rest.texts import STORED, Texts, dumps

@@ -11,8 +11,8 @@ from control.api.decode import TYPE
 from control.api.kind import Kind
 from control.api.kinds import UnknownKind, by_kind
 from control.api.scalars import JSON
-from control.apiserver.misfits import check_json, check_message, misfit, syntax
-from control.apiserver.patching import strict_error
+from control.apiserver.objects.misfits import check_json, check_message, misfit, syntax
+from control.apiserver.objects.patching import strict_error
 from control.apiserver.rest.negotiation import PROTOBUF
 
 PATCH_TYPES = {

@@ -7,12 +7,12 @@ from typing import Any
 from aiohttp import web
 
 from control.api.kinds import Kinds
-from control.apiserver import issuer
-from control.apiserver.registry import Registry
+from control.apiserver.auth import issuer
+from control.apiserver.objects.registry import Registry
 from control.apiserver.rest import answers, discovery, openapi, swagger
 from control.apiserver.rest.aggregation import Aggregator
 from control.apiserver.rest.negotiation import JSON, NotAcceptable, wants_aggregated
-from control.apiserver.service import KUBERNETES
+from control.apiserver.rpc.service import KUBERNETES
 
 
 class Documents:

@@ -11,15 +11,13 @@ from aiohttp import web
 from control.api import errors
 from control.api.custom.status import warnings_of
 from control.api.kind import ANSWERED, Kind
-from control.apiserver import accounts, pods
-from control.apiserver.authorization import Attributes, authorize, authorize_path, impersonated
-from control.apiserver.feed import DEFINITIONS
-from control.apiserver.identity import ANONYMOUS, LOCAL, User, user_of_der
-from control.apiserver.journal import trace_id, trace_of
-from control.apiserver.refusals import considered
-from control.apiserver.registry import Registry
-from control.apiserver.relay import NodeRelay
-from control.apiserver.remarks import collecting
+from control.apiserver.admission.remarks import collecting
+from control.apiserver.auth.authorization import Attributes, authorize, authorize_path, impersonated
+from control.apiserver.auth.revoked import admitted
+from control.apiserver.nodes.relay import NodeRelay
+from control.apiserver.objects import accounts, pods
+from control.apiserver.objects.refusals import considered
+from control.apiserver.objects.registry import Registry
 from control.apiserver.rest import answers, bodies, documents, health, insight, paths
 from control.apiserver.rest.aggregation import Aggregator
 from control.apiserver.rest.connections import BODY_BYTES_MAX, body_of
@@ -44,7 +42,9 @@ from control.apiserver.rest.streams import stream_channels, stream_log
 from control.apiserver.rest.texts import Texts
 from control.apiserver.rest.watching import Renderer, stream_events
 from control.apiserver.rest.websocket import token_of
-from control.apiserver.revoked import admitted
+from control.apiserver.store.feed import DEFINITIONS
+from control.apiserver.store.identity import ANONYMOUS, LOCAL, User, user_of_der
+from control.apiserver.store.journal import trace_id, trace_of
 from knarr.offload import compute
 from knarr.rpc.measured import TEXT_FORMAT
 from knarr.rpc.tls import TLS

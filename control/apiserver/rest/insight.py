@@ -13,10 +13,10 @@ from google.protobuf.message import Message
 
 from control.api import errors
 from control.api.codec import to_json
-from control.apiserver import insight
-from control.apiserver.identity import User
-from control.apiserver.registry import Registry
+from control.apiserver.explaining import insight
+from control.apiserver.objects.registry import Registry
 from control.apiserver.rest import answers
+from control.apiserver.store.identity import User
 from protos.knarr import insight_pb2 as pb
 
 ROOT = "/knarr/v1/"

@@ -9,7 +9,7 @@ from control.api import errors
 from control.api.groups.group import Group
 from control.api.selectors import number
 from control.api.validation.faults import Faults
-from control.apiserver.registry import DeleteOptions
+from control.apiserver.objects.registry import DeleteOptions
 from knarr.units import parse_duration
 from protos.k8s.meta_v1_pb2 import DeleteOptions as DeleteOptionsMessage
 

@@ -14,11 +14,11 @@ from yarl import URL
 
 from control.api import errors
 from control.api.kinds import by_name
-from control.apiserver.backends import SERVICES, ready_endpoint
-from control.apiserver.registry import Registry
-from control.apiserver.relay import ADDRESS_TYPES, NodeRelay
+from control.apiserver.nodes.relay import ADDRESS_TYPES, NodeRelay
+from control.apiserver.objects.registry import Registry
 from control.apiserver.rest import links
 from control.apiserver.rest.paths import Target
+from control.apiserver.store.backends import SERVICES, ready_endpoint
 from control.tunnel import Unreachable, tunnel, wants_upgrade
 from protos.k8s import core_v1_pb2 as core
 

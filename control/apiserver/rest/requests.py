@@ -11,11 +11,11 @@ from control.api.decode import TYPE
 from control.api.kind import Kind
 from control.api.scalars import JSON
 from control.api.times import parse_rfc3339
-from control.apiserver import remarks
-from control.apiserver.deletion import LEFT_BY_DEFAULT, ORPHAN_BY_DEFAULT
-from control.apiserver.misfits import misfit, syntax
-from control.apiserver.reading import select
-from control.apiserver.registry import DeleteOptions
+from control.apiserver.admission import remarks
+from control.apiserver.objects.deletion import LEFT_BY_DEFAULT, ORPHAN_BY_DEFAULT
+from control.apiserver.objects.misfits import misfit, syntax
+from control.apiserver.objects.reading import select
+from control.apiserver.objects.registry import DeleteOptions
 from control.apiserver.rest import bodies
 from control.apiserver.rest.connections import body_of
 from control.apiserver.rest.negotiation import PROTOBUF

@@ -15,7 +15,7 @@ from aiohttp import web
 from control.api import errors
 from control.api.encode import to_json
 from control.api.kind import Kind
-from control.apiserver.reading import Event
+from control.apiserver.objects.reading import Event
 from control.apiserver.rest.answers import status_json
 from control.apiserver.rest.negotiation import JSON, Form
 from control.apiserver.rest.tables import partial, table

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 from control.api import errors
-from control.apiserver.identity import User
+from control.apiserver.store.identity import User
 from control.apiserver.ui.sessions import SESSION_S, Sessions
 from knarr.linux.peers import owner_of
 from raftstore.client import Client

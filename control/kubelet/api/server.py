@@ -15,14 +15,13 @@ from aiohttp import web
 from control.api import errors
 from control.api.encode import to_json
 from control.api.times import parse_rfc3339
-from control.kubelet import targets
-from control.kubelet.api import logfiles, metrics
+from control.kubelet.api import logfiles, metrics, targets
 from control.kubelet.api.access import Access
 from control.kubelet.api.summary import Summaries
-from control.kubelet.http import page_of
+from control.kubelet.api.targets import NotHere, NotNow
+from control.kubelet.cri.runtime import Runtime, RuntimeFailed
 from control.kubelet.kubelet import Kubelet
-from control.kubelet.runtime import Runtime, RuntimeFailed
-from control.kubelet.targets import NotHere, NotNow
+from control.kubelet.probing.http import page_of
 from control.kubelet.worker import PodWorker
 from control.tunnel import Unreachable, tunnel, wants_upgrade
 from protos.cri import runtime_pb2 as cri

@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import Any
 
 from control.api import times
+from control.kubelet.api.stats import Sample, rate_nano_cores
 from control.kubelet.api.volumestats import VolumeStats, VolumeUsage
+from control.kubelet.cri.runtime import Runtime, RuntimeFailed
+from control.kubelet.decisions.state import CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID
 from control.kubelet.kubelet import Kubelet
-from control.kubelet.machine import read_cpu, read_memory, read_processes
-from control.kubelet.runtime import Runtime, RuntimeFailed
-from control.kubelet.state import CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID
-from control.kubelet.stats import Sample, rate_nano_cores
+from control.kubelet.node.machine import read_cpu, read_memory, read_processes
 from protos.cri import runtime_pb2 as cri
 
 Fields = dict[str, Any]

@@ -24,10 +24,10 @@ from control.kubelet.csi.inuse import InUse
 from control.kubelet.csi.ownership import give, group_of, is_ours
 from control.kubelet.csi.plugins import Driver, Plugins
 from control.kubelet.csi.requests import Wanted, capability, context, grown_claim, token_text, wanted_volumes
-from control.kubelet.env import ConfigError
-from control.kubelet.mounts import is_mounted
-from control.kubelet.records import read_record, write_record
-from control.kubelet.tokenrequests import request_token
+from control.kubelet.decisions.env import ConfigError
+from control.kubelet.storage.mounts import is_mounted
+from control.kubelet.storage.records import read_record, write_record
+from control.kubelet.storage.tokenrequests import request_token
 from knarr.rpc.serving import open_channel
 from protos.csi import csi_pb2 as csi
 from protos.csi.csi_pb2_grpc import NodeStub

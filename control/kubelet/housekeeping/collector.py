@@ -5,6 +5,7 @@ import logging
 import time
 from collections.abc import Callable
 
+from control.kubelet.cri.runtime import Runtime, RuntimeFailed
 from control.kubelet.housekeeping.collection import (
     Record,
     Stored,
@@ -16,7 +17,6 @@ from control.kubelet.housekeeping.collection import (
 )
 from control.kubelet.housekeeping.gauge import Gauge
 from control.kubelet.housekeeping.settings import ImagePolicy
-from control.kubelet.runtime import Runtime, RuntimeFailed
 from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)

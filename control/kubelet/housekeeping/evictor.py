@@ -9,6 +9,8 @@ import logging
 import time
 from collections.abc import Callable, Mapping
 
+from control.kubelet.cri.runtime import RuntimeFailed
+from control.kubelet.decisions.plan import Eviction, grace_of
 from control.kubelet.housekeeping.collector import Collector, Warn
 from control.kubelet.housekeeping.gauge import Gauge
 from control.kubelet.housekeeping.meter import Meter
@@ -23,8 +25,6 @@ from control.kubelet.housekeeping.ranking import (
 )
 from control.kubelet.housekeeping.settings import EvictionPolicy
 from control.kubelet.housekeeping.thresholds import DISK, SIGNALS, Threshold
-from control.kubelet.plan import Eviction, grace_of
-from control.kubelet.runtime import RuntimeFailed
 from control.kubelet.worker import PodWorker
 
 log = logging.getLogger(__name__)

@@ -5,9 +5,9 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
+from control.kubelet.cri.runtime import Runtime, RuntimeFailed
 from control.kubelet.housekeeping.pressure import Level
-from control.kubelet.machine import read_memory, read_processes
-from control.kubelet.runtime import Runtime, RuntimeFailed
+from control.kubelet.node.machine import read_memory, read_processes
 from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)

@@ -12,11 +12,12 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
-from control.kubelet import cgroups, qos
+from control.kubelet.cri import cgroups
+from control.kubelet.cri.runtime import Runtime
+from control.kubelet.decisions import qos
+from control.kubelet.decisions.state import CONTAINER_NAME, POD_UID
 from control.kubelet.housekeeping.usage import ContainerUsage, PodUsage, Space
-from control.kubelet.runtime import Runtime
 from control.kubelet.services import Subject
-from control.kubelet.state import CONTAINER_NAME, POD_UID
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 

@@ -8,7 +8,7 @@ import contextlib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from control.kubelet.volumes import remove_tree
+from control.kubelet.storage.volumes import remove_tree
 
 LINKS = "containers"
 

@@ -10,10 +10,10 @@ from dataclasses import dataclass, replace
 
 from control.api import quantity, resources
 from control.api.staticpods import is_static
+from control.kubelet.decisions.qos import qos_class
 from control.kubelet.housekeeping.pressure import Levels, wanted
 from control.kubelet.housekeeping.thresholds import MEMORY, SIGNALS, Threshold
 from control.kubelet.housekeeping.usage import PodUsage
-from control.kubelet.qos import qos_class
 from control.scheduler.taints import MEMORY_PRESSURE, tolerated
 from protos.k8s import core_v1_pb2 as core
 

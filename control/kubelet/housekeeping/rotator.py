@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
+from control.kubelet.cri.runtime import Runtime, RuntimeFailed
 from control.kubelet.housekeeping.logfiles import Rotation, plan_rotation
 from control.kubelet.housekeeping.settings import LogPolicy
-from control.kubelet.runtime import Runtime, RuntimeFailed
 from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)

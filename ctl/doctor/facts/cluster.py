@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ctl.doctor.facts.program import Program
-from ctl.lab.components import Component, components
+from ctl.local.state.components import Component, components
 
 
 class Certificate(NamedTuple):
@@ -34,7 +34,7 @@ class Cluster(Program):
         """Whether the etcd cluster that is the store can be used, and its version or why not; None without one."""
         if not self.layout.settings.exists() or not self.settings.store:
             return None
-        from ctl.lab.etcd.access import health
+        from ctl.local.etcd.access import health
 
         return asyncio.run(health(self.layout, self.settings))
 
@@ -43,13 +43,13 @@ class Cluster(Program):
         """The same for a node runtime that is not ours."""
         if not self.layout.settings.exists() or not self.settings.runtime:
             return None
-        from ctl.lab.foreign import health
+        from ctl.local.running.foreign import health
 
         return health(self.settings.runtime)
 
     async def _states(self, everyone: list[Component]) -> dict[str, str]:
-        from ctl.lab import processes
-        from ctl.lab.health import is_healthy
+        from ctl.local.running import processes
+        from ctl.local.running.health import is_healthy
 
         async def state(component: Component) -> str:
             if processes.find(component, self.layout) is None:
@@ -78,7 +78,7 @@ class Cluster(Program):
     @cached_property
     def exposed_keys(self) -> list[Path]:
         """The keys whose mode gives rights to other users."""
-        from ctl.lab.pki import exposed
+        from ctl.local.state.pki import exposed
 
         return exposed(self.layout.pki)
 

@@ -7,9 +7,10 @@ from ipaddress import IPv4Network
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ctl.lab import addresses, ports
-from ctl.lab.components import components
-from ctl.lab.errors import AddressTaken
+from ctl.local.running import ports
+from ctl.local.state import addresses
+from ctl.local.state.components import components
+from ctl.local.state.errors import AddressTaken
 from knarr.linux import resolver
 
 if TYPE_CHECKING:
@@ -26,7 +27,7 @@ class Network(Program):
     @cached_property
     def ports_taken(self) -> list[AddressTaken]:
         """The addresses that other programs have, and that stopped components need."""
-        from ctl.lab.converge import missing
+        from ctl.local.running.converge import missing
 
         errors = []
         for component in missing(self.layout, components(self.layout, self.settings)):
@@ -50,7 +51,7 @@ class Network(Program):
     def obstacles(self) -> "list[Obstacle]":
         """The packet filters that drop packets of pods and services, or will when the cluster is up. Raises
         PermissionError."""
-        from ctl.lab import filters
+        from ctl.local.running import filters
 
         if os.geteuid() != 0:
             raise PermissionError(errno.EPERM, "the packet filter", "the packet filter")

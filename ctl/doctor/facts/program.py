@@ -9,8 +9,8 @@ from functools import cached_property
 from pathlib import Path
 
 from ctl.doctor.facts.parsing import Unseen
-from ctl.lab.layout import Layout
-from ctl.lab.settings import Settings, settle
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings, settle
 from ctl.sudo import as_typed, with_sudo
 from knarr import ours
 

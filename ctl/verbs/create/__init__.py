@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 
 from control.api.selectors import parse_labels
-from ctl import cli
 from ctl.command import dry_run, filenames, named_files, output, saving, validation
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.learning import Learning
-from ctl.manifests import read_objects
+from ctl.objects.learning import Learning
+from ctl.objects.manifests import read_objects
+from ctl.parsing import cli
 from ctl.verbs.create.storing import create_objects
 
 

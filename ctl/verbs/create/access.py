@@ -4,8 +4,8 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from control.api.kinds import UnknownKind, by_name
-from ctl import cli
 from ctl.errors import CtlError
+from ctl.parsing import cli
 from ctl.verbs.create.storing import generator
 from protos.k8s import rbac_v1_pb2 as rbac
 

@@ -5,9 +5,9 @@ import re
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from ctl import cli
-from ctl.envfiles import env_lines
+from ctl.console.envfiles import env_lines
 from ctl.errors import CtlError
+from ctl.parsing import cli
 from ctl.verbs.create.storing import generator
 from protos.k8s import core_v1_pb2 as core
 

@@ -3,9 +3,9 @@
 import re
 from collections.abc import Sequence
 
-from ctl import cli
 from ctl.errors import CtlError
-from ctl.generators import parse_pairs
+from ctl.objects.generators import parse_pairs
+from ctl.parsing import cli
 from ctl.verbs.create.storing import generator
 from protos.k8s import networking_v1_pb2 as networking
 

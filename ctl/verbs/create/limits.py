@@ -1,8 +1,8 @@
 """``ctl create quota``, ``priorityclass`` and ``poddisruptionbudget``."""
 
-from ctl import cli
 from ctl.errors import CtlError
-from ctl.generators import parse_pairs
+from ctl.objects.generators import parse_pairs
+from ctl.parsing import cli
 from ctl.verbs.create.storing import generator
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import policy_v1_pb2 as policy

@@ -5,8 +5,8 @@ import json
 from collections.abc import Sequence
 from pathlib import Path
 
-from ctl import cli
 from ctl.errors import CtlError
+from ctl.parsing import cli
 from ctl.verbs.create.configuration import ENV_FILE, FILE, LITERAL, entries
 from ctl.verbs.create.storing import generator
 from protos.k8s import core_v1_pb2 as core

@@ -2,9 +2,9 @@
 
 from collections.abc import Sequence
 
-from ctl import cli
 from ctl.errors import CtlError
-from ctl.generators import RFC1035_LABEL, check_name, check_port, target_port
+from ctl.objects.generators import RFC1035_LABEL, check_name, check_port, target_port
+from ctl.parsing import cli
 from ctl.verbs.create.storing import generator
 from protos.k8s import core_v1_pb2 as core
 

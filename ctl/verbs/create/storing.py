@@ -3,12 +3,12 @@
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from ctl import cli
 from ctl.command import dry_run, output, saving, validation
-from ctl.context import Context
-from ctl.learning import Learning
-from ctl.manifests import place
-from ctl.output import dry_run_note, echo_objects, parse_output
+from ctl.connecting.context import Context
+from ctl.objects.learning import Learning
+from ctl.objects.manifests import place
+from ctl.parsing import cli
+from ctl.printing.output import dry_run_note, echo_objects, parse_output
 from ctl.verbs.writing import write_each
 from knarr.rpc.calls import finish
 

@@ -2,12 +2,12 @@
 
 from collections.abc import Sequence
 
-from ctl import cli
-from ctl.context import Context
-from ctl.durations import parse_duration
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.flags import output
-from ctl.output import format_objects, parse_output
+from ctl.parsing import cli
+from ctl.parsing.durations import parse_duration
+from ctl.parsing.flags import output
+from ctl.printing.output import format_objects, parse_output
 from knarr.rpc.calls import finish
 from protos.k8s.authentication_v1_pb2 import TokenRequest
 

@@ -4,12 +4,12 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from ctl import cli
 from ctl.command import dry_run, output, saving, validation
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.generators import check_name, check_port
-from ctl.resources import one_object
+from ctl.objects.generators import check_name, check_port
+from ctl.objects.resources import one_object
+from ctl.parsing import cli
 from ctl.verbs.create.storing import create_objects, generator
 from knarr.rpc import calls
 from protos.k8s import apps_v1_pb2 as apps

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ctl.config import merged, render_config
+from ctl.connecting.config import merged, render_config
 from ctl.errors import CtlError
 from ctl.main import run
 

@@ -30,8 +30,8 @@ import control.kubelet.main as kubelet
 import control.scheduler.main as scheduler
 from control.apiserver.main import Options, serve_options
 from control.client import Client, errors
-from control.kubelet import cgroups
-from control.kubelet.runtime import Runtime, RuntimeFailed
+from control.kubelet.cri import cgroups
+from control.kubelet.cri.runtime import Runtime, RuntimeFailed
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 

@@ -11,7 +11,7 @@ from kubeletpods import CALM, FOREVER, Manifest, log_is, log_of, pod_in_phase, r
 from control.api.codec import from_json
 from control.api.staticpods import MIRROR
 from control.client import errors
-from control.kubelet import cgroups
+from control.kubelet.cri import cgroups
 from protos.k8s import core_v1_pb2 as core
 
 # One worker runs them all: they share a control plane per runtime, and the pods' address ranges are theirs alone.
@@ -272,7 +272,7 @@ async def test_a_users_pod_on_the_host_network_has_its_aliases_and_streams(plane
 
 
 async def runtime_name(plane: Any) -> str:
-    from control.kubelet.runtime import Runtime
+    from control.kubelet.cri.runtime import Runtime
 
     runtime = Runtime(plane.runtime.endpoint)
     try:

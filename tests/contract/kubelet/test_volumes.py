@@ -14,8 +14,8 @@ from storagedriver import NAME as DRIVER
 from storagedriver import HostPath
 
 from control.api.codec import from_json
+from control.kubelet.cri.runtime import Runtime
 from control.kubelet.csi import plugins
-from control.kubelet.runtime import Runtime
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.resource_v1_pb2 import ResourceClaim, ResourceSlice

@@ -18,12 +18,12 @@ import preloaded
 import pytest
 from claims import free_port
 
-from ctl.context import KUBECONFIG_VARIABLE
+from ctl.connecting.context import KUBECONFIG_VARIABLE
 from ctl.lab.cluster import Cluster
-from ctl.lab.etcd.access import health
-from ctl.lab.layout import ETCD, ETCD_CA
-from ctl.lab.pki import ensure_pki
-from ctl.lab.settings import Settings, read_settings
+from ctl.local.etcd.access import health
+from ctl.local.state.layout import ETCD, ETCD_CA
+from ctl.local.state.pki import ensure_pki
+from ctl.local.state.settings import Settings, read_settings
 from protos.cri import runtime_pb2 as cri
 from protos.cri.runtime_pb2_grpc import RuntimeServiceStub
 from raftstore.client import Client

@@ -13,9 +13,9 @@ from typing import NamedTuple
 
 import pytest
 
-from ctl.context import KUBECONFIG_VARIABLE
-from ctl.lab.layout import Layout
+from ctl.connecting.context import KUBECONFIG_VARIABLE
 from ctl.lab.offset import free_offset, give_back
+from ctl.local.state.layout import Layout
 
 pytestmark = pytest.mark.timeout(400)
 LEARN = Path(__file__).resolve().parents[3] / "docs" / "learn"

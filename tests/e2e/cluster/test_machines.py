@@ -45,9 +45,9 @@ spec:
 HOLD = """
 import os, time
 from pathlib import Path
-from ctl.lab.clusterlock import alone
-from ctl.lab.layout import Layout
-from ctl.lab.settings import read_settings
+from ctl.local.machines.clusterlock import alone
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import read_settings
 layout = Layout(Path(os.environ["KNARR_STATE_DIR"]))
 with alone(layout, read_settings(layout)):
     print("held", flush=True)

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from ctl.lab.settings import read_settings
+from ctl.local.state.settings import read_settings
 
 NODES = 2
 SERVE = """

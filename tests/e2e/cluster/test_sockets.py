@@ -15,8 +15,8 @@ import grpc
 import pytest
 
 from control.api.jointokens import TYPE as TOKEN_TYPE
-from ctl.lab.layout import STORE_CLIENT
-from ctl.lab.settings import read_settings
+from ctl.local.state.layout import STORE_CLIENT
+from ctl.local.state.settings import read_settings
 from knarr.rpc.serving import TLS, open_channel
 
 REST = True

@@ -13,9 +13,9 @@ from typing import Any
 
 import pytest
 
-from ctl.lab import supervision
-from ctl.lab.components import components
-from ctl.lab.settings import read_settings
+from ctl.local.running import supervision
+from ctl.local.state.components import components
+from ctl.local.state.settings import read_settings
 from ctl.metrics.dashboard import PANELS
 from ctl.supervisor.part import Part
 from ctl.supervisor.probe import Question

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from ctl.lab.backup import FORMAT, settings_of, unpack
-from ctl.lab.errors import LabError
-from ctl.lab.nodes import nodes
-from ctl.lab.settings import own_address
+from ctl.local.backup import FORMAT, settings_of, unpack
+from ctl.local.state.errors import LabError
+from ctl.local.state.nodes import nodes
+from ctl.local.state.settings import own_address
 
 ABOUT = {
     "format": FORMAT,

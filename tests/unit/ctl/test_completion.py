@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from ctl.cli import Group, load
 from ctl.completion.answer import render
 from ctl.completion.line import UNLOADED, Spot, split, spot_of
 from ctl.completion.scripts import SCRIPTS
-from ctl.config import render_config
+from ctl.connecting.config import render_config
 from ctl.main import FLAGS, ROOT, run
+from ctl.parsing.cli import Group, load
 
 BREAKS = " \t\n\"'><=;|&(:"
 """bash's own."""

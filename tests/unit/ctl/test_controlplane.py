@@ -8,14 +8,15 @@ import pytest
 from cryptography import x509
 
 from control.api import jointokens
-from ctl.lab import components, parcel
-from ctl.lab.controlplane import obstacle, settings_of, survival
-from ctl.lab.invitation import read_shared, write_shared
-from ctl.lab.layout import Layout
-from ctl.lab.members import api_servers, named
-from ctl.lab.nodes import nodes
-from ctl.lab.pki import ensure_pki
-from ctl.lab.settings import Settings
+from ctl.local.machines import parcel
+from ctl.local.machines.controlplane import obstacle, settings_of, survival
+from ctl.local.machines.invitation import read_shared, write_shared
+from ctl.local.machines.members import api_servers, named
+from ctl.local.state import components
+from ctl.local.state.layout import Layout
+from ctl.local.state.nodes import nodes
+from ctl.local.state.pki import ensure_pki
+from ctl.local.state.settings import Settings
 from protos.etcd.rpc_pb2 import Member
 from protos.k8s import core_v1_pb2 as core
 from raftstore.peerclient import Report

@@ -14,8 +14,8 @@ from ctl.demo.stage import StepFailed, expect
 from ctl.demo.terminal import Person
 from ctl.demo.traces import Marks, Traces, left_behind
 from ctl.demo.traffic import Traffic, hit
-from ctl.lab.layout import Layout
-from ctl.lab.settings import Settings
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings
 
 LAYOUT = Layout(Path("/tmp/state"))
 

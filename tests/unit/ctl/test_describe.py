@@ -14,7 +14,7 @@ from control.api.describers.job import describe_job
 from control.api.describers.pod import describe_pod
 from control.api.describers.service import describe_service
 from control.api.describers.workload import describe_replicas
-from ctl import tabs
+from ctl.printing import tabs
 
 Manifest = Callable[[str], Any]
 

@@ -6,7 +6,7 @@ from typing import Any
 from control.api.describers.limits import describe_limit_range, describe_quota
 from control.api.describers.namespace import describe_namespace
 from control.api.describers.pod import describe_pod
-from ctl import tabs
+from ctl.printing import tabs
 
 Manifest = Callable[[str], Any]
 

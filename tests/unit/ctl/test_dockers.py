@@ -4,10 +4,10 @@ import re
 
 import pytest
 
-from ctl.cli import Group
-from ctl.dockers import BUILD, COMMANDS, IMPORT, RUN, advice
 from ctl.main import ROOT, run
-from ctl.words import UsageError
+from ctl.parsing.cli import Group
+from ctl.parsing.dockers import BUILD, COMMANDS, IMPORT, RUN, advice
+from ctl.parsing.words import UsageError
 
 # The options of docker run, release 29, and of docker buildx build, release 0.30.
 RUN_FLAGS = """

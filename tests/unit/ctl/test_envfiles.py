@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from ctl.console.envfiles import env_lines
 from ctl.container import flags
-from ctl.envfiles import env_lines
 from ctl.errors import CtlError
 from ctl.verbs.create.configuration import entries
 

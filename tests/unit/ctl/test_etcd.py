@@ -10,16 +10,16 @@ import grpc
 import pytest
 from claims import free_port
 
-from ctl.lab import components
-from ctl.lab.controlplane import obstacle as leaving
-from ctl.lab.controlplane import settings_of, survival_on_etcd
-from ctl.lab.errors import LabError
-from ctl.lab.etcd import access, copies, flags, mark
-from ctl.lab.layout import Layout
-from ctl.lab.options import endpoints, key_prefix
-from ctl.lab.overview import Machine, Member, advice, rows
-from ctl.lab.parcel import Parcel, shared
-from ctl.lab.settings import Settings, check, write_settings
+from ctl.local.etcd import access, copies, flags, mark
+from ctl.local.machines.controlplane import obstacle as leaving
+from ctl.local.machines.controlplane import settings_of, survival_on_etcd
+from ctl.local.machines.overview import Machine, Member, advice, rows
+from ctl.local.machines.parcel import Parcel, shared
+from ctl.local.state import components
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.options import endpoints, key_prefix
+from ctl.local.state.settings import Settings, check, write_settings
 from protos.etcd import rpc_pb2 as pb
 from protos.etcd import rpc_pb2_grpc as rpc
 from protos.etcd.kv_pb2 import KeyValue

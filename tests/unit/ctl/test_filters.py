@@ -13,9 +13,9 @@ import pytest
 
 from cri_runtime.linux.links import add_bridge
 from ctl.errors import Failure
-from ctl.lab import filters
-from ctl.lab.layout import Layout
-from ctl.lab.settings import Settings
+from ctl.local.running import filters
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings
 from ctl.main import run
 from knarr.linux.netlink import Netlink
 from proxy.filters import ServiceFilter, table_of

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from ctl.context import Context
-from ctl.lab import foreign
-from ctl.lab.components import components, runtime
-from ctl.lab.errors import LabError
-from ctl.lab.layout import Layout
-from ctl.lab.nodes import nodes
-from ctl.lab.settings import Settings, check, write_settings
+from ctl.connecting.context import Context
+from ctl.local.running import foreign
+from ctl.local.state.components import components, runtime
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.nodes import nodes
+from ctl.local.state.settings import Settings, check, write_settings
 from knarr import containerd
 
 SOCKET = "/run/containerd/containerd.sock"

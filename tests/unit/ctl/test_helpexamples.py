@@ -4,11 +4,11 @@ import shlex
 from collections.abc import Iterator
 from typing import Any
 
-from ctl.cli import Group
-from ctl.context import Context
-from ctl.helpexamples import EXAMPLES
+from ctl.connecting.context import Context
 from ctl.main import ROOT, help_of
-from ctl.words import read
+from ctl.parsing.cli import Group
+from ctl.parsing.helpexamples import EXAMPLES
+from ctl.parsing.words import read
 
 
 def paths(command: Any = ROOT, path: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:

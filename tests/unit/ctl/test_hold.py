@@ -7,8 +7,8 @@ import time
 import pytest
 from forked import in_child
 
-from ctl.lab.hold import held
-from ctl.lab.settings import Settings
+from ctl.local.running.hold import held
+from ctl.local.state.settings import Settings
 from knarr.linux.constants import CLONE_NEWNET
 from knarr.linux.libc import libc
 

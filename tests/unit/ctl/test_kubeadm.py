@@ -15,13 +15,13 @@ import pytest
 from cryptography import x509
 
 from control.api import jointokens, nodecertificates
-from control.kubelet.rotation import Own
-from ctl.lab import discovery, kubeadm
-from ctl.lab.components import components
-from ctl.lab.errors import LabError
-from ctl.lab.layout import Layout
-from ctl.lab.pki import ensure_pki
-from ctl.lab.settings import Settings, check
+from control.kubelet.node.rotation import Own
+from ctl.local.machines import discovery, kubeadm
+from ctl.local.state.components import components
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.pki import ensure_pki
+from ctl.local.state.settings import Settings, check
 
 TOKEN = jointokens.Token("abcdef", "0123456789abcdef")
 MACHINE = Settings("b", "192.0.2.2")

@@ -19,14 +19,14 @@ from claims import free_port
 from control.client.config import read_config
 from control.client.kubeconfig import entries, extension
 from ctl import sudo
-from ctl.config import NoCluster, render_config
-from ctl.context import Context
+from ctl.connecting.config import NoCluster, render_config
+from ctl.connecting.context import Context
+from ctl.connecting.kubeconfig import change, parse, render
 from ctl.errors import CtlError, Failure
-from ctl.kubeconfig import change, parse, render
-from ctl.lab import kubectl
-from ctl.lab.gateway import decide
-from ctl.lab.layout import Layout
-from ctl.lab.settings import Settings, write_settings
+from ctl.local import kubectl
+from ctl.local.running.gateway import decide
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings, write_settings
 from ctl.main import run
 
 KUBECTL = shutil.which("kubectl", path=f"{Path(sys.executable).parent}:{os.environ.get('PATH', '')}")
@@ -62,7 +62,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     for name in ("ca.crt", "admin.crt", "admin.key"):
         (tmp_path / "state/pki").mkdir(parents=True, exist_ok=True)
         (tmp_path / "state/pki" / name).write_text(f"the {name}")
-    monkeypatch.setattr("ctl.lab.layout.DEFAULT_STATE_DIR", tmp_path / "state")
+    monkeypatch.setattr("ctl.local.state.layout.DEFAULT_STATE_DIR", tmp_path / "state")
     return tmp_path / "home"
 
 
@@ -197,8 +197,8 @@ def test_a_new_user_gets_a_context_that_takes_nobodys_name(home: Path, tmp_path:
 def test_a_second_terminal_learns_whose_the_context_is_and_starts_nothing(
     home: Path, tmp_path: Path, line: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr("ctl.context.RUNTIME_SOCKET", str(tmp_path / "none.sock"))
-    monkeypatch.setattr("ctl.lab.layout.DEFAULT_RUN_DIR", tmp_path / "run")
+    monkeypatch.setattr("ctl.connecting.context.RUNTIME_SOCKET", str(tmp_path / "none.sock"))
+    monkeypatch.setattr("ctl.local.state.layout.DEFAULT_RUN_DIR", tmp_path / "run")
     tell(other := (tmp_path / "state").rename(tmp_path / "other"))
     with suppress(Failure):
         run(line.split())
@@ -289,7 +289,7 @@ def config_of(server: str, grpc: str = "", current: str = "") -> dict[str, Any]:
 @pytest.fixture
 def files(home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """``state`` is the local cluster, ``far`` one of ours, ``prod`` another's."""
-    monkeypatch.setattr("ctl.context.DEFAULT_STATE_DIR", str(tmp_path / "state"))
+    monkeypatch.setattr("ctl.connecting.context.DEFAULT_STATE_DIR", str(tmp_path / "state"))
     state = tmp_path / "state"
     rendered = render_config("local:7443", *(state / "pki" / name for name in ("ca.crt", "admin.crt", "admin.key")))
     (state / "config").write_text(json.dumps(rendered))
@@ -356,7 +356,7 @@ def test_a_user_who_may_not_read_the_clusters_config_uses_the_context_from_up(
             raise PermissionError(13, "Permission denied", str(path))
         return read_config(path)
 
-    monkeypatch.setattr("ctl.contexts.read_config", read)
+    monkeypatch.setattr("ctl.connecting.contexts.read_config", read)
     with pytest.raises(NoCluster, match=r"you may not read the config .*: run sudo"):
         server()
     (files / "home/.kube/config").write_text((files / "prod").read_text())
@@ -402,7 +402,8 @@ def test_names_stay_as_they_are_in_any_locale(tmp_path: Path) -> None:
     path = tmp_path / "config"
     path.write_text("contexts:\n- name: Büro\n  context: {cluster: x}\n", encoding="utf-8")
     edit = "config.update({'current-context': 'x'})"
-    program = f"import sys, pathlib, ctl.kubeconfig as k; k.change(pathlib.Path(sys.argv[1]), lambda config: {edit})"
+    program = "import sys, pathlib, ctl.connecting.kubeconfig as k\n"
+    program += f"k.change(pathlib.Path(sys.argv[1]), lambda config: {edit})"
     locale = {**os.environ, "LC_ALL": "C", "PYTHONCOERCECLOCALE": "0"}
     subprocess.run([sys.executable, "-X", "utf8=0", "-c", program, path], env=locale, check=True)
     assert "- name: Büro\n" in path.read_text(encoding="utf-8")

@@ -14,17 +14,17 @@ import pytest
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from ctl.context import RUNTIME_SOCKET
-from ctl.lab import components as parts
-from ctl.lab import reservations
-from ctl.lab.converge import prepare
-from ctl.lab.down import purge_state
-from ctl.lab.errors import LabError
-from ctl.lab.layout import Layout
-from ctl.lab.nodes import nodes
+from ctl.connecting.context import RUNTIME_SOCKET
 from ctl.lab.offset import free_offset, give_back
-from ctl.lab.pki import ensure_key, ensure_pki, exposed, identities, protect
-from ctl.lab.settings import Settings, check, free_network, node_name_of, read_settings, settle, write_settings
+from ctl.local.down import purge_state
+from ctl.local.running.converge import prepare
+from ctl.local.state import components as parts
+from ctl.local.state import reservations
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.nodes import nodes
+from ctl.local.state.pki import ensure_key, ensure_pki, exposed, identities, protect
+from ctl.local.state.settings import Settings, check, free_network, node_name_of, read_settings, settle, write_settings
 
 OFFSETS = range(11_000, 23_000, 200)
 SETTINGS = Settings(node_name="node-1", node_ip="192.0.2.7")
@@ -137,7 +137,8 @@ def test_two_clusters_that_start_at_once_get_a_network_each() -> None:
     def nobody(bridge: str) -> bool:
         return False
 
-    code = "from ctl.lab.settings import free_network; print(free_network(lambda bridge: False), flush=True); input()"
+    code = "from ctl.local.state.settings import free_network\n"
+    code += "print(free_network(lambda bridge: False), flush=True); input()"
     with subprocess.Popen([sys.executable, "-c", code], stdin=PIPE, stdout=PIPE, text=True) as other:
         assert other.stdin and other.stdout
         theirs = int(other.stdout.readline())
@@ -161,7 +162,7 @@ def test_a_network_is_kept_for_a_cluster_until_that_is_gone(tmp_path: Path, monk
 
 def test_two_clusters_that_start_at_once_get_ports_each(tmp_path: Path) -> None:
     code = (
-        "import sys; from pathlib import Path; from ctl.lab.layout import Layout; from ctl.lab.offset import *;"
+        "import sys; from pathlib import Path; from ctl.local.state.layout import Layout; from ctl.lab.offset import *;"
         "print(free_offset(Layout(Path(sys.argv[1])), range(11_000, 23_000, 200)), flush=True); input()"
     )
     with subprocess.Popen([sys.executable, "-c", code, str(tmp_path)], stdin=PIPE, stdout=PIPE, text=True) as other:
@@ -215,7 +216,7 @@ def test_without_a_network_pods_reach_the_api_at_their_bridge(tmp_path: Path) ->
 def test_a_machine_takes_its_address_once_it_has_a_network(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     layout = Layout(tmp_path)
     write_settings(layout, replace(SETTINGS, node_ip="127.0.0.1"))
-    monkeypatch.setattr("ctl.lab.settings.node_address", lambda: "192.0.2.9")
+    monkeypatch.setattr("ctl.local.state.settings.node_address", lambda: "192.0.2.9")
     assert settle(layout).node_ip == "192.0.2.9"
     layout.run.mkdir()
     assert settle(layout).node_ip == "127.0.0.1"

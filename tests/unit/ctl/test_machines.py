@@ -13,14 +13,14 @@ from pathlib import Path
 import pytest
 
 from ctl.errors import CtlError
+from ctl.lab import timeline
+from ctl.lab.announcing import event_of, teller
 from ctl.lab.cluster import Cluster
-from ctl.lab.errors import LabError
-from ctl.lab.machines import timeline
-from ctl.lab.machines.forwarding import forward
-from ctl.lab.machines.lab import Lab
-from ctl.lab.machines.machine import Machine
-from ctl.lab.machines.news import event_of, teller
-from ctl.lab.machines.timeline import Entry
+from ctl.lab.forwarding import forward
+from ctl.lab.lab import Lab
+from ctl.lab.machine import Machine
+from ctl.lab.timeline import Entry
+from ctl.local.state.errors import LabError
 from ctl.main import run
 from ctl.verbs.history import with_machines
 from protos.knarr import insight_pb2 as pb

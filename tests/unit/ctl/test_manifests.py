@@ -9,7 +9,7 @@ from threading import Thread
 import pytest
 
 from ctl.errors import CtlError
-from ctl.manifests import read_objects
+from ctl.objects.manifests import read_objects
 
 
 @pytest.fixture

@@ -5,9 +5,9 @@ from typing import Any
 
 import yaml
 
-from ctl.lab.components import components
-from ctl.lab.layout import Layout
-from ctl.lab.settings import Settings
+from ctl.local.state.components import components
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings
 from ctl.metrics.dashboard import dashboard
 from ctl.metrics.targets import scrape_config, targets
 

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from ctl.lab import components, mirror
-from ctl.lab.errors import LabError
-from ctl.lab.layout import Layout
-from ctl.lab.settings import Settings
+from ctl.local.state import components, mirror
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings
 
 PLAIN = Settings("node-1", "192.0.2.7", port_offset=100)
 MIRRORING = Settings("node-1", "192.0.2.7", port_offset=100, mirror="docker.io")

@@ -5,7 +5,7 @@ from datetime import datetime, timedelta, timezone
 import pytest
 
 from ctl.errors import CtlError
-from ctl.moments import age, local, parse_moment
+from ctl.parsing.moments import age, local, parse_moment
 
 NOW = datetime(2026, 3, 5, 14, 0, tzinfo=timezone(timedelta(hours=1)))
 

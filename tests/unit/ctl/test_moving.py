@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 
 from control.api.apiservers import LAN
-from control.kubelet.apiservers import move
-from ctl.lab import patience
-from ctl.lab.addresses import objection
-from ctl.lab.errors import LabError
-from ctl.lab.layout import Layout
-from ctl.lab.settings import Settings, settle, write_settings
+from control.kubelet.node.apiservers import move
+from ctl.local.running import patience
+from ctl.local.state.addresses import objection
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings, settle, write_settings
 from ctl.supervisor.follower import RETRY_S_MIN, Follower
 
 LOST, NEXT, OTHER = "203.0.113.5", "203.0.113.6", "198.51.100.15"
@@ -39,8 +39,10 @@ def test_a_range_for_load_balancers_is_a_free_part_of_a_network(lan: str, why: s
 
 def stored(directory: Path, settings: Settings, monkeypatch: pytest.MonkeyPatch, **cards: str) -> Layout:
     """A cluster on a machine with these cards, whose default route leaves from OTHER."""
-    monkeypatch.setattr("ctl.lab.settings.cards", lambda: {IPv4Interface(f"{ip}/24"): n for n, ip in cards.items()})
-    monkeypatch.setattr("ctl.lab.settings.source_for", lambda host: OTHER)
+    monkeypatch.setattr(
+        "ctl.local.state.settings.cards", lambda: {IPv4Interface(f"{ip}/24"): n for n, ip in cards.items()}
+    )
+    monkeypatch.setattr("ctl.local.state.settings.source_for", lambda host: OTHER)
     write_settings(layout := Layout(directory), settings)
     return layout
 

@@ -3,13 +3,13 @@
 import pytest
 
 from control.api.nodes import RELEASE
-from ctl.lab.clusterlock import LEASE_S, holder
-from ctl.lab.components import Component, Probe
-from ctl.lab.order import obstacles, work_together
-from ctl.lab.overview import Machine, Member
-from ctl.lab.rolling import what_is_left
-from ctl.lab.settings import Settings
-from ctl.lab.upgrade import steps
+from ctl.local.machines.clusterlock import LEASE_S, holder
+from ctl.local.machines.order import obstacles, work_together
+from ctl.local.machines.overview import Machine, Member
+from ctl.local.rolling import what_is_left
+from ctl.local.running.upgrade import steps
+from ctl.local.state.components import Component, Probe
+from ctl.local.state.settings import Settings
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.coordination_v1_pb2 import Lease
 

@@ -5,8 +5,8 @@ import os
 
 import pytest
 
-from ctl.lab import patience
-from ctl.lab.processes import identify
+from ctl.local.running import patience
+from ctl.local.running.processes import identify
 
 
 async def work() -> str:

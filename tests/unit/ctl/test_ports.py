@@ -5,9 +5,9 @@ from itertools import permutations, product
 import pytest
 
 from ctl.lab.cluster import OFFSETS
-from ctl.lab.ports import SHIFTS, free_shift, shift_of, shifted
-from ctl.lab.servers import api_server_of
-from ctl.lab.settings import PORTS, Settings, beside
+from ctl.local.running.ports import SHIFTS, free_shift, shift_of, shifted
+from ctl.local.running.servers import api_server_of
+from ctl.local.state.settings import PORTS, Settings, beside
 from ctl.sudo import as_typed, with_sudo
 
 

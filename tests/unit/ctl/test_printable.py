@@ -5,10 +5,12 @@ from collections.abc import Callable
 import pytest
 
 from control.api.codec import from_json
-from ctl import cli, errors, rows, tabs
+from ctl import errors
 from ctl.cri import show
+from ctl.parsing import cli
 from ctl.printable import cell, printable
-from ctl.table import render
+from ctl.printing import rows, tabs
+from ctl.printing.table import render
 from ctl.verbs.events import _table
 
 RED, TITLE, CLEAR = "\x1b[31m", "\x1b]0;mine\x07", "\x1b[2J\x9b2J"

@@ -9,8 +9,8 @@ from control.api.describers.autoscaler import describe_autoscaler
 from control.api.kinds import KINDS, by_message
 from control.api.printers import printer_of
 from control.api.printers.pods import status_of
-from ctl import tabs
-from ctl.table import render
+from ctl.printing import tabs
+from ctl.printing.table import render
 
 Manifest = Callable[[str], Any]
 

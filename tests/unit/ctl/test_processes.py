@@ -14,13 +14,14 @@ from pathlib import Path
 import pytest
 from claims import free_port
 
-from ctl.lab import processes, reservations
-from ctl.lab.components import Component, Probe
-from ctl.lab.converge import converge, missing, prepare
-from ctl.lab.errors import AddressTaken, ComponentFailed, LabError, NetworkTaken
-from ctl.lab.layout import Layout
-from ctl.lab.ports import check_network
-from ctl.lab.settings import Settings
+from ctl.local.running import processes
+from ctl.local.running.converge import converge, missing, prepare
+from ctl.local.running.ports import check_network
+from ctl.local.state import reservations
+from ctl.local.state.components import Component, Probe
+from ctl.local.state.errors import AddressTaken, ComponentFailed, LabError, NetworkTaken
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings
 
 PYTHON = sys.executable
 SERVE = """

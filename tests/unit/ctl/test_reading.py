@@ -11,7 +11,7 @@ import pytest
 from control.api.codec import DecodeError, from_yaml_documents, yaml_documents
 from control.client.config import read_target
 from ctl.errors import CtlError
-from ctl.manifests import read_objects
+from ctl.objects.manifests import read_objects
 from ctl.verbs.patch import parse_patch
 
 MANIFEST = """# Grüße 🚀

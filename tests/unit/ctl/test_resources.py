@@ -4,7 +4,7 @@ import pytest
 
 from control.api.kinds import KINDS
 from ctl.errors import CtlError
-from ctl.resources import Request, kind_named, named, one_object, parse_requests
+from ctl.objects.resources import Request, kind_named, named, one_object, parse_requests
 
 
 def kinds(*words: str) -> list[tuple[str, tuple[str, ...]]]:

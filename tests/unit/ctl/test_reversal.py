@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from ctl.reversal import ChangedSince, fresh, reverted
+from ctl.objects.reversal import ChangedSince, fresh, reverted
 
 
 def deployment(replicas: int, image: str, **labels: str) -> dict[str, Any]:

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from control.api.codec import DecodeError, from_json, from_yaml_documents
-from ctl.lab.layout import Layout
-from ctl.lab.mirror import write_registries
-from ctl.lab.settings import Settings
+from ctl.local.state.layout import Layout
+from ctl.local.state.mirror import write_registries
+from ctl.local.state.settings import Settings
 from ctl.verbs.config import without_secrets
 from ctl.verbs.diff import hide_values
 

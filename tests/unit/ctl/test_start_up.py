@@ -56,8 +56,8 @@ def modules_of(*words: str) -> set[str]:
         ),
         ("delete deployment a", "protos.k8s.apps_v1_pb2", "click grpc asyncio logging yaml protos.k8s.batch_v1_pb2"),
         ("create job a --image=b", "protos.k8s.batch_v1_pb2", "click grpc asyncio yaml"),
-        ("logs a", "protos.knarr.stream_pb2", "click grpc asyncio yaml ctl.streams"),
-        ("exec a ls", "grpc asyncio ctl.streams", "click yaml"),
+        ("logs a", "protos.knarr.stream_pb2", "click grpc asyncio yaml ctl.console.streams"),
+        ("exec a ls", "grpc asyncio ctl.console.streams", "click yaml"),
         ("version --client", "ctl.verbs.version", "click grpc protos.k8s yaml"),
     ],
 )

@@ -10,12 +10,13 @@ from pathlib import Path
 import pytest
 from pyroute2 import IPRoute
 
-from ctl.lab import reservations, sweep
-from ctl.lab.components import kubelet
-from ctl.lab.down import purge_state
-from ctl.lab.layout import Layout
-from ctl.lab.nodes import nodes
-from ctl.lab.settings import Settings, write_settings
+from ctl.local.down import purge_state
+from ctl.local.running import sweep
+from ctl.local.state import reservations
+from ctl.local.state.components import kubelet
+from ctl.local.state.layout import Layout
+from ctl.local.state.nodes import nodes
+from ctl.local.state.settings import Settings, write_settings
 
 pytestmark = [
     pytest.mark.root,
@@ -92,12 +93,12 @@ def test_the_cgroups_of_pods_are_removed_and_another_clusters_stay(tmp_path: Pat
 READ_MOUNTS = """
 import os, sys
 from pathlib import Path
-from control.kubelet.cgroups import hierarchies
+from control.kubelet.cri.cgroups import hierarchies
 from cri_runtime import teardown
 from cri_runtime.cgroups import detect
 from ctl.doctor.facts import Facts
-from ctl.lab import sweep
-from ctl.lab.layout import Layout
+from ctl.local.running import sweep
+from ctl.local.state.layout import Layout
 
 here = Path(sys.argv[1])
 detect()

@@ -3,10 +3,10 @@
 import pytest
 
 from control.api.times import human_duration
-from ctl import tabs, yamltext
-from ctl.durations import parse_duration
 from ctl.errors import CtlError
-from ctl.table import render
+from ctl.parsing.durations import parse_duration
+from ctl.printing import tabs, yamltext
+from ctl.printing.table import render
 
 MINUTE, HOUR, DAY = 60, 3600, 86400
 

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from ctl.lab.components import components
-from ctl.lab.errors import LabError
-from ctl.lab.invitation import read_shared, write_shared
-from ctl.lab.layout import Layout
-from ctl.lab.settings import Settings
-from ctl.lab.wireguard import PROBE, check_kernel, ensure_key
+from ctl.local.machines.invitation import read_shared, write_shared
+from ctl.local.state.components import components
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings
+from ctl.local.state.wireguard import PROBE, check_kernel, ensure_key
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="makes a network device: run it as root")

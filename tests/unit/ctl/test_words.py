@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from ctl import cli
-from ctl.cli import Command, Group
 from ctl.command import dry_run
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.main import ROOT
-from ctl.words import HelpWanted, UsageError, read
+from ctl.parsing import cli
+from ctl.parsing.cli import Command, Group
+from ctl.parsing.words import HelpWanted, UsageError, read
 
 
 @cli.command(usage_code=125)

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from ctl.output import json_text, to_yaml
+from ctl.printing.output import json_text, to_yaml
 
 KUBECTL = Path(sys.executable).with_name("kubectl")
 TEXTS = (

@@ -9,7 +9,7 @@ from control.api.codec import from_json
 from control.api.defaults import set_defaults
 from control.api.kinds import by_message
 from control.api.validation import validate, validate_new, validate_update
-from control.apiserver.strategy import prepare_create
+from control.apiserver.admission.strategy import prepare_create
 from protos.k8s.meta_v1_pb2 import Time
 
 POD = {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}

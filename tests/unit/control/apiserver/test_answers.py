@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from control.client import Client
-from ctl.config import render_config
+from ctl.connecting.config import render_config
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.apps_v1_pb2 import Deployment
 

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from control.api.codec import from_json
-from control.apiserver.audit import Auditor, PolicyError, log_file, read_policy
 from control.apiserver.main import add_arguments, options_of
+from control.apiserver.requests.audit import Auditor, PolicyError, log_file, read_policy
 from control.client import Client, errors
 from control.client.http.login import Login
 from protos.k8s import core_v1_pb2 as core

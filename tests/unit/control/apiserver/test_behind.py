@@ -10,8 +10,8 @@ import pytest
 
 from control.api.codec import from_json
 from control.api.kinds import by_name
-from control.apiserver import presence
-from control.apiserver.feed import Feed
+from control.apiserver.jobs import presence
+from control.apiserver.store.feed import Feed
 from control.client import Client, errors
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import rbac_v1_pb2 as rbac

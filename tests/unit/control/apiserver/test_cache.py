@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from control.api.errors import Expired, Unavailable
-from control.apiserver.cache import Cache, Change
-from control.apiserver.storage import Stored
+from control.apiserver.store.cache import Cache, Change
+from control.apiserver.store.storage import Stored
 from protos.k8s import core_v1_pb2 as core
 
 
@@ -82,7 +82,7 @@ async def test_watchers_are_woken_by_changes_and_by_the_end() -> None:
 
 
 def test_old_changes_are_dropped_but_for_a_few(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("control.apiserver.cache.KEPT_S", 0.1)
+    monkeypatch.setattr("control.apiserver.store.cache.KEPT_S", 0.1)
     cache = Cache()
     cache.reset([], 0)
     feed(cache, *range(1, 601))

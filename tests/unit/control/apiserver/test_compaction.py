@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from control.apiserver.compaction import KEY, run_compaction
+from control.apiserver.store.compaction import KEY, run_compaction
 from raftstore.client import Client, errors
 
 

@@ -6,12 +6,12 @@ from typing import Any
 import aiohttp
 import pytest
 
-from control.apiserver import fairqueues
-from control.apiserver.fairqueues import Full, Level
-from control.apiserver.flowmatching import flow_of, matches, ordered
-from control.apiserver.flows import built_in
-from control.apiserver.identity import AUTHENTICATED, LOCAL, User, account_groups
-from control.apiserver.request import Attributes
+from control.apiserver.requests import fairqueues
+from control.apiserver.requests.fairqueues import Full, Level
+from control.apiserver.requests.flowmatching import flow_of, matches, ordered
+from control.apiserver.requests.flows import built_in
+from control.apiserver.requests.request import Attributes
+from control.apiserver.store.identity import AUTHENTICATED, LOCAL, User, account_groups
 from control.client import Client, errors
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import flowcontrol_v1_pb2 as flowcontrol

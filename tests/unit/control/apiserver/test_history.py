@@ -9,9 +9,9 @@ import pytest
 
 from control.api import errors
 from control.api.kinds import by_name
-from control.apiserver import reading
-from control.apiserver.compaction import Retention, run_compaction
-from control.apiserver.journal import Clock, Entry, Journal, Mark, trace_of
+from control.apiserver.objects import reading
+from control.apiserver.store.compaction import Retention, run_compaction
+from control.apiserver.store.journal import Clock, Entry, Journal, Mark, trace_of
 from control.client import Client
 from control.insight.changes import changes
 from ctl.errors import CtlError

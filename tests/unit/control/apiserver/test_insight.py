@@ -8,7 +8,7 @@ from aiohttp import web
 
 from control.api import errors, meta
 from control.api.codec import from_yaml_documents
-from control.apiserver import exporting
+from control.apiserver.jobs import exporting
 from control.client import Client
 from protos.k8s.core_v1_pb2 import Pod
 from protos.knarr import insight_pb2 as pb

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from control.apiserver.misfits import misfit
+from control.apiserver.objects.misfits import misfit
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
 

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from control.apiserver import namespaces
+from control.apiserver.jobs import namespaces
 from control.client import Client, errors
 from protos.k8s.core_v1_pb2 import Namespace
 

@@ -3,9 +3,9 @@
 from ipaddress import ip_network
 from random import Random
 
-from control.apiserver.cache import Cache
-from control.apiserver.podranges import NODES, PodRanges
-from control.apiserver.storage import Stored
+from control.apiserver.objects.podranges import NODES, PodRanges
+from control.apiserver.store.cache import Cache
+from control.apiserver.store.storage import Stored
 from protos.k8s.core_v1_pb2 import Node
 
 

@@ -12,13 +12,14 @@ import pytest
 from control.api import errors
 from control.api.codec import to_envelope
 from control.api.kinds import by_name
-from control.apiserver import presence, settlement
-from control.apiserver.addresses import claims_of
+from control.apiserver.jobs import presence
+from control.apiserver.jobs.ranges import repair
 from control.apiserver.main import Options, apiserver
-from control.apiserver.ranges import repair
-from control.apiserver.reading import select
-from control.apiserver.registry import Registry
-from control.apiserver.storage import Storage, key_of
+from control.apiserver.objects import settlement
+from control.apiserver.objects.addresses import claims_of
+from control.apiserver.objects.reading import select
+from control.apiserver.objects.registry import Registry
+from control.apiserver.store.storage import Storage, key_of
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.networking_v1_pb2 import IPAddress, ServiceCIDR
 from raftstore.client import Client as Etcd

@@ -8,7 +8,7 @@ from control.api.codec import from_json
 from control.api.defaults import set_defaults
 from control.api.kinds import by_message
 from control.api.meta import copy_of
-from control.apiserver.strategy import prepare, prepare_create, prepare_update
+from control.apiserver.admission.strategy import prepare, prepare_create, prepare_update
 from protos.k8s.apiregistration_v1_pb2 import APIService
 from protos.k8s.core_v1_pb2 import Node, PersistentVolume, Pod, Service
 from protos.k8s.meta_v1_pb2 import Time

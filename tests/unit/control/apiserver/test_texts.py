@@ -8,13 +8,13 @@ import pytest
 
 from control.api.codec import from_envelope, to_json
 from control.api.kinds import by_name
-from control.apiserver.cache import Change
-from control.apiserver.reading import Event, Listing
+from control.apiserver.objects.reading import Event, Listing
 from control.apiserver.rest.answers import STEP, listing
 from control.apiserver.rest.negotiation import PROTOBUF, Form
 from control.apiserver.rest.tables import partial
 from control.apiserver.rest.texts import STORED, Texts
 from control.apiserver.rest.watching import Renderer
+from control.apiserver.store.cache import Change
 from protos.k8s.core_v1_pb2 import ConfigMap, Node, Pod
 
 

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from control.apiserver.turns import Turns
+from control.apiserver.requests.turns import Turns
 
 
 async def test_reads_are_answered_between_writes() -> None:

@@ -105,7 +105,7 @@ async def test_pages_are_pinned_to_the_first_ones_version(client: Client) -> Non
 async def test_a_list_goes_on_although_cache_and_store_have_forgotten_its_revision(
     client: Client, server: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("control.apiserver.cache.Cache.items_at", lambda *_: None)
+    monkeypatch.setattr("control.apiserver.store.cache.Cache.items_at", lambda *_: None)
     for index in range(4):
         await client.create(config_map(f"c{index}"))
     page = await client.list(core.ConfigMap, namespace="default", limit=2)

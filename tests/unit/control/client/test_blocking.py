@@ -9,7 +9,7 @@ import pytest
 
 from control.api.errors import not_found
 from control.api.kinds import by_name
-from control.apiserver.wire import abort
+from control.apiserver.rpc.wire import abort
 from control.client import Client, errors
 from knarr.rpc.calls import CallFailed, Service, finish, methods_of
 from knarr.rpc.quicktls import Files

@@ -20,7 +20,7 @@ from control.controllers.volumes import VolumeController
 from control.kubelet.csi.mounter import Mounter
 from control.kubelet.csi.ownership import give
 from control.kubelet.csi.plugins import describe
-from control.kubelet.mounts import is_mounted, unmount
+from control.kubelet.storage.mounts import is_mounted, unmount
 from control.scheduler.provisioning import provisioning_of
 from control.scheduler.scheduler import Scheduler
 from control.scheduler.volumelimits import has_room

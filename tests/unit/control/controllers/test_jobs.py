@@ -11,7 +11,7 @@ from control.api import meta
 from control.api.codec import from_json
 from control.api.defaults import set_defaults
 from control.api.kinds import by_message
-from control.apiserver.strategy import prepare_create
+from control.apiserver.admission.strategy import prepare_create
 from control.controllers.completion import CONTROLLER, expires_in, finished, is_ours, reconcile
 from control.controllers.failures import FAILURES, backoff_left
 from control.controllers.tracking import INDEX, TRACKING, index_of, is_tracked

@@ -11,7 +11,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from control.api.nodecertificates import host_name
 from control.controllers.signing import NODE, SERVING, Authority, decide, objection
-from ctl.lab.pki import make_pair
+from ctl.local.state.pki import make_pair
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest, CertificateSigningRequestSpec
 

@@ -15,7 +15,7 @@ from control.client.events import EventRecorder
 from control.controllers.claims import ClaimController, plan
 from control.controllers.controller import Environment
 from control.controllers.volumes import VolumeController
-from control.kubelet.provisioner import Provisioner
+from control.kubelet.storage.provisioner import Provisioner
 from control.scheduler.scheduler import Scheduler
 from control.scheduler.storage import storage_of
 from protos.k8s import core_v1_pb2 as core

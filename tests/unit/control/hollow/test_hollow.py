@@ -9,7 +9,7 @@ import pytest
 
 from control.api import errors, meta
 from control.api.codec import from_json
-from control.apiserver.relay import kubelet_address
+from control.apiserver.nodes.relay import kubelet_address
 from control.client import Client
 from control.hollow.main import play
 from control.hollow.runtime import end_of

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from control.api.codec import from_json
-from control.kubelet.plan import spec_hash
-from control.kubelet.state import Container, PodRuntime, Sandbox, State, pod_runtime
+from control.kubelet.decisions.plan import spec_hash
+from control.kubelet.decisions.state import Container, PodRuntime, Sandbox, State, pod_runtime
 from protos.k8s import core_v1_pb2 as core
 
 NOW = 1_000_000.0

@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from control.kubelet.admission import rejection, unsupported
-from control.kubelet.plan import Eviction, View
-from control.kubelet.podstatus import pod_status
+from control.kubelet.decisions.admission import rejection, unsupported
+from control.kubelet.decisions.plan import Eviction, View
+from control.kubelet.decisions.podstatus import pod_status
 
 OFFER = {"cpu": "2", "memory": "1Gi", "pods": "3"}
 

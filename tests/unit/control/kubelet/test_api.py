@@ -11,14 +11,14 @@ import grpc
 import pytest
 
 from control.api.nodes import is_ours
-from control.apiserver.kubelets import log_query, stats_of
+from control.apiserver.nodes.kubelets import log_query, stats_of
 from control.client import Client
 from control.kubelet.api import logfiles, metrics, summary
 from control.kubelet.api.access import Access, caller_of, subresources
 from control.kubelet.api.server import http_server, log_request
+from control.kubelet.api.stats import Sample
 from control.kubelet.api.volumestats import VolumeStats
-from control.kubelet.mounts import mount_tmpfs, unmount
-from control.kubelet.stats import Sample
+from control.kubelet.storage.mounts import mount_tmpfs, unmount
 from knarr.rpc.serving import running, shared_server
 from knarr.rpc.tls import TLS
 from protos.cri import runtime_pb2 as cri

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from control.api.codec import from_json
-from control.kubelet import qos
-from control.kubelet.config import (
+from control.kubelet.decisions import qos
+from control.kubelet.decisions.config import (
     DNS,
     Inputs,
     Node,
@@ -19,9 +19,9 @@ from control.kubelet.config import (
     sandbox_config,
     subpath_of,
 )
-from control.kubelet.env import ConfigError, Sources, environment, expand
+from control.kubelet.decisions.env import ConfigError, Sources, environment, expand
+from control.kubelet.decisions.state import container_of
 from control.kubelet.main import own_cgroup
-from control.kubelet.state import container_of
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 

@@ -11,13 +11,13 @@ from aiohttp import web as http
 from claims import free_port
 
 from control.api.codec import from_json
-from control.kubelet.hooks import HookFailed, run_hook
-from control.kubelet.http import Http
-from control.kubelet.images import credentials, pull_policy
-from control.kubelet.machine import Machine
-from control.kubelet.nodestatus import Identity, RuntimeHealth, health_of, node_status, same_but_heartbeat
-from control.kubelet.probes import Prober, Streak, _grpc_health, port_number
-from control.kubelet.stats import Sample, rate_nano_cores
+from control.kubelet.api.stats import Sample, rate_nano_cores
+from control.kubelet.cri.images import credentials, pull_policy
+from control.kubelet.node.machine import Machine
+from control.kubelet.node.nodestatus import Identity, RuntimeHealth, health_of, node_status, same_but_heartbeat
+from control.kubelet.probing.hooks import HookFailed, run_hook
+from control.kubelet.probing.http import Http
+from control.kubelet.probing.probes import Prober, Streak, _grpc_health, port_number
 from control.relay import exit_of
 from knarr.rpc.serving import new_server
 from knarr.rpc.serving import running as serving

@@ -4,8 +4,16 @@ from collections.abc import Callable
 from typing import Any
 
 from control.api import meta
-from control.kubelet.plan import Eviction, RemoveContainer, RemoveSandbox, StopContainer, StopSandbox, View, plan_pod
-from control.kubelet.podstatus import pod_status
+from control.kubelet.decisions.plan import (
+    Eviction,
+    RemoveContainer,
+    RemoveSandbox,
+    StopContainer,
+    StopSandbox,
+    View,
+    plan_pod,
+)
+from control.kubelet.decisions.podstatus import pod_status
 
 Make = Callable[..., Any]
 OUT = View(eviction=Eviction("too little memory", 3, is_disruption=True))

@@ -10,13 +10,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from control.kubelet import cgroups
+from control.kubelet.cri import cgroups
 from control.kubelet.csi.ownership import is_ours
 from control.kubelet.csi.requests import Wanted
-from control.kubelet.env import ConfigError, Sources
-from control.kubelet.logformat import Assembler, Query, stamp_ns
-from control.kubelet.logs import last_output, read_log
-from control.kubelet.volumes import File, Volumes, hosts_text, wanted_objects, write_files
+from control.kubelet.decisions.env import ConfigError, Sources
+from control.kubelet.logs.logformat import Assembler, Query, stamp_ns
+from control.kubelet.logs.logs import last_output, read_log
+from control.kubelet.storage.volumes import File, Volumes, hosts_text, wanted_objects, write_files
 from knarr.crilog import parse, tail_offset
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.storage_v1_pb2 import CSIDriver

@@ -7,9 +7,9 @@ import grpc
 import pytest
 
 from control.api import errors, meta
-from control.kubelet.machine import read_machine
-from control.kubelet.nodestatus import RUNTIME_GRACE_S, Identity, NodeReporter
-from control.kubelet.runtime import RuntimeFailed
+from control.kubelet.cri.runtime import RuntimeFailed
+from control.kubelet.node.machine import read_machine
+from control.kubelet.node.nodestatus import RUNTIME_GRACE_S, Identity, NodeReporter
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.coordination_v1_pb2 import Lease

@@ -7,9 +7,9 @@ import pytest
 
 from control.api.codec import from_json
 from control.api.validation import validate
-from control.kubelet import hugepages
-from control.kubelet.machine import Machine
-from control.kubelet.nodestatus import Identity, RuntimeHealth, node_status
+from control.kubelet.decisions import hugepages
+from control.kubelet.node.machine import Machine
+from control.kubelet.node.nodestatus import Identity, RuntimeHealth, node_status
 from protos.k8s import core_v1_pb2 as core
 
 MACHINE = Machine(2, 8 << 30, 100 << 30, "host", "mid", "bid", "6.18", "Debian", "amd64")

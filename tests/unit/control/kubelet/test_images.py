@@ -5,8 +5,8 @@ from typing import Any, cast
 import grpc
 import pytest
 
-from control.kubelet.images import Backoffs, ImageProblem, Images
-from control.kubelet.runtime import Runtime, RuntimeFailed
+from control.kubelet.cri.images import Backoffs, ImageProblem, Images
+from control.kubelet.cri.runtime import Runtime, RuntimeFailed
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from control.kubelet.keyring import credentials
+from control.kubelet.cri.keyring import credentials
 from protos.k8s import core_v1_pb2 as core
 
 

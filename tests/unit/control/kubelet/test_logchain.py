@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
+from control.kubelet.cri.runtime import RuntimeFailed
 from control.kubelet.housekeeping.podlogs import link_log, link_name, remove_log, remove_logs
 from control.kubelet.housekeeping.rotator import Rotator, RunningLog, compress
 from control.kubelet.housekeeping.settings import LogPolicy
-from control.kubelet.logformat import Query, stamp_ns
-from control.kubelet.logs import read_log
-from control.kubelet.runtime import RuntimeFailed
+from control.kubelet.logs.logformat import Query, stamp_ns
+from control.kubelet.logs.logs import read_log
 
 
 def lines(first: int, last: int) -> bytes:

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from control.kubelet import nfs
-from control.kubelet.env import ConfigError
-from control.kubelet.volumes import Volumes
+from control.kubelet.decisions.env import ConfigError
+from control.kubelet.storage import nfs
+from control.kubelet.storage.volumes import Volumes
 from protos.k8s import core_v1_pb2 as core
 
 

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from control.kubelet.plan import (
+from control.kubelet.decisions.plan import (
     Failure,
     FinishPod,
     Plan,

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from control.kubelet.podnetwork import PodNetwork, configuration
-from control.kubelet.runtime import Runtime
-from control.kubelet.state import OWNER, POD_UID
+from control.kubelet.cri.podnetwork import PodNetwork, configuration
+from control.kubelet.cri.runtime import Runtime
+from control.kubelet.decisions.state import OWNER, POD_UID
 from knarr.containerd import NETWORK
 from protos.cri import runtime_pb2 as cri
 

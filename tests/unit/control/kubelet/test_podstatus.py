@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from control.kubelet.plan import Failure, Probed, View
-from control.kubelet.podstatus import pod_status
+from control.kubelet.decisions.plan import Failure, Probed, View
+from control.kubelet.decisions.podstatus import pod_status
 from protos.k8s import core_v1_pb2 as core
 
 NOTHING = View()

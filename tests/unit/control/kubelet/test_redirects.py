@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from control.kubelet.http import Http
-from control.kubelet.probes import Prober
+from control.kubelet.probing.http import Http
+from control.kubelet.probing.probes import Prober
 
 
 @pytest.fixture

@@ -6,14 +6,14 @@ from typing import Any
 import pytest
 
 from control.api import meta
-from control.kubelet import qos
-from control.kubelet.admission import resize_refusal
+from control.kubelet.decisions import qos
+from control.kubelet.decisions.admission import resize_refusal
+from control.kubelet.decisions.plan import ResizeContainer, StartContainer, StopContainer, View, plan_pod
+from control.kubelet.decisions.podstatus import pod_status
+from control.kubelet.decisions.resize import allotted, grows
+from control.kubelet.decisions.state import Limits
 from control.kubelet.execute import Executor
-from control.kubelet.plan import ResizeContainer, StartContainer, StopContainer, View, plan_pod
-from control.kubelet.podstatus import pod_status
-from control.kubelet.resize import allotted, grows
 from control.kubelet.services import Subject
-from control.kubelet.state import Limits
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 

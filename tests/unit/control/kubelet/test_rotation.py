@@ -15,7 +15,7 @@ from control.client import Client
 from control.client.connection import Connection
 from control.controllers.certificates import CertificateController
 from control.controllers.controller import Environment
-from control.kubelet.rotation import Own, run_rotation
+from control.kubelet.node.rotation import Own, run_rotation
 from protos.k8s import core_v1_pb2 as core
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from control.kubelet.spans import MOST, Spans, pod_uid
+from control.kubelet.cri.spans import MOST, Spans, pod_uid
 from protos.cri import runtime_pb2 as cri
 
 UID = "feea23af-dfd2-4f92-be2c-29e10d17692d"

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from control.kubelet.env import ConfigError
-from control.kubelet.subpaths import bind_subpath, release_subpaths
+from control.kubelet.decisions.env import ConfigError
+from control.kubelet.storage.subpaths import bind_subpath, release_subpaths
 
 pytestmark = pytest.mark.root
 

@@ -10,9 +10,9 @@ import pytest
 from control.api import meta
 from control.client import errors
 from control.kubelet.csi.mounter import tokens_of
-from control.kubelet.env import ConfigError, Sources
+from control.kubelet.decisions.env import ConfigError, Sources
+from control.kubelet.storage.volumes import Volumes
 from control.kubelet.tokens import Tokens
-from control.kubelet.volumes import Volumes
 from protos.k8s.authentication_v1_pb2 import TokenRequest
 from protos.k8s.storage_v1_pb2 import CSIDriver
 

@@ -8,8 +8,8 @@ from typing import Any
 import grpc
 import pytest
 
-from control.kubelet.server import NodeService
-from control.kubelet.traffic import sockets
+from control.kubelet.api.rpc import NodeService
+from control.kubelet.api.traffic import sockets
 from protos.knarr import node_pb2, node_pb2_grpc, stream_pb2
 
 

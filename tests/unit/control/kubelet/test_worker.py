@@ -5,11 +5,11 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from control.kubelet.config import Node
+from control.kubelet.decisions.config import Node
+from control.kubelet.decisions.plan import RemoveContainer, StartContainer
 from control.kubelet.execute import Executor
-from control.kubelet.plan import RemoveContainer, StartContainer
 from control.kubelet.services import Subject
-from control.kubelet.volumes import Volumes
+from control.kubelet.storage.volumes import Volumes
 from control.kubelet.worker import PodWorker
 
 

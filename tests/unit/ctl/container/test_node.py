@@ -13,7 +13,7 @@ from ctl.container.errors import DaemonError
 from ctl.container.lifecycle import start_again
 from ctl.container.node import Node
 from ctl.container.spec import Mount, Spec
-from ctl.lab.layout import Layout
+from ctl.local.state.layout import Layout
 from knarr.rpc.calls import CallFailed
 from protos.cri import runtime_pb2 as pb
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from cri_runtime.pod import extensions
-from ctl import template, zero
+from ctl.connecting.context import Context
 from ctl.container import flags
 from ctl.container.changes import changes, visible
 from ctl.container.containers import Attempt, Container, choose, code_of_failed_start
@@ -36,11 +36,11 @@ from ctl.container.spec import (
     sandbox_config,
 )
 from ctl.container.state import ports_text
-from ctl.context import Context
 from ctl.errors import CtlError, report
 from ctl.main import run
-from ctl.rows import table
-from ctl.words import UsageError, read
+from ctl.parsing.words import UsageError, read
+from ctl.printing import template, zero
+from ctl.printing.rows import table
 from protos.cri import runtime_pb2 as cri
 
 VOLUMES = Path("/volumes")

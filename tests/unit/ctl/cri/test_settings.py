@@ -5,13 +5,13 @@ from pathlib import Path
 import pytest
 import yaml
 
-from ctl.context import Context
+from ctl.connecting.context import Context
 from ctl.cri.group import settings_of
 from ctl.cri.settings import Settings, changed, read, write
 from ctl.errors import CtlError
 from ctl.main import ROOT
 from ctl.main import run as main_run
-from ctl.words import read as read_words
+from ctl.parsing.words import read as read_words
 
 WRITTEN = """# which runtime
 runtime-endpoint: unix:///run/one.sock # the usual one

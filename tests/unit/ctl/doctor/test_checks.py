@@ -23,9 +23,9 @@ from ctl.doctor.facts import (
     parse_mounts,
 )
 from ctl.doctor.finding import Check, Finding, Level, examine, ok
-from ctl.lab.errors import AddressTaken, LabError
-from ctl.lab.layout import Layout
-from ctl.lab.settings import Settings
+from ctl.local.state.errors import AddressTaken, LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings
 from knarr.linux.firewall.plan import Obstacle
 from knarr.linux.resolver import ForPods, for_pods
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from ctl.doctor.command import warn
-from ctl.lab.layout import Layout
-from ctl.lab.settings import PORTS, Settings, write_settings
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import PORTS, Settings, write_settings
 
 CTL = Path(sys.executable).with_name("ctl")
 

@@ -6,9 +6,10 @@ from pathlib import Path
 import pytest
 from smallcomponents import SETTINGS, kill
 
-from ctl.lab import processes, reservations, supervision
-from ctl.lab.converge import prepare
-from ctl.lab.layout import Layout
+from ctl.local.running import processes, supervision
+from ctl.local.running.converge import prepare
+from ctl.local.state import reservations
+from ctl.local.state.layout import Layout
 
 
 @pytest.fixture

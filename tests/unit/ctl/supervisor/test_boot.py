@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from ctl.lab import boot
-from ctl.lab.errors import LabError
-from ctl.lab.layout import DEFAULT_STATE_DIR, Layout
-from ctl.lab.supervision import supervisor
+from ctl.local.running import boot
+from ctl.local.running.supervision import supervisor
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import DEFAULT_STATE_DIR, Layout
 
 ODD = '/tmp/a dir/o\'dd $HOME 100%n "x"'
 
@@ -33,7 +33,7 @@ def test_systemd_accepts_the_unit(tmp_path: Path, state_dir: str) -> None:
 
 def test_paths_reach_the_program_as_they_are() -> None:
     text = boot.unit_text(Layout(Path(ODD)), ["/bin/python"])
-    assert r'''ctl.lab.service stop "/tmp/a dir/o'dd $$HOME 100%%n \"x\""''' in text
+    assert r'''ctl.local.service stop "/tmp/a dir/o'dd $$HOME 100%%n \"x\""''' in text
 
 
 def test_a_cluster_whose_directory_is_gone_is_not_started() -> None:

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from ctl.lab.components import Component, Probe, components
-from ctl.lab.layout import Layout
-from ctl.lab.processes import command_line
-from ctl.lab.settings import Settings
-from ctl.lab.supervision import MODULES, fork_server, part_of
+from ctl.local.running.processes import command_line
+from ctl.local.running.supervision import MODULES, fork_server, part_of
+from ctl.local.state.components import Component, Probe, components
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings
 from ctl.supervisor.forks import ForkServer
 from ctl.supervisor.part import Part
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ctl.lab.status import ends, stopped
+from ctl.local.status import ends, stopped
 
 
 @pytest.mark.parametrize(

@@ -14,10 +14,11 @@ import pytest
 from claims import free_port
 from smallcomponents import SETTINGS, kill, server
 
-from ctl.lab import processes, service, supervision
-from ctl.lab.components import Component, Probe
-from ctl.lab.layout import Layout
-from ctl.lab.settings import Settings, read_settings
+from ctl.local import service
+from ctl.local.running import processes, supervision
+from ctl.local.state.components import Component, Probe
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings, read_settings
 from ctl.supervisor import children
 from ctl.supervisor.loop import Child, Supervisor
 from ctl.supervisor.part import Part

@@ -9,11 +9,11 @@ import pytest
 from claims import free_port
 from smallcomponents import SETTINGS, kill, server
 
-from ctl.lab import processes, supervision, upgrade
-from ctl.lab.components import Component, components
-from ctl.lab.converge import missing
-from ctl.lab.errors import LabError
-from ctl.lab.layout import Layout
+from ctl.local.running import processes, supervision, upgrade
+from ctl.local.running.converge import missing
+from ctl.local.state.components import Component, components
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
 
 SLEEP = "import time; time.sleep(60)"
 

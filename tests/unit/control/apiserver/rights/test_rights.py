@@ -20,8 +20,8 @@ from google.protobuf.message_factory import GetMessageClass
 
 from control.api import nodecertificates
 from control.api.kinds import SERVED, by_kind
-from control.apiserver.handling import SERVICE
 from control.apiserver.rest import gateway, insight, paths
+from control.apiserver.rpc.handling import SERVICE
 from knarr.rpc.serving import open_channel
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import cluster_pb2

@@ -7,13 +7,13 @@ from typing import Any
 import grpc
 import pytest
 
+from control.kubelet.cri.runtime import RuntimeFailed
 from control.kubelet.housekeeping.collector import Collector
 from control.kubelet.housekeeping.evictor import Evictor
 from control.kubelet.housekeeping.pressure import Level
 from control.kubelet.housekeeping.settings import EvictionPolicy, ImagePolicy
 from control.kubelet.housekeeping.thresholds import parse_thresholds
 from control.kubelet.housekeeping.usage import ContainerUsage, PodUsage, Space
-from control.kubelet.runtime import RuntimeFailed
 from control.kubelet.worker import PodWorker
 from protos.cri import runtime_pb2 as cri
 

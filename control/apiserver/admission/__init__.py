@@ -1,0 +1,1 @@
+"""Admission: what changes or refuses a write before it is stored."""

@@ -1,0 +1,294 @@
+"""Admission: hooks that change or refuse a write before validation, and the limits that are checked after it.
+
+The hooks run in order; a refusal is an ApiError. To add a hook, write a function and list it in ``HOOKS``.
+"""
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from control.api import claims, devices, ingress, limits, meta, priorities, quotas
+from control.api.errors import NAMESPACE_TERMINATING, Cause, MethodNotAllowed, about, forbidden, not_found
+from control.api.kind import Kind
+from control.api.kinds import by_name
+from control.api.resources import amounts
+from control.apiserver.admission.certificates import admit_certificate_request
+from control.apiserver.admission.noderestriction import restrict_node
+from control.apiserver.admission.strategy import classify
+from control.apiserver.auth import rbac
+from control.apiserver.auth.roles import ROLES
+from control.apiserver.requests.request import Request
+from control.apiserver.store.cache import Cache
+from control.apiserver.store.feed import DEFINITIONS, Feed
+from control.apiserver.store.identity import MASTERS
+from control.apiserver.store.storage import prefix_of
+from protos.k8s.core_v1_pb2 import ResourceQuota
+
+NAMESPACES, CLASSES, PRIORITIES = by_name("namespaces"), by_name("storageclasses"), by_name("priorityclasses")
+RANGES, QUOTAS = by_name("limitranges"), by_name("resourcequotas")
+INGRESS_CLASSES, RUNTIMES = by_name("ingressclasses"), by_name("runtimeclasses")
+DEFAULTED = {
+    "PersistentVolumeClaim": (CLASSES, claims.DEFAULT_CLASS, "storageClassName"),
+    "Ingress": (INGRESS_CLASSES, ingress.DEFAULT_CLASS, "ingressClassName"),
+}
+DECIDING = frozenset(
+    {NAMESPACES, CLASSES, INGRESS_CLASSES, RUNTIMES, PRIORITIES, RANGES, QUOTAS, DEFINITIONS, *rbac.KINDS}
+)
+"""Kinds whose objects affect other requests, which read them in the watch caches."""
+
+PROTECTION = {"PersistentVolumeClaim": claims.CLAIM_PROTECTION, "PersistentVolume": claims.VOLUME_PROTECTION}
+PERMANENT = ("default", "kube-system", "kube-public", "kube-node-lease")
+TOLERATED_S = 300
+NOT_READY = ("node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable")
+
+
+Hook = Callable[[Request, Feed], None]
+
+
+def admit(request: Request, feed: Feed) -> None:
+    """Run every hook. Raises the ApiError of the first that refuses."""
+    for hook in HOOKS:
+        hook(request, feed)
+    if request.verb == "create":
+        classify(request.kind, request.obj)
+
+
+def _namespace_lifecycle(request: Request, feed: Feed) -> None:
+    """Refuse to create objects in a namespace that is missing or terminating, and to delete a permanent namespace."""
+    if request.kind is NAMESPACES and request.verb == "delete" and request.name in PERMANENT:
+        raise forbidden(NAMESPACES, request.name, "this namespace may not be deleted")
+    if request.verb != "create" or not request.kind.namespaced:
+        return
+    namespace = _namespace(feed.cache(NAMESPACES), request.namespace)
+    if namespace is None:
+        raise not_found(NAMESPACES, request.namespace)
+    if namespace.metadata.HasField("deletionTimestamp"):
+        why = f"unable to create new content in namespace {request.namespace} because it is being terminated"
+        message = f"namespace {request.namespace} is being terminated"
+        raise forbidden(request.kind, request.name, why, [Cause(NAMESPACE_TERMINATING, message, "metadata.namespace")])
+
+
+def _definition_lifecycle(request: Request, feed: Feed) -> None:
+    """Refuse to create objects of a custom kind whose definition is being deleted."""
+    if request.kind.custom is None or request.verb != "create":
+        return
+    definition = feed.cache(DEFINITIONS).get(DEFINITIONS.registry_prefix + request.kind.custom.definition)
+    if definition is None or definition.metadata.HasField("deletionTimestamp"):
+        why = "create not allowed while custom resource definition is terminating"
+        raise MethodNotAllowed(why, about(request.kind, request.name))
+
+
+def _namespace(cache: Cache, name: str) -> Any | None:
+    return cache.get(NAMESPACES.registry_prefix + name)
+
+
+def _default_tolerations(request: Request, feed: Feed) -> None:
+    """Let a pod stay for five minutes on a node that is not ready or unreachable, unless it has its own tolerations."""
+    if request.kind.native != "Pod" or request.verb not in ("create", "update") or request.obj is None:
+        return
+    tolerations = request.obj.spec.tolerations
+    for key in NOT_READY:
+        if not any(t.key in ("", key) and t.effect in ("", "NoExecute") for t in tolerations):
+            tolerations.add(key=key, operator="Exists", effect="NoExecute", tolerationSeconds=TOLERATED_S)
+
+
+def _priority(request: Request, feed: Feed) -> None:
+    """Give a pod the priority of its PriorityClass, or of the default class."""
+    if request.kind.native != "Pod" or request.verb != "create" or request.obj is None:
+        return
+    cache, name = feed.cache(PRIORITIES), request.obj.spec.priorityClassName
+    if name:
+        chosen = cache.get(PRIORITIES.registry_prefix + name)
+        if chosen is None:
+            raise forbidden(request.kind, request.name, f"no PriorityClass with name {name} was found")
+    else:
+        chosen = priorities.default_class(entry.obj for entry in cache.items(PRIORITIES.registry_prefix))
+    try:
+        priorities.assign(request.obj.spec, chosen)
+    except ValueError as err:
+        raise forbidden(request.kind, request.name, str(err)) from err
+
+
+def _runtime_class(request: Request, feed: Feed) -> None:
+    """Give a pod the overhead of its RuntimeClass, and keep it on nodes that have the runtime."""
+    if request.kind.native != "Pod" or request.verb != "create" or request.obj is None:
+        return
+    spec = request.obj.spec
+    name = spec.runtimeClassName
+    class_ = feed.cache(RUNTIMES).get(RUNTIMES.registry_prefix + name) if name else None
+    if name and class_ is None:
+        raise forbidden(request.kind, request.name, f'pod rejected: RuntimeClass "{name}" not found')
+    overhead = class_.overhead.podFixed if class_ is not None else {}
+    if spec.overhead and amounts(spec.overhead) != amounts(overhead):
+        message = "must be that of its RuntimeClass" if class_ is not None else "needs a RuntimeClass"
+        raise forbidden(request.kind, request.name, f"pod rejected: Pod's Overhead {message}: leave it out")
+    if class_ is None:
+        return
+    for resource, value in overhead.items():
+        spec.overhead[resource].CopyFrom(value)
+    for key, value in class_.scheduling.nodeSelector.items():
+        if spec.nodeSelector.get(key, value) != value:
+            why = f"pod rejected: its RuntimeClass needs nodes with {key}={value}, its nodeSelector another {key}"
+            raise forbidden(request.kind, request.name, why)
+        spec.nodeSelector[key] = value
+    spec.tolerations.extend(each for each in class_.scheduling.tolerations if each not in spec.tolerations)
+
+
+def _default_resources(request: Request, feed: Feed) -> None:
+    """Give a container without requests or limits the defaults of its namespace's limit ranges."""
+    if request.kind.native == "Pod" and request.verb == "create" and request.obj is not None:
+        limits.fill_in(request.obj, _in_namespace(RANGES, request.namespace, feed))
+
+
+def check_limits(kind: Kind, obj: Any, feed: Feed) -> None:
+    """Check a valid new pod or claim against the limit ranges of its namespace. Raises Forbidden."""
+    if kind.native in ("Pod", "PersistentVolumeClaim"):
+        refusals = limits.refusals(obj, _in_namespace(RANGES, obj.metadata.namespace, feed))
+        if refusals:
+            raise forbidden(kind, obj.metadata.name, refusals[0] if len(refusals) == 1 else f"[{', '.join(refusals)}]")
+
+
+def quotas_for(kind: Kind, namespace: str, feed: Feed) -> list[ResourceQuota]:
+    """The quotas of a namespace that objects of ``kind`` may count against."""
+    return [quota for quota in _in_namespace(QUOTAS, namespace, feed) if quotas.concerns(quota, kind)]
+
+
+def check_quotas(kind: Kind, obj: Any, old: Any | None, feed: Feed) -> None:
+    """Check a new or changed object against the quotas of its namespace, with the usage that the caches show.
+
+    Raises Forbidden.
+    """
+    for quota in quotas_for(kind, obj.metadata.namespace, feed):
+        if why := quotas.refusal(quota, obj, counted(quota, feed), feed.kinds, old):
+            raise forbidden(kind, obj.metadata.name, why)
+
+
+def counted(quota: ResourceQuota, feed: Feed) -> quotas.Usage:
+    """The usage of the objects that may count against ``quota``."""
+    for kind in feed.kinds.stored():
+        if kind.namespaced and quotas.concerns(quota, kind):
+            cache, prefix = feed.cache(kind), prefix_of(kind, quota.metadata.namespace)
+            if kind.native in quotas.MEASURED:
+                yield from cache.tally(quotas.usage_of, prefix).items()
+            else:
+                yield from quotas.usage_by_count(kind, cache.count(prefix))
+
+
+def _in_namespace(kind: Kind, namespace: str, feed: Feed) -> Iterator[Any]:
+    return (entry.obj for entry in feed.cache(kind).items(prefix_of(kind, namespace)))
+
+
+def _default_class(request: Request, feed: Feed) -> None:
+    """Give a claim or ingress without a class the default class: the newest if several are marked as default."""
+    if request.verb != "create" or request.obj is None or request.kind.native not in DEFAULTED:
+        return
+    classes, mark, field = DEFAULTED[request.kind.kind]
+    if request.obj.spec.HasField(field) or ingress.LEGACY_CLASS in request.obj.metadata.annotations:
+        return
+    known = (entry.obj for entry in feed.cache(classes).items(classes.registry_prefix))
+    marked = [one for one in known if one.metadata.annotations.get(mark) == "true"]
+    if marked:
+        setattr(request.obj.spec, field, max(marked, key=_age).metadata.name)
+
+
+def _age(obj: Any) -> int:
+    seconds: int = obj.metadata.creationTimestamp.seconds
+    return seconds
+
+
+def _storage_protection(request: Request, feed: Feed) -> None:
+    """Add the finalizer that keeps a claim while pods use it, or a volume while a claim does. Controllers remove it."""
+    finalizer = PROTECTION.get(request.kind.native)
+    if not finalizer or request.verb != "create" or request.obj is None:
+        return
+    if finalizer not in request.obj.metadata.finalizers:
+        request.obj.metadata.finalizers.append(finalizer)
+
+
+def _claim_growth(request: Request, feed: Feed) -> None:
+    """Refuse to enlarge a claim whose storage class does not allow it."""
+    old, new = request.old, request.obj
+    if request.kind.native != "PersistentVolumeClaim" or request.verb != "update" or old is None or new is None:
+        return
+    if claims.size(new.spec.resources.requests) <= claims.size(old.spec.resources.requests):
+        return
+    if old.status.phase != "Bound":  # validation refuses it
+        return
+    storage_class = feed.cache(CLASSES).get(CLASSES.registry_prefix + old.spec.storageClassName)
+    if storage_class is None or not storage_class.allowVolumeExpansion:
+        why = (
+            "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support"
+        )
+        raise forbidden(request.kind, request.name, f"{why} resize")
+
+
+def _admin_access(request: Request, feed: Feed) -> None:
+    """Refuse claims of devices in use, unless the namespace is labelled for them."""
+    if request.kind.native not in ("ResourceClaim", "ResourceClaimTemplate") or request.verb != "create":
+        return
+    obj: Any = request.obj
+    spec = obj.spec if request.kind.native == "ResourceClaim" else obj.spec.spec
+    if any(each.exactly.adminAccess for each in spec.devices.requests):
+        namespace = _namespace(feed.cache(NAMESPACES), request.namespace)
+        if namespace is None or namespace.metadata.labels.get(devices.ADMIN_ACCESS) != "true":
+            why = (
+                f"admin access to devices requires the `{devices.ADMIN_ACCESS}: true` label on the containing namespace"
+            )
+            raise forbidden(request.kind, request.name, why)
+
+
+def _no_escalation(request: Request, feed: Feed) -> None:
+    """Refuse to grant permissions that the user does not have.
+
+    A role takes all its rules or the verb "escalate". An ``aggregationRule`` can gather any rule, so it takes all
+    rights. A binding takes the verb "bind", or the rules of its role, which must exist.
+    """
+    new, old, user = request.obj, request.old, request.user
+    if request.kind not in rbac.KINDS or new is None or MASTERS in user.groups or _grants_the_same(new, old):
+        return
+    held = list(rbac.rules_for(user, request.namespace, feed))
+    if request.kind in (rbac.ROLES, rbac.CLUSTER_ROLES):
+        if any(rbac.allows(rule, "escalate", request.kind.group, request.kind.plural, request.name) for rule in held):
+            return
+        wanted = [*new.rules]
+        gathers = request.kind is rbac.CLUSTER_ROLES and any(r.HasField("aggregationRule") for r in (new, old or new))
+        if gathers and not all(rbac.covers(held, rule) for rule in ROLES["cluster-admin"]):
+            why = "must have cluster-admin privileges to use the aggregationRule"
+            raise forbidden(request.kind, request.name, why)
+    else:
+        kind, role = rbac.role_of(new.roleRef, request.namespace, feed)
+        if any(rbac.allows(rule, "bind", kind.group, kind.plural, new.roleRef.name) for rule in held):
+            return
+        if role is None:
+            raise not_found(kind, new.roleRef.name)
+        wanted = [*rbac.rules_of(new.roleRef, request.namespace, feed)]
+    if not all(rbac.covers(held, rule) for rule in wanted):
+        why = f'user "{user.name}" is attempting to grant RBAC permissions not currently held'
+        raise forbidden(request.kind, request.name, why)
+
+
+def _grants_the_same(new: Any, old: Any | None) -> bool:
+    """Whether an update of a role or binding changes only what the garbage collector changes."""
+    if old is None:
+        return False
+    both = meta.copy_of(new), meta.copy_of(old)
+    for each in both:
+        for field in ("finalizers", "ownerReferences", "managedFields"):
+            each.metadata.ClearField(field)
+    return meta.equal(*both)
+
+
+HOOKS: tuple[Hook, ...] = (
+    _namespace_lifecycle,
+    restrict_node,
+    _definition_lifecycle,
+    _default_tolerations,
+    _priority,
+    _runtime_class,
+    _default_resources,
+    _default_class,
+    _storage_protection,
+    _claim_growth,
+    _admin_access,
+    _no_escalation,
+    admit_certificate_request,
+)

@@ -1,0 +1,84 @@
+"""Admission of requests for certificates: who asks, who may approve, and who may sign.
+
+Source: Kubernetes' reference "Certificates and Certificate Signing Requests".
+"""
+
+from cryptography import x509
+from cryptography.x509.oid import NameOID
+
+from control.api import times
+from control.api.errors import forbidden
+from control.api.validation.certificates import APPROVED, DENIED
+from control.apiserver.auth.authorization import Attributes, is_allowed
+from control.apiserver.requests.request import Request
+from control.apiserver.store.feed import Feed
+from control.apiserver.store.identity import MASTERS, User
+from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
+
+CLIENT = "kubernetes.io/kube-apiserver-client"
+"""The signer of certificates with which users authenticate."""
+
+
+def admit_certificate_request(request: Request, feed: Feed) -> None:
+    """Write into a new request who makes it. Refuse decisions by users who may not decide for the signer."""
+    if request.kind.native != "CertificateSigningRequest" or request.obj is None:
+        return
+    if request.verb == "create":
+        _note_user(request.obj, request.user)
+        if request.obj.spec.signerName == CLIENT and MASTERS in _groups(request.obj):
+            why = f"use of {CLIENT} signer with {MASTERS} group is not allowed"
+            raise forbidden(request.kind, request.name, why)
+    elif request.subresource and request.old is not None:
+        _set_times(request.obj, request.old)
+        verb = "approve" if request.subresource == "approval" else "sign"
+        if request.subresource == "status" and _decisions(request.obj) != _decisions(request.old):
+            raise forbidden(request.kind, request.name, "only the subresource approval may approve or deny")
+        if request.obj.status != request.old.status and not _may(verb, request, feed):
+            signer = request.obj.spec.signerName
+            raise forbidden(
+                request.kind, request.name, f'user not permitted to {verb} requests with signerName "{signer}"'
+            )
+
+
+def _note_user(obj: CertificateSigningRequest, user: User) -> None:
+    """Write who makes a request into its spec."""
+    info = user.info()
+    for name in ("username", "uid", "groups", "extra"):
+        obj.spec.ClearField(name)
+    obj.spec.username, obj.spec.uid = info.username, info.uid
+    obj.spec.groups.extend(info.groups)
+    for name, values in info.extra.items():
+        obj.spec.extra[name].items.extend(values.items)
+
+
+def _groups(obj: CertificateSigningRequest) -> set[str]:
+    """The groups that the certificate would name. None if the request cannot be read, which validation reports."""
+    try:
+        subject = x509.load_pem_x509_csr(obj.spec.request).subject
+    except (ValueError, TypeError):
+        return set()
+    return {str(each.value) for each in subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)}
+
+
+def _decisions(obj: CertificateSigningRequest) -> set[str]:
+    return {condition.type for condition in obj.status.conditions} & {APPROVED, DENIED}
+
+
+def _set_times(new: CertificateSigningRequest, old: CertificateSigningRequest) -> None:
+    """Set the times of conditions that have none."""
+    before = {condition.type: condition for condition in old.status.conditions}
+    for condition in new.status.conditions:
+        if not condition.lastUpdateTime.seconds:
+            condition.lastUpdateTime.CopyFrom(times.now())
+        if not condition.lastTransitionTime.seconds:
+            same = before.get(condition.type)
+            is_new = same is None or same.status != condition.status or not same.lastTransitionTime.seconds
+            condition.lastTransitionTime.CopyFrom(times.now() if is_new else before[condition.type].lastTransitionTime)
+
+
+def _may(verb: str, request: Request, feed: Feed) -> bool:
+    """Whether the user may decide for the signer, or for all signers of its domain."""
+    signer = request.old.spec.signerName if request.old is not None else ""
+    names = (signer, f"{signer.partition('/')[0]}/*")
+    group = request.kind.group
+    return any(is_allowed(request.user, Attributes(verb, "signers", group, "", name), feed) for name in names)

@@ -1,0 +1,120 @@
+"""Evaluate the expressions of a policy or webhook for one request, without keeping the event loop from the others."""
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, TypeVar
+
+from control.api.cel.budget import Budget, Failed, TooCostly
+from control.api.cel.library.authorizer import Decision, PathCheck, Question, ResourceCheck
+from control.api.cel.program import evaluate, message_of
+from control.api.cel.values import Computed, as_json
+from control.api.scalars import JSON
+from control.apiserver.auth.authorization import is_allowed, may_open
+from control.apiserver.requests.request import Attributes, Request
+from control.apiserver.store.feed import Feed
+from control.apiserver.store.identity import AUTHENTICATED, User, account_groups
+from knarr.offload import TooLong, compute
+
+T = TypeVar("T")
+Answers = dict[tuple[Question, str], Decision]
+
+
+class _Unanswered(Exception):
+    """An expression has a new question for the authorizer. The arguments are the question and its verb."""
+
+
+class Expressions:
+    """The variables and the budget that the expressions of one policy or webhook share."""
+
+    def __init__(self, inputs: Mapping[str, Any], variables: Iterable[Any]) -> None:
+        self._budget = Budget()
+        self._texts = {variable.Name: variable.Expression for variable in variables}
+        self._values: dict[str, Any] = {}
+        self._scope = {**inputs, "variables": Computed(self._variable)}
+
+    def value(self, text: str) -> Any:
+        """The value of an expression. Raises Failed."""
+        try:
+            return evaluate(text, self._scope, self._budget)
+        except Failed as err:
+            raise Failed(f"expression '{text.strip()}' resulted in error: {err}") from err
+
+    def json(self, text: str) -> JSON:
+        """The value of an expression as JSON. Raises Failed."""
+        return self._budget.run(as_json, self.value(text))
+
+    def message(self, text: str) -> str:
+        """The value of a ``messageExpression``; empty if it has none."""
+        return message_of(text, self._scope, self._budget)
+
+    def match(self, conditions: Iterable[Any]) -> bool:
+        """Whether all ``matchConditions`` are true. Raises Failed if one has no value and none is false."""
+        failure = None
+        for condition in conditions:
+            try:
+                if self.value(condition.expression) is not True:
+                    return False
+            except Failed as err:
+                failure = failure or err
+        if failure is not None:
+            raise failure
+        return True
+
+    def _variable(self, name: str) -> Any:
+        """The value of one of a policy's ``variables``. It is computed when an expression first uses it."""
+        if name not in self._values:
+            text, self._values[name] = self._texts[name], Failed("it refers to itself")
+            try:
+                self._values[name] = evaluate(text, self._scope, self._budget)
+            except TooCostly as err:
+                self._values[name] = err
+                raise
+            except Failed as err:
+                self._values[name] = err
+        if isinstance(value := self._values[name], Failed):
+            raise ValueError(f'composited variable "{name}" fails to evaluate: {value}')
+        return value
+
+
+async def run(
+    work: Callable[[Expressions], T], inputs: Mapping[str, Any], request: Request, feed: Feed, variables: Any = ()
+) -> T:
+    """The result of ``work``, which must change nothing. ``inputs["request"]`` is the review. Raises Failed.
+
+    ``work`` may run in a thread, where it must not read the caches. So it ends at each new question for the
+    authorizer, and begins again with the answer.
+    """
+    answers: Answers = {}
+
+    def ask(question: Question, verb: str) -> Decision:
+        if (question, verb) not in answers:
+            raise _Unanswered(question, verb)
+        return answers[question, verb]
+
+    review, kind = inputs["request"], request.kind
+    about = ResourceCheck(ask, None, "", kind.group, kind.plural, request.subresource, request.namespace, request.name)
+    inputs = {
+        **inputs,
+        "object": review["object"],
+        "oldObject": review["oldObject"],
+        "authorizer": Question(ask),
+        "authorizer.requestResource": about,
+    }
+    while True:
+        try:
+            return await compute(lambda: work(Expressions(inputs, variables)))
+        except _Unanswered as err:
+            question, verb = err.args
+            answers[question, verb] = _decision(question, verb, request.user, feed)
+        except TooLong as err:
+            raise TooCostly(f"the server is too busy for the expressions: {err}") from err
+
+
+def _decision(question: Question, verb: str, user: User, feed: Feed) -> Decision:
+    if question.account is not None:
+        namespace, name = question.account
+        user = User(f"system:serviceaccount:{namespace}:{name}", (*account_groups(namespace), AUTHENTICATED))
+    if isinstance(question, PathCheck):
+        return Decision(may_open(user, verb, question.path, feed))
+    resource = f"{question.resource}/{question.subresource}".removesuffix("/")
+    where = (question.namespace, question.name, question.field_selector)
+    return Decision(is_allowed(user, Attributes(verb, resource, question.group, *where), feed))

@@ -1,0 +1,190 @@
+"""NodeRestriction: a node writes only its own objects, and nothing that gets it other pods or more rights.
+
+Source: Kubernetes' reference "Admission Control in Kubernetes", NodeRestriction.
+"""
+
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from cryptography import x509
+
+from control.api import claims, meta, nodecertificates, nodes, references, revocations
+from control.api.errors import forbidden
+from control.api.kinds import by_name
+from control.api.staticpods import MIRROR, is_mirror
+from control.apiserver.auth.noderights import volumes_of
+from control.apiserver.requests.request import Request
+from control.apiserver.store.feed import Feed
+from control.apiserver.store.storage import key_of
+from protos.k8s import core_v1_pb2 as core
+
+NODES, CLAIMS, DRIVERS = by_name("nodes"), by_name("persistentvolumeclaims"), by_name("csidrivers")
+
+OWN_LABELS = frozenset(
+    {
+        *("kubernetes.io/hostname", "kubernetes.io/os", "kubernetes.io/arch"),
+        *("beta.kubernetes.io/os", "beta.kubernetes.io/arch", "beta.kubernetes.io/instance-type"),
+        *("topology.kubernetes.io/zone", "topology.kubernetes.io/region"),
+        *("failure-domain.beta.kubernetes.io/zone", "failure-domain.beta.kubernetes.io/region"),
+    }
+)
+OWN_DOMAINS = (".kubelet.kubernetes.io", ".node.kubernetes.io")
+"""The labels below kubernetes.io and k8s.io that a node may give itself."""
+RESIZE_STATUS = ("capacity", "conditions", "allocatedResources", "allocatedResourceStatuses")
+"""The fields of a claim's status that a node writes when it has enlarged the volume."""
+
+
+def restrict_node(request: Request, feed: Feed) -> None:
+    """Refuse a write that the user, if it is a node, may not make. Raises Forbidden."""
+    node, check = request.user.node, CHECKS.get(request.kind.native)
+    if node and check and (why := next(check(node, request, feed), "")):
+        raise forbidden(request.kind, request.name, f'node "{node}" {why}')
+
+
+def _own_name(node: str, request: Request, feed: Feed) -> Iterator[str]:
+    if request.name != node:
+        yield f"may write only the {request.kind.kind} of its own name"
+
+
+def _lease(node: str, request: Request, feed: Feed) -> Iterator[str]:
+    if (request.namespace, request.name) not in ((nodes.LEASE_NAMESPACE, node), nodes.UPGRADE_LEASE):
+        yield "may write only the Lease of its own name, and that of upgrades"
+
+
+def _node(node: str, request: Request, feed: Feed) -> Iterator[str]:
+    yield from _own_name(node, request, feed)
+    new, old = request.obj, request.old or core.Node()
+    if new is None:
+        if not nodes.is_unrestricted(old):
+            yield "may not delete itself, since it would come back without its taints: an administrator deletes it"
+        return
+    if request.old is not None and new.spec.taints != old.spec.taints:
+        yield "is not allowed to modify taints"
+    if request.old is not None and new.metadata.ownerReferences != old.metadata.ownerReferences:
+        yield "is not allowed to modify ownerReferences"
+    changed = {key for key, _ in set(new.metadata.labels.items()) ^ set(old.metadata.labels.items())}
+    if reserved := sorted(filter(is_reserved, changed)):
+        yield f"is not allowed to modify labels: {', '.join(reserved)}; an administrator sets them"
+    is_back = request.old is None and revocations.has_returned(request.user.valid_from_s, time.time())
+    if is_back or revocations.RETURNED in old.metadata.annotations:
+        new.metadata.annotations[revocations.RETURNED] = "true"
+    if nodes.is_unrestricted(new) and not nodes.is_unrestricted(old):  # no node gets the wider rights back
+        new.metadata.annotations[nodes.RESTRICTED] = "true"
+
+
+def is_reserved(label: str) -> bool:
+    """Whether only administrators may set a label on a node. Pure."""
+    domain = "." + label.rpartition("/")[0]
+    is_kubernetes = domain.endswith((".kubernetes.io", ".k8s.io"))
+    return is_kubernetes and label not in OWN_LABELS and not domain.endswith(OWN_DOMAINS)
+
+
+def _pod(node: str, request: Request, feed: Feed) -> Iterator[str]:
+    new: Any = request.obj
+    old = request.old
+    if (old or new).spec.nodeName != node:
+        yield "may write only pods that run on it"
+    if old is None:
+        yield from _mirror(node, new, feed)
+    elif new is not None:
+        if request.subresource != "status":
+            yield "may change only the status of its pods"
+        if new.metadata.labels != old.metadata.labels:
+            yield "cannot update labels through pod status"
+        if is_mirror(new) != is_mirror(old) or references.of_pod(new) != references.of_pod(old):
+            yield "cannot update the claims of a pod, nor whether it is a mirror"
+
+
+def _mirror(node: str, pod: Any, feed: Feed) -> Iterator[str]:
+    if not is_mirror(pod):
+        yield f"can only create mirror pods, which have the annotation {MIRROR}"
+    known = feed.cache(NODES).get(key_of(NODES, "", node))
+    owners = [
+        (each.apiVersion, each.kind, each.name, each.uid, each.controller, each.blockOwnerDeletion)
+        for each in pod.metadata.ownerReferences
+    ]
+    if known is None or owners != [("v1", "Node", node, known.metadata.uid, True, False)]:
+        yield "can only create pods whose one owner reference is the node itself, as their controller"
+    sources = [volume.volumeSource for volume in pod.spec.volumes]
+    named = sorted({plural for plural, _ in references.of_pod(pod)})
+    named += ["tokens"] if audiences_in(pod) else []
+    named += ["resourceclaims"] if pod.spec.resourceClaims else []
+    named += ["csidrivers"] if any(each.HasField("csi") for each in sources) else []
+    if named:
+        yield f"can not create pods that reference {named[0]}"
+
+
+def _claim(node: str, request: Request, feed: Feed) -> Iterator[str]:
+    if request.subresource != "status":
+        yield "may change only the status of claims"
+    new, old = meta.copy_of(request.obj), meta.copy_of(request.old)
+    for claim in (new, old):
+        claim.metadata.ClearField("managedFields")
+        for field in RESIZE_STATUS:
+            claim.status.ClearField(field)
+    if not meta.equal(new, old):
+        yield f"may change only these fields of a claim's status: {', '.join(RESIZE_STATUS)}"
+
+
+def _volume(node: str, request: Request, feed: Feed) -> Iterator[str]:
+    """A node is the provisioner of the directories on its own disk."""
+    volume: Any = request.old or request.obj
+    if claims.node_of(volume) != node:
+        yield f"may write only volumes of {claims.NODE_DISK} on its own disk"
+    if request.old is not None:
+        if request.obj is not None or volume.status.phase != "Released":
+            yield "may only delete a volume, after it is released"
+        return
+    wanted = volume.spec.claimRef
+    claim = feed.cache(CLAIMS).get(key_of(CLAIMS, wanted.namespace, wanted.name))
+    if claim is None or claim.metadata.uid != wanted.uid or claims.selected_node(claim) != node:
+        yield "may create volumes only for claims that the scheduler has given to it"
+
+
+def _slice(node: str, request: Request, feed: Feed) -> Iterator[str]:
+    if any(each is not None and each.spec.nodeName != node for each in (request.obj, request.old)):
+        yield "may write only slices with its own spec.nodeName"
+
+
+def _certificate_request(node: str, request: Request, feed: Feed) -> Iterator[str]:
+    asked = request.obj
+    if asked is None or asked.spec.signerName not in (nodecertificates.CLIENT, nodecertificates.SERVING):
+        return
+    try:
+        subject = x509.load_pem_x509_csr(asked.spec.request).subject
+    except (ValueError, TypeError):  # validation reports it
+        return
+    if [each.value for each in subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)] != [request.user.name]:
+        yield f"can only create a node CSR with CN={request.user.name}"
+
+
+CHECKS: dict[str, Callable[[str, Request, Feed], Iterator[str]]] = {
+    "Node": _node,
+    "Pod": _pod,
+    "Lease": _lease,
+    "CSINode": _own_name,
+    "PersistentVolumeClaim": _claim,
+    "PersistentVolume": _volume,
+    "ResourceSlice": _slice,
+    "CertificateSigningRequest": _certificate_request,
+}
+"""For each kind, a function that yields the reasons against a write. The first reason ends it."""
+
+
+def audiences_in(pod: core.Pod) -> set[str]:
+    """The audiences of the tokens that a pod mounts; "" is the API itself. Pure."""
+    parts = (part for volume in pod.spec.volumes for part in volume.volumeSource.projected.sources)
+    return {part.serviceAccountToken.audience for part in parts if part.HasField("serviceAccountToken")}
+
+
+def audiences_for(pod: core.Pod, feed: Feed) -> set[str]:
+    """The audiences for which a node may request tokens of a pod: those that the pod or its CSI drivers ask for."""
+    used = {name for plural, name in references.of_pod(pod) if plural == CLAIMS.plural}
+    names = {volume.volumeSource.csi.driver for volume in pod.spec.volumes} | {
+        volume.spec.persistentVolumeSource.csi.driver
+        for volume in volumes_of(pod.spec.nodeName, feed)
+        if volume.spec.claimRef.namespace == pod.metadata.namespace and volume.spec.claimRef.name in used
+    }
+    drivers = filter(None, (feed.cache(DRIVERS).get(key_of(DRIVERS, "", name)) for name in names))
+    return audiences_in(pod) | {wish.audience for driver in drivers for wish in driver.spec.tokenRequests}

@@ -1,0 +1,83 @@
+"""Pod Security admission: a namespace's labels say which pods it takes.
+
+``pod-security.kubernetes.io/enforce`` refuses pods. ``warn`` only warns, also about the templates of workloads.
+Source: Kubernetes' page "Pod Security Admission".
+"""
+
+from itertools import islice
+from typing import Any
+
+from control.api.errors import forbidden, invalid
+from control.api.kinds import by_name
+from control.api.podsecurity import Standard, standard_of, validate_labels, violations
+from control.api.validation.faults import Faults
+from control.api.validation.pod import APPARMOR
+from control.apiserver.admission.admission import NAMESPACES, Request
+from control.apiserver.admission.remarks import add
+from control.apiserver.store.feed import Feed
+from control.apiserver.store.storage import key_of, prefix_of
+
+PODS = by_name("pods")
+PODS_MAX = 100
+"""How many pods of a namespace are checked against its new level. More would hold up other requests."""
+
+
+def check_security(request: Request, feed: Feed) -> None:
+    """Refuse a pod that breaks the enforced level, or warn. Raises Forbidden, and Invalid for a namespace's labels."""
+    if request.kind is NAMESPACES:
+        return _check_namespace(request, feed)
+    if not request.namespace or request.obj is None or request.subresource not in ("", "ephemeralcontainers"):
+        return
+    namespace = feed.cache(NAMESPACES).get(key_of(NAMESPACES, "", request.namespace))
+    labels: Any = namespace.metadata.labels if namespace is not None else {}
+    enforced, warned = standard_of(labels, "enforce"), standard_of(labels, "warn")
+    if enforced.level == warned.level == "privileged" or (pod := _pod_of(request.obj, request.kind.native)) is None:
+        return
+    if request.old is not None and _judged(_pod_of(request.old, request.kind.native)) == _judged(pod):
+        return
+    if request.kind is PODS and (violated := _violations(pod, enforced)):
+        raise forbidden(request.kind, request.name, f'violates PodSecurity "{enforced}": {", ".join(violated)}')
+    if violated := _violations(pod, warned):
+        add(f'would violate PodSecurity "{warned}": {", ".join(violated)}')
+
+
+def _check_namespace(request: Request, feed: Feed) -> None:
+    """Refuse unknown levels. Warn of pods that break a new level, since they go on running."""
+    faults = Faults()
+    new, old = (dict(each.metadata.labels if each is not None else ()) for each in (request.obj, request.old))
+    validate_labels(new, old, faults)
+    if faults.causes:
+        raise invalid(NAMESPACES, request.name, faults.causes)
+    if (enforced := standard_of(new, "enforce")) == standard_of(old, "enforce"):
+        return
+    pods = [item.obj for item in islice(feed.cache(PODS).items(prefix_of(PODS, request.name)), PODS_MAX + 1)]
+    if len(pods) > PODS_MAX:
+        add(f"new PodSecurity enforce level only checked against the first {PODS_MAX} existing pods")
+    offenders: dict[str, list[str]] = {}
+    for pod in pods[:PODS_MAX]:
+        if violated := _violations(pod, enforced):
+            offenders.setdefault(", ".join(text.partition(" (")[0] for text in violated), []).append(pod.metadata.name)
+    for why, (first, *others) in offenders.items():
+        add(f'existing pods in namespace "{request.name}" violate the new PodSecurity enforce level "{enforced}"')
+        add(f"{first} (and {len(others)} other pod{'s' * (len(others) > 1)}): {why}" if others else f"{first}: {why}")
+
+
+def _violations(pod: Any, standard: Standard) -> list[str]:
+    return violations(pod.spec, standard, pod.metadata.annotations)
+
+
+def _judged(pod: Any) -> tuple[Any, dict[str, str]]:
+    """The parts of a pod that the standards look at."""
+    return pod.spec, {key: value for key, value in pod.metadata.annotations.items() if key.startswith(APPARMOR)}
+
+
+def _pod_of(obj: Any, kind: str) -> Any | None:
+    """A pod, or the template of a workload. None for other kinds."""
+    if kind == "Pod":
+        return obj
+    if kind == "CronJob":
+        return obj.spec.jobTemplate.spec.template
+    if kind == "PodTemplate":
+        return obj.template
+    fields = getattr(obj, "spec", None) if kind else None
+    return fields.template if fields is not None and "template" in fields.DESCRIPTOR.fields_by_name else None

@@ -1,0 +1,223 @@
+"""Admission policies: expressions in CEL that must hold for a request, or that change its object.
+
+A policy is in force once a binding names it. Source: Kubernetes' pages "Validating Admission Policy" and "Mutating
+Admission Policy".
+"""
+
+import json
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from operator import methodcaller
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from control.api import errors, meta, patch, structure
+from control.api.cel.budget import Failed
+from control.api.codec import DecodeError, to_json
+from control.api.kind import Kind
+from control.api.kinds import UnknownKind, by_name
+from control.api.matching import EXEMPT, Resource, concerns
+from control.api.scalars import JSON
+from control.api.selectors import from_message
+from control.apiserver.admission.admission import Request
+from control.apiserver.admission.admissionreview import matched_kind, namespace_of, replace_object, review_of
+from control.apiserver.admission.remarks import add
+from control.apiserver.requests import audit
+from control.apiserver.store.feed import Feed
+from control.apiserver.store.storage import key_of, prefix_of
+from control.apiserver.store.webhookline import Line
+
+if TYPE_CHECKING:
+    from control.apiserver.admission.expressions import Expressions
+
+T = TypeVar("T")
+
+VALIDATING = by_name("validatingadmissionpolicies"), by_name("validatingadmissionpolicybindings")
+MUTATING = by_name("mutatingadmissionpolicies"), by_name("mutatingadmissionpolicybindings")
+CODES = {"Invalid": 422, "Forbidden": 403, "Unauthorized": 401, "RequestEntityTooLarge": 413}
+FAILURES, ANNOTATION_MAX = "validation.policy.admission.k8s.io/validation_failure", 10 * 1024
+
+
+@dataclass(frozen=True)
+class Bound:
+    """A policy in force for a request. It sees the version ``kind``, and the object ``params`` or None."""
+
+    policy: Any
+    binding: Any
+    kind: Kind
+    params: Any
+
+
+@dataclass
+class Verdict:
+    """The result of a validating policy. A failure is the index of a validation, its message and its reason."""
+
+    failures: list[tuple[int, str, str]] = field(default_factory=list)
+    annotations: dict[str, str] = field(default_factory=dict)
+
+
+async def _run(work: Callable[["Expressions"], T], bound: Bound, request: Request, feed: Feed, line: Line) -> T:
+    """Call ``work`` with the expressions of a policy. Raises Failed."""
+    from control.apiserver.admission.expressions import run
+
+    inputs = {"params": bound.params, "namespaceObject": namespace_of(request, feed)}
+    inputs = {name: None if obj is None else to_json(obj) for name, obj in inputs.items()}
+    inputs["request"] = await review_of(request, bound.kind, line)
+    return await run(work, inputs, request, feed, bound.policy.spec.variables)
+
+
+async def validate(request: Request, feed: Feed, line: Line) -> None:
+    """Check a request against all validating policies. Raises ApiError."""
+    for bound in _in_force(VALIDATING, request, feed):
+        spec = bound.policy.spec
+        try:
+            verdict = await _run(partial(_verdict, bound), bound, request, feed, line)
+        except Failed as err:
+            verdict = Verdict([] if spec.failurePolicy == "Ignore" else [(0, str(err), "")])
+        _act(bound, request, verdict)
+
+
+def _verdict(bound: Bound, expressions: "Expressions") -> Verdict:
+    """Raises Failed if a match condition has no value."""
+    spec, verdict = bound.policy.spec, Verdict()
+    if not expressions.match(spec.matchConditions):
+        return verdict
+    unevaluated = [] if spec.failurePolicy == "Ignore" else verdict.failures
+    for index, rule in enumerate(spec.validations):
+        try:
+            if expressions.value(rule.Expression) is not True:
+                message = expressions.message(rule.messageExpression) or rule.message.strip()
+                verdict.failures.append(
+                    (index, message or f"failed expression: {rule.Expression.strip()}", rule.reason)
+                )
+        except Failed as err:
+            unevaluated.append((index, str(err), ""))
+        if verdict.failures and "Deny" in bound.binding.spec.validationActions:
+            break
+    for annotation in spec.auditAnnotations:
+        try:
+            if isinstance(value := expressions.value(annotation.valueExpression), str) and value.strip():
+                verdict.annotations[annotation.key] = value.strip()[:ANNOTATION_MAX]
+        except Failed as err:
+            unevaluated.append((0, str(err), ""))
+    return verdict
+
+
+def _act(bound: Bound, request: Request, verdict: Verdict) -> None:
+    """Log, warn or deny, as the binding says. Raises ApiError."""
+    policy, binding, actions = (
+        bound.policy.metadata.name,
+        bound.binding.metadata.name,
+        bound.binding.spec.validationActions,
+    )
+    names = f"ValidatingAdmissionPolicy '{policy}' with binding '{binding}'"
+    for key, value in verdict.annotations.items():
+        audit.annotate(f"{policy}/{key}", value)
+    if "Audit" in actions and verdict.failures:
+        about = {"policy": policy, "binding": binding, "validationActions": [*actions]}
+        failures = [{"message": message, "expressionIndex": index, **about} for index, message, _ in verdict.failures]
+        audit.annotate(FAILURES, json.dumps(failures))
+    for _, message, reason in verdict.failures:
+        if "Warn" in actions:
+            add(f"Validation failed for {names}: {message}")
+        if "Deny" in actions:
+            error = errors.forbidden(request.kind, request.name, f"{names} denied request: {message}")
+            error.code, error.reason = CODES.get(reason, 422), reason or "Invalid"
+            raise error
+
+
+async def mutate(request: Request, feed: Feed, line: Line, results: dict[str, Any], again: bool) -> bool:
+    """Apply all mutating policies to ``request.obj``. Returns whether one changed it. Raises ApiError.
+
+    ``results`` collects the object as each binding has left it. In the second round, ``again``, only the policies run
+    that want to see what others did after them.
+    """
+    changed, earlier = False, {**results}
+    for bound in _in_force(MUTATING, request, feed):
+        spec, binding = bound.policy.spec, bound.binding.metadata.name
+        if again and (spec.reinvocationPolicy != "IfNeeded" or earlier.get(binding, request.obj) == request.obj):
+            continue
+        try:
+            if not await _run(methodcaller("match", spec.matchConditions), bound, request, feed, line):
+                continue
+            for mutation in spec.mutations:
+                data = await _run(partial(_mutated, mutation, bound.kind), bound, request, feed, line)
+                if data is not None:
+                    await replace_object(request, data, bound.kind, line, None)
+                    changed = True
+            results[binding] = meta.copy_of(request.obj)
+        except (Failed, DecodeError, patch.PatchError, structure.BadItem) as err:
+            if spec.failurePolicy == "Ignore":
+                continue
+            why = f"MutatingAdmissionPolicy '{bound.policy.metadata.name}' failed: {err}"
+            raise errors.forbidden(request.kind, request.name, why) from err
+    return changed
+
+
+def _mutated(mutation: Any, kind: Kind, expressions: "Expressions") -> JSON:
+    """The object after one change. None if the change makes no difference."""
+    before = expressions.value("object")
+    if mutation.patchType == "JSONPatch":
+        data = patch.apply_operations(before, expressions.json(mutation.jsonPatch.expression))
+    else:
+        data = structure.merge(
+            structure.of_kind(kind), before, expressions.json(mutation.applyConfiguration.expression)
+        )
+    return None if data == before else data
+
+
+# -- which policies ----------------------------------------------------------------------------------------------
+
+
+def _in_force(kinds: tuple[Kind, Kind], request: Request, feed: Feed) -> list[Bound]:
+    """The policies with a binding for the request, once for each object with parameters. Raises ApiError."""
+    policies, bindings = kinds
+    bound = []
+    for item in () if request.kind.group == EXEMPT else feed.cache(bindings).items(bindings.registry_prefix):
+        binding = item.obj
+        policy = feed.cache(policies).get(key_of(policies, "", binding.spec.policyName))
+        kind = None if policy is None else _matched(policy.spec.matchConstraints, request, feed)
+        if kind is not None and _matched(binding.spec.matchResources, request, feed):
+            bound += [Bound(policy, binding, kind, params) for params in _params(policy, binding, request, feed)]
+    return bound
+
+
+def _matched(wanted: Any, request: Request, feed: Feed) -> Kind | None:
+    """The version that the rules of a policy or binding match. A binding without rules matches all."""
+
+    def names(rules: Any, resource: Resource) -> bool:
+        known = (each.ruleWithOperations for each in rules if request.name in (each.resourceNames or (request.name,)))
+        return concerns(known, request.operation, resource)
+
+    if wanted.excludeResourceRules and matched_kind(wanted, partial(names, wanted.excludeResourceRules), request, feed):
+        return None
+    return matched_kind(
+        wanted, lambda each: not wanted.resourceRules or names(wanted.resourceRules, each), request, feed
+    )
+
+
+def _params(policy: Any, binding: Any, request: Request, feed: Feed) -> list[Any]:
+    """The objects with the parameters of a policy; ``[None]`` if it has no parameters. Raises ApiError."""
+    wanted, reference = policy.spec.paramKind, binding.spec.paramRef
+    if not wanted.kind or not binding.spec.HasField("paramRef"):
+        return [None]
+    try:
+        objects = [*_chosen(feed.kinds.by_kind(wanted.apiVersion, wanted.kind), reference, request, feed)]
+        if objects or reference.parameterNotFoundAction == "Allow":
+            return objects
+        why = f"no {wanted.kind} with its parameters was found"
+    except UnknownKind as err:
+        why = str(err)
+    if policy.spec.failurePolicy == "Ignore":
+        return []
+    raise errors.forbidden(request.kind, request.name, f"policy '{policy.metadata.name}': {why}")
+
+
+def _chosen(kind: Kind, reference: Any, request: Request, feed: Feed) -> Iterator[Any]:
+    namespace = reference.namespace or request.namespace if kind.namespaced else ""
+    if not reference.name:
+        selector = from_message(reference.selector)
+        every = (item.obj for item in feed.cache(kind).items(prefix_of(kind, namespace)))
+        yield from (obj for obj in every if selector.matches(obj.metadata.labels))
+    elif (obj := feed.cache(kind).get(key_of(kind, namespace, reference.name))) is not None:
+        yield obj

@@ -1,0 +1,45 @@
+"""Answer reviews: objects that ask about permissions or identity, as ``auth can-i`` and ``auth whoami`` create them."""
+
+from typing import Any
+
+from control.apiserver.auth import rbac
+from control.apiserver.auth.authorization import Attributes, is_allowed, may_open
+from control.apiserver.store.feed import Feed
+from control.apiserver.store.identity import User
+from protos.k8s import authorization_v1_pb2 as pb
+from protos.k8s.authentication_v1_pb2 import SelfSubjectReview
+
+
+def answer(review: Any, user: User, feed: Feed) -> Any:
+    """``review`` with its answer in the status. ``user`` has created it."""
+    review.ClearField("status")
+    if isinstance(review, SelfSubjectReview):
+        review.status.userInfo.CopyFrom(user.info())
+    elif isinstance(review, pb.SelfSubjectRulesReview):
+        _list_rules(review, user, feed)
+    else:
+        if not isinstance(review, pb.SelfSubjectAccessReview):
+            user = User(review.spec.user, tuple(review.spec.groups))
+        namespace = review.metadata.namespace if isinstance(review, pb.LocalSubjectAccessReview) else ""
+        review.status.allowed = _may(user, review.spec, namespace, feed)
+    return review
+
+
+def _may(user: User, spec: Any, namespace: str, feed: Feed) -> bool:
+    if spec.HasField("nonResourceAttributes"):
+        return may_open(user, spec.nonResourceAttributes.verb, spec.nonResourceAttributes.path, feed)
+    asked = spec.resourceAttributes
+    resource = f"{asked.resource}/{asked.subresource}" if asked.subresource else asked.resource
+    where = (namespace or asked.namespace, asked.name, asked.fieldSelector.rawSelector)
+    return is_allowed(user, Attributes(asked.verb, resource, asked.group, *where), feed)
+
+
+def _list_rules(review: pb.SelfSubjectRulesReview, user: User, feed: Feed) -> None:
+    """List the rules of roles. The node authorizer allows nodes more."""
+    for rule in rbac.rules_for(user, review.spec.namespace, feed):
+        if rule.nonResourceURLs:
+            review.status.nonResourceRules.add(verbs=rule.verbs, nonResourceURLs=rule.nonResourceURLs)
+        else:
+            fields = {name: getattr(rule, name) for name in ("verbs", "apiGroups", "resources", "resourceNames")}
+            review.status.resourceRules.add(**fields)
+    review.status.incomplete = bool(user.node)

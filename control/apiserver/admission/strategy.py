@@ -1,0 +1,398 @@
+"""The fields that the server sets in an object before it is stored. Pure: objects change in place, the time is passed
+in.
+
+Clients own spec and metadata, except what identifies the object; ``status`` belongs to the status subresource. Source:
+apiserver, registry/rest/{create,update}.go and each kind's strategy.
+"""
+
+import uuid
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
+
+from control.api.defaults import set_defaults
+from control.api.kind import Kind, load
+from control.api.meta import copy_of, equal, set_condition
+from control.api.qos import qos_class
+from control.apiserver.admission import customs
+from protos.k8s import apps_v1_pb2 as apps
+from protos.k8s import batch_v1_pb2 as batch
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
+from protos.k8s.meta_v1_pb2 import ObjectMeta, Time
+from protos.k8s.networking_v1_pb2 import ServiceCIDR
+
+NAMESPACE_FINALIZER = "kubernetes"
+IDENTITY = (
+    "uid",
+    "generation",
+    "generateName",
+    "selfLink",
+    "creationTimestamp",
+    "deletionTimestamp",
+    "deletionGracePeriodSeconds",
+)
+"""Metadata that only the server writes."""
+MARKS = ("annotations", "labels", "finalizers", "ownerReferences")
+"""Metadata that a write of the status changes, too, if the kind is built in."""
+KEPT_MARKS = {"Deployment": "labels", "Pod": "ownerReferences"}
+"""Marks that writes of the status do not change."""
+
+TEMPLATE_GENERATION = "deprecated.daemonset.template.generation"
+
+JOB_PREFIX = "batch.kubernetes.io/"
+"""Prefix of the labels on a job's pods. They are also set without it, as older clients expect them."""
+
+NOT_COUNTED = frozenset(
+    [
+        "APIService",
+        "CSIDriver",
+        "CSINode",
+        "CertificateSigningRequest",
+        "HorizontalPodAutoscaler",
+        "Lease",
+        "LimitRange",
+        "Namespace",
+        "Node",
+        "PersistentVolume",
+        "PersistentVolumeClaim",
+        "ResourceClaim",
+        "ResourceClaimTemplate",
+        "ResourceQuota",
+        "Service",
+        "VolumeAttachment",
+    ]
+)
+"""Kinds whose ``metadata.generation`` does not count the changes of their spec."""
+ALSO_COUNTED = frozenset(
+    ["EndpointSlice", "MutatingWebhookConfiguration", "PodTemplate", "PriorityClass", "ValidatingWebhookConfiguration"]
+)
+"""Kinds without a spec that have a generation."""
+
+OF_TYPES = {
+    "externalTrafficPolicy": ("NodePort", "LoadBalancer"),
+    "internalTrafficPolicy": ("ClusterIP", "NodePort", "LoadBalancer"),
+    "allocateLoadBalancerNodePorts": ("LoadBalancer",),
+    "loadBalancerClass": ("LoadBalancer",),
+}
+"""Fields that only services of these types have."""
+
+DATA_SOURCES = (("", "PersistentVolumeClaim"), ("snapshot.storage.k8s.io", "VolumeSnapshot"))
+"""Group and kind of what the older of two fields for a claim's data can name."""
+
+NAME_ALPHABET = "bcdfghjklmnpqrstvwxz2456789"
+SUFFIX_LENGTH, NAME_MAX = 5, 63
+
+
+def prepare_create(kind: Kind, obj: Any, now: Time) -> None:
+    """Set the identity and first generation of a new object, and drop its status.
+
+    Only nodes keep it: a kubelet registers its node as it is.
+    """
+    meta: ObjectMeta = obj.metadata
+    for name in ("resourceVersion", "selfLink", "deletionTimestamp", "deletionGracePeriodSeconds"):
+        meta.ClearField(name)
+    meta.uid = str(uuid.uuid4())
+    meta.creationTimestamp.CopyFrom(now)
+    if kind.custom:
+        return customs.prepare_create(kind, obj)
+    meta.ClearField("generation")
+    if _is_counted(kind, obj):
+        meta.generation = 1
+    if "status" in kind.subresources and kind.native != "Node":
+        obj.ClearField("status")
+    load(kind.on_create)(obj)
+
+
+def restore(kind: Kind, new: Any, before: Any) -> None:
+    """Restore what belongs to the server in a new object that a webhook has changed."""
+    _keep_identity(new.metadata, before.metadata)
+    if not kind.custom and "status" in kind.subresources:
+        new.status.CopyFrom(before.status)
+    set_defaults(new, kind)
+    classify(kind, new)
+
+
+def prepare(kind: Kind, new: Any, old: Any, subresource: str, now: Time) -> None:
+    """Restore what a write through this subresource may not change, and set defaults; "" is the object itself."""
+    if subresource == "status":
+        prepare_status_update(kind, new, old)
+        load(kind.on_status)(new, old, now)
+    elif subresource == "finalize":
+        prepare_finalize_update(new, old)
+    elif subresource == "approval":
+        prepare_approval_update(kind, new, old)
+    elif subresource == "ephemeralcontainers":
+        prepare_ephemeral_update(new, old)
+        set_defaults(new, kind)
+    elif subresource == "resize":
+        prepare_resize_update(new, old)
+        set_defaults(new, kind)
+    elif subresource != "binding":
+        set_defaults(new, kind)  # first: what a manifest leaves out is no change
+        prepare_update(kind, new, old)
+
+
+def prepare_update(kind: Kind, new: Any, old: Any) -> None:
+    """Restore what an update of the main resource may not change; increment the generation if the spec has changed."""
+    _keep_identity(new.metadata, old.metadata)
+    if kind.custom:
+        return customs.prepare_update(kind, new, old)
+    if "status" in kind.subresources:
+        new.ClearField("status")
+        if old.HasField("status"):
+            new.status.CopyFrom(old.status)
+    load(kind.on_update)(new, old)
+    if _has(new, "spec") and _is_counted(kind, new) and not equal(new.spec, old.spec):
+        new.metadata.generation = old.metadata.generation + 1
+
+
+def prepare_status_update(kind: Kind, new: Any, old: Any) -> None:
+    """Keep everything but ``status`` and the MARKS; a Deployment keeps its labels, a pod its owners."""
+    if kind.custom:
+        return customs.prepare_status_update(kind, new, old)
+    sent = copy_of(new)
+    new.CopyFrom(old)
+    new.metadata.resourceVersion = sent.metadata.resourceVersion
+    new.status.CopyFrom(sent.status)
+    kept = KEPT_MARKS.get(kind.native)
+    set_marks(new.metadata, sent.metadata, [name for name in MARKS if name != kept])
+
+
+def set_marks(new: ObjectMeta, given: ObjectMeta, fields: Iterable[str] = MARKS) -> None:
+    """Give ``new`` these marks of another object."""
+    for name in fields:
+        new.ClearField(name)
+        marks = getattr(given, name)
+        (getattr(new, name).update if isinstance(marks, Mapping) else getattr(new, name).extend)(marks)
+
+
+def prepare_finalize_update(new: Any, old: Any) -> None:
+    """Keep everything but ``spec``."""
+    sent = copy_of(new)
+    new.CopyFrom(old)
+    new.spec.CopyFrom(sent.spec)
+    new.metadata.resourceVersion = sent.metadata.resourceVersion
+
+
+def prepare_approval_update(kind: Kind, new: Any, old: Any) -> None:
+    """Keep everything but the conditions, labels and annotations."""
+    prepare_status_update(kind, new, old)
+    new.status.ClearField("certificate")
+    if old.status.certificate:
+        new.status.certificate = old.status.certificate
+
+
+def prepare_ephemeral_update(new: core.Pod, old: core.Pod) -> None:
+    """Keep everything but ``spec.ephemeralContainers``."""
+    added, version = [*new.spec.ephemeralContainers], new.metadata.resourceVersion
+    new.CopyFrom(old)
+    del new.spec.ephemeralContainers[:]
+    new.spec.ephemeralContainers.extend(added)
+    new.metadata.resourceVersion = version
+    new.metadata.generation = old.metadata.generation + (new.spec != old.spec)
+
+
+def prepare_resize_update(new: core.Pod, old: core.Pod) -> None:
+    """Keep everything but the resources and resize policies, if the containers are those of the old pod."""
+    sent: core.Pod = copy_of(new)
+    new.CopyFrom(old)
+    new.metadata.resourceVersion = sent.metadata.resourceVersion
+    for wanted, kept in (
+        (sent.spec.initContainers, new.spec.initContainers),
+        (sent.spec.containers, new.spec.containers),
+    ):
+        if [container.name for container in wanted] != [container.name for container in kept]:
+            new.spec.CopyFrom(sent.spec)  # validation refuses it
+            return
+        for container, result in zip(wanted, kept, strict=True):
+            result.resources.CopyFrom(container.resources)
+            del result.resizePolicy[:]
+            result.resizePolicy.extend(container.resizePolicy)
+    new.metadata.generation = old.metadata.generation + (new.spec != old.spec)
+
+
+def _keep_identity(new: ObjectMeta, old: ObjectMeta) -> None:
+    kept = ObjectMeta()
+    kept.CopyFrom(old)
+    for field in ObjectMeta.DESCRIPTOR.fields:
+        if field.name not in IDENTITY:
+            kept.ClearField(field.name)
+    for name in IDENTITY:
+        new.ClearField(name)
+    new.MergeFrom(kept)
+
+
+def _is_counted(kind: Kind, obj: Any) -> bool:
+    return kind.native in ALSO_COUNTED or (_has(obj, "spec") and kind.native not in NOT_COUNTED)
+
+
+def _has(obj: Any, field: str) -> bool:
+    return field in obj.DESCRIPTOR.fields_by_name
+
+
+# -- kinds -------------------------------------------------------------------------------------------------------
+
+
+def create_pod(pod: core.Pod) -> None:
+    """Complete a new pod."""
+    if pod.spec.terminationGracePeriodSeconds < 0:
+        pod.spec.terminationGracePeriodSeconds = 1
+    pod.status.phase = "Pending"
+
+
+def classify(kind: Kind, obj: Any) -> None:
+    """Set the QoS class of a new pod. It follows from the resources that the pod has after admission."""
+    if kind.native == "Pod":
+        obj.status.qosClass = qos_class(obj)
+
+
+def create_namespace(namespace: core.Namespace) -> None:
+    """Complete a new namespace."""
+    namespace.status.phase = "Active"
+    if NAMESPACE_FINALIZER not in namespace.spec.finalizers:
+        namespace.spec.finalizers.append(NAMESPACE_FINALIZER)
+
+
+def update_namespace(new: core.Namespace, old: core.Namespace) -> None:
+    """Complete an update of a namespace."""
+    new.spec.CopyFrom(old.spec)
+
+
+def update_pod(new: core.Pod, old: core.Pod) -> None:
+    """Complete an update of a pod. Its class gave it a priority once and for all."""
+    new.status.qosClass = old.status.qosClass
+    for name in ("priority", "preemptionPolicy"):
+        if old.spec.HasField(name) and not new.spec.HasField(name):
+            setattr(new.spec, name, getattr(old.spec, name))
+
+
+def update_pod_status(new: core.Pod, old: core.Pod, now: Time) -> None:
+    """Complete a pod's status: its class is that of its creation, and ``podIP`` is the first of its addresses."""
+    status = new.status
+    status.qosClass = status.qosClass or old.status.qosClass
+    if status.podIP and (not status.podIPs or status.podIPs[0].ip != status.podIP):
+        del status.podIPs[:]
+        status.podIPs.add(ip=status.podIP)
+    elif status.podIPs:
+        status.podIP = status.podIPs[0].ip
+
+
+def update_node_status(new: core.Node, old: core.Node, now: Time) -> None:
+    """Pods can have all that a node has, unless its kubelet says less."""
+    if not new.status.allocatable:
+        for name, amount in new.status.capacity.items():
+            new.status.allocatable[name].CopyFrom(amount)
+
+
+def update_service_status(new: core.Service, old: core.Service, now: Time) -> None:
+    """Connections to an address of a load balancer keep it as their destination, unless the balancer says otherwise."""
+    if new.spec.type == "LoadBalancer":
+        for entry in new.status.loadBalancer.ingress:
+            if entry.ip and not entry.HasField("ipMode"):
+                entry.ipMode = "VIP"
+
+
+def create_definition(definition: CustomResourceDefinition) -> None:
+    """Complete a new definition."""
+    definition.status.storedVersions.extend(each.name for each in definition.spec.versions if each.storage)
+
+
+def update_definition(new: CustomResourceDefinition, old: CustomResourceDefinition) -> None:
+    """Complete an update of a definition."""
+    stored = new.status.storedVersions
+    stored.extend(each.name for each in new.spec.versions if each.storage and each.name not in stored)
+
+
+def create_range(range_: ServiceCIDR) -> None:
+    """Services may have addresses of a new range at once."""
+    message = "services get addresses of this range"
+    set_condition(range_.status.conditions, "Ready", "True", "InUse", message)
+
+
+def create_job(job: batch.Job) -> None:
+    """Label and select the pods by the job's uid, unless ``manualSelector`` leaves the selector to the client."""
+    if job.spec.manualSelector:
+        return
+    labels = job.spec.template.metadata.labels
+    for prefix in (JOB_PREFIX, ""):
+        labels.setdefault(f"{prefix}job-name", job.metadata.name)
+        labels.setdefault(f"{prefix}controller-uid", job.metadata.uid)
+    job.spec.selector.matchLabels.setdefault(f"{JOB_PREFIX}controller-uid", job.metadata.uid)
+
+
+def create_daemon_set(daemons: apps.DaemonSet) -> None:
+    """Complete a new daemon set."""
+    given = daemons.metadata.annotations.get(TEMPLATE_GENERATION, "")
+    if not given.isdecimal() or not int(given):
+        daemons.metadata.annotations[TEMPLATE_GENERATION] = "1"
+
+
+def update_daemon_set(new: apps.DaemonSet, old: apps.DaemonSet) -> None:
+    """Count the changes of the template in an annotation, as older clients expect."""
+    before = old.metadata.annotations.get(TEMPLATE_GENERATION, "")
+    count = int(before) if before.isdecimal() else 1
+    is_changed = not equal(new.spec.template, old.spec.template)
+    new.metadata.annotations[TEMPLATE_GENERATION] = str(count + is_changed)
+
+
+def update_service(new: core.Service, old: core.Service) -> None:
+    """After a change of type, clear the fields that the new type does not have, if the update left them unchanged."""
+    type_ = new.spec.type or "ClusterIP"
+    for name, types in OF_TYPES.items():
+        if name == "externalTrafficPolicy" and new.spec.externalIPs:
+            continue  # reachable from outside whatever its type
+        if old.spec.type in types and type_ not in types and getattr(new.spec, name) == getattr(old.spec, name):
+            new.spec.ClearField(name)
+    if type_ != "LoadBalancer":
+        new.status.ClearField("loadBalancer")
+
+
+def update_certificate_request(new: CertificateSigningRequest, old: CertificateSigningRequest) -> None:
+    """Complete an update of a request for a certificate."""
+    new.spec.CopyFrom(old.spec)
+
+
+def create_volume(volume: core.PersistentVolume) -> None:
+    """Complete a new volume."""
+    volume.status.phase = "Pending"
+    volume.status.lastPhaseTransitionTime.CopyFrom(volume.metadata.creationTimestamp)
+
+
+def update_volume_status(new: core.PersistentVolume, old: core.PersistentVolume, now: Time) -> None:
+    """Record when the phase changed, unless the writer has."""
+    if new.status.phase != old.status.phase and not _has_other_time(new.status, old.status):
+        new.status.lastPhaseTransitionTime.CopyFrom(now)
+
+
+def _has_other_time(new: core.PersistentVolumeStatus, old: core.PersistentVolumeStatus) -> bool:
+    return new.HasField("lastPhaseTransitionTime") and new.lastPhaseTransitionTime != old.lastPhaseTransitionTime
+
+
+def create_claim(claim: core.PersistentVolumeClaim) -> None:
+    """Complete a new claim."""
+    claim.status.phase = "Pending"
+    _settle_data(claim.spec)
+
+
+def update_claim(new: core.PersistentVolumeClaim, old: core.PersistentVolumeClaim) -> None:
+    """Complete an update of a claim like a new one, so that the manifest it was created from changes nothing."""
+    _settle_data(new.spec)
+
+
+def _settle_data(spec: core.PersistentVolumeClaimSpec) -> None:
+    """``dataSource`` and ``dataSourceRef`` say the same; only the latter takes other kinds."""
+    if spec.dataSourceRef.namespace:
+        spec.ClearField("dataSourceRef")
+    source = (spec.dataSource.apiGroup, spec.dataSource.kind)
+    if not spec.HasField("dataSourceRef") and source not in DATA_SOURCES:
+        spec.ClearField("dataSource")
+    for one, other in ((spec.dataSource, "dataSourceRef"), (spec.dataSourceRef, "dataSource")):
+        if one.ListFields() and not spec.HasField(other):
+            getattr(spec, other).ParseFromString(one.SerializeToString())
+
+
+def generated_name(prefix: str, choose: Callable[[str], str]) -> str:
+    """``prefix`` and five characters that ``choose`` picks from an alphabet without vowels; 63 at most."""
+    suffix = "".join(choose(NAME_ALPHABET) for _ in range(SUFFIX_LENGTH))
+    return prefix[: NAME_MAX - SUFFIX_LENGTH] + suffix

@@ -1,0 +1,175 @@
+"""Admission webhooks: ask servers that the cluster's users registered whether a request may pass, or how to change it.
+
+Mutating webhooks are called one after the other, before the object is validated; validating ones all at once, after.
+Source: Kubernetes' pages "Dynamic Admission Control" and "Admission Webhook Good Practices".
+"""
+
+import asyncio
+import base64
+import binascii
+import json
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any
+
+from control.api import errors, patch
+from control.api.cel.budget import Failed
+from control.api.codec import DecodeError
+from control.api.kind import Kind
+from control.api.kinds import by_name
+from control.api.matching import EXEMPT, concerns
+from control.api.scalars import JSON
+from control.apiserver.admission import policies
+from control.apiserver.admission.admission import Request
+from control.apiserver.admission.admissionreview import matched_kind, replace_object, review_of
+from control.apiserver.admission.remarks import add
+from control.apiserver.store.feed import Feed
+from control.apiserver.store.webhookline import Line
+from knarr.offload import compute
+
+MUTATING, VALIDATING = by_name("mutatingwebhookconfigurations"), by_name("validatingwebhookconfigurations")
+
+
+@dataclass(frozen=True)
+class Call:
+    """A webhook, and the review that it gets: ``kind`` is the version of the object that the webhook is written for."""
+
+    hook: Any
+    kind: Kind
+    review: dict[str, JSON]
+
+
+class Webhooks:
+    """Calls the webhooks that are registered in a cluster. ``aclose`` ends the connections."""
+
+    def __init__(self, feed: Feed) -> None:
+        self._feed = feed
+        self._line = Line(feed)
+
+    async def aclose(self) -> None:
+        """Close all connections."""
+        await self._line.aclose()
+
+    async def mutate(self, request: Request, readmit: Callable[[], Awaitable[None]] | None = None) -> None:
+        """Let policies and then webhooks change ``request.obj`` in place. Raises ApiError.
+
+        ``readmit`` is called after each of the two rounds in which the object has changed. The second round is for the
+        policies and webhooks that want to see what others did after them.
+        """
+        hooks = list(self._hooks(MUTATING, request.kind))
+        asked: dict[int, Any] = {}
+        results: dict[str, Any] = {}
+        for again in (False, True):
+            changed = request.obj is not None and await policies.mutate(request, self._feed, self._line, results, again)
+            for index, hook in enumerate(hooks):
+                if again and (hook.reinvocationPolicy != "IfNeeded" or asked.get(index) in (None, _content(request))):
+                    continue
+                if await self._mutate(hook, request):
+                    changed = True
+                asked[index] = _content(request)
+            if not changed:
+                break
+            if readmit is not None:
+                await readmit()
+
+    async def _mutate(self, hook: Any, request: Request) -> bool:
+        call = await self._call(hook, request)
+        response = None if call is None else await self._ask(call, request)
+        if call is None or response is None or not response.get("patch") or request.obj is None:
+            return False
+        before = _content(request)
+        await _apply(call, request, response, self._line)
+        return _content(request) != before
+
+    async def validate(self, request: Request) -> None:
+        """Ask all policies, then all webhooks. Raises the ApiError of the first that refuses."""
+        await policies.validate(request, self._feed, self._line)
+        hooks = list(self._hooks(VALIDATING, request.kind))
+        calls = [call for hook in hooks if (call := await self._call(hook, request))]
+        if calls:
+            answers = await asyncio.gather(*(self._ask(call, request) for call in calls), return_exceptions=True)
+            for answer in answers:
+                if isinstance(answer, BaseException):
+                    raise answer
+
+    def _hooks(self, configurations: Kind, kind: Kind) -> Iterator[Any]:
+        """The webhooks in the order of their configurations' names."""
+        if kind.group != EXEMPT:
+            for item in self._feed.cache(configurations).items(configurations.registry_prefix):
+                yield from item.obj.Webhooks
+
+    async def _call(self, hook: Any, request: Request) -> Call | None:
+        """The review for a webhook, or None if the request does not concern it."""
+        kind = await compute(matched_kind, hook, partial(concerns, hook.rules, request.operation), request, self._feed)
+        if kind is None:
+            return None
+        call = Call(hook, kind, await review_of(request, kind, self._line))
+        if not hook.matchConditions:
+            return call
+        from control.apiserver.admission.expressions import run
+
+        try:
+            inputs = {"request": call.review, "namespaceObject": None}
+            is_matched = await run(lambda each: each.match(hook.matchConditions), inputs, request, self._feed)
+            return call if is_matched else None
+        except Failed as err:
+            if hook.failurePolicy == "Ignore":
+                return None
+            why = f'failed to evaluate the match conditions of webhook "{hook.name}": {err}'
+            raise errors.forbidden(request.kind, request.name, why) from err
+
+    # -- calling -------------------------------------------------------------------------------------------------
+
+    async def _ask(self, call: Call, request: Request) -> dict[str, Any] | None:
+        """The webhook's response if it lets the request pass. None if it did not answer and may be ignored."""
+        hook = call.hook
+        if request.dry_run and hook.sideEffects not in ("None", "NoneOnDryRun"):
+            raise errors.BadRequest(f'admission webhook "{hook.name}" does not support dry run')
+        try:
+            response = await self._line.post(hook, call.review)
+        except (OSError, ValueError, errors.ApiError) as err:
+            if hook.failurePolicy == "Ignore":
+                return None
+            why = err.message if isinstance(err, errors.ApiError) else str(err) or type(err).__name__
+            text = f'Internal error occurred: failed calling webhook "{hook.name}": failed to call webhook: {why}'
+            raise errors.InternalError(text) from err
+        for warning in response.get("warnings") or ():
+            add(str(warning))
+        if response.get("allowed") is not True:
+            raise _denied(hook.name, response.get("status") or {})
+        return response
+
+
+def _content(request: Request) -> bytes:
+    return b"" if request.obj is None else request.obj.SerializeToString(deterministic=True)
+
+
+async def _apply(call: Call, request: Request, response: Mapping[str, Any], line: Line) -> None:
+    """Apply the webhook's JSON patch to ``request.obj``. Raises InternalError."""
+    try:
+        operations = json.loads(base64.b64decode(response["patch"], validate=True))
+        data = await compute(patch.apply_operations, call.review["object"], operations)
+        await replace_object(request, data, call.kind, line, [])
+    except (binascii.Error, ValueError, DecodeError, patch.PatchError) as err:
+        why = f'Internal error occurred: the patch of admission webhook "{call.hook.name}" cannot be applied: {err}'
+        raise errors.InternalError(why) from err
+
+
+def _denied(name: str, status: Mapping[str, Any]) -> errors.ApiError:
+    """The error for a refused request. It has the code and the reason that the webhook gives."""
+    message = status.get("message") or status.get("reason")
+    denied = f'admission webhook "{name}" denied the request'
+    code = status.get("code")
+    error = errors.ApiError(f"{denied}: {message}" if message else f"{denied} without explanation")
+    error.code = code if isinstance(code, int) and 400 <= code < 600 else 400
+    error.reason = str(status.get("reason") or "")
+    return error
+
+
+def connection(kind: Kind, namespace: str, name: str, subresource: str, user: Any, options: dict[str, JSON]) -> Request:
+    """The request to open a stream, such as an exec. ``options`` are what the client asked for."""
+    request = Request("connect", kind, namespace, name, user, subresource=subresource)
+    body_kind = {"exec": "PodExecOptions", "attach": "PodAttachOptions", "portforward": "PodPortForwardOptions"}
+    named = body_kind.get(subresource, f"{kind.kind}ProxyOptions")
+    return replace(request, body={"kind": named, "apiVersion": "v1", **options}, body_kind=named)

@@ -1,0 +1,115 @@
+"""Authorization: which user may make which request.
+
+Members of system:masters may do everything. Nodes have the rights of ``noderights.py``. Roles grant the rest, also to
+the cluster's own components (``roles.py``).
+"""
+
+from collections.abc import Iterable
+from contextvars import ContextVar
+from urllib.parse import unquote
+
+from control.api.errors import BadRequest, Forbidden
+from control.apiserver.auth import rbac
+from control.apiserver.auth.noderights import node_may, proxy_may
+from control.apiserver.requests import audit
+from control.apiserver.requests.request import Attributes
+from control.apiserver.store.feed import Feed
+from control.apiserver.store.identity import (
+    ANONYMOUS,
+    AUTHENTICATED,
+    MASTERS,
+    PROXY,
+    UNAUTHENTICATED,
+    User,
+    account_groups,
+)
+
+IMPERSONATE = "impersonate-"
+"""Prefix of the headers with which a user acts as another, over HTTP and gRPC."""
+AUTHENTICATION = "authentication.k8s.io"
+
+_authorized: ContextVar[tuple[User, Attributes] | None] = ContextVar("authorized", default=None)
+"""The last check of the current request."""
+
+
+def authorize_again(feed: Feed) -> None:
+    """Repeat the last check of the current request, because roles may have changed. Raises Forbidden."""
+    if (last := _authorized.get()) is not None:
+        authorize(*last, feed)
+
+
+def authorize(user: User, request: Attributes, feed: Feed) -> None:
+    """Raise Forbidden unless ``user`` may make ``request``."""
+    audit.asked(user, request)
+    _authorized.set((user, request))
+    if not is_allowed(user, request, feed):
+        raise Forbidden(denial(user, request))
+
+
+def is_allowed(user: User, request: Attributes, feed: Feed) -> bool:
+    """Whether ``user`` may make ``request``."""
+    if MASTERS in user.groups or is_needed(user, request, feed):
+        return True
+    asked = (request.verb, request.group, request.resource, request.name)
+    return any(rbac.allows(rule, *asked) for rule in rbac.rules_for(user, request.namespace, feed))
+
+
+def is_needed(user: User, request: Attributes, feed: Feed) -> bool:
+    """Whether ``user`` is a node or a proxy that needs ``request`` for the objects that it serves now."""
+    if node := user.node:
+        return node_may(node, request, feed)
+    return user.name == PROXY and proxy_may(request, feed)
+
+
+def authorize_path(user: User, verb: str, path: str, feed: Feed) -> None:
+    """Raise Forbidden unless ``user`` may open a path that leads to no object, such as /metrics."""
+    if not may_open(user, verb, path, feed):
+        raise Forbidden(f'forbidden: User "{user.name}" cannot {verb} path "{path}"')
+
+
+def may_open(user: User, verb: str, path: str, feed: Feed) -> bool:
+    """Whether a role allows a path that leads to no object."""
+    return MASTERS in user.groups or any(rbac.allows_path(rule, verb, path) for rule in rbac.rules_for(user, "", feed))
+
+
+def impersonated(user: User, headers: Iterable[tuple[str, str]], feed: Feed) -> User:
+    """The user whom the headers of a request name, or else ``user``.
+
+    Raises Forbidden unless ``user`` may "impersonate" the name, the uid, each group and each extra value.
+    Source: Kubernetes' reference "Authenticating", user impersonation.
+    """
+    wanted: dict[str, list[str]] = {}
+    for header, value in headers:
+        if header.lower().startswith(IMPERSONATE):
+            wanted.setdefault(header.lower().removeprefix(IMPERSONATE), []).append(value)
+    name, uid, groups = wanted.get("user", [""])[0], wanted.get("uid", [""])[0], wanted.get("group", [])
+    extra = {unquote(key.removeprefix("extra-")): values for key, values in wanted.items() if key.startswith("extra-")}
+    if not (name or uid or groups or extra):
+        return user
+    audit.impersonates(user)
+    if not name:
+        raise BadRequest("requested groups, a uid or extra fields without impersonating a user")
+    namespace, account = rbac.account_of(name)
+    parts = [("serviceaccounts", "", namespace, account) if account else ("users", "", "", name)]
+    parts += [("groups", "", "", group) for group in groups]
+    parts += [(f"userextras/{key}", AUTHENTICATION, "", value) for key, values in extra.items() for value in values]
+    parts += [("uids", AUTHENTICATION, "", uid)] if uid else []
+    for part in parts:
+        authorize(user, Attributes("impersonate", *part), feed)
+    if account and not groups:
+        groups = [*account_groups(namespace)]
+    groups.append(UNAUTHENTICATED if name == ANONYMOUS.name or UNAUTHENTICATED in groups else AUTHENTICATED)
+    return User(name, tuple(dict.fromkeys(groups)), uid=uid, extra=extra, asker=user)
+
+
+def denial(user: User, request: Attributes) -> str:
+    """Kubernetes' error message for a request that is not allowed."""
+    name = f' "{request.name}"' if request.name else ""
+    where = f' in the namespace "{request.namespace}"' if request.namespace else " at the cluster scope"
+    plural, slash, subresource = request.resource.partition("/")
+    full = (f"{plural}.{request.group}" if request.group else plural) + slash + subresource
+    return (
+        f'{full}{name} is forbidden: User "{user.name}" cannot {request.verb} resource "{request.resource}" '
+        f'in API group "{request.group}"{where}'
+        + (": a node has rights only on its own objects, and on those that its pods use" if user.node else "")
+    )

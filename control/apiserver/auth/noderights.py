@@ -1,0 +1,183 @@
+"""The node authorizer: a node reads what its own pods need, and nothing of the others.
+
+It allows verbs. ``noderestriction.py`` then looks at the objects that a node writes. docs/security.md gives the reason
+for each right that Kubernetes' nodes do not have.
+Source: Kubernetes' reference "Using Node Authorization".
+"""
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from control.api import apiservers, claims, ingress, references
+from control.api.kinds import by_name
+from control.api.nodes import LEASE_NAMESPACE, UPGRADE_LEASE, is_unrestricted
+from control.api.selectors import required_value
+from control.apiserver.auth import rbac
+from control.apiserver.auth.roles import EVENTS, READ, REVIEWS, rule
+from control.apiserver.requests.request import Attributes
+from control.apiserver.store.feed import Feed
+from control.apiserver.store.storage import key_of, prefix_of
+
+EVERY_NODE = (
+    EVENTS,
+    *REVIEWS,
+    rule("create", "authorization.k8s.io", "localsubjectaccessreviews"),
+    rule(f"create {READ}", "certificates.k8s.io", "certificatesigningrequests"),
+    rule(READ, "storage.k8s.io", "csidrivers"),
+    rule("get", "storage.k8s.io", "storageclasses"),
+    rule(READ, "node.k8s.io", "runtimeclasses"),
+    # NodeRestriction limits the following writes to the node's own objects.
+    rule("create update patch delete", "", "nodes"),
+    rule("update patch", "", "nodes/status pods/status"),
+    rule("create delete", "", "pods persistentvolumes"),
+    rule("create", "", "pods/eviction"),
+    rule("create", "resource.k8s.io", "resourceslices"),
+    rule("create", "storage.k8s.io", "csinodes"),
+)
+"""The rights that do not depend on the node. Nodes read nodes and services by the role ``knarr:proxy``."""
+
+LISTS = ("list", "watch")
+CHANGES = ("get", "update", "patch", "delete")
+
+
+def node_may(node: str, request: Attributes, feed: Feed) -> bool:
+    """Whether the node authorizer allows ``request`` to a node."""
+    check = CHECKS.get((request.group, request.resource))
+    if check is not None and check(node, request, feed):
+        return True
+    if any(rbac.allows(each, request.verb, request.group, request.resource) for each in EVERY_NODE):
+        return True
+    return proxy_may(request, feed) or (_is_needed_before_upgrade(request) and is_old(node, feed))
+
+
+def proxy_may(request: Attributes, feed: Feed) -> bool:
+    """Whether a proxy needs ``request`` now: pods and namespaces for network policies, certificates for ingresses."""
+    if request.group or request.verb not in READ.split():
+        return False
+    if request.resource in ("pods", "namespaces"):
+        return len(feed.cache(by_name("networkpolicies"))) > 0
+    if request.resource != "secrets" or not request.namespace or not request.name:
+        return False
+    if required_value(request.field_selector, "type") != ingress.TLS_SECRET:
+        return False
+    classes = {each.metadata.name: each for each in _all("ingressclasses", "", feed)}
+    served = (each for each in _all("ingresses", request.namespace, feed) if ingress.is_served(each, classes))
+    return any(tls.secretName == request.name for each in served for tls in each.spec.tls)
+
+
+def is_old(node: str, feed: Feed) -> bool:
+    """Whether the node still runs a version of knarr that was written for wider rights."""
+    known = _get("nodes", "", node, feed)
+    return known is not None and is_unrestricted(known)
+
+
+def _is_needed_before_upgrade(request: Attributes) -> bool:
+    """Whether kubelets and proxies that lack the annotation ``nodes.RESTRICTED`` make the request."""
+    if request.group or request.verb not in READ.split():
+        return False
+    if request.resource == "secrets":
+        return required_value(request.field_selector, "type") == ingress.TLS_SECRET
+    return request.resource in ("pods", "persistentvolumeclaims", "persistentvolumes")
+
+
+def _get(plural: str, namespace: str, name: str, feed: Feed) -> Any:
+    kind = by_name(plural)
+    return feed.cache(kind).get(key_of(kind, namespace, name))
+
+
+def _all(plural: str, namespace: str, feed: Feed) -> Iterator[Any]:
+    kind = by_name(plural)
+    return (item.obj for item in feed.cache(kind).items(prefix_of(kind, namespace)))
+
+
+def _is_named(node: str, request: Attributes, feed: Feed) -> bool:
+    """Whether a pod of the node names the one object that the request is about."""
+    wanted = (request.resource.partition("/")[0], request.name)
+    return wanted in feed.nodes.references(node).get(request.namespace, ())
+
+
+def _is_on(node: str, request: Attributes, feed: Feed) -> bool:
+    """Whether ``spec.nodeName`` of the one object that the request is about is the node."""
+    known = _get(request.resource, request.namespace, request.name, feed)
+    return known is not None and known.spec.nodeName == node
+
+
+def _selects(node: str, request: Attributes, field: str = "spec.nodeName") -> bool:
+    """Whether the request's field selector chooses only objects of the node."""
+    return required_value(request.field_selector, field) == node
+
+
+def volumes_of(node: str, feed: Feed) -> Iterator[Any]:
+    """The volumes that are bound to claims of the node's pods. ``spec.claimRef`` decides, since users write claims."""
+    for namespace, named in feed.nodes.references(node).items():
+        for name in (name for plural, name in named if plural == "persistentvolumeclaims"):
+            claim = _get("persistentvolumeclaims", namespace, name, feed)
+            volume = _get("persistentvolumes", "", claim.spec.volumeName, feed) if claim is not None else None
+            if volume is not None and claims.belongs_to(volume, claim):
+                yield volume
+
+
+def _secret(node: str, request: Attributes, feed: Feed) -> bool:
+    if request.verb not in READ.split():
+        return False
+    wanted = (request.namespace, request.name)
+    return _is_named(node, request, feed) or any(wanted in references.secrets_of(v) for v in volumes_of(node, feed))
+
+
+def _config_map(node: str, request: Attributes, feed: Feed) -> bool:
+    lists_servers = (request.namespace, request.name) == (apiservers.NAMESPACE, apiservers.NAME)
+    return request.verb in READ.split() and (lists_servers or _is_named(node, request, feed))
+
+
+def _pod(node: str, request: Attributes, feed: Feed) -> bool:
+    return request.verb in READ.split() and (_selects(node, request) or _is_on(node, request, feed))
+
+
+def _claim(node: str, request: Attributes, feed: Feed) -> bool:
+    if request.verb in LISTS:
+        return _selects(node, request, claims.NODE_FIELD)
+    return request.verb == "get" and _is_named(node, request, feed)
+
+
+def _volume(node: str, request: Attributes, feed: Feed) -> bool:
+    if request.verb in LISTS:
+        return _selects(node, request, claims.NODE_FIELD)
+    return request.verb == "get" and any(each.metadata.name == request.name for each in volumes_of(node, feed))
+
+
+def _lease(node: str, request: Attributes, feed: Feed) -> bool:
+    names = dict([(LEASE_NAMESPACE, node), UPGRADE_LEASE])
+    if request.verb == "create":
+        return request.namespace in names
+    return request.verb in CHANGES and request.name == names.get(request.namespace)
+
+
+def _slice(node: str, request: Attributes, feed: Feed) -> bool:
+    if request.verb in (*LISTS, "deletecollection"):
+        return _selects(node, request)
+    return request.verb in CHANGES and _is_on(node, request, feed)
+
+
+Check = Callable[[str, Attributes, Feed], bool]
+
+
+def _for(verbs: str, check: Check) -> Check:
+    return lambda node, request, feed: request.verb in verbs.split() and check(node, request, feed)
+
+
+CHECKS: dict[tuple[str, str], Check] = {
+    ("", "pods"): _pod,
+    ("", "secrets"): _secret,
+    ("", "configmaps"): _config_map,
+    ("", "serviceaccounts"): _for("get", _is_named),
+    ("", "serviceaccounts/token"): _for("create", _is_named),
+    ("", "persistentvolumeclaims"): _claim,
+    ("", "persistentvolumeclaims/status"): _for("update patch", _is_named),
+    ("", "persistentvolumes"): _volume,
+    ("coordination.k8s.io", "leases"): _lease,
+    ("resource.k8s.io", "resourceclaims"): _for("get", _is_named),
+    ("resource.k8s.io", "resourceslices"): _slice,
+    ("storage.k8s.io", "csinodes"): _for(" ".join(CHANGES), lambda node, request, feed: request.name == node),
+    ("storage.k8s.io", "volumeattachments"): _for("get", _is_on),
+}
+"""The check for each API group and resource whose objects belong to nodes."""

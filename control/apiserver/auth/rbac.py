@@ -1,0 +1,139 @@
+"""The rules that RBAC roles grant to a user, read from the watch caches.
+
+Source: Kubernetes' reference "Using RBAC Authorization".
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import lru_cache, reduce
+from typing import Any
+
+from control.api.kinds import Kind, by_name
+from control.api.selectors import from_message
+from control.apiserver.store.cache import Cache
+from control.apiserver.store.feed import Feed
+from control.apiserver.store.identity import User
+from control.apiserver.store.storage import key_of, prefix_of
+from protos.k8s import rbac_v1_pb2 as rbac
+
+ROLES, CLUSTER_ROLES = by_name("roles"), by_name("clusterroles")
+BINDINGS, CLUSTER_BINDINGS = by_name("rolebindings"), by_name("clusterrolebindings")
+KINDS = (ROLES, CLUSTER_ROLES, BINDINGS, CLUSTER_BINDINGS)
+Binding = rbac.RoleBinding | rbac.ClusterRoleBinding
+ACCOUNT = "system:serviceaccount:{0.namespace}:{0.name}"
+
+
+def rules_for(user: User, namespace: str, feed: Feed) -> Iterator[rbac.PolicyRule]:
+    """The rules of ``user`` in a namespace; "" is for cluster-scoped objects and for all namespaces together."""
+    for binding, where in bindings_of(user, namespace, feed):
+        yield from rules_of(binding.roleRef, where, feed)
+
+
+def bindings_of(user: User, namespace: str, feed: Feed) -> Iterator[tuple[Binding, str]]:
+    """The bindings that give ``user`` a role in a namespace, each with its own namespace, or "" for the cluster."""
+    subjects = [("User", user.name), *(("Group", group) for group in user.groups)]
+    for kind, where in ((CLUSTER_BINDINGS, ""), (BINDINGS, namespace))[: 2 if namespace else 1]:
+        cache = feed.cache(kind)
+        index = _by_subject(cache, prefix_of(kind, where), cache.changes)
+        bindings = {binding.metadata.name: binding for subject in subjects for binding in index.get(subject, ())}
+        yield from ((binding, where) for binding in bindings.values())
+
+
+@lru_cache(maxsize=128)
+def _by_subject(cache: Cache, prefix: str, changes: int) -> dict[tuple[str, str], list[Binding]]:
+    """The bindings of each user and group after so many changes. With 1,000 bindings it saves 1 ms per request."""
+    index: dict[tuple[str, str], list[Binding]] = {}
+    for binding in (entry.obj for entry in cache.items(prefix)):
+        for subject in binding.subjects:
+            key = (subject.kind, subject.name)
+            if subject.kind == "ServiceAccount":
+                account = rbac.Subject(namespace=subject.namespace or binding.metadata.namespace, name=subject.name)
+                key = ("User", ACCOUNT.format(account))
+            index.setdefault(key, []).append(binding)
+    return index
+
+
+def role_of(reference: rbac.RoleRef, namespace: str, feed: Feed) -> tuple[Kind, Any | None]:
+    """The kind of the role that a binding names, and the role if it exists."""
+    kind = ROLES if reference.kind == "Role" else CLUSTER_ROLES
+    return kind, feed.cache(kind).get(key_of(kind, namespace, reference.name))
+
+
+def rules_of(reference: rbac.RoleRef, namespace: str, feed: Feed) -> Iterator[rbac.PolicyRule]:
+    """The rules of a role; none when it does not exist."""
+    kind, role = role_of(reference, namespace, feed)
+    if role is None:
+        return
+    yield from role.rules
+    if kind is CLUSTER_ROLES and role.HasField("aggregationRule"):
+        yield from _aggregated(role, feed)
+
+
+def _aggregated(role: rbac.ClusterRole, feed: Feed) -> Iterator[rbac.PolicyRule]:
+    """The rules of the roles whose labels ``role`` selects."""
+    selectors = [from_message(each) for each in role.aggregationRule.clusterRoleSelectors]
+    for entry in feed.cache(CLUSTER_ROLES).items(CLUSTER_ROLES.registry_prefix):
+        if entry.obj.metadata.name != role.metadata.name and any(
+            s.matches(entry.obj.metadata.labels) for s in selectors
+        ):
+            yield from entry.obj.rules
+
+
+def allows(rule: rbac.PolicyRule, verb: str, group: str, resource: str, name: str = "") -> bool:
+    """Whether a rule covers one request; ``resource`` is the plural, with ``/subresource`` if there is one. Pure."""
+    return (
+        _has(rule.verbs, verb)
+        and _has(rule.apiGroups, group)
+        and _has_resource(rule, resource)
+        and _has_name(rule, name)
+    )
+
+
+def allows_path(rule: rbac.PolicyRule, verb: str, path: str) -> bool:
+    """Whether a rule covers a path that leads to no object. Its URLs may end in ``*``. Pure."""
+    return _has(rule.verbs, verb) and _has_path(rule, path)
+
+
+def _has(words: Sequence[str], word: str) -> bool:
+    return word in words or "*" in words
+
+
+def _has_resource(rule: rbac.PolicyRule, resource: str) -> bool:
+    _, slash, subresource = resource.partition("/")
+    return _has(rule.resources, resource) or (bool(slash) and f"*/{subresource}" in rule.resources)
+
+
+def _has_name(rule: rbac.PolicyRule, name: str) -> bool:
+    return not rule.resourceNames or name in rule.resourceNames
+
+
+def _has_path(rule: rbac.PolicyRule, path: str) -> bool:
+    return any(path.startswith(url[:-1]) if url.endswith("*") else url == path for url in rule.nonResourceURLs)
+
+
+def covers(held: Sequence[rbac.PolicyRule], wanted: rbac.PolicyRule) -> bool:
+    """Whether the rules ``held`` allow everything that ``wanted`` allows. Pure.
+
+    A rule with a hundred verbs, groups, resources and names allows 10^8 requests. So each value becomes the set of held
+    rules that have it, and only the few different sets are combined.
+    """
+
+    def holders(values: Iterable[str], has: Callable[[rbac.PolicyRule, str], bool]) -> set[frozenset[int]]:
+        return {frozenset(at for at, rule in enumerate(held) if has(rule, value)) for value in set(values)}
+
+    verbs = holders(wanted.verbs, lambda rule, verb: _has(rule.verbs, verb))
+    groups = holders(wanted.apiGroups, lambda rule, group: _has(rule.apiGroups, group))
+    names = holders(wanted.resourceNames, _has_name) or holders([""], lambda rule, _: not rule.resourceNames)
+    objects = reduce(_combined, (verbs, groups, holders(wanted.resources, _has_resource), names))
+    return all(objects) and all(_combined(verbs, holders(wanted.nonResourceURLs, _has_path)))
+
+
+def _combined(some: set[frozenset[int]], others: set[frozenset[int]]) -> set[frozenset[int]]:
+    return {one & other for one in some for other in others}
+
+
+def account_of(user: str) -> tuple[str, str]:
+    """Namespace and name of the service account that has this user name; empty for other users. Pure."""
+    match user.split(":"):
+        case ["system", "serviceaccount", namespace, name] if namespace and name:
+            return namespace, name
+    return "", ""

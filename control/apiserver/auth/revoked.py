@@ -1,0 +1,35 @@
+"""Refuses users whose certificate is revoked (``ctl certificate revoke``), also in the middle of a watch."""
+
+from contextvars import ContextVar
+
+from control.api import revocations
+from control.api.errors import Unauthorized
+from control.api.kinds import by_name
+from control.apiserver.store.feed import Feed
+from control.apiserver.store.identity import MASTERS, User
+from control.apiserver.store.storage import key_of
+
+CONFIG_MAPS = by_name("configmaps")
+LIST = key_of(CONFIG_MAPS, revocations.NAMESPACE, revocations.NAME)
+
+_caller: ContextVar[User | None] = ContextVar("caller", default=None)
+
+
+def admitted(user: User, feed: Feed) -> User:
+    """Return the authenticated user of the current request. Raises Unauthorized if the certificate is revoked."""
+    _caller.set(user.asker or user)  # a session of the page may be that of an impersonated user
+    check_caller(feed)
+    return user
+
+
+def check_caller(feed: Feed) -> None:
+    """Raise Unauthorized if the certificate of the current request is revoked by now.
+
+    The list does not apply to ``system:masters``, so that it cannot lock the administrator out.
+    """
+    user, listed = _caller.get(), feed.cache(CONFIG_MAPS).get(LIST)
+    if user is None or listed is None or user.valid_from_s is None or MASTERS in user.groups:
+        return
+    if revocations.is_revoked(revocations.parse(listed.data.get(revocations.KEY, "")), user.name, user.valid_from_s):
+        remedy = "run 'ctl join --again' with a new token" if user.node else "ask an administrator for a new one"
+        raise Unauthorized(f"this certificate of {user.name} is revoked: {remedy}")

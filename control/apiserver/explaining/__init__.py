@@ -1,0 +1,1 @@
+"""The answers for ``ctl why``, ``history``, ``tree`` and ``trace``."""

@@ -1,0 +1,126 @@
+"""Collects what all services did for a pod: the journal of writes, and the kubelet's calls to the runtime."""
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+from control.api import errors
+from control.api.events import FIRST_CONNECTION
+from control.api.kinds import by_name
+from control.apiserver.auth.authorization import Attributes, is_allowed
+from control.apiserver.explaining import view
+from control.apiserver.explaining.history import history
+from control.apiserver.objects.pods import PODS
+from control.apiserver.objects.registry import Registry
+from control.apiserver.store.identity import User
+from control.insight.serving import selected
+from control.insight.timeline import seconds, text, timeline
+from control.insight.workloads import pods_of
+from protos.k8s.core_v1_pb2 import Endpoints
+from protos.knarr import insight_pb2 as pb
+
+ENDPOINTS, NODES = by_name("endpoints"), by_name("nodes")
+PULLED = re.compile(r'Successfully pulled image "([^"]+)".* Image size: (\d+) bytes')
+CAUSE_S = 60.0
+"""How long before a pod its cause may be: an older write of its owner did not lead to it, seconds."""
+SERVICES = 5
+
+
+def pod_of(registry: Registry, user: User, obj: Any) -> pb.ObjectRef:
+    """The newest pod of a workload. Raises BadRequest."""
+    world = view.present(registry, user)
+    pods = pods_of(obj, world)
+    if not pods:
+        raise errors.BadRequest(f"{obj.metadata.name} has no pod whose way could be shown: name a pod")
+    newest = max(pods, key=lambda pod: pod.metadata.creationTimestamp.seconds)
+    return pb.ObjectRef(api_version="v1", kind="Pod", namespace=newest.metadata.namespace, name=newest.metadata.name)
+
+
+async def trace_pod(registry: Registry, user: User, wanted: pb.ObjectRef) -> pb.TraceResponse:
+    """The time line of a pod, also of one that is gone. Raises NotFound."""
+    past = await history(registry, PODS, pb.HistoryRequest(object=wanted, with_objects=True))
+    versions = past.versions[::-1]
+    first = next((at for at in reversed(range(len(versions))) if versions[at].verb == "create"), 0)
+    versions = versions[first:]  # not those of former pods of this name
+    pod = PODS.message.FromString(versions[-1].content.value)
+    response = pb.TraceResponse(trace_id=pod.metadata.uid.replace("-", ""))
+    calls = await _calls(registry, pod, response)
+    events = view.present(registry, user).events(pod)
+    _measure_pulls(calls, events)
+    causes = await _causes(registry, user, pod, seconds(versions[0].time)) if versions[0].time else []
+    served = [each async for each in _served(registry, user, pod, int(versions[0].resource_version))]
+    response.spans.extend(timeline(causes, versions, calls, served, _connected(events)))
+    if causes and causes[0].trace_id:
+        response.trace_id = causes[0].trace_id
+    return response
+
+
+async def _calls(registry: Registry, pod: Any, response: pb.TraceResponse) -> Sequence[pb.Span]:
+    if not pod.spec.nodeName:
+        return ()
+    try:
+        node = await registry.get(NODES, "", pod.spec.nodeName)
+        return await registry.spans(node, pod.metadata.uid)
+    except errors.ApiError as err:
+        response.missing.append(f"kubelet of {pod.spec.nodeName}: {err.message}")
+        return ()
+
+
+def _measure_pulls(calls: Sequence[pb.Span], events: Iterable[Any]) -> None:
+    """Add the sizes of pulled images, which events have."""
+    sizes = [match for event in events if (match := PULLED.search(event.message))]
+    for call in calls:
+        for name, size in (match.groups() for match in sizes):
+            if call.name == "PullImage" and call.detail == name:
+                call.detail = f"{name}, {int(size) / 1e6:.1f} MB"
+
+
+def _connected(events: Iterable[Any]) -> Iterator[pb.Span]:
+    """The first connection that a proxy has made to the pod."""
+    for event in events:
+        if event.reason == FIRST_CONNECTION:
+            begin = text(event.eventTime.seconds + event.eventTime.nanos / 1e9)
+            yield pb.Span(service="proxy", name="makes the first connection to it", begin=begin)
+
+
+async def _causes(registry: Registry, user: User, obj: Any, time_s: float) -> list[pb.Version]:
+    """The last writes of the owners before the pod was created, the topmost first."""
+    owner = next((owner for owner in obj.metadata.ownerReferences if owner.controller), None)
+    if owner is None:
+        return []
+    kind = registry.feed.kinds.by_kind(owner.apiVersion, owner.kind)
+    namespace = obj.metadata.namespace
+    if not is_allowed(user, Attributes.of("get", kind, namespace, owner.name), registry.feed):
+        return []
+    ref = pb.ObjectRef(api_version=owner.apiVersion, kind=owner.kind, namespace=namespace, name=owner.name)
+    try:
+        past = await history(registry, kind, pb.HistoryRequest(object=ref, with_objects=True))
+    except errors.NotFound:
+        return []
+    before = [each for each in past.versions if each.time and seconds(each.time) <= time_s]
+    cause = next((each for each in before if any(not change.startswith("status") for change in each.changes)), None)
+    if cause is None or time_s - seconds(cause.time) > CAUSE_S:
+        return []
+    above = kind.message.FromString(cause.content.value)
+    return [*await _causes(registry, user, above, seconds(cause.time)), cause]
+
+
+async def _served(registry: Registry, user: User, pod: Any, since: int) -> Any:
+    """For each service of a pod the write of its Endpoints that first had the pod's address."""
+    world = view.present(registry, user)
+    services = [s for s in world.list("services", pod.metadata.namespace) if pod.metadata.name in _names(s, world)]
+    for service in services[:SERVICES]:
+        past, _ = await registry.past(ENDPOINTS, service.metadata.namespace, service.metadata.name)
+        later = (each for each in past if each.revision > since and each.stored is not None)
+        hit = next((each.revision for each in later if _has(each.stored.obj, pod.metadata.uid)), 0)  # type: ignore[union-attr]
+        if note := (await registry.journal.of([hit])).get(hit):
+            ref = pb.ObjectRef(api_version="v1", kind="Service", name=service.metadata.name)
+            yield pb.Version(object=ref, time=text(note.time_s))
+
+
+def _names(service: Any, world: Any) -> Iterator[str]:
+    return (pod.metadata.name for pod in selected(service, world))
+
+
+def _has(endpoints: Endpoints, uid: str) -> bool:
+    return any(address.targetRef.uid == uid for subset in endpoints.subsets for address in subset.addresses)

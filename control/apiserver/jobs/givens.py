@@ -1,0 +1,101 @@
+"""Create what every namespace needs for its pods to call the API: the account ``default``, and the CA to trust.
+
+Level-triggered: read the caches, write what is missing, and repeat after the next change.
+"""
+
+import asyncio
+import logging
+from collections.abc import Iterator
+from typing import Any
+
+from control.api import errors, meta
+from control.api.kinds import by_message, by_name
+from control.apiserver.admission.admission import NAMESPACES
+from control.apiserver.admission.automount import CA_KEY, DEFAULT, ROOT_CA
+from control.apiserver.objects.registry import Registry
+from control.apiserver.store.cache import Change, Cursor
+from control.apiserver.store.storage import key_of
+from protos.k8s.core_v1_pb2 import ConfigMap, ServiceAccount
+from protos.k8s.meta_v1_pb2 import ObjectMeta
+from protos.k8s.rbac_v1_pb2 import Role
+
+log = logging.getLogger(__name__)
+
+CONCERNED = (NAMESPACES, *map(by_name, ("serviceaccounts", "configmaps", "roles")))
+"""The kinds whose changes can make an object missing."""
+
+RESYNC_S = 300.0
+"""Longest time between two rounds, seconds."""
+
+
+async def run_givens(registry: Registry, ca: str) -> None:
+    """Keep the default objects in every namespace until cancelled. ``ca`` is PEM."""
+    feed = registry.feed
+    await feed.ready.wait()
+    cursors: list[Cursor] = []
+    waiting: set[str] = set()
+    while True:
+        seen = feed.revision
+        try:
+            waiting.update(_namespace_of(change) for cursor in cursors for change in cursor.take())
+        except errors.ApiError:  # the caches no longer have all changes
+            cursors = []
+        if not cursors:
+            cursors = [feed.cache(kind).cursor(seen) for kind in CONCERNED]
+            waiting.update(entry.obj.metadata.name for entry in feed.cache(NAMESPACES).items(""))
+        for name in sorted(waiting):
+            namespace = feed.cache(NAMESPACES).get(key_of(NAMESPACES, "", name))
+            if namespace is None or meta.is_deleting(namespace) or await _give(registry, name, ca):
+                waiting.remove(name)
+            await asyncio.sleep(0)
+        if not await feed.reach(seen + 1, RESYNC_S):
+            cursors = []
+
+
+def _namespace_of(change: Change) -> str:
+    obj: Any = change.now or change.before
+    return str(obj.metadata.namespace or obj.metadata.name)
+
+
+async def _give(registry: Registry, namespace: str, ca: str) -> bool:
+    """Create what is missing in a namespace. False if that failed and should be tried again."""
+    is_done = True
+    for wanted in _givens(namespace, ca):
+        kind, name = by_message(wanted), wanted.metadata.name
+        current = registry.feed.cache(kind).get(key_of(kind, namespace, name))
+        try:
+            if current is None:
+                await registry.create(wanted)
+            elif isinstance(wanted, ConfigMap) and current.data != wanted.data:
+                await registry.update(wanted)
+        except (errors.AlreadyExists, errors.NotFound):
+            continue  # the caches will show it
+        except errors.ApiError as err:
+            facts = {"namespace": namespace, "object": name, "cause": err.message}
+            log.info("cannot create a namespace's default objects", extra=facts)
+            is_done = False
+    return is_done
+
+
+def _givens(namespace: str, ca: str) -> Iterator[ServiceAccount | ConfigMap | Role]:
+    yield ServiceAccount(metadata=ObjectMeta(name=DEFAULT, namespace=namespace))
+    yield ConfigMap(metadata=ObjectMeta(name=ROOT_CA, namespace=namespace), data={CA_KEY: ca})
+    if namespace == "kube-system":
+        yield from _for_other_servers(ca)
+
+
+def _for_other_servers(ca: str) -> Iterator[ConfigMap | Role]:
+    """How the servers behind API services recognize us and our users, and the role that lets them read it."""
+    name, namespace = "extension-apiserver-authentication", "kube-system"
+    headers = {
+        "username-headers": "X-Remote-User",
+        "uid-headers": "X-Remote-Uid",
+        "group-headers": "X-Remote-Group",
+        "extra-headers-prefix": "X-Remote-Extra-",
+    }
+    texts = {f"requestheader-{part}": f'["{header}"]' for part, header in headers.items()}
+    texts |= {"client-ca-file": ca, "requestheader-client-ca-file": ca}
+    texts["requestheader-allowed-names"] = '["kube-apiserver"]'
+    yield ConfigMap(metadata=ObjectMeta(name=name, namespace=namespace), data=texts)
+    rule = {"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [name], "verbs": ["get", "list", "watch"]}
+    yield Role(metadata=ObjectMeta(name=f"{name}-reader", namespace=namespace), rules=[rule])

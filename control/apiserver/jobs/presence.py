@@ -1,0 +1,190 @@
+"""Keep every living apiserver, and no dead one, behind the service ``kubernetes``, through which pods find the API.
+
+Each apiserver has a key in the store that ends with a lease, and writes the endpoints from all keys. So a server that
+dies is gone from them when its lease ends, and one that stops leaves at once. Keys and values are those of Kubernetes,
+whose apiservers can run beside ours. Source: its lease endpoint reconciler.
+"""
+
+import asyncio
+import logging
+import time
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from ipaddress import ip_address
+from typing import Any
+
+from control.api import errors, meta
+from control.api.codec import MAGIC, DecodeError, from_envelope, to_envelope
+from control.api.kind import Kind
+from control.api.kinds import by_name
+from control.apiserver.objects.registry import Registry
+from control.apiserver.store.storage import key_of
+from protos.k8s.core_v1_pb2 import Endpoints
+from protos.k8s.discovery_v1_pb2 import EndpointSlice
+from protos.k8s.meta_v1_pb2 import ObjectMeta
+from raftstore.client import Client, prefix_end
+from raftstore.client import errors as etcd_errors
+
+log = logging.getLogger(__name__)
+
+PREFIX = b"/registry/masterleases/"
+TTL_S, ROUND_S = 15, 5.0
+"""How long a dead server's key stays, and how often each server looks for others, seconds."""
+SILENCE_S = 10.0
+"""After this time without an answer of the store, watches end: they would show an old state, and nobody could tell. On
+a slow machine, one answer takes seconds."""
+WRITE_TRIES = 5
+LEAVE_S = 2.0
+"""How long a server that stops tries to leave, seconds."""
+ENDPOINTS, SLICES = by_name("endpoints"), by_name("endpointslices")
+NAME, NAMESPACE = "kubernetes", "default"
+SERVICE_NAME, SKIP_MIRROR = "kubernetes.io/service-name", "endpointslice.kubernetes.io/skip-mirror"
+
+Address = tuple[str, int]
+"""IP address and port of the HTTP API of a server."""
+
+
+def endpoints_of(servers: Iterable[Address]) -> tuple[Endpoints, dict[str, EndpointSlice]]:
+    """The endpoints, and the slices by name: one for each port and IP family. The first is named like the service."""
+    groups: dict[tuple[int, int], list[str]] = defaultdict(list)
+    for ip, port in sorted(set(servers)):
+        groups[port, ip_address(ip).version].append(ip)
+    endpoints = Endpoints(metadata=ObjectMeta(name=NAME, namespace=NAMESPACE, labels={SKIP_MIRROR: "true"}))
+    slices: dict[str, EndpointSlice] = {}
+    for (port, version), ips in sorted(groups.items()):
+        ports = [{"name": "https", "port": port, "protocol": "TCP"}]
+        endpoints.subsets.add(addresses=[{"ip": ip} for ip in ips], ports=ports)
+        name = f"{NAME}-ipv{version}-{port}" if slices else NAME
+        slices[name] = EndpointSlice(
+            metadata=ObjectMeta(name=name, namespace=NAMESPACE, labels={SERVICE_NAME: NAME}),
+            addressType=f"IPv{version}",
+            endpoints=[{"addresses": [ip], "conditions": {"ready": True}} for ip in ips],
+            ports=ports,
+        )
+    return endpoints, slices
+
+
+class Presence:
+    """One apiserver among the others. ``address`` is None if pods cannot reach it."""
+
+    def __init__(self, etcd: Client, registry: Registry, address: Address | None) -> None:
+        self._etcd, self._registry, self._address = etcd, registry, address
+        self._lease, self._is_leaving = 0, False
+        self._heard_at = time.monotonic()
+        """When the store last answered."""
+
+    async def run(self) -> None:
+        """Stay until cancelled. While the store cannot be used, clients have to watch at another server."""
+        feed = self._registry.feed
+        while not self._is_leaving:
+            await asyncio.sleep(ROUND_S)
+            try:
+                async with asyncio.timeout(SILENCE_S):
+                    await self._stay()
+                feed.resume()
+            except (errors.ApiError, etcd_errors.EtcdError, TimeoutError) as err:
+                log.info("cannot update the endpoints of the apiservers yet", extra={"cause": str(err)})
+                if time.monotonic() - self._heard_at > SILENCE_S:
+                    feed.suspend()
+
+    async def enter(self) -> None:
+        """Begin with right endpoints. Raises ApiError, EtcdError."""
+        if self._address is None and not await self._servers():
+            await self._empty()
+        await self._stay()
+
+    async def _stay(self) -> None:
+        """Renew this server's key, and write the endpoints if they are not right."""
+        if self._address is not None and not self._is_leaving:
+            await self._renew(self._address)
+        await self._write()
+
+    async def leave(self) -> None:
+        """Remove this server from the endpoints. After a failure its lease ends."""
+        if self._is_leaving:
+            return
+        self._is_leaving = True
+        try:
+            async with asyncio.timeout(LEAVE_S):
+                if self._lease:
+                    await self._etcd.lease_revoke(self._lease)
+                    await self._write()
+        except (errors.ApiError, etcd_errors.EtcdError, TimeoutError) as err:
+            log.info("could not leave the endpoints of the apiservers", extra={"cause": str(err)})
+
+    async def _renew(self, address: Address) -> None:
+        if self._lease:
+            try:
+                await self._etcd.lease_keep_alive_once(self._lease)
+                self._heard_at = time.monotonic()
+                return
+            except etcd_errors.LeaseNotFound:
+                log.info("was away for longer than the lease")
+        ip, port = address
+        itself = Endpoints(subsets=[{"addresses": [{"ip": ip}], "ports": [{"port": port}]}])
+        lease = (await self._etcd.lease_grant(TTL_S)).ID
+        await self._etcd.put(PREFIX + f"{ip}:{port}".encode(), to_envelope(itself), lease)
+        self._lease = lease
+
+    async def _servers(self) -> list[Address]:
+        response = await self._etcd.range(PREFIX, prefix_end(PREFIX))
+        self._heard_at = time.monotonic()
+        return [address for kv in response.kvs for address in _addresses(kv.value)]
+
+    async def _empty(self) -> None:
+        """Remove the endpoints that earlier servers have left."""
+        for kind, part in ((ENDPOINTS, "subsets"), (SLICES, "endpoints")):
+            known = self._registry.feed.cache(kind).get(key_of(kind, NAMESPACE, NAME))
+            if known is not None and getattr(known, part):
+                emptied = meta.copy_of(known)
+                emptied.ClearField(part)
+                await self._registry.update(emptied)
+
+    async def _write(self) -> None:
+        """Write what differs. If no server is left, the endpoints of the last one stay: it may start again."""
+        feed = self._registry.feed
+        for _ in range(WRITE_TRIES):
+            known = {
+                (kind, entry.obj.metadata.name): entry.obj
+                for kind in (ENDPOINTS, SLICES)
+                for entry in feed.cache(kind).items(key_of(kind, NAMESPACE, NAME))
+            }
+            servers = await self._servers()  # after the versions that are overwritten, so that no newer list is lost
+            try:
+                return await self._replace(known, servers) if servers else None
+            except (errors.AlreadyExists, errors.Conflict, errors.NotFound):
+                await feed.reach(await self._registry.revision(), ROUND_S)
+
+    async def _replace(self, known: dict[tuple[Kind, str], Any], servers: list[Address]) -> None:
+        """Write the endpoints over the ``known`` ones. Raises AlreadyExists, Conflict, NotFound if there are others."""
+        endpoints, slices = endpoints_of(servers)
+        await self._put(ENDPOINTS, known.get((ENDPOINTS, NAME)), endpoints, "subsets")
+        for name, each in slices.items():
+            await self._put(SLICES, known.get((SLICES, name)), each, "endpoints", "ports", "addressType")
+        for kind, name in known:
+            if kind is SLICES and name.startswith(f"{NAME}-ipv") and name not in slices:
+                await self._registry.delete(SLICES, NAMESPACE, name)
+
+    async def _put(self, kind: Kind, known: Any | None, wanted: Any, *parts: str) -> None:
+        if known is None:
+            await self._registry.create(wanted)
+        elif any(getattr(known, part) != getattr(wanted, part) for part in parts) or any(
+            known.metadata.labels.get(key) != value for key, value in wanted.metadata.labels.items()
+        ):  # without SKIP_MIRROR, which early releases did not write, a controller keeps a second slice
+            wanted.metadata.resourceVersion = known.metadata.resourceVersion
+            try:
+                await self._registry.update(wanted)
+            except errors.Invalid:  # a slice cannot change from IPv4 to IPv6 or back
+                await self._registry.delete(kind, NAMESPACE, wanted.metadata.name)
+                await self._registry.create(wanted)
+
+
+def _addresses(value: bytes) -> Iterator[Address]:
+    """The address in the value of a key. Kubernetes' apiservers say no port: theirs is the usual one."""
+    try:
+        endpoints = from_envelope(value, Endpoints) if value.startswith(MAGIC) else Endpoints()
+    except DecodeError:
+        return
+    for subset in endpoints.subsets:
+        port = subset.ports[0].port if subset.ports else 6443
+        yield from ((address.ip, port) for address in subset.addresses)

@@ -1,0 +1,45 @@
+"""Write the usage of each resource quota to its status, as objects come and go."""
+
+import asyncio
+import logging
+
+from control.api import errors, meta, quotas
+from control.apiserver.admission.admission import QUOTAS, counted
+from control.apiserver.objects.registry import Registry
+from protos.k8s.core_v1_pb2 import ResourceQuota
+
+log = logging.getLogger(__name__)
+
+RESYNC_S = 300.0
+"""Longest time between two rounds while there are quotas, seconds."""
+PAUSE_S = 0.005
+"""The pause after a round, for each quota. Without it, every write in the cluster would cost a look at all quotas."""
+
+
+async def run_quota_counting(registry: Registry) -> None:
+    """Keep the status of every quota up to date until cancelled."""
+    feed = registry.feed
+    await feed.ready.wait()
+    while True:
+        seen, all_quotas = feed.revision, [item.obj for item in feed.cache(QUOTAS).items(QUOTAS.registry_prefix)]
+        for quota in all_quotas:
+            await _count(registry, quota)
+            await asyncio.sleep(0)
+        if all_quotas:
+            await asyncio.sleep(PAUSE_S * len(all_quotas))
+            await feed.reach(seen + 1, RESYNC_S)
+        else:
+            await feed.cache(QUOTAS).changed()
+
+
+async def _count(registry: Registry, quota: ResourceQuota) -> None:
+    changed: ResourceQuota = meta.copy_of(quota)
+    changed.status.CopyFrom(quotas.status_of(quota, quotas.used(quota, counted(quota, registry.feed))))
+    if meta.equal(changed, quota):
+        return
+    try:
+        await registry.update(changed, "status")
+    except (errors.NotFound, errors.Conflict):
+        return  # the quota has changed: the next round sees it
+    except errors.ApiError as err:
+        log.warning("cannot update the status of a quota", extra={"quota": meta.key(quota), "cause": err.message})

@@ -1,0 +1,1 @@
+"""Calls to kubelets: logs, streams and usage."""

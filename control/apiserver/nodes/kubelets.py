@@ -1,0 +1,302 @@
+"""The two kinds of kubelets that the apiserver calls: ours over gRPC, all others over Kubernetes' HTTP API.
+
+Ours have the HTTP API too. gRPC spares them loading an HTTP server, which takes 14 MB and a third of a second.
+"""
+
+import asyncio
+import json
+import ssl
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
+from contextlib import aclosing, contextmanager
+from typing import TYPE_CHECKING, Any, Protocol
+from urllib.parse import quote, urlencode
+
+import grpc
+
+from control.api import errors, times
+from control.apiserver.nodes import spdystreams
+from control.relay import StreamFailed
+from knarr.rpc.serving import open_channel
+from knarr.rpc.tls import TLS
+from knarr.streams.spdy.opening import Refused, connect
+from protos.knarr import node_pb2 as pb
+from protos.knarr import stream_pb2 as stream
+from protos.knarr.insight_pb2 import Span
+from protos.knarr.node_pb2_grpc import NodeStub
+
+if TYPE_CHECKING:
+    import aiohttp
+
+CONNECT_S = 10.0
+EXEC_NAMES = {"stdin": "input", "stdout": "output", "stderr": "error", "tty": "tty"}
+"""The names of the streams in a kubelet's query."""
+
+
+class Kubelet(Protocol):
+    """The calls that a kubelet serves for clients of the apiserver. ``first`` is the message with the start of a
+    stream.
+
+    Raises ApiError.
+    """
+
+    def log(self, request: stream.LogRequest) -> AsyncIterator[stream.LogChunk]:
+        """The chunks of a container's log."""
+
+    def exec(self, first: Any, rest: AsyncIterator[Any]) -> AsyncIterator[Any]:
+        """Both directions of a command."""
+
+    def attach(self, first: Any, rest: AsyncIterator[Any]) -> AsyncIterator[Any]:
+        """Both directions of a container's first process."""
+
+    def port_forward(self, first: Any, rest: AsyncIterator[Any]) -> AsyncIterator[Any]:
+        """Both directions of one TCP connection."""
+
+    async def stats(self, timeout_s: float) -> pb.StatsResponse:
+        """The usage of the node and its pods."""
+
+    async def spans(self, uid: str, timeout_s: float) -> Sequence[Span]:
+        """The last calls to the runtime for a pod."""
+
+    async def aclose(self) -> None:
+        """Close all connections."""
+
+
+class GrpcKubelet:
+    """A kubelet of ours."""
+
+    def __init__(self, address: str, tls: TLS | None) -> None:
+        self._channel = open_channel(address, tls)
+        self.stub = NodeStub(self._channel)
+
+    async def aclose(self) -> None:
+        """See Kubelet."""
+        await self._channel.close()
+
+    def log(self, request: stream.LogRequest) -> AsyncIterator[stream.LogChunk]:
+        """See Kubelet."""
+        return _responses(self.stub.Log(request))
+
+    def exec(self, first: Any, rest: AsyncIterator[Any]) -> AsyncIterator[Any]:
+        """See Kubelet."""
+        return _both(self.stub.Exec(), first, rest)
+
+    def attach(self, first: Any, rest: AsyncIterator[Any]) -> AsyncIterator[Any]:
+        """See Kubelet."""
+        return _both(self.stub.Attach(), first, rest)
+
+    def port_forward(self, first: Any, rest: AsyncIterator[Any]) -> AsyncIterator[Any]:
+        """See Kubelet."""
+        return _both(self.stub.PortForward(), first, rest)
+
+    async def stats(self, timeout_s: float) -> pb.StatsResponse:
+        """See Kubelet."""
+        answer: pb.StatsResponse = await self.call("Stats", pb.StatsRequest(), timeout_s)
+        return answer
+
+    async def spans(self, uid: str, timeout_s: float) -> Sequence[Span]:
+        """See Kubelet."""
+        answer: pb.SpansResponse = await self.call("Spans", pb.SpansRequest(uid=uid), timeout_s)
+        return answer.spans
+
+    async def call(self, rpc: str, request: Any, timeout_s: float | None = None) -> Any:
+        """The answer of an rpc of node.proto that has no streams. Raises ApiError."""
+        try:
+            return await getattr(self.stub, rpc)(request, timeout=timeout_s)
+        except grpc.aio.AioRpcError as err:
+            raise _failure(err) from err
+
+
+async def _both(call: Any, first: Any, rest: AsyncIterator[Any]) -> AsyncIterator[Any]:
+    """Send ``first`` and ``rest`` while yielding the answers; the node ends the stream."""
+    sending = asyncio.create_task(_send(call, first, rest), name="relay-input")
+    try:
+        async for message in _responses(call):
+            yield message
+    finally:
+        sending.cancel()
+        await asyncio.gather(sending, return_exceptions=True)
+
+
+async def _send(call: Any, first: Any, rest: AsyncIterator[Any]) -> None:
+    try:
+        await call.write(first)
+        async for request in rest:
+            await call.write(request)
+        await call.done_writing()
+    except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
+        return  # the reading side reports the cause
+
+
+async def _responses(call: Any) -> AsyncIterator[Any]:
+    """The answers of a kubelet."""
+    try:
+        async for message in call:
+            yield message
+    except grpc.aio.AioRpcError as err:
+        raise _failure(err) from err
+    finally:
+        call.cancel()
+
+
+_GRPC_ERRORS: dict[grpc.StatusCode, type[errors.ApiError]] = {
+    grpc.StatusCode.NOT_FOUND: errors.NotFound,
+    grpc.StatusCode.INVALID_ARGUMENT: errors.BadRequest,
+    grpc.StatusCode.FAILED_PRECONDITION: errors.BadRequest,
+    grpc.StatusCode.UNIMPLEMENTED: errors.NotImplementedYet,
+}
+
+
+def _failure(err: grpc.aio.AioRpcError) -> errors.ApiError:
+    if err.code() is grpc.StatusCode.UNAVAILABLE:
+        return _silent(err.details())
+    return _GRPC_ERRORS.get(err.code(), errors.InternalError)(str(err.details()))
+
+
+def _silent(cause: object) -> errors.ApiError:
+    if "CERTIFICATE_VERIFY_FAILED" in str(cause):
+        remedy = "set serverTLSBootstrap: true in its configuration and start it again"
+        return errors.Unavailable(f"the kubelet's certificate is not the cluster's: {remedy} ({cause})")
+    return errors.Unavailable(f"the kubelet does not answer: {cause}")
+
+
+class HttpKubelet:
+    """A kubelet of Kubernetes."""
+
+    def __init__(self, address: str, tls: TLS | None) -> None:
+        self._url = f"{'https' if tls else 'http'}://{address}"
+        self._tls: ssl.SSLContext | None = tls.client_context(["http/1.1"]) if tls else None
+        self._session: aiohttp.ClientSession | None = None
+
+    async def aclose(self) -> None:
+        """See Kubelet."""
+        if self._session is not None:
+            await self._session.close()
+
+    async def log(self, request: stream.LogRequest) -> AsyncGenerator[stream.LogChunk, None]:
+        """See Kubelet."""
+        target = request.target
+        url = f"{self._url}/{_path('containerLogs', target.namespace, target.pod, target.container)}"
+        async with aclosing(self._get(url, log_query(request))) as pieces:
+            async for data in pieces:
+                yield stream.LogChunk(data=data)
+
+    async def stats(self, timeout_s: float) -> pb.StatsResponse:
+        """See Kubelet."""
+        try:
+            async with asyncio.timeout(timeout_s), aclosing(self._get(f"{self._url}/stats/summary", {})) as pieces:
+                return stats_of(json.loads(b"".join([data async for data in pieces])))
+        except (TimeoutError, ValueError) as err:
+            raise _silent(err or "timeout") from err
+
+    async def spans(self, uid: str, timeout_s: float) -> Sequence[Span]:
+        """See Kubelet."""
+        raise errors.NotImplementedYet("the kubelet of this node does not remember its calls: only knarr's own does")
+
+    async def exec(self, first: Any, rest: AsyncIterator[Any]) -> AsyncGenerator[stream.StreamResponse, None]:
+        """See Kubelet."""
+        async for message in self._command("exec", first.start, rest):
+            yield message
+
+    async def attach(self, first: Any, rest: AsyncIterator[Any]) -> AsyncGenerator[stream.StreamResponse, None]:
+        """See Kubelet."""
+        async for message in self._command("attach", first.start, rest):
+            yield message
+
+    async def _command(self, verb: str, start: Any, rest: AsyncIterator[Any]) -> AsyncIterator[Any]:
+        target = start.target
+        if not (start.stdin or start.stdout or start.stderr):
+            start.stdout = True
+        start.stderr = start.stderr and not start.tty
+        query = [("command", word) for word in getattr(start, "command", ())]
+        query += [(name, "1") for field, name in EXEC_NAMES.items() if getattr(start, field)]
+        path = f"{_path(verb, target.namespace, target.pod, target.container)}?{urlencode(query)}"
+        with _translated():
+            async with connect(f"{self._url}/{path}", [spdystreams.COMMAND], self._tls) as link:
+                async for message in spdystreams.command(link, start, rest):
+                    yield message
+
+    async def port_forward(self, first: Any, rest: AsyncIterator[Any]) -> AsyncGenerator[Any, None]:
+        """See Kubelet."""
+        start = first.start
+        url = f"{self._url}/{_path('portForward', start.namespace, start.pod)}"
+        with _translated():
+            async with connect(url, [spdystreams.FORWARD], self._tls) as link:
+                async for message in spdystreams.connection(link, start.port, rest):
+                    yield message
+
+    async def _get(self, url: str, query: dict[str, str]) -> AsyncGenerator[bytes, None]:
+        """The body of an answer, in pieces."""
+        import aiohttp  # here: an apiserver whose kubelets are all ours may run without it
+
+        if self._session is None:
+            timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S)
+            self._session = aiohttp.ClientSession(timeout=timeout)
+        try:
+            async with self._session.get(url, params=query, ssl=self._tls or True) as response:
+                if response.status != 200:
+                    raise refusal(response.status, (await response.text()).strip())
+                async for data in response.content.iter_any():
+                    yield data
+        except aiohttp.ClientError as err:
+            raise _silent(err) from err
+
+
+def _path(*names: str) -> str:
+    return "/".join(quote(name, safe="") for name in names)
+
+
+def log_query(request: stream.LogRequest) -> dict[str, str]:
+    """The query of ``/containerLogs``. Pure."""
+    flags = {"follow": request.follow, "previous": request.previous, "timestamps": request.timestamps}
+    numbers = {"sinceSeconds": request.since_seconds, "limitBytes": request.limit_bytes}
+    query = {**{name: "true" for name, on in flags.items() if on}, **{n: str(v) for n, v in numbers.items() if v}}
+    if request.HasField("tail_lines"):
+        query["tailLines"] = str(request.tail_lines)
+    if request.since_time_ns:
+        seconds, nanos = divmod(request.since_time_ns, 10**9)
+        query["sinceTime"] = times.format_seconds(seconds).removesuffix("Z") + f".{nanos:09d}Z"
+    if request.stream:
+        query["stream"] = request.stream
+    return query
+
+
+def stats_of(summary: dict[str, Any]) -> pb.StatsResponse:
+    """The usage in the answer of ``/stats/summary``. Pure. Raises ValueError."""
+    response = pb.StatsResponse(node=_usage(summary["node"]))
+    for pod in summary.get("pods") or ():
+        known = pod["podRef"]
+        stats = response.pods.add(namespace=known["namespace"], name=known["name"], uid=known["uid"], usage=_usage(pod))
+        for container in pod.get("containers") or ():
+            stats.containers.add(name=container["name"], usage=_usage(container))
+    return response
+
+
+def _usage(stats: dict[str, Any]) -> pb.Usage:
+    """Parts that the kubelet has not measured yet are missing, and count as 0."""
+    cpu, memory = stats.get("cpu") or {}, stats.get("memory") or {}
+    seconds, nanos = times.parse_rfc3339(cpu.get("time") or memory.get("time") or "1970-01-01T00:00:00Z")
+    return pb.Usage(
+        cpu_nano_cores=cpu.get("usageNanoCores", 0),
+        memory_working_set_bytes=memory.get("workingSetBytes", 0),
+        timestamp_ns=seconds * 10**9 + nanos,
+    )
+
+
+def refusal(code: int, text: str) -> errors.ApiError:
+    """The error for a kubelet's HTTP status."""
+    if code in (401, 403):
+        return errors.InternalError(f"the kubelet refuses the apiserver's client certificate: {text}")
+    return {400: errors.BadRequest, 404: errors.NotFound}.get(code, errors.InternalError)(text or f"HTTP status {code}")
+
+
+@contextmanager
+def _translated() -> Iterator[None]:
+    """Within the block, the failures of a stream become ApiErrors."""
+    try:
+        yield
+    except Refused as err:
+        raise refusal(err.code, str(err)) from err
+    except StreamFailed as err:
+        raise errors.InternalError(str(err)) from err
+    except OSError as err:
+        raise _silent(err) from err

@@ -1,0 +1,168 @@
+"""Relay logs, exec, attach and port-forward to the kubelet of the pod's node, over mutual TLS."""
+
+import asyncio
+import ssl
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
+from contextlib import aclosing, contextmanager
+from typing import Any
+
+from control.api import errors
+from control.api.kinds import by_name
+from control.api.nodes import HOLLOW, is_ours
+from control.apiserver.nodes.kubelets import GrpcKubelet, HttpKubelet, Kubelet
+from control.apiserver.objects.registry import Registry
+from knarr.rpc.tls import TLS
+from protos.k8s.core_v1_pb2 import Node, Pod
+from protos.knarr import stream_pb2 as stream
+from protos.knarr.insight_pb2 import Span
+
+PODS, NODES = by_name("pods"), by_name("nodes")
+SPANS_S = 0.5
+"""How long a kubelet may take to tell its last calls, seconds."""
+ENDED = "the API server that passed this stream on is stopping: run the command again, which uses the next one"
+"""Why a stream ends with its API server. What has gone to a container cannot be repeated through another."""
+ADDRESS_TYPES = ("InternalIP", "Hostname", "ExternalIP")
+
+
+class NodeRelay:
+    """Connections to kubelets, one per address, kept open. ``aclose`` ends them."""
+
+    def __init__(self, registry: Registry, tls: TLS | None) -> None:
+        self._registry, self._tls = registry, tls
+        self._kubelets: dict[tuple[str, bool], Kubelet] = {}
+        self._context: ssl.SSLContext | None = None
+        self._is_closed = False
+
+    async def aclose(self) -> None:
+        """Close every connection; streams through them end."""
+        self._is_closed = True
+        for kubelet in self._kubelets.values():
+            await kubelet.aclose()
+
+    async def log(self, request: stream.LogRequest) -> AsyncGenerator[stream.LogChunk, None]:
+        """The chunks of a container's log."""
+        target = request.target
+        pod, kubelet = await self._reach(target.namespace, target.pod)
+        target.container = container_of(pod, target.container)
+        async with aclosing(self._named(pod, kubelet.log(request))) as chunks:
+            async for chunk in chunks:
+                yield chunk
+
+    async def exec(
+        self, first: stream.ExecRequest, rest: AsyncIterator[stream.ExecRequest]
+    ) -> AsyncGenerator[stream.StreamResponse, None]:
+        """Both directions of a command."""
+        async with aclosing(self._interactive(lambda kubelet: kubelet.exec, first, rest)) as messages:
+            async for message in messages:
+                yield message
+
+    async def attach(
+        self, first: stream.AttachRequest, rest: AsyncIterator[stream.AttachRequest]
+    ) -> AsyncGenerator[stream.StreamResponse, None]:
+        """Both directions of a container's first process."""
+        async with aclosing(self._interactive(lambda kubelet: kubelet.attach, first, rest)) as messages:
+            async for message in messages:
+                yield message
+
+    async def port_forward(
+        self, first: stream.PortForwardRequest, rest: AsyncIterator[stream.PortForwardRequest]
+    ) -> AsyncGenerator[stream.PortForwardResponse, None]:
+        """Both directions of one TCP connection."""
+        pod, kubelet = await self._reach(first.start.namespace, first.start.pod)
+        async with aclosing(self._named(pod, kubelet.port_forward(first, rest))) as messages:
+            async for message in messages:
+                yield message
+
+    async def spans(self, node: Node, uid: str) -> Sequence[Span]:
+        """The last calls of a kubelet for a pod. Raises Unavailable and other ApiErrors."""
+        return await self.kubelet_of(node).spans(uid, SPANS_S)
+
+    async def check(self, namespace: str, name: str, container: str) -> None:
+        """Raise the error that a stream to this container would end with at once: no such pod, container or node."""
+        pod, _ = await self._reach(namespace, name)
+        container_of(pod, container)
+
+    async def _interactive(
+        self, method: Callable[[Kubelet], Any], first: Any, rest: AsyncIterator[Any]
+    ) -> AsyncGenerator[Any, None]:
+        target = first.start.target
+        pod, kubelet = await self._reach(target.namespace, target.pod)
+        target.container = container_of(pod, target.container)
+        async with aclosing(self._named(pod, method(kubelet)(first, rest))) as messages:
+            async for message in messages:
+                yield message
+
+    async def _reach(self, namespace: str, name: str) -> tuple[Pod, Kubelet]:
+        """The pod and its kubelet. Raises NotFound, BadRequest, Unavailable."""
+        pod, node = await self.place_of(namespace, name)
+        return pod, self.kubelet_of(node)
+
+    async def place_of(self, namespace: str, name: str) -> tuple[Pod, Node]:
+        """A pod and its node. Raises NotFound, BadRequest."""
+        pod: Pod = await self._registry.get(PODS, namespace, name)
+        if not pod.spec.nodeName:
+            raise errors.BadRequest(f"pod {namespace}/{name} is not on a node yet: wait until it is scheduled")
+        return pod, await self._registry.get(NODES, "", pod.spec.nodeName)
+
+    async def _named(self, pod: Pod, messages: Any) -> AsyncGenerator[Any, None]:
+        """The answers of a kubelet. Its errors name pod and node."""
+        try:
+            async with aclosing(messages):
+                with _naming(pod):
+                    async for message in messages:
+                        yield message
+        except (errors.ApiError, asyncio.CancelledError) as err:  # the second if grpc has cancelled its call, not us
+            task = asyncio.current_task()
+            if self._is_closed and task is not None and not task.cancelling():
+                raise errors.Unavailable(ENDED) from err
+            raise
+
+    def kubelet_of(self, node: Node) -> Kubelet:
+        """The kubelet of a node. Raises Unavailable when the node's status has no address for it, or after the end."""
+        if self._is_closed:
+            raise errors.Unavailable(ENDED)
+        key = kubelet_address(node), is_ours(node)
+        if key not in self._kubelets:
+            self._kubelets[key] = (GrpcKubelet if key[1] else HttpKubelet)(key[0], self._tls)
+        return self._kubelets[key]
+
+    def http_of(self, node: Node) -> tuple[str, ssl.SSLContext | None]:
+        """The URL of a kubelet's HTTP API, and what a client needs for TLS. Raises Unavailable."""
+        if self._tls is None:
+            return f"http://{kubelet_address(node)}", None
+        self._context = self._context or self._tls.client_context(["http/1.1"])
+        return f"https://{kubelet_address(node)}", self._context
+
+
+def kubelet_address(node: Node) -> str:
+    """``host:port`` of a node's kubelet. Raises Unavailable without one in the node's status, BadRequest if hollow."""
+    if HOLLOW in node.metadata.labels:
+        raise errors.BadRequest(f"node {node.metadata.name} is hollow: its pods have no containers, logs or ports")
+    port = node.status.daemonEndpoints.kubeletEndpoint.Port
+    for type_ in ADDRESS_TYPES:
+        for address in node.status.addresses:
+            if address.type == type_ and port:
+                host = f"[{address.address}]" if ":" in address.address else address.address
+                return f"{host}:{port}"
+    raise errors.Unavailable(f"node {node.metadata.name} has not told the address of its kubelet: is it running?")
+
+
+def container_of(pod: Pod, name: str) -> str:
+    """The container to use: the named one, the default one, or the first. Raises BadRequest."""
+    names = [container.name for container in [*pod.spec.containers, *pod.spec.initContainers]]
+    names += [added.ephemeralContainerCommon.name for added in pod.spec.ephemeralContainers]
+    wanted = name or pod.metadata.annotations.get("kubectl.kubernetes.io/default-container") or names[0]
+    if wanted not in names:
+        raise errors.BadRequest(
+            f"container {wanted} is not valid for pod {pod.metadata.name}: choose one of {', '.join(names)}"
+        )
+    return wanted
+
+
+@contextmanager
+def _naming(pod: Pod) -> Iterator[None]:
+    try:
+        yield
+    except errors.ApiError as err:
+        where = f"pod {pod.metadata.namespace}/{pod.metadata.name} on node {pod.spec.nodeName}"
+        raise type(err)(f"{where}: {err.message}") from err

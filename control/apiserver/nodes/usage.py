@@ -1,0 +1,94 @@
+"""The resource usage of nodes and pods as objects of metrics.k8s.io, asked of the nodes' kubelets."""
+
+import asyncio
+import logging
+import time
+from collections.abc import Iterable
+from fractions import Fraction
+from typing import Any
+
+from control.api import errors
+from control.api.kind import Kind
+from control.api.nodes import HOLLOW
+from control.api.quantity import format_value
+from control.apiserver.nodes.relay import NODES, PODS, NodeRelay
+from control.apiserver.store.feed import Feed
+from control.apiserver.store.storage import key_of
+from protos.k8s.core_v1_pb2 import Node
+from protos.k8s.metrics_v1beta1_pb2 import NodeMetrics, PodMetrics
+from protos.knarr import node_pb2 as pb
+
+log = logging.getLogger(__name__)
+
+INTERVAL_S = 5.0
+"""How long an answer is reused, seconds. A node measures processor time between two requests, so frequent requests
+would make that interval too short to mean anything."""
+TIMEOUT_S = 5.0
+
+
+class Usage:
+    """Asks all nodes at once and reuses their answers for ``INTERVAL_S``."""
+
+    def __init__(self, feed: Feed, relay: NodeRelay) -> None:
+        self._feed, self._relay = feed, relay
+        self._answers: dict[str, pb.StatsResponse] = {}
+        self._asked_at = -INTERVAL_S
+        self._asking = asyncio.Lock()
+
+    async def objects(self, kind: Kind) -> list[Any]:
+        """All NodeMetrics or PodMetrics. A node that does not answer is missing, with its pods."""
+        async with self._asking:
+            if time.monotonic() - self._asked_at >= INTERVAL_S:
+                every = (item.obj for item in self._feed.cache(NODES).items(NODES.registry_prefix))
+                nodes = [node for node in every if HOLLOW not in node.metadata.labels]
+                answers = await asyncio.gather(*(self._ask(node) for node in nodes))
+                names = (node.metadata.name for node in nodes)
+                self._answers = {name: answer for name, answer in zip(names, answers, strict=True) if answer}
+                self._asked_at = time.monotonic()
+        if kind.kind == "NodeMetrics":
+            return [node_metrics(name, answer.node) for name, answer in self._answers.items()]
+        return [self._pod_metrics(pod) for answer in self._answers.values() for pod in answer.pods]
+
+    async def _ask(self, node: Node) -> pb.StatsResponse | None:
+        try:
+            return await self._relay.kubelet_of(node).stats(TIMEOUT_S)
+        except errors.ApiError as err:
+            log.info("node does not report its usage", extra={"node": node.metadata.name, "cause": err.message})
+            return None
+
+    def _pod_metrics(self, stats: pb.PodStats) -> PodMetrics:
+        """The metrics of a pod, with the pod's labels, which selectors need."""
+        metrics = pod_metrics(stats)
+        if pod := self._feed.cache(PODS).get(key_of(PODS, stats.namespace, stats.name)):
+            metrics.metadata.labels.update(pod.metadata.labels)
+        return metrics
+
+
+def node_metrics(name: str, usage: pb.Usage) -> NodeMetrics:
+    """The NodeMetrics for a node's usage."""
+    metrics = NodeMetrics()
+    metrics.metadata.name = name
+    _stamp(metrics, [usage])
+    _fill(metrics.usage, usage)
+    return metrics
+
+
+def pod_metrics(stats: pb.PodStats) -> PodMetrics:
+    """The PodMetrics for a pod's usage, by container."""
+    metrics = PodMetrics()
+    metrics.metadata.name, metrics.metadata.namespace = stats.name, stats.namespace
+    _stamp(metrics, [container.usage for container in stats.containers])
+    for container in stats.containers:
+        _fill(metrics.containers.add(name=container.name).usage, container.usage)
+    return metrics
+
+
+def _stamp(metrics: NodeMetrics | PodMetrics, usages: Iterable[pb.Usage]) -> None:
+    newest = max((usage.timestamp_ns for usage in usages), default=0)
+    metrics.timestamp.seconds = metrics.metadata.creationTimestamp.seconds = newest // 10**9
+    metrics.window.duration = int(INTERVAL_S * 10**9)
+
+
+def _fill(resources: Any, usage: pb.Usage) -> None:
+    resources["cpu"].string = format_value(Fraction(usage.cpu_nano_cores, 10**9))
+    resources["memory"].string = format_value(usage.memory_working_set_bytes, "binary")

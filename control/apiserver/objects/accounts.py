@@ -1,0 +1,169 @@
+"""Service account tokens: JWTs with which programs authenticate, valid while their account and pod exist.
+
+Source: Kubernetes' reference "Managing Service Accounts", bound service account tokens.
+"""
+
+import hmac
+import time
+import uuid
+from collections.abc import Collection
+from typing import Any
+
+from control.api import errors, jointokens, meta
+from control.api.kinds import Kind, by_name
+from control.api.staticpods import is_mirror
+from control.apiserver.admission.noderestriction import audiences_for
+from control.apiserver.auth.authorization import Attributes, is_allowed
+from control.apiserver.auth.issuer import ISSUER
+from control.apiserver.auth.rbac import ACCOUNT
+from control.apiserver.objects.registry import Registry
+from control.apiserver.store.identity import AUTHENTICATED, User, account_groups
+from control.apiserver.store.storage import key_of
+from knarr import jwt
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s.authentication_v1_pb2 import TokenRequest, TokenReview
+
+SECRETS = by_name("secrets")
+ACCOUNTS, PODS, NODES = by_name("serviceaccounts"), by_name("pods"), by_name("nodes")
+EXTRA = "authentication.kubernetes.io/"
+"""Prefix of the names of what is told of a user besides name and groups."""
+LIFE_S, LIFE_S_MIN, LIFE_S_MAX = 3600, 600, 1 << 32
+
+
+async def create_token(registry: Registry, namespace: str, name: str, asked: TokenRequest, user: User) -> TokenRequest:
+    """``asked`` with a token for service account ``name``. Raises NotFound, Invalid, Conflict, Forbidden."""
+    if registry.signer is None:
+        raise errors.NotImplementedYet("this apiserver signs no tokens: give it --service-account-signing-key-file")
+    answer: TokenRequest = meta.copy_of(asked)
+    spec = answer.spec
+    if not spec.HasField("expirationSeconds"):
+        spec.expirationSeconds = LIFE_S
+    if not LIFE_S_MIN <= spec.expirationSeconds <= LIFE_S_MAX:
+        why = f"Invalid value: {spec.expirationSeconds}: must be between {LIFE_S_MIN} and {LIFE_S_MAX}"
+        raise errors.invalid(ACCOUNTS, name, [errors.Cause("FieldValueInvalid", why, "spec.expirationSeconds")])
+    if not spec.audiences:
+        spec.audiences.append(ISSUER)
+    account = await registry.get(ACCOUNTS, namespace, name)
+    bound = {"namespace": namespace, "serviceaccount": _reference(account)}
+    pod = await _bound_pod(registry, account, spec.boundObjectRef) if spec.HasField("boundObjectRef") else None
+    if pod is not None:
+        bound["pod"] = _reference(pod)
+        node = registry.feed.cache(NODES).get(key_of(NODES, "", pod.spec.nodeName))
+        if node is not None:
+            bound["node"] = _reference(node)
+    if user.node:
+        _check_node(registry, user, account, pod, asked)
+    now = int(time.time())
+    claims = {
+        "aud": list(spec.audiences),
+        "exp": now + spec.expirationSeconds,
+        "iat": now,
+        "iss": ISSUER,
+        "jti": str(uuid.uuid4()),
+        "kubernetes.io": bound,
+        "sub": ACCOUNT.format(account.metadata),
+    }
+    answer.metadata.name, answer.metadata.namespace = name, namespace
+    answer.metadata.creationTimestamp.seconds = now
+    answer.status.token = jwt.encode(claims, registry.signer)
+    answer.status.expirationTimestamp.seconds = now + spec.expirationSeconds
+    return answer
+
+
+def _check_node(
+    registry: Registry, user: User, account: core.ServiceAccount, pod: core.Pod | None, asked: TokenRequest
+) -> None:
+    """Raise Forbidden unless a pod of the node needs the token, or a role lets the node request the audience."""
+    about = account.metadata
+    if pod is None or pod.spec.nodeName != user.node or is_mirror(pod):
+        raise errors.forbidden(ACCOUNTS, about.name, "a node may only ask for tokens of pods that run on it")
+    for audience in set(asked.spec.audiences or [""]) - audiences_for(pod, registry.feed):
+        wish = Attributes("request-serviceaccounts-token-audience", audience, "", about.namespace, about.name)
+        if not is_allowed(user, wish, registry.feed):
+            raise errors.forbidden(ACCOUNTS, about.name, f'the pod mounts no token for the audience "{audience}"')
+
+
+def _reference(obj: Any) -> dict[str, str]:
+    return {"name": obj.metadata.name, "uid": obj.metadata.uid}
+
+
+async def _bound_pod(registry: Registry, account: core.ServiceAccount, reference: Any) -> core.Pod:
+    """The pod that a token is to be bound to. It must run as the account."""
+    name = account.metadata.name
+    if (reference.apiVersion, reference.kind) != ("v1", "Pod"):
+        why = f'Unsupported value: "{reference.kind}": supported values: "Pod"'
+        cause = errors.Cause("FieldValueNotSupported", why, "spec.boundObjectRef.kind")
+        raise errors.invalid(ACCOUNTS, name, [cause])
+    pod: core.Pod = await registry.get(PODS, account.metadata.namespace, reference.name)
+    if reference.uid and reference.uid != pod.metadata.uid:
+        raise errors.conflict(PODS, reference.name, f"the UID in the reference ({reference.uid}) is another pod's")
+    if pod.spec.serviceAccountName != name:
+        raise errors.forbidden(ACCOUNTS, name, f"pod {pod.metadata.name} runs as another service account")
+    return pod
+
+
+async def user_of_token(registry: Registry, token: str) -> User:
+    """The service account that ``token`` was issued to, or the machine that joins with it. Raises Unauthorized."""
+    if (joining := jointokens.parse(token)) is not None:
+        return _joining(registry, joining)
+    return _user(await _claims(registry, token, (ISSUER,)))
+
+
+def _joining(registry: Registry, token: jointokens.Token) -> User:
+    """The user of a bootstrap token. Raises Unauthorized."""
+    secret = registry.feed.cache(SECRETS).get(key_of(SECRETS, jointokens.NAMESPACE, jointokens.PREFIX + token.id))
+    known = jointokens.token_of(secret, "authentication", time.time()) if secret is not None else None
+    if secret is None or known is None or not hmac.compare_digest(known.secret, token.secret):
+        raise errors.Unauthorized("Unauthorized")
+    return User(f"system:bootstrap:{token.id}", (*jointokens.groups_of(secret), AUTHENTICATED))
+
+
+async def review_token(registry: Registry, review: TokenReview) -> None:
+    """Write to the status of ``review`` whose token it has. Raises BadRequest without a token."""
+    if not review.spec.token:
+        raise errors.BadRequest("token is required for TokenReview in authentication")
+    wanted = review.spec.audiences or (ISSUER,)
+    review.ClearField("status")
+    try:
+        claims = await _claims(registry, review.spec.token, wanted)
+    except errors.Unauthorized:
+        review.status.error = "the token is invalid, has expired, is for another audience, or its account is gone"
+        return
+    review.status.authenticated = True
+    review.status.user.CopyFrom(_user(claims).info())
+    review.status.audiences.extend(each for each in wanted if each in claims["aud"])
+
+
+async def _claims(registry: Registry, token: str, audiences: Collection[str]) -> dict[str, Any]:
+    """The claims of a valid token for one of ``audiences``. Raises Unauthorized."""
+    claims = jwt.decode(token, registry.signer, time.time()) if registry.signer is not None else None
+    if claims is None or set(audiences).isdisjoint(claims["aud"]):
+        raise errors.Unauthorized("Unauthorized")
+    bound = claims["kubernetes.io"]
+    for kind, word in ((ACCOUNTS, "serviceaccount"), (PODS, "pod")):
+        if word in bound and not await _exists(registry, kind, bound["namespace"], **bound[word]):
+            raise errors.Unauthorized("Unauthorized")
+    return claims
+
+
+def _user(claims: dict[str, Any]) -> User:
+    bound = claims["kubernetes.io"]
+    extra = {
+        f"{word}-{part}": bound[word][part] for word in ("pod", "node") if word in bound for part in ("name", "uid")
+    }
+    if "jti" in claims:  # tokens of older versions have none
+        extra["credential-id"] = f"JTI={claims['jti']}"
+    groups = (*account_groups(bound["namespace"]), AUTHENTICATED)
+    extras = {EXTRA + name: (value,) for name, value in extra.items()}
+    return User(claims["sub"], groups, uid=bound["serviceaccount"]["uid"], extra=extras)
+
+
+async def _exists(registry: Registry, kind: Kind, namespace: str, name: str, uid: str) -> bool:
+    """Whether the object with this uid still exists. Read the store if the cache does not have it yet."""
+    cached = registry.feed.cache(kind).get(key_of(kind, namespace, name))
+    if cached is not None and cached.metadata.uid == uid:
+        return True
+    try:
+        return bool((await registry.get(kind, namespace, name)).metadata.uid == uid)
+    except errors.NotFound:
+        return False

@@ -1,0 +1,147 @@
+"""Apply a patch to an object: convert it to JSON, patch that, and decode the result, which checks it. Pure."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from control.api import patch
+from control.api.codec import DecodeError, from_json, to_json
+from control.api.errors import BadRequest, Cause, Details, Invalid, TooLarge, about, invalid, unknown_format
+from control.api.kind import Kind
+from control.api.scalars import JSON
+from control.api.validation.faults import IMMUTABLE, quoted
+from control.apiserver.objects.misfits import kind_of, misfit
+from protos.k8s.meta_v1_pb2 import ObjectMeta
+
+Unknown = list[tuple[str, str]]
+"""Paths of unknown fields, each with a message."""
+UNKNOWN = "unknown field"
+"""How the decoder's messages about such fields begin."""
+CUSTOM_PATCHES = ("application/json-patch+json", "application/merge-patch+json", "application/apply-patch+yaml")
+
+
+def apply_patch(kind: Kind, obj: Any, type_: str, body: JSON, unknown: Unknown | None = None) -> Any:
+    """A new object: ``obj`` with ``body`` applied. ``type_`` is json, merge or strategic.
+
+    ``unknown`` receives the unknown fields; without it, they are refused.
+
+    Raises BadRequest for a patch that cannot be read or names another object, Invalid when it cannot be applied (a
+    missing path, a failed test) or leaves no object of the kind, UnsupportedMediaType for a strategic patch of a custom
+    kind, which does not say how to merge its lists.
+    """
+    name = obj.metadata.name
+    content: JSON = None
+    if kind.custom and type_ == "strategic":
+        raise unknown_format(CUSTOM_PATCHES)
+    try:
+        unknown_fields: Unknown = []
+        content = _patched(obj, type_, body)
+        new = from_json(content, type(obj), unknown=unknown_fields, kind=kind)
+    except patch.PatchError as err:
+        if isinstance(err, patch.MalformedPatch) and (type_ != "json" or not err.path):
+            raise BadRequest(str(err)) from err
+        raise invalid(kind, name, [Cause("FieldValueInvalid", err.text, err.path or "patch")]) from err
+    except DecodeError as err:
+        path, text = err.errors[0]
+        message = misfit(content, type(obj), path) if path else text
+        raise _unfit(kind, name, message, err.errors) from err
+    if unknown is not None:
+        unknown[:] = unknown_fields
+    elif unknown_fields:
+        message = strict_message(unknown_fields)
+        raise _unfit(kind, name, message, [("patch", f"Invalid value: {message}")])
+    _check_identity(kind, obj.metadata, new.metadata)
+    if new.metadata.uid not in ("", obj.metadata.uid):
+        message = f"Invalid value: {quoted(new.metadata.uid)}: {IMMUTABLE}"
+        raise invalid(kind, name, [Cause("FieldValueInvalid", message, "metadata.uid")])
+    return new
+
+
+def _unfit(kind: Kind, name: str, cause: str, faults: Unknown) -> Invalid:
+    """The error of a patch after which the object is none of its kind."""
+    causes = tuple(Cause("FieldValueInvalid", text, path) for path, text in faults)
+    named = f"{kind.kind}.{kind.group}" if kind.group else kind.kind
+    details = Details(name=name, group=kind.group, kind=kind.kind, causes=causes)
+    return Invalid(f'{named} "{name}" is invalid: patch: Invalid value: {cause}', details)
+
+
+def _check_identity(kind: Kind, old: ObjectMeta, new: ObjectMeta) -> None:
+    """A patch does not name another object. Raises BadRequest."""
+    if not new.name:
+        message = "was undeterminable: name must be provided"
+        raise BadRequest(f"the name of the object ({old.name} based on URL) {message}")
+    if new.name != old.name:
+        raise BadRequest(f"the name of the object ({new.name}) does not match the name on the URL ({old.name})")
+    if kind.namespaced and new.namespace and new.namespace != old.namespace:
+        raise BadRequest("the namespace of the provided object does not match the namespace sent on the request")
+    new.namespace = old.namespace
+
+
+def strict_error(kind: Kind, unknown: Unknown, duplicates: Sequence[str] = ()) -> BadRequest:
+    """``... strict decoding error: unknown field "spec.replicsa", duplicate field "spec.paused"``. Clients match on it.
+
+    ``duplicates`` are the sentences about duplicate keys. Only the causes suggest the right names.
+    """
+    causes = [*(Cause("FieldValueInvalid", text, path) for path, text in unknown)]
+    causes += [Cause("FieldValueInvalid", text) for text in duplicates]
+    message = strict_message(unknown, duplicates)
+    return BadRequest(
+        f'{kind.kind} in version "{kind.version}" cannot be handled as a {kind.kind}: {message}',
+        about(kind, causes=tuple(causes)),
+    )
+
+
+def strict_message(unknown: Unknown, duplicates: Sequence[str] = ()) -> str:
+    """``strict decoding error: unknown field "spec.replicsa"``."""
+    faults = [f'unknown field "{path}"' for path, _ in unknown]
+    return f"strict decoding error: {', '.join([*faults, *duplicates])}"
+
+
+def undeclared(kind: Kind, name: str, unknown: Unknown) -> BadRequest:
+    """The error of a configuration with unknown fields, which nobody can own. Clients match on its text, too."""
+    faults = [f".{path}: field not declared in schema{text.removeprefix(UNKNOWN)}" for path, text in unknown]
+    message = faults[0] if len(faults) == 1 else "errors:" + "".join(f"\n  {fault}" for fault in faults)
+    causes = tuple(Cause("FieldValueInvalid", text, path) for path, text in unknown)
+    return BadRequest(
+        f"failed to create typed patch object ({name}; {kind.api_version}, Kind={kind.kind}): {message}",
+        about(kind, causes=causes),
+    )
+
+
+def undecodable(kind: Kind, err: DecodeError) -> BadRequest:
+    """The error of JSON that is not an object of ``kind``, naming every fault with its path."""
+    causes = tuple(Cause("FieldValueInvalid", text, path) for path, text in err.errors)
+    return BadRequest(f"this is not a {kind.kind} of {kind.api_version}: {err}", about(kind, causes=causes))
+
+
+def _patched(obj: Any, type_: str, body: JSON) -> JSON:
+    target = to_json(obj)
+    if type_ == "json":
+        wrong = next((item for item in body if not isinstance(item, dict)), None) if isinstance(body, list) else body
+        if wrong is not None:
+            into = f"{'[]' * (wrong is body)}handlers.jsonPatchOp"
+            message = f"error decoding patch: json: cannot unmarshal {kind_of(wrong)} into Go value of type {into}"
+            raise patch.MalformedPatch("", message)
+        if len(body or ()) > patch.OPERATIONS_MAX:
+            message = f"The allowed maximum operations in a JSON patch is {patch.OPERATIONS_MAX}, got {len(body)}"
+            raise TooLarge(f"Request entity too large: {message}")
+        return patch.apply_operations(target, body or [])
+    if body is None and type_ == "merge":
+        raise patch.MalformedPatch("", "Invalid JSON Patch")
+    if not isinstance(body, dict | None):
+        before = "error decoding patch: " if type_ == "merge" else ""
+        message = f"{before}json: cannot unmarshal {kind_of(body)} into Go value of type map[string]interface {{}}"
+        raise patch.MalformedPatch("", message)
+    if type_ == "merge":
+        return patch.merge(target, body)
+    return patch.strategic(target, body or {}, obj.DESCRIPTOR)
+
+
+def names_version(body: JSON) -> bool:
+    """Whether a patch names a resourceVersion, which is then a precondition."""
+    if isinstance(body, dict):
+        inner = body.get("metadata")
+        return isinstance(inner, dict) and bool(inner.get("resourceVersion"))
+    return any(
+        isinstance(item, dict) and item.get("path") == "/metadata/resourceVersion" and item.get("op") != "test"
+        for item in body or []
+    )

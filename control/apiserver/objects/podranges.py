@@ -1,0 +1,75 @@
+"""Which node has which range of pod addresses, without a look at all nodes for each new one."""
+
+from bisect import bisect_left, insort
+from collections.abc import Iterator
+from functools import lru_cache
+from ipaddress import ip_network
+from typing import NamedTuple
+
+from control.api import errors
+from control.api.kinds import by_name
+from control.apiserver.store.cache import Cache, Cursor
+from protos.k8s.core_v1_pb2 import Node
+
+NODES = by_name("nodes")
+
+
+class Range(NamedTuple):
+    """The addresses ``first`` to ``last`` of an IP version."""
+
+    version: int
+    first: int
+    last: int
+    node: str = ""
+
+
+class PodRanges:
+    """The ranges of the nodes in a watch cache. It follows the cache by its changes."""
+
+    def __init__(self, nodes: Cache) -> None:
+        self._nodes = nodes
+        self._changes: Cursor | None = None
+        self._taken: list[Range] = []  # Invariant: sorted, and no two overlap
+
+    def owner(self, cidr: str, but: str) -> str:
+        """A node that has pod addresses in ``cidr``, other than the node ``but``; "" if there is none."""
+        self._follow()
+        for wanted in _range(cidr):
+            at = bisect_left(self._taken, (wanted.version, wanted.last + 1))
+            for taken in self._taken[max(at - 2, 0) : at]:  # one of them may be that of the node itself
+                if taken.version == wanted.version and taken.last >= wanted.first and taken.node != but:
+                    return taken.node
+        return ""
+
+    def _follow(self) -> None:
+        try:
+            changes = self._changes.take() if self._changes is not None else None
+        except errors.ApiError:  # the cache no longer has all changes since the last time
+            changes = None
+        if changes is None:
+            self._changes = self._nodes.cursor(self._nodes.revision)
+            every = self._nodes.items(NODES.registry_prefix)
+            self._taken = sorted(each for item in every for each in _ranges(item.obj))
+            return
+        for change in changes:
+            before, now = ({*_ranges(node)} if node is not None else set() for node in (change.before, change.now))
+            for gone in before - now:
+                self._taken.remove(gone)
+            for new in now - before:
+                insort(self._taken, new)
+
+
+def _ranges(node: Node) -> Iterator[Range]:
+    for cidr in node.spec.podCIDRs or [node.spec.podCIDR]:
+        for each in _range(cidr):
+            yield each._replace(node=node.metadata.name)
+
+
+@lru_cache(maxsize=8192)
+def _range(cidr: str) -> tuple[Range, ...]:
+    """The range of a network; none for an empty text, or one that validation refuses."""
+    try:
+        network = ip_network(cidr, strict=False)
+    except ValueError:
+        return ()
+    return (Range(network.version, int(network.network_address), int(network.broadcast_address)),)

@@ -1,0 +1,146 @@
+"""Verbs that only pods have: bind to a node, and evict within the disruption budgets."""
+
+from dataclasses import replace
+from time import time
+
+from control.api import errors, meta, selectors, times
+from control.api.events import scheduled
+from control.api.kinds import by_name
+from control.apiserver.admission import strategy
+from control.apiserver.admission.noderestriction import restrict_node
+from control.apiserver.objects.decisions import is_judged
+from control.apiserver.objects.reading import select
+from control.apiserver.objects.registry import NOW, DeleteOptions, Registry
+from control.apiserver.objects.writing import WriteOptions
+from control.apiserver.requests.request import Request
+from control.apiserver.store.basis import NOTHING, Basis, Companion
+from control.apiserver.store.identity import LOCAL, User
+from control.apiserver.store.storage import key_of
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s import policy_v1_pb2 as policy
+
+PODS, BUDGETS, EVENTS = by_name("pods"), by_name("poddisruptionbudgets"), by_name("events")
+
+SERVES_NOBODY = ("Pending", "Succeeded", "Failed")
+
+
+async def bind(
+    registry: Registry,
+    namespace: str,
+    pod: str,
+    node: str,
+    uid: str = "",
+    user: User = LOCAL,
+    with_event: bool = False,
+    dry_run: bool = False,
+) -> bool:
+    """Assign a pod to a node. Raises Conflict when it has one already or is being deleted.
+
+    ``with_event``: store the event Scheduled in the same transaction. Returns whether that was done. It is not if a
+    webhook, a policy or a quota may refuse events.
+    """
+    with_event = with_event and not is_judged(EVENTS, namespace, registry.feed)
+    lease = await registry.events.lease() if with_event else 0
+
+    def bound(old: core.Pod) -> core.Pod:
+        if old.metadata.HasField("deletionTimestamp"):
+            raise errors.conflict(PODS, pod, f"pod {pod} is being deleted, cannot be assigned to a host")
+        if old.spec.nodeName:
+            raise errors.conflict(PODS, pod, f"pod {pod} is already assigned to node {old.spec.nodeName!r}")
+        new: core.Pod = meta.copy_of(old)
+        new.metadata.resourceVersion = ""
+        new.metadata.uid = uid or new.metadata.uid
+        new.spec.nodeName = node
+        meta.set_condition(new.status.conditions, "PodScheduled", "True")
+        return new
+
+    if not node:
+        raise errors.invalid(
+            PODS, pod, [errors.Cause("FieldValueRequired", "Required value: the node to bind to", "target.name")]
+        )
+
+    def scheduled_event(new: core.Pod) -> Basis:
+        if not with_event:
+            return NOTHING
+        event = scheduled(new, node, time())
+        strategy.prepare_create(EVENTS, event, times.now())
+        key = key_of(EVENTS, namespace, event.metadata.name)
+        return Basis(companions=(Companion(EVENTS, key, event, revision=0, lease=lease),))
+
+    await registry.change(PODS, namespace, pod, bound, WriteOptions("binding", user, dry_run, beside=scheduled_event))
+    return with_event
+
+
+async def evict(registry: Registry, namespace: str, pod: str, options: DeleteOptions = NOW, user: User = LOCAL) -> None:
+    """Delete a pod if its disruption budget allows that now. Raises TooManyRequests if not."""
+    obj = await registry.get(PODS, namespace, pod)
+    restrict_node(Request("delete", PODS, namespace, pod, user, old=obj), registry.feed)  # before it costs the budget
+    if obj.status.phase not in SERVES_NOBODY and not meta.is_deleting(obj):
+        await _spend_budget(registry, obj, options.dry_run)
+    if not options.dry_run:
+        await registry.change(PODS, namespace, pod, _evicted, WriteOptions("status", user))
+    await registry.delete(PODS, namespace, pod, replace(options, uid=options.uid or obj.metadata.uid), user)
+
+
+def _evicted(old: core.Pod) -> core.Pod:
+    """The pod with the condition DisruptionTarget, by which a Job tells evictions from failures."""
+    new: core.Pod = meta.copy_of(old)
+    new.metadata.resourceVersion = ""
+    reason, message = "EvictionByEvictionAPI", "Eviction API: evicting"
+    meta.set_pod_condition(new, "DisruptionTarget", "True", reason, message)
+    return new
+
+
+async def _spend_budget(registry: Registry, pod: core.Pod, dry_run: bool) -> None:
+    """Take one disruption from the budget that covers ``pod``, if there is one."""
+    every = (await registry.list(select(BUDGETS, pod.metadata.namespace, "", ""))).items
+    covering = [budget for budget in every if selectors.covers(budget, pod.metadata.labels)]
+    if len(covering) > 1:
+        raise errors.InternalError(f"pod {meta.key(pod)} is covered by more than one disruption budget")
+    if not covering or _costs_nothing(pod, covering[0]):
+        return
+
+    def spent(old: policy.PodDisruptionBudget) -> policy.PodDisruptionBudget:
+        if old.status.observedGeneration < old.metadata.generation:
+            message = f"The disruption budget {old.metadata.name} is still being processed by the server."
+            raise _not_now(pod, message, retry_after_seconds=10)
+        if old.status.disruptionsAllowed <= 0:
+            raise _not_now(pod, f"The disruption budget {old.metadata.name} {_lack(old.status)}")
+        new: policy.PodDisruptionBudget = meta.copy_of(old)
+        new.metadata.resourceVersion = ""
+        new.status.disruptionsAllowed -= 1
+        new.status.disruptedPods[pod.metadata.name].CopyFrom(times.now())
+        return new
+
+    name = covering[0].metadata.name
+    try:
+        options = WriteOptions("status", dry_run=dry_run)
+        await registry.change(BUDGETS, pod.metadata.namespace, name, spent, options)
+    except errors.Conflict as err:
+        raise _not_now(pod, "Other evictions came first: try again", retry_after_seconds=1) from err
+
+
+def _costs_nothing(pod: core.Pod, budget: policy.PodDisruptionBudget) -> bool:
+    """Whether evicting ``pod`` does not reduce the number of healthy pods that ``budget`` protects.
+
+    A pod that is not ready does not count as healthy. It may go if enough others are healthy, or if the budget always
+    allows it.
+    """
+    if meta.pod_is_ready(pod):
+        return False
+    always = budget.spec.unhealthyPodEvictionPolicy == "AlwaysAllow"
+    return always or budget.status.currentHealthy >= budget.status.desiredHealthy > 0
+
+
+def _lack(status: policy.PodDisruptionBudgetStatus) -> str:
+    if status.currentHealthy <= status.desiredHealthy:
+        return f"needs {status.desiredHealthy} healthy pods and has {status.currentHealthy} currently"
+    return "does not allow evicting pods currently"
+
+
+def _not_now(pod: core.Pod, why: str, retry_after_seconds: int = 0) -> errors.TooManyRequests:
+    """The refusal of an eviction. It names a time only where waiting helps, since clients in Go then repeat the request
+    by themselves, without a word to the user."""
+    cause = errors.Cause("DisruptionBudget", why)
+    details = replace(errors.about(PODS, pod.metadata.name, [cause]), retry_after_seconds=retry_after_seconds)
+    return errors.TooManyRequests("Cannot evict pod as it would violate the pod's disruption budget.", details)

@@ -1,0 +1,162 @@
+"""Serve kinds in versions in which they are not stored: convert what clients send first, and what they get last.
+
+Everything between, such as defaults, admission and validation, sees the stored version only. Custom kinds with a
+conversion webhook are the exception: the storage converts their objects, and this module those of the watch caches.
+"""
+
+import builtins
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import aclosing
+from dataclasses import replace
+from typing import Any
+
+from control.api import errors
+from control.api.decode import DecodeError
+from control.api.kind import Kind, load
+from control.api.kinds import stored_kind
+from control.api.validation.faults import Faults
+from control.apiserver.objects.reading import Event, Listing, Selection, event_type, select
+from control.apiserver.objects.registry import Registry
+from control.apiserver.objects.writing import NOW, DeleteOptions, WriteOptions
+from control.apiserver.store.cache import Change
+from control.apiserver.store.conversion import ConvertingStorage, has_webhook
+from control.apiserver.store.identity import LOCAL, User
+from control.apiserver.store.storage import key_of
+
+
+class VersionedRegistry(Registry):
+    """The registry, for all versions of all kinds."""
+
+    _storage: ConvertingStorage
+
+    async def get(self, kind: Kind, namespace: str, name: str) -> Any:
+        """The current state of one object. Raises NotFound."""
+        return shown(kind, await super().get(stored_kind(kind), namespace, name))
+
+    async def list(
+        self, chosen: Selection, limit: int = 0, token: str = "", resource_version: str = "", match: str = ""
+    ) -> Listing:
+        """The chosen objects in key order, at one revision. Raises Expired for a token or version that is too old."""
+        if has_webhook(chosen.kind) and not chosen.everything:  # the selectors look at objects in the chosen version
+            await self._fresh(resource_version)
+            await self._convert_cached(chosen)
+        page = await super().list(_stored(chosen), limit, token, resource_version, match)
+        if has_webhook(chosen.kind):
+            return replace(page, items=await self._from_cache(chosen.kind, page.items))
+        if not chosen.kind.stored_as:
+            return page
+        return replace(page, items=[shown(chosen.kind, each) for each in page.items])
+
+    def watch(
+        self, chosen: Selection, resource_version: str, bookmarks: bool, send_initial: bool
+    ) -> AsyncGenerator[Event, None]:
+        """Changes after ``resource_version``; without one ("" or "0") the existing objects first."""
+        if has_webhook(chosen.kind):
+            every = select(chosen.kind, chosen.namespace, "", "")
+            events = super().watch(every, resource_version, bookmarks, send_initial)
+            return self._by_webhook(chosen, events, send_initial or resource_version in ("", "0"))
+        events = super().watch(_stored(chosen), resource_version, bookmarks, send_initial)
+        return _converted(chosen.kind, events) if chosen.kind.stored_as else events
+
+    async def _from_cache(self, kind: Kind, objs: Sequence[Any]) -> builtins.list[Any]:
+        """Objects of the cache in the version of ``kind``. The cache keeps them: a webhook converts each only once."""
+        converted, cache = await self._storage.convert(kind, objs), self.feed.cache(kind)
+        for obj, same in zip(objs, converted, strict=True):
+            if same is not obj:
+                cache.exchange(key_of(kind, obj.metadata.namespace, obj.metadata.name), obj, same)
+        return converted
+
+    async def _by_webhook(
+        self, chosen: Selection, events: AsyncGenerator[Event, None], initial: bool
+    ) -> AsyncGenerator[Event, None]:
+        """The chosen ones of ``events``, in their version. ``initial``: they begin with the existing objects."""
+        kind = chosen.kind
+        if initial:  # one question for all
+            await self._convert_cached(chosen)
+        async with aclosing(events) as stream:
+            async for event in stream:
+                if event.initial is not None:
+                    event = replace(event, initial=(await self._from_cache(kind, [event.initial]))[0])
+                    if not chosen.matches(event.initial):
+                        continue
+                elif event.change is not None:
+                    for side in ("now", "before"):
+                        if (obj := getattr(event.change, side)) is not None:
+                            setattr(event.change, side, (await self._from_cache(kind, [obj]))[0])
+                    event = replace(event, type=event_type(chosen, event.change))
+                    if not event.type:
+                        continue
+                yield event
+
+    async def _convert_cached(self, chosen: Selection) -> None:
+        """Convert all candidates in the watch cache."""
+        cache = self.feed.cache(chosen.kind)
+        await self._from_cache(chosen.kind, [item.obj for item in cache.items(chosen.prefix)])
+
+    async def create(self, obj: Any, namespace: str = "", user: User = LOCAL, dry_run: bool = False) -> Any:
+        """Store a new object, or answer a review. Raises AlreadyExists, Invalid, NotFound (namespace), Forbidden."""
+        kind = self._kind_of(obj)
+        if kind.stored_as:
+            _check(kind, obj, None)
+            obj = _to_stored(kind, obj)
+        return shown(kind, await super().create(obj, namespace, user, dry_run))
+
+    async def change(
+        self, kind: Kind, namespace: str, name: str, change: Callable[[Any], Any], options: WriteOptions
+    ) -> Any:
+        """Replace the object by ``change(old)``, in the version of ``kind``."""
+
+        def converted(stored: Any) -> Any:
+            old = shown(kind, stored)
+            new = change(old)
+            _check(kind, new, old)
+            return _to_stored(kind, new)
+
+        effective_change = converted if kind.stored_as else change
+        return shown(kind, await super().change(stored_kind(kind), namespace, name, effective_change, options))
+
+    async def delete(
+        self, kind: Kind, namespace: str, name: str, options: DeleteOptions = NOW, user: User = LOCAL
+    ) -> tuple[Any, bool]:
+        """Delete an object: (last or marked state, whether it is gone). Raises NotFound, Conflict, Forbidden."""
+        obj, gone = await super().delete(stored_kind(kind), namespace, name, options, user)
+        return shown(kind, obj), gone
+
+
+def _stored(chosen: Selection) -> Selection:
+    return replace(chosen, kind=stored_kind(chosen.kind)) if chosen.kind.stored_as else chosen
+
+
+def shown(kind: Kind, obj: Any) -> Any:
+    """A stored object in the version of ``kind``."""
+    return load(kind.from_stored)(obj) if kind.stored_as else obj
+
+
+def _to_stored(kind: Kind, obj: Any) -> Any:
+    try:
+        return load(kind.to_stored)(obj)
+    except DecodeError as err:
+        raise errors.BadRequest(f"{kind.kind} in version {kind.version!r} cannot be converted: {err}") from err
+
+
+def _check(kind: Kind, new: Any, old: Any | None) -> None:
+    """Check what only this version requires. Raises Invalid."""
+    faults = Faults()
+    if old is None:
+        load(kind.validation)(new, faults)
+    else:
+        load(kind.update_validation)(new, old, faults)
+    if faults.causes:
+        raise errors.invalid(kind, new.metadata.name, faults.causes)
+
+
+async def _converted(kind: Kind, events: AsyncGenerator[Event, None]) -> AsyncGenerator[Event, None]:
+    async with aclosing(events) as stream:
+        async for event in stream:
+            if event.initial is not None:
+                event = replace(event, initial=shown(kind, event.initial))
+            elif event.change is not None:
+                both = (event.change.now, event.change.before)
+                now, before = (None if each is None else shown(kind, each) for each in both)
+                event = replace(event, change=Change(event.change.key, event.change.revision, now, before))
+            yield event

@@ -1,0 +1,380 @@
+"""Create, change and delete single objects. Knows no gRPC and no HTTP.
+
+A write prepares the object (strategy), sets defaults, runs admission and validation, and ends in one transaction that
+only succeeds if the stored object is still the one it was computed from. After a lost race the write is computed again;
+if the caller named a resourceVersion, it fails with Conflict instead. Every step whose time grows with the object
+goes through ``knarr.offload``.
+"""
+
+import random
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, replace
+from typing import Any
+
+from control.api import defaults, errors, meta, times
+from control.api.kind import ANSWERED, Kind, load
+from control.api.kinds import UnknownKind
+from control.api.validation import validate_new, validate_part
+from control.apiserver.admission import admission, reviews, strategy
+from control.apiserver.admission.podsecurity import check_security
+from control.apiserver.admission.remarks import remark
+from control.apiserver.admission.webhooks import Webhooks
+from control.apiserver.auth.issuer import Issuer
+from control.apiserver.objects import deletion, ownership
+from control.apiserver.objects.addresses import Allocator
+from control.apiserver.objects.decisions import Decisions
+from control.apiserver.objects.events import EventLeases
+from control.apiserver.objects.misfits import check_message
+from control.apiserver.objects.podranges import NODES, PodRanges
+from control.apiserver.objects.reading import FRESH_S, Reader, check_stored, check_subresource
+from control.apiserver.requests import audit
+from control.apiserver.requests.turns import Turns
+from control.apiserver.store.basis import NOTHING, Basis, Outdated
+from control.apiserver.store.feed import Feed
+from control.apiserver.store.identity import LOCAL, User
+from control.apiserver.store.journal import signed
+from control.apiserver.store.storage import Changed, KeyExists, Storage, Stored, key_of
+from knarr.offload import compute, edit
+
+NAME_TRIES, WRITE_TRIES = 8, 50
+BUSY = "too many writes of other servers came first: try again"
+PARTS = ("", "status", "finalize", "ephemeralcontainers", "resize", "binding", "approval")
+"""The object itself, and the subresources that are a part of it. A write through one changes only that part."""
+
+
+@dataclass(frozen=True)
+class WriteOptions:
+    """How to change an object: through which subresource ("" is the object itself), and for whom.
+
+    Attributes:
+        owned: whether the change has set the owners of the fields itself.
+        beside: ``(new)`` returns what the transaction does besides.
+    """
+
+    subresource: str = ""
+    user: User = LOCAL
+    dry_run: bool = False
+    owned: bool = False
+    beside: Callable[[Any], Basis] | None = None
+
+
+@dataclass(frozen=True)
+class DeleteOptions:
+    """How to delete; ``grace_s`` None is the kind's default. uid and resource_version are preconditions."""
+
+    grace_s: int | None = None
+    propagation: str = ""
+    uid: str = ""
+    resource_version: str = ""
+    dry_run: bool = False
+
+
+NOW = DeleteOptions()
+
+
+class Writer(Reader):
+    """The verbs for single objects, over one store and its watch caches."""
+
+    def __init__(
+        self, storage: Storage, feed: Feed, allocator: Allocator, events: EventLeases, signer: Issuer | None = None
+    ) -> None:
+        """``signer`` signs service account tokens; without it there are none."""
+        super().__init__(storage, feed)
+        self.allocator, self.events = allocator, events
+        self.pod_ranges = PodRanges(feed.cache(NODES))
+        self.signer = signer
+        self.webhooks = Webhooks(feed)
+        self.auditor, self.turns = audit.Auditor(), Turns()
+        self.leave: Callable[[], Awaitable[None]] = _stay
+        """Removes this server from the endpoints of the service ``kubernetes``."""
+        self.metrics: Callable[[], Awaitable[str]] = _no_metrics
+        """The page of metrics."""
+        self._decisions = Decisions(self, storage, feed)
+
+    def _kind_of(self, obj: Any) -> Kind:
+        try:
+            return self.feed.kinds.by_message(obj)
+        except UnknownKind as err:
+            raise errors.BadRequest(str(err)) from err
+
+    # -- creating ------------------------------------------------------------------------------------------------
+
+    async def create(self, obj: Any, namespace: str = "", user: User = LOCAL, dry_run: bool = False) -> Any:
+        """Store a new object, or answer a review. Raises AlreadyExists, Invalid, NotFound (namespace), Forbidden."""
+        kind = self._kind_of(obj)
+        audit.carried(obj)
+        signed(user)
+        if kind.source == ANSWERED:
+            new = meta.copy_of(obj)
+            settle_namespace(kind, new, namespace)
+            if kind.completion:
+                await load(kind.completion)(self, new)
+                return new
+            return reviews.answer(new, user, self.feed)
+        check_stored(kind)
+        generated = not obj.metadata.name and bool(obj.metadata.generateName)
+        taken = 0
+        for _ in range(WRITE_TRIES):
+            new = await compute(meta.copy_of, obj)
+            settle_namespace(kind, new, namespace)
+            if generated:
+                new.metadata.name = strategy.generated_name(new.metadata.generateName, random.choice)
+            try:
+                return await self._create(kind, new, user, dry_run)
+            except Outdated as err:
+                await self._decisions.again(err)
+            except KeyExists as err:
+                taken += 1
+                if not generated or taken == NAME_TRIES:
+                    there = await self._storage.get(kind, key_of(kind, new.metadata.namespace, new.metadata.name))
+                    raise _taken(kind, new.metadata.name, there) from err
+        raise errors.TooManyRequests(BUSY, errors.Details(retry_after_seconds=1))
+
+    async def _create(self, kind: Kind, obj: Any, user: User, dry_run: bool) -> Any:
+        namespace, name, now = obj.metadata.namespace, obj.metadata.name, times.now()
+        basis = self._decisions.admitted(kind) | self._decisions.placed(kind, namespace)
+        request = admission.Request("create", kind, namespace, name, user, obj, dry_run=dry_run)
+
+        def prepare(new: Any) -> None:
+            strategy.prepare_create(kind, new, now)
+            defaults.set_defaults(new, kind)
+
+        basis |= await self._admit(request, prepare, lambda new, before: strategy.restore(kind, new, before))
+        async with self._decisions.settled(kind, obj, None) as settled:
+            _refuse(kind, name, await compute(validate_new, obj, kind))
+            await self.webhooks.validate(request)
+            await compute(self._check, request)
+            async with self._decisions.within_quotas(kind, obj, None) as fits:
+                return await self._write_new(kind, obj, dry_run, basis | settled | fits)
+
+    async def _admit(
+        self, request: admission.Request, prepare: Callable[[Any], None], restore: Callable[[Any, Any], None]
+    ) -> Basis:
+        """Prepare ``request.obj``, and let the server's hooks and then the webhooks change it.
+
+        After a change by webhooks, ``restore(new, before)`` puts back what belongs to the server, and the hooks run
+        again. So an injected container gets its token and its default resources.
+        """
+        obj, basis = request.obj, NOTHING
+
+        async def run_hooks(first: Callable[[Any], None]) -> None:
+            nonlocal basis
+
+            def change(new: Any) -> None:
+                first(new)
+                admission.admit(replace(request, obj=new), self.feed)
+
+            await edit(obj, change)
+            if request.verb == "create" and request.kind.completion:
+                basis |= await load(request.kind.completion)(self, obj)
+
+        await run_hooks(prepare)
+        before = await compute(meta.copy_of, obj)
+        await self.webhooks.mutate(request, lambda: run_hooks(lambda new: restore(new, before)))
+        return basis
+
+    def _check(self, request: admission.Request) -> None:
+        """Collect the warnings about a valid object, and check its JSON form and the rules of its namespace."""
+        if request.subresource != "binding":
+            check_message(request.obj)
+        if not request.subresource:
+            remark(request.kind, request.obj, request.old)
+        if request.verb == "create" or request.subresource == "resize":
+            admission.check_limits(request.kind, request.obj, self.feed)
+        check_security(request, self.feed)
+
+    async def _write_new(self, kind: Kind, obj: Any, dry_run: bool, basis: Basis) -> Any:
+        name = obj.metadata.name
+        key = key_of(kind, obj.metadata.namespace, name)
+        if dry_run:
+            if (there := await self._storage.get(kind, key)) is not None:
+                raise _taken(kind, name, there)
+            return obj
+        lease = await self.events.lease() if kind.expires else 0
+        revision = await self._storage.create(kind, key, obj, lease, basis)
+        obj.metadata.resourceVersion = await self._shown(kind, revision)
+        audit.carried(answered=obj)
+        return obj
+
+    async def _shown(self, kind: Kind, revision: int) -> str:
+        """The resourceVersion of a write. If the kind affects other requests, wait until the caches show the write.
+
+        So a new namespace, role or quota is in force for the caller's next request.
+        """
+        if kind in admission.DECIDING:
+            await self.feed.reach(revision, FRESH_S)
+        return str(revision)
+
+    # -- changing ------------------------------------------------------------------------------------------------
+
+    async def change(
+        self, kind: Kind, namespace: str, name: str, change: Callable[[Any], Any], options: WriteOptions
+    ) -> Any:
+        """Replace the object by ``change(old)``, which is called again if another write came first."""
+        subresource = options.subresource
+        check_subresource(kind, subresource)
+        if subresource not in PARTS:  # permission for a subresource does not cover the rest of the object
+            text = f"{kind.resource}/{subresource} cannot be changed so"
+            raise errors.MethodNotAllowed(text, errors.about(kind, name))
+        signed(options.user, subresource)
+
+        async def changed(old: Stored) -> tuple[Any, bool]:
+            new = await compute(change, old.obj)
+            if not kind.namespaced:
+                new.metadata.namespace = ""
+            _check_preconditions(kind, old.obj, new.metadata.uid, new.metadata.resourceVersion)
+            more = options.beside(new) if options.beside is not None else NOTHING
+            return await self._replace(kind, old, new, options, more), False
+
+        return (await self._write(kind, namespace, name, changed))[0]
+
+    async def _write(
+        self, kind: Kind, namespace: str, name: str, write: Callable[[Stored], Awaitable[tuple[Any, bool]]]
+    ) -> tuple[Any, bool]:
+        """The result of ``write(old)``, which is called again if another write came first.
+
+        ``old`` is the object of the watch cache at first. The transaction fails if that is outdated; what writes
+        nothing, such as a refusal, is confirmed by a read.
+        """
+        old: Stored | None = self._cached(kind, namespace, name)
+        is_sure = old is None
+        if old is None:
+            old = await self._read(kind, namespace, name)
+        for _ in range(WRITE_TRIES):
+            if old is None:
+                raise errors.not_found(kind, name)
+            refusal: errors.ApiError | None = None
+            try:
+                result = await write(old)
+                if is_sure or result[0].metadata.resourceVersion != old.obj.metadata.resourceVersion:
+                    return result
+            except Outdated as err:
+                await self._decisions.again(err)
+                continue
+            except Changed as err:
+                old, is_sure = err.current, True
+                continue
+            except errors.ApiError as err:
+                if is_sure or isinstance(err, errors.Unavailable | errors.Timeout):  # the write may have happened
+                    raise
+                refusal = err
+            known, old, is_sure = old, await self._read(kind, namespace, name), True
+            if old.revision == known.revision:
+                if refusal is not None:
+                    raise refusal
+                return result
+        raise errors.conflict(kind, name, errors.MODIFIED)
+
+    async def _replace(self, kind: Kind, old: Stored, new: Any, options: WriteOptions, more: Basis) -> Any:
+        subresource, user, dry_run = options.subresource, options.user, options.dry_run
+        named, now = (old.obj.metadata.namespace, old.obj.metadata.name), times.now()
+        request = admission.Request("update", kind, *named, user, new, old.obj, subresource, dry_run)
+
+        def prepare(new: Any) -> None:
+            owners = [*new.metadata.managedFields]
+            strategy.prepare(kind, new, old.obj, subresource, now)
+            ownership.restore(new, owners)
+            if not options.owned:
+                ownership.note(kind, old.obj, new, user.program or user.name, subresource, now)
+            new.metadata.resourceVersion = old.obj.metadata.resourceVersion
+
+        admitted = self._decisions.admitted(kind, subresource) | more
+        await self._admit(request, prepare, lambda new, _: strategy.prepare(kind, new, old.obj, subresource, now))
+        async with self._decisions.settled(kind, new, old.obj) as settled:
+            _refuse(kind, new.metadata.name, await compute(validate_part, new, old.obj, kind, subresource))
+            await compute(self._check, request)
+            await self.webhooks.validate(request)
+            async with self._decisions.within_quotas(kind, new, old.obj) as fits:
+                return await self._store_changed(kind, old, new, dry_run, admitted | settled | fits)
+
+    async def _store_changed(self, kind: Kind, old: Stored, new: Any, dry_run: bool, basis: Basis) -> Any:
+        if dry_run or (not old.is_stale and await compute(meta.equal, new, old.obj)):
+            return new
+        if deletion.is_done(kind, new):
+            basis |= await self._decisions.leaving(kind, old)
+            revision = await self._storage.delete(kind, old.key, old.revision, basis)
+        else:
+            lease = await self.events.lease() if kind.expires else 0
+            revision = await self._storage.replace(kind, old.key, new, old.revision, lease, basis)
+        new.metadata.resourceVersion = await self._shown(kind, revision)
+        audit.carried(answered=new)
+        return new
+
+    # -- deleting ------------------------------------------------------------------------------------------------
+
+    async def delete(
+        self, kind: Kind, namespace: str, name: str, options: DeleteOptions = NOW, user: User = LOCAL
+    ) -> tuple[Any, bool]:
+        """Delete an object: (last or marked state, whether it is gone). Raises NotFound, Conflict, Forbidden."""
+        signed(user, "deletion")
+
+        async def deleted(old: Stored) -> tuple[Any, bool]:
+            _check_preconditions(kind, old.obj, options.uid, options.resource_version)
+            request = admission.Request("delete", kind, namespace, name, user, None, old.obj, dry_run=options.dry_run)
+            admitted = self._decisions.admitted(kind)
+            admission.admit(request, self.feed)
+            await self.webhooks.mutate(request)
+            await self.webhooks.validate(request)
+            return await self._delete(kind, old, options, admitted)
+
+        return await self._write(kind, namespace, name, deleted)
+
+    async def _delete(self, kind: Kind, old: Stored, options: DeleteOptions, basis: Basis) -> tuple[Any, bool]:
+        plan = deletion.plan_deletion(kind, old.obj, options.grace_s, options.propagation, times.now().seconds)
+        result = plan.marked if plan.marked is not None else meta.copy_of(old.obj)
+        if options.dry_run:
+            return result, plan.removed
+        if plan.removed:
+            basis |= await self._decisions.leaving(kind, old)
+            revision = await self._storage.delete(kind, old.key, old.revision, basis)
+            result.metadata.resourceVersion = await self._shown(kind, revision)
+        elif plan.marked is not None:
+            revision = await self._storage.replace(kind, old.key, result, old.revision, basis=basis)
+            result.metadata.resourceVersion = await self._shown(kind, revision)
+        return result, plan.removed
+
+
+async def _stay() -> None:
+    """A registry without a server has no endpoints."""
+
+
+async def _no_metrics() -> str:
+    """A registry without a server has no page of metrics."""
+    return ""
+
+
+def _taken(kind: Kind, name: str, there: Stored | None) -> errors.AlreadyExists:
+    """The error of a new object whose name another has, perhaps only until it is gone."""
+    refusal = errors.already_exists(kind, name)
+    if there is None or not meta.is_deleting(there.obj):
+        return refusal
+    return errors.AlreadyExists(f"object is being deleted: {refusal.message}", refusal.details)
+
+
+def _check_preconditions(kind: Kind, obj: Any, uid: str, version: str) -> None:
+    name = obj.metadata.name
+    if uid and uid != obj.metadata.uid:
+        raise errors.conflict(
+            kind, name, f"Precondition failed: UID in precondition: {uid}, UID in object meta: {obj.metadata.uid}"
+        )
+    if version and version != obj.metadata.resourceVersion:
+        raise errors.conflict(kind, name, errors.MODIFIED)
+
+
+def settle_namespace(kind: Kind, obj: Any, namespace: str) -> None:
+    """Set the namespace of an object to that of the request. Raises BadRequest if it names another one.
+
+    Like Kubernetes, an object of a cluster-scoped kind loses its namespace: many published manifests have one there.
+    """
+    own = obj.metadata.namespace
+    if not kind.namespaced:
+        obj.metadata.namespace = ""
+        return
+    if namespace and own and own != namespace:
+        raise errors.BadRequest("the namespace of the provided object does not match the namespace sent on the request")
+    obj.metadata.namespace = own or namespace or "default"
+
+
+def _refuse(kind: Kind, name: str, causes: "list[errors.Cause]") -> None:
+    if causes:
+        raise errors.invalid(kind, name, causes)

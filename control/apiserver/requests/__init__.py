@@ -1,0 +1,1 @@
+"""What all requests pass: the audit log, metrics, and their turns."""

@@ -1,0 +1,197 @@
+"""API priority and fairness: gives each request a seat at the priority level of its flow, or lets it wait for one.
+
+The first check of a request's rights calls ``Fairness.enter``, which costs a microsecond or two while seats are free.
+If none is, it raises ``Busy``, and the request is handled again when it has one. Watches and streams need no seat.
+"""
+
+import asyncio
+import math
+from collections import Counter
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from control.api.errors import Details, TooManyRequests
+from control.api.kinds import by_name
+from control.apiserver.requests.fairqueues import Full, Level
+from control.apiserver.requests.flowmatching import flow_of, matches, matches_path, ordered
+from control.apiserver.requests.measures import STREAMS
+from knarr.metrics import Text
+
+if TYPE_CHECKING:
+    from control.apiserver.requests.request import Attributes
+    from control.apiserver.store.feed import Feed
+    from control.apiserver.store.identity import User
+    from protos.k8s import flowcontrol_v1_pb2 as flowcontrol
+
+SCHEMAS, LEVELS = by_name("flowschemas"), by_name("prioritylevelconfigurations")
+SEATS = 100
+"""How many requests are answered at once. Kubernetes' apiserver takes 600, but on all processors. This one uses one
+processor: everybody waits for all requests that have begun, and more of them are not done sooner."""
+KNOWN_MAX = 4096
+
+
+@dataclass(eq=False, slots=True)
+class Flow:
+    """Where requests of one sort belong. ``uid``: of their schema. ``lasts``: they need no seat."""
+
+    level: Level
+    schema: str
+    uid: str
+    name: str
+    lasts: bool
+    seen: int = 0
+    """How many there were."""
+
+
+class Seat:
+    """The place of one request. ``is_taken``: it counts at its level."""
+
+    __slots__ = ("flow", "is_taken")
+
+    def __init__(self, flow: Flow, is_taken: bool) -> None:
+        self.flow, self.is_taken = flow, is_taken
+
+    def leave(self) -> None:
+        """Give the place to the next request."""
+        if self.is_taken:
+            self.is_taken = False
+            self.flow.level.leave()
+
+
+class Busy(Exception):
+    """All seats are taken. Await ``turn``, and handle the request again."""
+
+    def __init__(self, seat: Seat) -> None:
+        super().__init__("too many requests")
+        self.seat = seat
+
+    async def turn(self) -> None:
+        """Wait for the seat. Raises TooManyRequests."""
+        try:
+            await self.seat.flow.level.wait(self.seat.flow.name)
+        except Full as err:
+            message = "too many requests, please try again later"
+            raise TooManyRequests(message, Details(retry_after_seconds=1)) from err
+        self.seat.is_taken = True
+
+
+class Fairness:
+    """The levels of one server, from the objects in ``feed``."""
+
+    def __init__(self, feed: "Feed", seats: int = SEATS) -> None:
+        self._seats = seats
+        self.changed = asyncio.Event()
+        """Set when a flow schema or a priority level has changed, as the next request finds out."""
+        self._schema_cache, self._level_cache = feed.cache(SCHEMAS), feed.cache(LEVELS)
+        self._seen = -1
+        """The number of changes that are taken over."""
+        self._levels: dict[str, Level] = {}
+        self._schemas: list[flowcontrol.FlowSchema] = []
+        self._flows: dict[tuple[str, tuple[str, ...], str, str, str, str], Flow | None] = {}
+        self._dispatched: Counter[tuple[str, str]] = Counter()
+
+    def enter(self, user: "User", about: "Attributes") -> Seat | None:
+        """The request's seat; None if no schema covers it. Raises Busy with the seat that it gets later."""
+        if self._seen != self._schema_cache.changes + self._level_cache.changes:
+            self._read()
+        key = user.name, user.groups, about.verb, about.group, about.resource, about.namespace
+        try:
+            flow = self._flows[key]
+        except KeyError:
+            flow = self._find(user, about)
+            if len(self._flows) >= KNOWN_MAX:
+                self._forget()
+            self._flows[key] = flow
+        if flow is None:
+            return None
+        flow.seen += 1
+        if flow.lasts:
+            return Seat(flow, False)
+        if flow.level.enter():
+            return Seat(flow, True)
+        raise Busy(Seat(flow, False))
+
+    def classify(self, user: "User", verb: str, path: str) -> Seat | None:
+        """The same for a path that leads to no object, such as discovery. Such a request never waits."""
+        if self._seen != self._schema_cache.changes + self._level_cache.changes:
+            self._read()
+        for schema in self._schemas:
+            level = self._levels.get(schema.spec.priorityLevelConfiguration.name)
+            if level is not None and matches_path(schema, user, verb, path):
+                return Seat(Flow(level, schema.metadata.name, schema.metadata.uid, "", lasts=True), False)
+        return None
+
+    def _find(self, user: "User", about: "Attributes") -> Flow | None:
+        for schema in self._schemas:
+            level = self._levels.get(schema.spec.priorityLevelConfiguration.name)
+            if level is not None and matches(schema, user, about):
+                lasts = about.verb == "watch" or about.resource.partition("/")[2] in STREAMS
+                return Flow(level, schema.metadata.name, schema.metadata.uid, flow_of(schema, user, about), lasts)
+        return None
+
+    def _forget(self) -> None:
+        """Empty the table of flows, but keep their counts."""
+        self._count()
+        self._flows.clear()
+
+    def _count(self) -> None:
+        for flow in filter(None, self._flows.values()):
+            self._dispatched[flow.schema, flow.level.name] += flow.seen
+            flow.seen = 0
+
+    def _read(self) -> None:
+        """Take over changed objects. Requests that have a seat, or wait for one, keep their level."""
+        schemas, levels = self._schema_cache, self._level_cache
+        self._seen = schemas.changes + levels.changes
+        self.changed.set()
+        self._forget()
+        self._schemas = ordered(each.obj for each in schemas.items(SCHEMAS.registry_prefix))
+        specs = {each.obj.metadata.name: each.obj for each in levels.items(LEVELS.registry_prefix)}
+        shares = sum(_share(each).nominalConcurrencyShares for each in specs.values()) or 1
+        self._levels = {name: _level(spec, shares, self._seats, self._levels.get(name)) for name, spec in specs.items()}
+        limited = [each for each in self._levels.values() if each.seats is not None]
+        for level in limited:
+            level.others = limited
+        for level in self._levels.values():
+            level.call_next()
+
+    def write(self, text: Text) -> None:
+        """Add the metrics to a page, under Kubernetes' names."""
+        prefix = "apiserver_flowcontrol_"
+        self._count()
+        for (schema, level), count in sorted(self._dispatched.items()):
+            named = {"flow_schema": schema, "priority_level": level}
+            text.counter(f"{prefix}dispatched_requests_total", "Requests, by flow schema.", count, **named)
+        for name, each in sorted(self._levels.items()):
+            text.gauge(f"{prefix}current_executing_requests", "Answered now.", each.executing, priority_level=name)
+            text.gauge(f"{prefix}current_inqueue_requests", "Waiting now.", each.waiting, priority_level=name)
+            if each.seats is not None:
+                text.gauge(f"{prefix}nominal_limit_seats", "Seats.", each.seats, priority_level=name)
+            for reason, count in sorted(each.refused.items()):
+                named = {"priority_level": name, "reason": reason}
+                text.counter(f"{prefix}rejected_requests_total", "Refused requests.", count, **named)
+
+
+def _share(
+    level: "flowcontrol.PriorityLevelConfiguration",
+) -> "flowcontrol.LimitedPriorityLevelConfiguration | flowcontrol.ExemptPriorityLevelConfiguration":
+    return level.spec.limited if level.spec.type == "Limited" else level.spec.exempt
+
+
+def _level(spec: "flowcontrol.PriorityLevelConfiguration", shares: int, seats: int, old: Level | None) -> Level:
+    """The level that an object describes: ``old`` with new limits, if there is one."""
+    level = old if old is not None else Level(spec.metadata.name)
+    level.uid = spec.metadata.uid
+    if spec.spec.type != "Limited":
+        level.seats = None
+        return level
+    limited = spec.spec.limited
+    level.seats = math.ceil(seats * limited.nominalConcurrencyShares / shares)
+    level.lendable = round(level.seats * limited.lendablePercent / 100)
+    percent = limited.borrowingLimitPercent if limited.HasField("borrowingLimitPercent") else math.inf
+    level.borrowable = level.seats * percent / 100 if level.seats else 0
+    queuing = limited.limitResponse.queuing
+    is_queued = limited.limitResponse.type == "Queue"
+    level.queues, level.hand = (queuing.queues, queuing.handSize) if is_queued else (0, 1)
+    level.length_max = queuing.queueLengthLimit
+    return level

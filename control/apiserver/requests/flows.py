@@ -1,0 +1,91 @@
+"""The priority levels and flow schemas that every cluster has. Pure.
+
+``exempt`` and ``catch-all`` must exist. The others are those that Kubernetes suggests: they keep nodes, the control
+plane and leader elections working while users or their programs flood the server. Source: Kubernetes' page "API
+Priority and Fairness", mandatory and suggested objects.
+"""
+
+from collections.abc import Iterator, Sequence
+
+from control.apiserver.store.identity import AUTHENTICATED, MASTERS
+from protos.k8s import flowcontrol_v1_pb2 as flowcontrol
+
+UNAUTHENTICATED = "system:unauthenticated"
+NODES, ACCOUNTS = "system:nodes", "system:serviceaccounts"
+MANAGER, SCHEDULER = "system:kube-controller-manager", "system:kube-scheduler"
+EVERYTHING = ("*",)
+LEASES = (("get", "create", "update"), ("coordination.k8s.io",), ("leases",))
+
+# (shares, percent that it lends, queues, queues of a flow)
+LEVELS = {
+    "system": (30, 33, 64, 6),
+    "node-high": (40, 25, 64, 6),
+    "leader-election": (10, 0, 16, 4),
+    "workload-high": (40, 50, 128, 6),
+    "workload-low": (100, 90, 128, 6),
+    "global-default": (20, 50, 128, 6),
+}
+QUEUE_LENGTH = 50
+
+
+def built_in() -> Iterator[flowcontrol.PriorityLevelConfiguration | flowcontrol.FlowSchema]:
+    """The objects; each schema follows its priority level."""
+    yield _level("exempt", type="Exempt", exempt={"nominalConcurrencyShares": 0, "lendablePercent": 0})
+    yield _schema("exempt", 1, [_group(MASTERS)])
+    for name, (shares, lent, queues, hand) in LEVELS.items():
+        queuing = {"queues": queues, "handSize": hand, "queueLengthLimit": QUEUE_LENGTH}
+        response = {"type": "Queue", "queuing": queuing}
+        limits = {"nominalConcurrencyShares": shares, "lendablePercent": lent, "limitResponse": response}
+        yield _level(name, type="Limited", limited=limits)
+    control_plane, system = [_user(MANAGER), _user(SCHEDULER)], [_account("kube-system", "*")]
+    yield _schema("system-leader-election", 100, [*control_plane, *system], "leader-election", rules=(LEASES,))
+    yield _schema("workload-leader-election", 200, [_group(ACCOUNTS)], "leader-election", rules=(LEASES,))
+    vital = ((EVERYTHING, ("",), ("nodes", "nodes/status")), (EVERYTHING, ("coordination.k8s.io",), ("leases",)))
+    yield _schema("system-node-high", 400, [_group(NODES)], "node-high", rules=vital)
+    yield _schema("system-nodes", 500, [_group(NODES)], "system")
+    yield _schema("kube-controller-manager", 800, [_user(MANAGER)], "workload-high", "ByNamespace")
+    yield _schema("kube-scheduler", 800, [_user(SCHEDULER)], "workload-high", "ByNamespace")
+    yield _schema("kube-system-service-accounts", 900, system, "workload-high", "ByNamespace")
+    yield _schema("service-accounts", 9000, [_group(ACCOUNTS)], "workload-low")
+    everybody = [_group(UNAUTHENTICATED), _group(AUTHENTICATED)]
+    yield _schema("global-default", 9900, everybody, "global-default")
+    limited = {"nominalConcurrencyShares": 5, "lendablePercent": 0, "limitResponse": {"type": "Reject"}}
+    yield _level("catch-all", type="Limited", limited=limited)
+    yield _schema("catch-all", 10000, everybody)
+
+
+def _group(name: str) -> dict[str, object]:
+    return {"kind": "Group", "group": {"name": name}}
+
+
+def _user(name: str) -> dict[str, object]:
+    return {"kind": "User", "user": {"name": name}}
+
+
+def _account(namespace: str, name: str) -> dict[str, object]:
+    return {"kind": "ServiceAccount", "serviceAccount": {"namespace": namespace, "name": name}}
+
+
+def _level(name: str, **spec: object) -> flowcontrol.PriorityLevelConfiguration:
+    return flowcontrol.PriorityLevelConfiguration(metadata={"name": name}, spec=spec)
+
+
+def _schema(
+    name: str,
+    precedence: int,
+    subjects: Sequence[dict[str, object]],
+    level: str = "",
+    method: str = "ByUser",
+    rules: Sequence[tuple[Sequence[str], Sequence[str], Sequence[str]]] = (),
+) -> flowcontrol.FlowSchema:
+    """A schema for requests of some users: all, or those for (verbs, API groups, resources). ``level``: or ``name``."""
+    resources = [
+        {"verbs": verbs, "apiGroups": groups, "resources": named, "namespaces": EVERYTHING, "clusterScope": True}
+        for verbs, groups, named in rules or [(EVERYTHING, EVERYTHING, EVERYTHING)]
+    ]
+    others = [] if rules else [{"verbs": EVERYTHING, "nonResourceURLs": EVERYTHING}]
+    rule = {"subjects": subjects, "resourceRules": resources, "nonResourceRules": others}
+    spec = {"priorityLevelConfiguration": {"name": level or name}, "matchingPrecedence": precedence, "rules": [rule]}
+    if name != "exempt":
+        spec["distinguisherMethod"] = {"type": method}
+    return flowcontrol.FlowSchema(metadata={"name": name}, spec=spec)

@@ -1,0 +1,69 @@
+"""The apiserver's metrics, under the names of Kubernetes' apiserver."""
+
+from collections import Counter, defaultdict
+from typing import TYPE_CHECKING
+
+from control.api.kind import STORED
+from control.api.kinds import by_name
+from control.apiserver.store.feed import Feed
+from knarr.metrics import Histogram, Text
+
+if TYPE_CHECKING:
+    from control.apiserver.requests.request import Attributes
+
+VERBS = {
+    "get": "GET",
+    "list": "LIST",
+    "watch": "WATCH",
+    "create": "POST",
+    "update": "PUT",
+    "patch": "PATCH",
+    "delete": "DELETE",
+    "deletecollection": "DELETECOLLECTION",
+}
+"""Kubernetes' names for requests in metrics, by those for permissions."""
+
+STREAMS = ("exec", "attach", "portforward", "proxy", "log")
+"""Subresources that last as long as the client wants."""
+
+PODS, NODES = by_name("pods"), by_name("nodes")
+
+
+class Requests:
+    """Counts requests by verb, resource and code, and measures how long those take that the server can end."""
+
+    def __init__(self) -> None:
+        self._counts: Counter[tuple[str, str, int]] = Counter()
+        self._durations: defaultdict[str, Histogram] = defaultdict(Histogram)
+
+    def answered(self, about: "Attributes", code: int, seconds: float) -> None:
+        """Count one request."""
+        verb, (resource, _, part) = VERBS.get(about.verb, about.verb.upper()), about.resource.partition("/")
+        self._counts[verb, resource, code] += 1
+        if verb != "WATCH" and part not in STREAMS:
+            self._durations[verb].observe(seconds)
+
+    def write(self, text: Text) -> None:
+        """Add the metrics to a page."""
+        for (verb, resource, code), count in sorted(self._counts.items()):
+            named = {"verb": verb, "resource": resource, "code": str(code)}
+            text.counter("apiserver_request_total", "Requests, by their result.", count, **named)
+        for verb, durations in sorted(self._durations.items()):
+            meaning = "How long requests took."
+            text.histogram("apiserver_request_duration_seconds", meaning, durations, f'verb="{verb}"')
+
+
+def write_objects(text: Text, feed: Feed) -> None:
+    """Add how many objects the cluster has, and the state of its pods and nodes."""
+    for kind in feed.kinds.served():
+        if kind.source == STORED and not kind.stored_as:
+            text.gauge("apiserver_storage_objects", "Objects.", len(feed.cache(kind)), resource=kind.resource)
+    pods = [each.obj for each in feed.cache(PODS).items(PODS.registry_prefix)]
+    phases = Counter({"Pending": 0, "Running": 0, "Succeeded": 0, "Failed": 0})
+    phases.update(pod.status.phase or "Pending" for pod in pods)
+    for phase, count in phases.items():
+        text.gauge("knarr_pods", "Pods, by their phase.", count, phase=phase)
+    nodes = [each.obj for each in feed.cache(NODES).items(NODES.registry_prefix)]
+    ready = sum(any(c.type == "Ready" and c.status == "True" for c in node.status.conditions) for node in nodes)
+    text.gauge("knarr_nodes", "Nodes, by whether they are ready.", ready, ready="true")
+    text.gauge("knarr_nodes", "Nodes, by whether they are ready.", len(nodes) - ready, ready="false")

@@ -1,0 +1,64 @@
+"""Requests, with everything that authorization and admission need to know about them."""
+
+from dataclasses import dataclass
+from typing import Any
+
+from control.api.kind import Kind
+from control.api.scalars import JSON
+from control.api.selectors import required_value
+from control.apiserver.store.identity import User
+
+
+@dataclass(frozen=True)
+class Request:
+    """One write, or the opening of a stream (verb ``connect``). ``obj`` is None for deletions, ``old`` for creates.
+
+    ``body`` and its kind are set if the client sends no object of the kind, but an Eviction or the options of a stream.
+    """
+
+    verb: str
+    kind: Kind
+    namespace: str
+    name: str
+    user: User
+    obj: Any | None = None
+    old: Any | None = None
+    subresource: str = ""
+    dry_run: bool = False
+    body: dict[str, JSON] | None = None
+    body_kind: str = ""
+
+    @property
+    def operation(self) -> str:
+        """The verb as webhooks and policies name it."""
+        return self.verb.upper()
+
+
+@dataclass(frozen=True)
+class Attributes:
+    """One request: ``resource`` is the plural, with ``/subresource`` when there is one."""
+
+    verb: str
+    resource: str
+    group: str = ""
+    namespace: str = ""
+    name: str = ""
+    field_selector: str = ""
+
+    @classmethod
+    def of(
+        cls, verb: str, kind: Kind, namespace: str, name: str = "", subresource: str = "", field_selector: str = ""
+    ) -> "Attributes":
+        """The request for objects of a kind, whichever way it came.
+
+        Roles of a namespace count for its objects and for the Namespace itself, not for other cluster-scoped objects.
+        A list whose selector allows one name is a request for that name.
+        """
+        if not kind.namespaced:
+            namespace = name if kind.native == "Namespace" and verb != "create" else ""
+        if verb in ("list", "watch"):
+            name = name or required_value(field_selector, "metadata.name")
+        elif verb != "deletecollection":
+            field_selector = ""  # other verbs ignore it, so it must not give rights
+        resource = f"{kind.plural}/{subresource}" if subresource else kind.plural
+        return cls(verb, resource, kind.group, namespace, name, field_selector)

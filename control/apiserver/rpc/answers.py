@@ -1,0 +1,254 @@
+"""Does the whole work of ctl's short commands: the rpcs of protos/knarr/answers.proto.
+
+The functions are those of ctl (``control/answers``), with a client that calls the service within this process. So each
+call is authorized, logged and noted as if it had come over the network. If the first answer is an error, ctl does the
+command itself, so this module need not explain what is wrong with a request.
+"""
+
+import asyncio
+import secrets
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Any
+
+from grpc.aio import ServicerContext as Call
+
+from control.answers.documents import json_text, list_of, to_yaml
+from control.answers.listing import list_all
+from control.answers.wording import FORCE_WARNING, deleted, named, refusal
+from control.api import errors
+from control.api.describers import parts
+from control.api.encode import neat, to_json
+from control.api.kind import Kind
+from control.api.kinds import by_class
+from control.apiserver.objects.reading import select
+from control.apiserver.objects.registry import Registry
+from control.apiserver.rpc.handling import answering, streaming
+from control.apiserver.rpc.tables import kinds_named
+from knarr.offload import compute
+from protos.knarr import answers_pb2 as pb
+from protos.knarr.cluster_pb2_grpc import ClusterServicer
+
+if TYPE_CHECKING:
+    from control.client import Client
+
+MOST = 200
+"""This process formats at most so many objects, since other requests wait meanwhile."""
+
+KindsAndObjects = list[tuple[Kind, Any]]
+
+
+class Answers(ClusterServicer):
+    """The part of the service that does the work of commands."""
+
+    _registry: Registry
+
+    @answering
+    async def Documents(self, request: pb.DocumentsRequest, context: Call) -> pb.DocumentsResponse:
+        """Read objects as text."""
+        warnings = _Warnings()
+        limit = 0 if request.form == "name" else MOST
+        objects, is_single = await _read(self._registry, _client(self, context, warnings), request, limit)
+        text = await compute(_text, objects, request.form, request.with_owners, is_single)
+        return pb.DocumentsResponse(text=text, warnings=warnings.all)
+
+    @answering
+    async def Describe(self, request: pb.DescribeRequest, context: Call) -> pb.DescribeResponse:
+        """Describe objects, with events if there is only one."""
+        from control.answers.describing import description_of
+
+        warnings = _Warnings()
+        client = _client(self, context, warnings)
+        objects, _ = await _read(self._registry, client, request)
+        answer = pb.DescribeResponse(mark=secrets.token_hex(8))
+        token = parts.mark.set(answer.mark)
+        try:
+            for kind, obj in objects:
+                answer.descriptions.add(lines=await description_of(client, kind, obj, len(objects) == 1, compute))
+                await asyncio.sleep(0)
+        finally:
+            parts.mark.reset(token)
+        answer.warnings.extend(warnings.all)
+        return answer
+
+    @streaming
+    async def Apply(self, request: pb.ApplyRequest, context: Call) -> AsyncGenerator[pb.Said, None]:
+        """Make objects be as manifests say."""
+        from control.answers.applying import apply_one
+
+        warnings = _Warnings()
+        client = _client(self, context, warnings)
+        for kind, obj in await compute(_manifest, request):
+            try:
+                _, done = await apply_one(client, obj, "none", compute)
+            except errors.Unavailable:
+                raise
+            except errors.ApiError as err:
+                yield pb.Said(err=f"{refusal(err)}\n", failed=True)
+            else:
+                yield pb.Said(out=f"{named(kind, obj.metadata.name)} {done}\n", err=warnings.new())
+
+    @streaming
+    async def Remove(self, request: pb.RemoveRequest, context: Call) -> AsyncGenerator[pb.Said, None]:
+        """Delete objects, and answer until they are gone."""
+        warnings = _Warnings()
+        client = _client(self, context, warnings)
+        targets = await _targets(self._registry, client, request)
+        if request.force or not targets:
+            yield pb.Said(err=f"{FORCE_WARNING if targets else 'No resources found'}\n")
+        grace_s = request.grace_period_seconds if request.HasField("grace_period_seconds") else None
+        gone = []
+        for kind, namespace, name in targets:
+            try:
+                obj = await client.delete(kind.message, name, namespace, grace_s, "Background")
+            except errors.NotFound as err:
+                if not request.ignore_not_found:
+                    yield pb.Said(err=f"{refusal(err)}\n", failed=True)
+                continue
+            gone.append((kind, obj.metadata))
+            line = deleted(kind, name, request.force, request.names_only)
+            yield pb.Said(out=f"{line}\n", err=warnings.new())
+        if request.wait and not request.force:
+            for kind, metadata in gone:
+                await _until_gone(self._registry, kind, metadata)
+
+
+class _Own:
+    """The methods of the service, called within this process in the name of the caller of ``context``."""
+
+    def __init__(self, service: Answers, context: Call) -> None:
+        self._service, self._context = service, context
+
+    def __getattr__(self, name: str) -> Any:
+        """A unary method, as gRPC's stubs have it. It raises ApiErrors."""
+        handle = getattr(type(self._service), name).within
+        return lambda request, **options: handle(self._service, request, self._context)
+
+
+class _Warnings:
+    """The warnings of a command's calls, each sentence once."""
+
+    def __init__(self) -> None:
+        self.all: list[str] = []
+        self._sent = 0
+
+    def add(self, text: str) -> None:
+        """Take the warning of a call."""
+        if text not in self.all:
+            self.all.append(text)
+
+    def new(self) -> str:
+        """The lines that the command prints for those since the last time."""
+        start, self._sent = self._sent, len(self.all)
+        return "".join(f"Warning: {text}\n" for text in self.all[start:])
+
+
+def _client(service: Answers, context: Call, warnings: _Warnings) -> "Client":
+    """A client that may do what the caller may."""
+    from control.client import Client
+
+    return Client("", service=_Own(service, context), warn=warnings.add)
+
+
+async def _read(
+    registry: Registry, client: "Client", request: pb.DocumentsRequest | pb.DescribeRequest, limit: int = MOST
+) -> tuple[KindsAndObjects, bool]:
+    """The objects that a request wants, by kind, and whether it names just one. Raises the ApiError of the first that
+    cannot be read, and BadRequest if there are too many."""
+    by_kind: dict[Kind, list[Any]] = {}
+    requests = 0
+    for wanted in request.wanted:
+        for kind in kinds_named(registry, wanted.type):
+            if kind in by_kind and not wanted.names:  # by another of its names
+                continue
+            requests += 1
+            namespace = request.namespace if kind.namespaced else ""
+            objects = by_kind.setdefault(kind, [])
+            for name in wanted.names:
+                objects.append(await client.get(kind.message, name, namespace))
+            if not wanted.names:
+                selectors = request.label_selector, request.field_selector
+                page = await client.list(kind.message, namespace, *selectors, limit=limit)
+                if page.continue_token:
+                    raise errors.BadRequest(f"more than {limit} objects: list them, and make the text yourself")
+                objects += page.items
+    is_single = requests == 1 and len(request.wanted[0].names) == 1
+    return [(kind, obj) for kind, objects in by_kind.items() for obj in objects], is_single
+
+
+def _text(objects: KindsAndObjects, form: str, with_owners: bool, is_single: bool) -> str:
+    """The objects in one of the forms of DocumentsRequest. Raises BadRequest for any other."""
+    if form == "name":
+        return "".join(f"{named(kind, obj.metadata.name)}\n" for kind, obj in objects)
+    items = [to_json(obj) if with_owners else neat(obj) for _, obj in objects]
+    document = items[0] if is_single else list_of(items)
+    if form == "yaml":
+        return to_yaml(document)
+    if form not in ("json", "data"):
+        raise errors.BadRequest(f"there is no form {form!r}: use yaml, json, name or data")
+    return json_text(document, 4) + "\n" if form == "json" else json_text(document)
+
+
+def _manifest(request: pb.ApplyRequest | pb.RemoveRequest) -> KindsAndObjects:
+    """The objects in manifests, each in its namespace. Raises BadRequest, also for kinds with which ctl does more."""
+    from control.api.codec import DecodeError, from_yaml_documents
+
+    try:
+        objects = [obj for text in request.manifests for obj in from_yaml_documents(text)]
+    except DecodeError as err:
+        raise errors.BadRequest(str(err)) from err
+    pairs = [(_plain(by_class(obj)), obj) for obj in objects]
+    for kind, obj in pairs:
+        own = obj.metadata.namespace
+        if not kind.namespaced:
+            obj.metadata.namespace = ""
+        elif own and request.is_namespace_given and own != request.namespace:
+            raise errors.BadRequest(f"{named(kind, obj.metadata.name)} is in the namespace {own}")
+        elif not own:
+            obj.metadata.namespace = request.namespace
+    if not pairs:
+        raise errors.BadRequest("no objects")
+    return pairs
+
+
+def _plain(kind: Kind | None) -> Kind:
+    """The kind. Raises BadRequest if ctl does more with it than a client alone could."""
+    if kind is None or kind.native in ("CustomResourceDefinition", "Node"):
+        raise errors.BadRequest(f"ctl itself has to do this for objects of the kind {kind.kind if kind else 'unknown'}")
+    return kind
+
+
+async def _targets(registry: Registry, client: "Client", request: pb.RemoveRequest) -> list[tuple[Kind, str, str]]:
+    """Kind, namespace and name of the objects to delete. Raises an ApiError if something is wrong with the request."""
+    if request.manifests:
+        from_manifest = await compute(_manifest, request)
+        return [(kind, obj.metadata.namespace, obj.metadata.name) for kind, obj in from_manifest]
+    has_selectors = bool(request.label_selector or request.field_selector or request.everything)
+    targets: dict[tuple[Kind, str, str], None] = {}
+    for wanted in request.wanted:
+        if has_selectors == bool(wanted.names):
+            raise errors.BadRequest("name objects, or select them")
+        for kind in map(_plain, kinds_named(registry, wanted.type)):
+            namespace = request.namespace if kind.namespaced else ""
+            chosen = [(kind, namespace, name) for name in wanted.names]
+            if has_selectors:
+                objects = await list_all(client, kind, namespace, request.label_selector, request.field_selector)
+                chosen = [(kind, obj.metadata.namespace, obj.metadata.name) for obj in objects]
+            targets.update(dict.fromkeys(chosen))
+    return list(targets)
+
+
+async def _until_gone(registry: Registry, kind: Kind, metadata: Any) -> None:
+    """Return when the object no longer exists, also if a new one has its name."""
+    chosen = select(kind, metadata.namespace, "", f"metadata.name={metadata.name}")
+    while True:
+        page = await registry.list(chosen)
+        if not any(obj.metadata.uid == metadata.uid for obj in page.items):
+            return
+        try:
+            async with aclosing(registry.watch(chosen, str(page.revision), False, False)) as events:
+                async for event in events:
+                    if event.type == "DELETED":
+                        break
+        except errors.Expired:
+            continue

@@ -1,0 +1,472 @@
+"""The gRPC service ``knarr.cluster.v1.Cluster``: authenticate, authorize, call the registry. Protocol only."""
+
+import asyncio
+import json
+import logging
+import random
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import aclosing
+from socket import gethostname
+from typing import Any
+
+import grpc
+from google.protobuf.any_pb2 import Any as AnyMessage
+from google.protobuf.message import DecodeError as ProtobufError
+from google.protobuf.message import Message
+
+from control.api import errors
+from control.api.custom.definitions import is_named
+from control.api.kind import Kind
+from control.api.kinds import UnknownKind, by_name
+from control.api.scalars import JSON
+from control.api.warnings import deprecations
+from control.apiserver.admission.remarks import collecting
+from control.apiserver.auth.authorization import Attributes, authorize, impersonated
+from control.apiserver.auth.revoked import admitted
+from control.apiserver.explaining import insight
+from control.apiserver.nodes.relay import NodeRelay
+from control.apiserver.objects import accounts, pods
+from control.apiserver.objects.reading import Event, Listing, select
+from control.apiserver.objects.registry import DeleteOptions, Registry
+from control.apiserver.rpc import tables
+from control.apiserver.rpc.answers import Answers
+from control.apiserver.rpc.handling import answering, streaming
+from control.apiserver.store.cache import pack
+from control.apiserver.store.feed import DEFINITIONS
+from control.apiserver.store.identity import User, user_of
+from control.apiserver.ui.serving import Page
+from control.client.http.resources import resources_in
+from knarr.offload import compute
+from knarr.process import boot_id
+from knarr.release import VERSION
+from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+from protos.k8s.authentication_v1_pb2 import TokenRequest
+from protos.k8s.autoscaling_v1_pb2 import Scale
+from protos.knarr import cluster_pb2 as pb
+from protos.knarr import insight_pb2 as insight_pb
+from protos.knarr import stream_pb2 as stream
+from protos.knarr.tables_pb2 import Table, TablesRequest, TablesResponse
+
+log = logging.getLogger(__name__)
+
+KUBERNETES = "v1.36"
+WATCH_S_MIN, WATCH_S_MAX = 1800.0, 3600.0
+PODS = by_name("pods")
+READABLE = ("", "status", "approval", "ephemeralcontainers", "resize")
+"""Subresources that show the whole object; the object itself first."""
+
+PATCH_TYPES = {
+    pb.PatchRequest.JSON: "json",
+    pb.PatchRequest.MERGE: "merge",
+    pb.PatchRequest.STRATEGIC: "strategic",
+    pb.PatchRequest.APPLY: "apply",
+}
+PROPAGATION = {
+    pb.DeleteOptions.PROPAGATION_UNSPECIFIED: "",
+    pb.DeleteOptions.BACKGROUND: "Background",
+    pb.DeleteOptions.FOREGROUND: "Foreground",
+    pb.DeleteOptions.ORPHAN: "Orphan",
+}
+EVENT_TYPES: dict[str, Any] = {
+    name: pb.WatchEvent.Type.Value(name) for name in ("ADDED", "MODIFIED", "DELETED", "BOOKMARK")
+}
+
+
+class Cluster(Answers):
+    """Implements protos/knarr/cluster.proto, which is the contract."""
+
+    def __init__(self, registry: Registry, relay: NodeRelay, page: Page | None = None) -> None:
+        self._registry, self._relay, self._page = registry, relay, page
+
+    @answering
+    async def Get(self, request: pb.GetRequest, context: grpc.aio.ServicerContext) -> pb.Object:
+        """Read an object or its Scale."""
+        kind = self._kind(request.type)
+        self._authorized(context, "get", kind, request.namespace, request.name, request.subresource)
+        if request.subresource == "scale":
+            return _object(await self._registry.get_scale(kind, request.namespace, request.name), deprecations(kind))
+        if request.subresource not in READABLE:
+            raise errors.MethodNotAllowed(f"{kind.resource}/{request.subresource} cannot be read with Get")
+        return _object(await self._registry.get(kind, request.namespace, request.name), deprecations(kind))
+
+    @answering
+    async def List(self, request: pb.ListRequest, context: grpc.aio.ServicerContext) -> pb.ListResponse:
+        """List the objects of a kind."""
+        kind = self._kind(request.type)
+        self._authorized(context, "list", kind, request.namespace, fields=request.field_selector)
+        if request.limit < 0:
+            raise errors.BadRequest(f"limit must not be negative, got {request.limit}")
+        chosen = await compute(select, kind, request.namespace, request.label_selector, request.field_selector)
+        version = request.resource_version, request.resource_version_match
+        page = await self._registry.list(chosen, request.limit, request.continue_token, *version)
+        return await compute(_listing, page, kind)
+
+    @answering
+    async def Tables(self, request: TablesRequest, context: grpc.aio.ServicerContext) -> TablesResponse:
+        """Read objects of several kinds as tables."""
+        return await tables.tables(self._registry, self._caller(context), request)
+
+    @streaming
+    async def WatchTables(
+        self, request: TablesRequest, context: grpc.aio.ServicerContext
+    ) -> AsyncGenerator[Table, None]:
+        """Stream the objects of a kind, and their changes, as tables."""
+        async with aclosing(tables.watched(self._registry, self._caller(context), request)) as updates:
+            async for each in updates:
+                yield each
+
+    @streaming
+    async def Watch(
+        self, request: pb.WatchRequest, context: grpc.aio.ServicerContext
+    ) -> AsyncGenerator[pb.WatchEvent, None]:
+        """Stream the changes of a kind until the timeout."""
+        kind = self._kind(request.type)
+        self._authorized(context, "watch", kind, request.namespace, fields=request.field_selector)
+        chosen = await compute(select, kind, request.namespace, request.label_selector, request.field_selector)
+        limit_s = float(request.timeout_seconds) or random.uniform(WATCH_S_MIN, WATCH_S_MAX)
+        events = self._registry.watch(
+            chosen, request.resource_version, request.allow_bookmarks, request.send_initial_events
+        )
+        try:
+            async with asyncio.timeout(limit_s), aclosing(events) as stream_of_events:
+                async for event in stream_of_events:
+                    yield _watch_event(event)
+        except TimeoutError:
+            return
+
+    @answering
+    async def Create(self, request: pb.CreateRequest, context: grpc.aio.ServicerContext) -> pb.Object:
+        """Create an object."""
+        obj, kind = self._unpacked(request.object)
+        namespace = request.namespace or obj.metadata.namespace
+        user = self._authorized(context, "create", kind, namespace)
+        with collecting(kind) as warnings:
+            return _object(await self._registry.create(obj, request.namespace, user, request.dry_run), warnings)
+
+    @answering
+    async def Update(self, request: pb.UpdateRequest, context: grpc.aio.ServicerContext) -> pb.Object:
+        """Replace an object, its status or its scale."""
+        if request.subresource == "scale":
+            return await self._update_scale(request, context)
+        obj, kind = self._unpacked(request.object)
+        name, namespace = obj.metadata.name, obj.metadata.namespace
+        user = self._authorized(context, "update", kind, namespace, name, request.subresource)
+        user = user.using(request.field_manager)
+        with collecting(kind) as warnings:
+            # The contract says that a write of the status writes nothing else. Over HTTP, Kubernetes' rule applies.
+            changed = await self._registry.update(
+                obj, request.subresource, user, request.dry_run, only_status=request.subresource == "status"
+            )
+            return _object(changed, warnings)
+
+    async def _update_scale(self, request: pb.UpdateRequest, context: grpc.aio.ServicerContext) -> pb.Object:
+        kind, scale = self._kind(request.type), Scale()
+        if not request.object.Unpack(scale):
+            raise errors.BadRequest(f"subresource scale takes an autoscaling/v1 Scale, got {request.object.type_url!r}")
+        user = self._authorized(context, "update", kind, scale.metadata.namespace, scale.metadata.name, "scale")
+        user = user.using(request.field_manager)
+        return _object(await self._registry.update_scale(kind, scale, user, request.dry_run), deprecations(kind))
+
+    @answering
+    async def Patch(self, request: pb.PatchRequest, context: grpc.aio.ServicerContext) -> pb.Object:
+        """Change part of an object."""
+        kind = self._kind(request.type)
+        user = self._authorized(context, "patch", kind, request.namespace, request.name, request.subresource)
+        patch_type = PATCH_TYPES.get(request.patch_type)
+        if patch_type is None:
+            raise errors.BadRequest("patch_type is not set: use JSON, MERGE, STRATEGIC or APPLY")
+        try:
+            body = await compute(json.loads, request.patch)
+        except ValueError as err:
+            raise errors.BadRequest(f"the patch is not JSON: {err}") from err
+        target = kind, request.namespace, request.name
+        how = request.subresource, user.using(request.field_manager), request.dry_run
+        with collecting(kind) as warnings:
+            if patch_type == "apply":
+                return _object((await self._registry.apply(*target, body, *how, request.force))[0], warnings)
+            return _object(await self._registry.patch(*target, patch_type, body, *how), warnings)
+
+    @answering
+    async def Delete(self, request: pb.DeleteRequest, context: grpc.aio.ServicerContext) -> pb.DeleteResponse:
+        """Delete an object, or mark it for deletion."""
+        kind = self._kind(request.type)
+        user = self._authorized(context, "delete", kind, request.namespace, request.name)
+        options = _options(request.options)
+        obj, gone = await self._registry.delete(kind, request.namespace, request.name, options, user)
+        return pb.DeleteResponse(object=pack(obj), gone=gone, warnings=deprecations(kind))
+
+    @answering
+    async def DeleteCollection(
+        self, request: pb.DeleteCollectionRequest, context: grpc.aio.ServicerContext
+    ) -> pb.ListResponse:
+        """Delete every object that the selectors choose."""
+        kind = self._kind(request.type)
+        user = self._authorized(context, "deletecollection", kind, request.namespace, fields=request.field_selector)
+        chosen = await compute(select, kind, request.namespace, request.label_selector, request.field_selector)
+        return _listing(await self._registry.delete_collection(chosen, _options(request.options), user), kind)
+
+    @answering
+    async def Bind(self, request: pb.BindRequest, context: grpc.aio.ServicerContext) -> pb.BindResponse:
+        """Assign a pod to a node."""
+        user = self._authorized(context, "create", PODS, request.namespace, request.pod, "binding")
+        target = (request.namespace, request.pod, request.node, request.uid)
+        return pb.BindResponse(has_event=await pods.bind(self._registry, *target, user, request.with_event))
+
+    @answering
+    async def Evict(self, request: pb.EvictRequest, context: grpc.aio.ServicerContext) -> pb.EvictResponse:
+        """Delete a pod if its disruption budget allows it."""
+        user = self._authorized(context, "create", PODS, request.namespace, request.pod, "eviction")
+        await pods.evict(self._registry, request.namespace, request.pod, _options(request.options), user)
+        return pb.EvictResponse()
+
+    @answering
+    async def CreateToken(self, request: pb.CreateTokenRequest, context: grpc.aio.ServicerContext) -> pb.Object:
+        """Create a token for a service account."""
+        asked, (namespace, name) = TokenRequest(), (request.namespace, request.service_account)
+        if not request.request.Unpack(asked):
+            raise errors.BadRequest(f"not an authentication.k8s.io/v1 TokenRequest: {request.request.type_url!r}")
+        user = self._authorized(context, "create", accounts.ACCOUNTS, namespace, name, "token")
+        return _object(await accounts.create_token(self._registry, namespace, name, asked, user))
+
+    @streaming
+    async def Log(
+        self, request: stream.LogRequest, context: grpc.aio.ServicerContext
+    ) -> AsyncGenerator[stream.LogChunk, None]:
+        """Stream a container's log from its node."""
+        target = request.target
+        self._authorized(context, "get", PODS, target.namespace, target.pod, "log")
+        async for chunk in self._relay.log(request):
+            yield chunk
+
+    @streaming
+    async def Exec(
+        self, request_iterator: AsyncIterator[stream.ExecRequest], context: grpc.aio.ServicerContext
+    ) -> AsyncGenerator[stream.StreamResponse, None]:
+        """Run a command in a container, on its node."""
+        first = await _first(request_iterator, "start")
+        target = first.start.target
+        user = self._authorized(context, "create", PODS, target.namespace, target.pod, "exec")
+        await self._opening(user, "exec", target, command=list(first.start.command))
+        async for message in self._relay.exec(first, request_iterator):
+            yield message
+
+    @streaming
+    async def Attach(
+        self, request_iterator: AsyncIterator[stream.AttachRequest], context: grpc.aio.ServicerContext
+    ) -> AsyncGenerator[stream.StreamResponse, None]:
+        """Attach to the first process of a container, on its node."""
+        first = await _first(request_iterator, "start")
+        target = first.start.target
+        user = self._authorized(context, "create", PODS, target.namespace, target.pod, "attach")
+        await self._opening(user, "attach", target)
+        async for message in self._relay.attach(first, request_iterator):
+            yield message
+
+    @streaming
+    async def PortForward(
+        self, request_iterator: AsyncIterator[stream.PortForwardRequest], context: grpc.aio.ServicerContext
+    ) -> AsyncGenerator[stream.PortForwardResponse, None]:
+        """Forward one TCP connection to a pod, through its node."""
+        first = await _first(request_iterator, "start")
+        user = self._authorized(context, "create", PODS, first.start.namespace, first.start.pod, "portforward")
+        await self._registry.connect(
+            PODS, first.start.namespace, first.start.pod, "portforward", user, {"ports": [first.start.port]}
+        )
+        async for message in self._relay.port_forward(first, request_iterator):
+            yield message
+
+    @answering
+    async def Moment(self, request: insight_pb.MomentRequest, context: grpc.aio.ServicerContext) -> insight_pb.Moment:
+        """The version that the store had at a moment."""
+        return await insight.moment(self._registry, self._caller(context), request)
+
+    @answering
+    async def History(
+        self, request: insight_pb.HistoryRequest, context: grpc.aio.ServicerContext
+    ) -> insight_pb.HistoryResponse:
+        """The versions of one object."""
+        return await insight.versions(self._registry, self._caller(context), request)
+
+    @answering
+    async def Changes(
+        self, request: insight_pb.ChangesRequest, context: grpc.aio.ServicerContext
+    ) -> insight_pb.ChangesResponse:
+        """The last writes of all objects."""
+        return await insight.writes(self._registry, self._caller(context), request)
+
+    @answering
+    async def Why(self, request: insight_pb.WhyRequest, context: grpc.aio.ServicerContext) -> insight_pb.WhyResponse:
+        """Why an object is as it is, or why a user may not do something."""
+        return await insight.why(self._registry, self._caller(context), request)
+
+    @answering
+    async def Tree(self, request: insight_pb.TreeRequest, context: grpc.aio.ServicerContext) -> insight_pb.TreeResponse:
+        """The objects that an object owns or leads to."""
+        return await insight.tree(self._registry, self._caller(context), request)
+
+    @answering
+    async def Trace(
+        self, request: insight_pb.TraceRequest, context: grpc.aio.ServicerContext
+    ) -> insight_pb.TraceResponse:
+        """The spans of all services for a pod, in time."""
+        return await insight.trace(self._registry, self._caller(context), request)
+
+    @answering
+    async def Resources(self, request: pb.ResourcesRequest, context: grpc.aio.ServicerContext) -> pb.ResourcesResponse:
+        """List the served kinds, and those of other API servers."""
+        self._authenticated(context)
+        resources = [_resource(kind) for kind in self._registry.feed.kinds.served()]
+        if self._registry.elsewhere is not None:
+            others = self._registry.elsewhere.extend({"kind": "APIGroupDiscoveryList", "items": []})
+            resources += [each for each in resources_in(others) if not each.message]
+        return pb.ResourcesResponse(resources=resources)
+
+    @answering
+    async def Definitions(
+        self, request: pb.DefinitionsRequest, context: grpc.aio.ServicerContext
+    ) -> pb.DefinitionsResponse:
+        """List the definitions of custom kinds, which clients need to encode and decode them."""
+        self._authenticated(context)
+        known = (entry.obj for entry in self._registry.feed.cache(DEFINITIONS).items(DEFINITIONS.registry_prefix))
+        definitions = [each for each in known if not request.name or is_named(each, request.name)]
+        bare = [
+            CustomResourceDefinition(metadata={"name": each.metadata.name}, spec=each.spec, status=each.status)
+            for each in definitions
+        ]
+        return pb.DefinitionsResponse(definitions=[pack(each) for each in bare])
+
+    @answering
+    async def ReadElsewhere(
+        self, request: pb.ReadElsewhereRequest, context: grpc.aio.ServicerContext
+    ) -> pb.ReadElsewhereResponse:
+        """Read from a server behind an API service."""
+        user = self._caller(context)
+        if self._registry.elsewhere is None:
+            raise errors.NotFound("this apiserver reaches no other servers: give it --rest-listen")
+        return pb.ReadElsewhereResponse(body=await self._registry.elsewhere.read(request.path, user))
+
+    @answering
+    async def Version(self, request: pb.VersionRequest, context: grpc.aio.ServicerContext) -> pb.VersionResponse:
+        """The versions of knarr and of the Kubernetes API."""
+        self._authenticated(context)
+        return pb.VersionResponse(version=VERSION, kubernetes=KUBERNETES)
+
+    @answering
+    async def OpenPage(self, request: pb.OpenPageRequest, context: grpc.aio.ServicerContext) -> pb.OpenPageResponse:
+        """Start to serve the page, if nobody has opened it yet, and invite the caller's browser."""
+        user = self._caller(context)
+        if self._page is None:
+            raise errors.NotImplementedYet("this apiserver serves no page: give it --ui-listen")
+        address, secret = await self._page.invite(user, request.owner if request.HasField("owner") else None)
+        return pb.OpenPageResponse(address=address, secret=secret, machine=gethostname(), boot_id=boot_id())
+
+    def _caller(self, context: grpc.aio.ServicerContext) -> User:
+        """The caller, or the user whom they impersonate. Raises Unauthorized, Forbidden."""
+        return impersonated(self._authenticated(context), context.invocation_metadata() or (), self._registry.feed)
+
+    def _authenticated(self, context: grpc.aio.ServicerContext) -> User:
+        """The user of the caller's certificate. Raises Unauthorized."""
+        return admitted(user_of(context.auth_context()), self._registry.feed)
+
+    def _authorized(
+        self,
+        context: grpc.aio.ServicerContext,
+        verb: str,
+        kind: Kind,
+        namespace: str,
+        name: str = "",
+        subresource: str = "",
+        fields: str = "",
+    ) -> User:
+        """The caller, if they may do this. Raises Unauthorized, Forbidden."""
+        user = self._caller(context)
+        authorize(user, Attributes.of(verb, kind, namespace, name, subresource, fields), self._registry.feed)
+        return user
+
+    async def _opening(self, user: User, subresource: str, target: stream.ContainerRef, **options: JSON) -> None:
+        """Ask the admission webhooks whether a stream may be opened. Raises the ApiError of one that refuses."""
+        options = {"container": target.container, **options}
+        await self._registry.connect(PODS, target.namespace, target.pod, subresource, user, options)
+
+    def _kind(self, type_: pb.TypeRef) -> Kind:
+        """The kind that a request names. Raises NotFound, since a custom kind may have been deleted a moment ago."""
+        try:
+            return self._registry.feed.kinds.by_kind(type_.api_version, type_.kind)
+        except UnknownKind as err:
+            raise errors.NotFound(str(err)) from err
+
+    def _unpacked(self, packed: AnyMessage) -> tuple[Any, Kind]:
+        """The object in an Any, and its kind. Raises BadRequest."""
+        name = packed.type_url.rpartition("/")[2]
+        try:
+            kinds = self._registry.feed.kinds
+            obj = kinds.object_class(name).FromString(packed.value)
+            return obj, kinds.by_message(obj)
+        except KeyError as err:
+            raise errors.BadRequest(
+                f"the object has unknown type {packed.type_url!r}; Resources lists the types"
+            ) from err
+        except UnknownKind as err:
+            raise errors.BadRequest(str(err)) from err
+        except ProtobufError as err:
+            raise errors.BadRequest(f"the object is not a {name}: {err}") from err
+
+
+def _object(obj: Message, warnings: Sequence[str] = ()) -> pb.Object:
+    return pb.Object(object=pack(obj), warnings=warnings)
+
+
+def _listing(listing: Listing, kind: Kind) -> pb.ListResponse:
+    return pb.ListResponse(
+        items=[pack(item) for item in listing.items],
+        resource_version=str(listing.revision),
+        continue_token=listing.continue_token,
+        remaining_item_count=listing.remaining,
+        warnings=deprecations(kind),
+    )
+
+
+def _watch_event(event: Event) -> pb.WatchEvent:
+    packed = None
+    if event.change is not None:
+        packed = event.change.packed(deleted=event.type == "DELETED")
+    elif event.initial is not None:
+        packed = pack(event.initial)
+    return pb.WatchEvent(
+        type=EVENT_TYPES[event.type],
+        object=packed,
+        resource_version=str(event.revision),
+        initial_events_end=event.initial_end,
+    )
+
+
+def _options(options: pb.DeleteOptions) -> DeleteOptions:
+    return DeleteOptions(
+        grace_s=options.grace_period_seconds if options.HasField("grace_period_seconds") else None,
+        propagation=PROPAGATION.get(options.propagation, ""),
+        uid=options.uid,
+        resource_version=options.resource_version,
+        dry_run=options.dry_run,
+    )
+
+
+def _resource(kind: Kind) -> pb.Resource:
+    return pb.Resource(
+        type=pb.TypeRef(api_version=kind.api_version, kind=kind.kind),
+        plural=kind.plural,
+        singular=kind.singular,
+        short_names=kind.short_names,
+        namespaced=kind.namespaced,
+        subresources=kind.subresources,
+        categories=kind.categories,
+        message=kind.message.DESCRIPTOR.full_name,
+    )
+
+
+async def _first(requests: AsyncIterator[Any], member: str) -> Any:
+    """The first message of a stream, which must be its start. Raises BadRequest."""
+    async for request in requests:
+        if request.WhichOneof("message") == member:
+            return request
+        break
+    raise errors.BadRequest("the first message of the stream must be start")

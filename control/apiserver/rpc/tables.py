@@ -1,0 +1,116 @@
+"""Answers ``ctl get`` with finished tables: the rpc Tables of protos/knarr/tables.proto."""
+
+import time
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from typing import Any
+
+from control.api import errors
+from control.api.kind import Kind
+from control.api.kinds import UnknownKind
+from control.api.printers.columns import Columns
+from control.api.warnings import deprecations
+from control.apiserver.auth.authorization import Attributes, authorize
+from control.apiserver.objects.reading import select
+from control.apiserver.objects.registry import Registry
+from control.apiserver.store.identity import User
+from knarr.offload import compute
+from protos.knarr import tables_pb2 as pb
+
+STEP = 50
+"""How many rows are made before other requests may get their turn."""
+
+
+async def tables(registry: Registry, user: User, request: pb.TablesRequest) -> pb.TablesResponse:
+    """The tables of all objects that ``request`` wants. Raises the ApiError of the first that cannot be read."""
+    by_kind: dict[Kind, list[Any]] = {}
+    for wanted in request.wanted:
+        for kind in kinds_named(registry, wanted.type):
+            if kind in by_kind and not wanted.names:  # by another of its names
+                continue
+            by_kind.setdefault(kind, []).extend(await _objects(registry, user, kind, wanted.names, request))
+    answer = pb.TablesResponse(namespaced=all(kind.namespaced for kind in by_kind))
+    for kind, objects in by_kind.items():
+        answer.warnings.extend(deprecations(kind))
+        if objects:
+            columns = _columns(kind, request, len(by_kind) > 1)
+            answer.tables.append(await _table(columns, objects))
+    return answer
+
+
+def _columns(kind: Kind, request: pb.TablesRequest, has_others: bool = False) -> Columns:
+    return Columns(
+        kind,
+        wide=request.wide,
+        with_namespace=kind.namespaced and not request.namespace,
+        show_kind=request.show_kind or has_others,
+        label_columns=request.label_columns,
+        show_labels=request.show_labels,
+    )
+
+
+async def watched(registry: Registry, user: User, request: pb.TablesRequest) -> AsyncGenerator[pb.Table, None]:
+    """The objects of one kind as a table, and then each change. Never ends by itself.
+
+    Raises BadRequest for more than one kind or name, and the ApiError of what cannot be read.
+    """
+    kinds = [kind for wanted in request.wanted for kind in kinds_named(registry, wanted.type)]
+    names = [name for wanted in request.wanted for name in wanted.names]
+    if len(kinds) != 1 or len(names) > 1 or deprecations(kinds[0]):
+        raise errors.BadRequest("watch one kind, or one object of it")
+    [kind], name = kinds, names[0] if names else ""
+    namespace = request.namespace if kind.namespaced else ""
+    fields = f"metadata.name={name}" if name else request.field_selector
+    for verb in ("watch", "list"):  # the first says what the request is, and a watch needs no seat
+        authorize(user, Attributes.of(verb, kind, namespace, field_selector=fields), registry.feed)
+    chosen, columns = select(kind, namespace, request.label_selector, fields), _columns(kind, request)
+    version, only_changes = request.resource_version, request.only_changes
+    while True:
+        if not version:
+            page = await registry.list(chosen)
+            if name and not page.items:
+                raise errors.not_found(kind, name)
+            if page.items and not only_changes:
+                yield await _table(columns, page.items, page.revision)
+            version, only_changes = str(page.revision), True
+        try:
+            async with aclosing(registry.watch(chosen, version, False, False)) as events:
+                async for event in events:
+                    version = str(event.revision)
+                    if event.change is not None:
+                        obj = event.change.before if event.type == "DELETED" else event.change.now
+                        yield await _table(columns, [obj], event.revision)
+        except errors.Expired:
+            version = ""
+
+
+def kinds_named(registry: Registry, name: str) -> list[Kind]:
+    """The kinds that a user names. Raises NotFound."""
+    kinds = registry.feed.kinds
+    try:
+        return kinds.in_category(name) if name == "all" else [kinds.by_name(name)]
+    except UnknownKind as err:
+        raise errors.NotFound(str(err)) from err
+
+
+async def _objects(registry: Registry, user: User, kind: Kind, names: Any, request: pb.TablesRequest) -> list[Any]:
+    namespace = request.namespace if kind.namespaced else ""
+    for name in names or [""]:
+        asked = Attributes.of("get" if name else "list", kind, namespace, name, "", request.field_selector)
+        authorize(user, asked, registry.feed)
+    if names:
+        return [await registry.get(kind, namespace, name) for name in names]
+    chosen = await compute(select, kind, namespace, request.label_selector, request.field_selector)
+    return (await registry.list(chosen)).items
+
+
+async def _table(columns: Columns, objects: list[Any], revision: int = 0) -> pb.Table:
+    header, now = columns.header(), time.time()
+    table = pb.Table(columns=len(header), cells=header, resource_version=str(revision or ""))
+
+    def cells(at: int) -> list[str]:
+        return [cell for obj in objects[at : at + STEP] for cell in columns.row(obj, now)]
+
+    for at in range(0, len(objects), STEP):
+        table.cells.extend(await compute(cells, at))
+    return table

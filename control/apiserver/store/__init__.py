@@ -1,0 +1,1 @@
+"""The store behind the API: transactions, encryption, and the watch caches."""

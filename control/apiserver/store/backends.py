@@ -1,0 +1,59 @@
+"""Find the servers behind a service, for requests that the apiserver itself sends."""
+
+import random
+from collections.abc import AsyncIterator
+from typing import Any, Protocol
+
+from control.api import errors
+from control.api.kind import Kind
+from control.api.kinds import by_name
+from control.apiserver.store.feed import Feed
+from control.apiserver.store.identity import User
+from control.apiserver.store.storage import key_of, prefix_of
+
+SERVICES, SLICES = by_name("services"), by_name("endpointslices")
+SERVICE_LABEL = "kubernetes.io/service-name"
+
+
+class Elsewhere(Protocol):
+    """Other API servers, behind API services."""
+
+    def empty(self, namespace: str) -> AsyncIterator[tuple[str, list[dict[str, Any]]]]:
+        """Delete what a namespace contains there, and yield what is left of each resource."""
+
+    async def read(self, path: str, user: User) -> bytes:
+        """Their answer to a user who reads a path of the HTTP API. Raises ApiErrors, also theirs."""
+
+    async def measured(self, kind: Kind) -> list[Any] | None:
+        """All objects of a measured kind, if one of them serves it now."""
+
+    def extend(self, document: dict[str, Any]) -> dict[str, Any]:
+        """Add what they serve to a discovery document."""
+
+
+def ready_endpoint(feed: Feed, namespace: str, name: str, port: str) -> tuple[str, int]:
+    """The address and port of a ready endpoint, taken at random. Raises NotFound, Unavailable.
+
+    ``port`` is the name or number of a port of the service.
+    """
+    service = feed.cache(SERVICES).get(key_of(SERVICES, namespace, name))
+    if service is None:
+        raise errors.not_found(SERVICES, name)
+    if port.isdigit():
+        numbered = next((each for each in service.spec.ports if each.port == int(port)), None)
+        if numbered is None:
+            raise errors.Unavailable(f'no service port {port} found for service "{name}"')
+        port = numbered.name
+    endpoints = [
+        (address, each.port)
+        for item in feed.cache(SLICES).items(prefix_of(SLICES, namespace))
+        if item.obj.metadata.labels.get(SERVICE_LABEL) == name
+        for each in item.obj.ports
+        if each.name == port
+        for endpoint in item.obj.endpoints
+        if endpoint.conditions.ready or not endpoint.conditions.HasField("ready")
+        for address in endpoint.addresses
+    ]
+    if not endpoints:
+        raise errors.Unavailable(f'no endpoints available for service "{name}"')
+    return random.choice(endpoints)

@@ -1,0 +1,349 @@
+"""The watch cache of one kind: its objects in key order, and a ring buffer of the last changes for all watchers.
+
+A watcher is a cursor into the ring; nothing is queued per watcher. A watcher that falls behind by more than the ring's
+size gets the error Expired and must list again. Apart from waking watchers, this is pure bookkeeping.
+"""
+
+import asyncio
+import bisect
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from heapq import merge
+from itertools import islice
+from operator import attrgetter
+from typing import Any
+
+from google.protobuf.any_pb2 import Any as AnyMessage
+
+from control.api.errors import Expired
+from control.api.meta import copy_of
+from control.apiserver.store.storage import Stored
+from protos.k8s.core_v1_pb2 import Pod
+
+RING = 2048
+"""How many changes of a kind are kept at least for watchers to catch up; if there are more objects, one for each. So a
+watcher has to list again only if that costs less than the changes that it has missed."""
+PIECE = 64
+FEW, KEPT_S = 256, 300.0
+"""More than a few changes are kept for this time only, seconds: leases change all the time."""
+
+Measure = Callable[[Any], Iterable[tuple[Any, int]]]
+"""Returns what an object adds to a tally: keys with amounts."""
+
+
+@dataclass
+class Change:
+    """One change of one object. ``now`` and ``before`` are the object after and before it; None when there is none.
+
+    ``last`` is the former object with this change's resourceVersion: what a DELETED event shows.
+    """
+
+    key: str
+    revision: int
+    now: Any | None
+    before: Any | None
+    at: float = field(default_factory=time.monotonic)
+    _packed: dict[str, AnyMessage] = field(default_factory=dict)
+
+    def packed(self, deleted: bool) -> AnyMessage:
+        """The object for the wire, serialised once for all watchers."""
+        name = "last" if deleted else "now"
+        if name not in self._packed:
+            self._packed[name] = pack(self.last() if deleted else self.now)
+        return self._packed[name]
+
+    def last(self) -> Any:
+        """The former object at this revision."""
+        obj = copy_of(self.before)
+        obj.metadata.resourceVersion = str(self.revision)
+        return obj
+
+
+def pack(obj: Any) -> AnyMessage:
+    """An object as google.protobuf.Any."""
+    return AnyMessage(type_url=f"type.googleapis.com/{obj.DESCRIPTOR.full_name}", value=obj.SerializeToString())
+
+
+class Bell(asyncio.Event):
+    """Wakes the watchers that want one pod, or the pods of one node: a kubelet need not look at every other pod."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.waiting = self.first = 0
+        """How many watchers wait, and the sequence number of the change that woke them."""
+
+
+def topics_of(change: Change) -> set[str]:
+    """The field selectors that choose an object before or after a change, of those that have bells."""
+    both = [obj for obj in (change.now, change.before) if obj is not None]
+    nodes = {f"spec.nodeName={obj.spec.nodeName}" for obj in both if isinstance(obj, Pod)}
+    return nodes | {f"metadata.name={obj.metadata.name}" for obj in both}
+
+
+class Cache:
+    """The state of one kind at ``revision`` and the changes since ``floor``.
+
+    Invariant: every change with ``floor`` < its revision <= ``revision`` is in the ring, in order.
+    Objects are shared with all readers and never changed.
+    """
+
+    def __init__(self, size: int = RING) -> None:
+        self._size = size
+        self._objects: dict[str, Stored] = {}
+        self._keys: list[str] = []
+        self._ring: dict[int, Change] = {}
+        # Sequence numbers of the oldest change kept and of the next to come.
+        self._first = self._next = 0
+        self._wake = asyncio.Event()
+        self._bells: dict[str, Bell] = {}
+        self._announced = 0
+        """The next change that bells have yet to tell."""
+        self._tallies: dict[str, dict[Measure, Counter[Any]]] = {}
+        self.floor = self.revision = 0
+        self.closed: Callable[[], Exception] | None = None
+
+    # -- feeding -------------------------------------------------------------------------------------------------
+
+    def reset(self, items: Iterable[Stored], revision: int) -> None:
+        """Replace everything by a list read at ``revision``. Every running watch ends with Expired."""
+        self._objects = {item.key: item for item in items}
+        self._keys = sorted(self._objects)
+        self._ring.clear()
+        self._tallies.clear()
+        self._next += 1
+        self._first = self._next
+        self.floor = self.revision = revision
+        self._notify(all_=True)
+
+    def put(self, item: Stored) -> None:
+        """Record that an object was created or changed."""
+        before = self._objects.get(item.key)
+        if before is None:
+            bisect.insort(self._keys, item.key)
+        self._objects[item.key] = item
+        self._append(Change(item.key, item.revision, item.obj, before.obj if before else None))
+
+    def exchange(self, key: str, obj: Any, same: Any) -> None:
+        """Keep ``same`` instead of ``obj``, if that is still the object at ``key``: the same in another version."""
+        item = self._objects.get(key)
+        if item is not None and item.obj is obj:
+            self._objects[key] = replace(item, obj=same)
+
+    def remove(self, key: str, revision: int) -> None:
+        """Record that an object was deleted at ``revision``."""
+        before = self._objects.pop(key, None)
+        if before is not None:
+            del self._keys[bisect.bisect_left(self._keys, key)]
+            self._append(Change(key, revision, None, before.obj))
+
+    def advance(self, revision: int) -> None:
+        """Record that every change up to ``revision`` is in the cache, and wake the watchers."""
+        self.revision = max(self.revision, revision)
+        self._notify()
+
+    def close(self, why: Callable[[], Exception]) -> None:
+        """End every watch with the exception that ``why`` makes."""
+        self.closed = why
+        self._notify(all_=True)
+
+    def _append(self, change: Change) -> None:
+        while len(self._ring) >= max(self._size, len(self._objects)) or (
+            len(self._ring) > FEW and change.at - self._ring[self._first].at > KEPT_S
+        ):
+            self.floor = self._ring.pop(self._first).revision
+            self._first += 1
+        self._ring[self._next] = change
+        self._next += 1
+        for prefix in ("", change.key[: change.key.rfind("/") + 1]) if self._tallies else ():
+            for measure, tally in self._tallies.get(prefix, {}).items():
+                _count(tally, measure, change.before, -1)
+                _count(tally, measure, change.now, 1)
+            if change.now is None and next(self.items(prefix), None) is None:
+                self._tallies.pop(prefix, None)
+
+    def _notify(self, all_: bool = False) -> None:
+        woken, self._wake = self._wake, asyncio.Event()
+        woken.set()
+        if all_:
+            for topic in [*self._bells]:
+                self._wake_topic(topic, 0)
+        elif self._bells:
+            for at in range(max(self._announced, self._first), self._next):
+                for topic in topics_of(self._at(at)) & self._bells.keys():
+                    self._wake_topic(topic, at)
+        self._announced = self._next
+
+    def _wake_topic(self, topic: str, first: int) -> None:
+        bell = self._bells.pop(topic)
+        bell.first = first
+        bell.set()
+
+    async def heard(self, topic: str, timeout_s: float) -> int:
+        """Wait for a change that a watcher of ``topic`` must see. Returns the sequence number from which it goes on."""
+        bell = self._bells.setdefault(topic, Bell())
+        bell.waiting += 1
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s):
+                    await bell.wait()
+            return bell.first if bell.is_set() else self._announced
+        finally:
+            bell.waiting -= 1
+            if not bell.waiting and self._bells.get(topic) is bell:
+                del self._bells[topic]
+
+    # -- reading -------------------------------------------------------------------------------------------------
+
+    def __len__(self) -> int:
+        return len(self._objects)
+
+    def get(self, key: str) -> Any | None:
+        """The object at ``key``, or None."""
+        entry = self._objects.get(key)
+        return entry.obj if entry else None
+
+    def stored(self, key: str) -> Stored | None:
+        """The same with its revision."""
+        return self._objects.get(key)
+
+    def items(self, prefix: str, start: str = "") -> Iterator[Stored]:
+        """The objects whose key starts with ``prefix``, in key order, from key ``start`` on.
+
+        The cache may change meanwhile: the keys are taken in pieces, each of which begins after the last key.
+        """
+        start = max(prefix, start)
+        while keys := self._keys[(at := bisect.bisect_left(self._keys, start)) : at + PIECE]:
+            for key in keys:
+                if not key.startswith(prefix):
+                    return
+                if (item := self._objects.get(key)) is not None:
+                    yield item
+            start = keys[-1] + "\0"
+
+    def count(self, prefix: str, start: str = "") -> int:
+        """How many objects ``items`` has."""
+        end = bisect.bisect_left(self._keys, prefix + "\U0010ffff")
+        return max(end - bisect.bisect_left(self._keys, max(prefix, start)), 0)
+
+    def tally(self, measure: Measure, prefix: str = "") -> Counter[Any]:
+        """The sums of ``measure`` over all objects, or over those with the ``prefix`` of a namespace.
+
+        The first call counts. From then on each change updates the sums, so ask with the same function again.
+        """
+        tally = self._tallies.get(prefix, {}).get(measure)
+        if tally is None:
+            tally = Counter()
+            for item in self.items(prefix):
+                _count(tally, measure, item.obj, 1)
+            if self.count(prefix):
+                self._tallies.setdefault(prefix, {})[measure] = tally
+        return tally
+
+    def items_at(self, prefix: str, start: str, revision: int, most: int = 0) -> list[Stored] | None:
+        """The first ``most`` (0: all) of ``items`` as they were at ``revision``.
+
+        None if the ring no longer has all changes since, or does not yet.
+        """
+        if not self.floor <= revision <= self.revision:
+            return None
+        items: Iterable[Stored] = self.items(prefix, start)
+        if undone := self._undone(prefix, start, revision):
+            former = [Stored(key, obj, int(obj.metadata.resourceVersion)) for key, obj in undone.items() if obj]
+            by_key = attrgetter("key")
+            items = merge(sorted(former, key=by_key), (item for item in items if item.key not in undone), key=by_key)
+        return [*islice(items, most or None)]
+
+    def count_at(self, prefix: str, start: str, revision: int) -> int:
+        """How many objects ``items_at`` has."""
+        undone = self._undone(prefix, start, revision).items()
+        return self.count(prefix, start) + sum((obj is not None) - (key in self._objects) for key, obj in undone)
+
+    def _undone(self, prefix: str, start: str, revision: int) -> dict[str, Any | None]:
+        """The objects that have changed since ``revision``, as they were then."""
+        undone: dict[str, Any | None] = {}
+        for at in range(self._next - 1, self._first - 1, -1):
+            change = self._at(at)
+            if change.revision <= revision:
+                break
+            if change.key.startswith(prefix) and change.key >= start:
+                undone[change.key] = change.before
+        return undone
+
+    @property
+    def changes(self) -> int:
+        """How many changes there have been."""
+        return self._next
+
+    async def changed(self, since: int | None = None) -> None:
+        """Wait for the next change, or until there have been more than ``since``."""
+        at = self._next if since is None else since
+        while self._next == at:
+            await self._wake.wait()
+
+    def cursor(self, since: int, topic: str = "") -> "Cursor":
+        """A reader of the changes after revision ``since``. Raises Expired when the ring no longer has all of them.
+
+        With a ``topic`` (see :func:`topics_of`) it may leave out changes of other objects.
+        """
+        if since < self.floor:
+            raise expired(since, self.floor)
+        kept = range(self._first, self._next)
+        at = self._first + bisect.bisect_right(kept, since, key=lambda sequence: self._at(sequence).revision)
+        return Cursor(self, at, since, topic)
+
+    def _at(self, sequence: int) -> Change:
+        return self._ring[sequence]
+
+
+def _count(tally: Counter[Any], measure: Measure, obj: Any | None, sign: int) -> None:
+    for key, amount in measure(obj) if obj is not None else ():
+        tally[key] += sign * amount
+        if not tally[key]:
+            del tally[key]
+
+
+class Cursor:
+    """A watcher's place in the ring."""
+
+    def __init__(self, cache: Cache, at: int, since: int, topic: str) -> None:
+        self._cache, self._at, self._since, self._topic = cache, at, since, topic
+
+    def take(self) -> list[Change]:
+        """The changes since the last call, in order. Raises Expired after falling behind, or the error of ``close``."""
+        cache = self._cache
+        if cache.closed is not None:
+            raise cache.closed()
+        if self._at < cache._first:
+            raise expired(self._since, cache.floor)
+        changes = [cache._at(at) for at in range(self._at, cache._next)]
+        self._at = cache._next
+        # A watch may start from a revision that the cache has yet to reach.
+        fresh = [change for change in changes if change.revision > self._since]
+        self._since = max(self._since, cache.revision)
+        return fresh
+
+    @property
+    def behind(self) -> bool:
+        """Whether ``take`` would return changes or raise."""
+        return self._at != self._cache._next or self._cache.closed is not None
+
+    async def wait(self, timeout_s: float) -> None:
+        """Wait until there is something to take, or until ``timeout_s`` has passed."""
+        if self.behind:
+            return
+        if self._topic:
+            self._at = max(self._at, await self._cache.heard(self._topic, max(timeout_s, 0)))
+            return
+        try:
+            async with asyncio.timeout(max(timeout_s, 0)):
+                await self._cache._wake.wait()
+        except TimeoutError:
+            return
+
+
+def expired(since: int, floor: int) -> Expired:
+    """The error for a watch from a revision older than the ring."""
+    return Expired(f"too old resource version: {since} ({floor}); list again and watch from the list's version")

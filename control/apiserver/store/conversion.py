@@ -1,0 +1,134 @@
+"""Custom kinds whose definition names a conversion webhook: it converts objects between their versions.
+
+Objects are stored in the version that the definition names. They are converted when they are written or read in another
+one. The watch caches hold them as they are stored until somebody reads them.
+"""
+
+import uuid
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+from google.protobuf.message import Message
+
+from control.api import errors
+from control.api.codec import DecodeError, from_json
+from control.api.custom.conversion import converted, document, question, version_of
+from control.api.custom.settling import settle
+from control.api.kind import Kind
+from control.apiserver.store.basis import NOTHING, Basis
+from control.apiserver.store.sealing import Sealer
+from control.apiserver.store.storage import Changed, KeyPage, Past, Storage, Stored
+from control.apiserver.store.webhookline import Line
+from knarr.offload import compute
+from raftstore.client import Client
+
+TIMEOUT_S = 30
+
+
+def has_webhook(kind: Kind) -> bool:
+    """Whether a webhook converts the objects of a kind."""
+    return kind.custom is not None and kind.custom.conversion is not None
+
+
+class ConvertingStorage(Storage):
+    """The store, with all objects in the version that the caller names."""
+
+    def __init__(self, etcd: Client, sealer: Sealer, line: Line) -> None:
+        super().__init__(etcd, sealer)
+        self._line = line
+
+    async def get(self, kind: Kind, key: str) -> Stored | None:
+        """The object at ``key`` now, linearizably."""
+        return await self._one(kind, await super().get(kind, key))
+
+    async def get_at(self, kind: Kind, key: str, revision: int) -> Stored | None:
+        """The object at ``key`` as it was at ``revision``. Raises Expired."""
+        return await self._one(kind, await super().get_at(kind, key, revision))
+
+    async def history(self, kind: Kind, key: str) -> tuple[list[Past], int]:
+        """All versions of the object at ``key`` that the store still has, and the oldest revision that it has."""
+        versions, oldest = await super().history(kind, key)
+        return [past._replace(stored=await self._one(kind, past.stored)) for past in versions], oldest
+
+    async def create(self, kind: Kind, key: str, obj: Message, lease: int = 0, basis: Basis = NOTHING) -> int:
+        """Write a new key; returns its revision. Raises KeyExists, Outdated."""
+        return await super().create(kind, key, await self._to_store(kind, obj), lease, basis)
+
+    async def replace(
+        self, kind: Kind, key: str, obj: Message, revision: int, lease: int = 0, basis: Basis = NOTHING
+    ) -> int:
+        """Overwrite ``key`` if it is still at ``revision``; returns the new one. Raises Changed, Outdated."""
+        try:
+            return await super().replace(kind, key, await self._to_store(kind, obj), revision, lease, basis)
+        except Changed as err:
+            raise Changed(await self._one(kind, err.current)) from err
+
+    async def delete(self, kind: Kind, key: str, revision: int, basis: Basis = NOTHING) -> int:
+        """Delete ``key`` if it is still at ``revision``; returns the revision of the deletion.
+
+        Raises Changed, Outdated.
+        """
+        try:
+            return await super().delete(kind, key, revision, basis)
+        except Changed as err:
+            raise Changed(await self._one(kind, err.current)) from err
+
+    async def page(self, kind: Kind, prefix: str, start: str, limit: int, revision: int) -> KeyPage:
+        """Up to ``limit`` objects from key ``start`` on, as they were at ``revision``. Raises Expired."""
+        page = await super().page(kind, prefix, start, limit, revision)
+        return replace(page, items=await self._all(kind, page.items))
+
+    async def _one(self, kind: Kind, stored: Stored | None) -> Stored | None:
+        return (await self._all(kind, [stored]))[0] if stored is not None else None
+
+    async def _all(self, kind: Kind, items: list[Stored]) -> list[Stored]:
+        if kind.custom is None or not has_webhook(kind):
+            return items
+        current = f"{kind.group}/{kind.custom.storage}"
+        objs = await self.convert(kind, [item.obj for item in items])
+        return [
+            replace(item, obj=obj, is_stale=item.is_stale or version_of(kind, item.obj) != current)
+            for item, obj in zip(items, objs, strict=True)
+        ]
+
+    async def convert(self, kind: Kind, objs: Sequence[Any]) -> list[Any]:
+        """The objects in the version of ``kind``."""
+        return await convert(self._line, kind, objs)
+
+    async def _to_store(self, kind: Kind, obj: Message) -> Message:
+        if kind.custom is None or not has_webhook(kind) or kind.version == kind.custom.storage:
+            return obj
+        wanted = f"{kind.group}/{kind.custom.storage}"
+        answers = await _ask(self._line, kind, [await compute(document, kind, obj)], wanted)
+        stored: Message = await compute(from_json, answers[0], kind.custom.versions[wanted], unknown=[])
+        return stored
+
+
+async def convert(line: Line, kind: Kind, objs: Sequence[Any]) -> list[Any]:
+    """The objects in the version of ``kind``. Asks the webhook once for all that are in others."""
+    others = [await compute(document, kind, obj) for obj in objs if not isinstance(obj, kind.message)]
+    answers = iter(await _ask(line, kind, others, kind.api_version) if others else ())
+    return [obj if isinstance(obj, kind.message) else await compute(_read, kind, next(answers)) for obj in objs]
+
+
+async def _ask(line: Line, kind: Kind, objects: list[dict[str, Any]], wanted: str) -> list[dict[str, Any]]:
+    """The objects in another version. Raises InternalError."""
+    assert kind.custom is not None
+    webhook = kind.custom.conversion
+    review = question(webhook.conversionReviewVersions, wanted, str(uuid.uuid4()), objects)
+    try:
+        return converted(review, await line.send(webhook.clientConfig, TIMEOUT_S, review))
+    except (OSError, ValueError, errors.ApiError) as err:
+        why = err.message if isinstance(err, errors.ApiError) else str(err) or type(err).__name__
+        given = f"{objects[0]['apiVersion']}, Kind={kind.kind}"
+        raise errors.InternalError(f"conversion webhook for {given} failed: {why}") from err
+
+
+def _read(kind: Kind, data: dict[str, Any]) -> Any:
+    try:
+        obj = from_json(data, kind.message, unknown=[], kind=kind)
+    except DecodeError as err:
+        raise errors.InternalError(f"the conversion webhook returned no valid {kind.kind}: {err}") from err
+    settle(kind, obj)
+    return obj

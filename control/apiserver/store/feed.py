@@ -1,0 +1,281 @@
+"""One etcd watch on everything under /registry/, feeding the watch caches of all kinds.
+
+Because one stream carries every kind, the feed's revision is one number: when it has reached R, every cache shows all
+writes up to R. A consistent list therefore asks the store for its revision, waits until the feed has reached it, and
+answers from memory.
+"""
+
+import asyncio
+import dataclasses
+import logging
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import aclosing
+from itertools import groupby
+
+from control.api.codec import DecodeError
+from control.api.custom.definitions import kinds_of
+from control.api.errors import ApiError, NotFound, Unavailable
+from control.api.kind import Kind
+from control.api.kinds import KINDS, Kinds, by_name
+from control.apiserver.store.cache import Cache
+from control.apiserver.store.nodegraph import PODS, NodeGraph
+from control.apiserver.store.sealing import Sealer
+from control.apiserver.store.storage import PAGE, ROOT, UNSEALED, Stored, decode
+from knarr.offload import compute
+from protos.etcd import kv_pb2, rpc_pb2
+from raftstore.client import Client, prefix_end
+from raftstore.client import errors as etcd_errors
+
+log = logging.getLogger(__name__)
+
+RETRY_S = 0.2
+BACKLOG = 1000
+"""How many past revisions a new API server reads as well. Watches that began at another one, or at the one before, can
+then go on, and the clients need not list everything again."""
+DEFINITIONS = by_name("customresourcedefinitions")
+
+
+class Feed:
+    """The caches of all kinds, which ``run`` keeps up to date, and the table of kinds.
+
+    ``revision``: every write up to it is in the caches. ``ready`` is set when they have the state that the
+    store had at the start. A custom kind is in the table of kinds, and has a cache here, from the revision of its
+    definition on.
+    """
+
+    def __init__(self, etcd: Client, sealer: Sealer = UNSEALED) -> None:
+        self._etcd, self._sealer, self.kinds = etcd, sealer, Kinds()
+        self._caches = {kind: Cache() for kind in KINDS}
+        self.nodes = NodeGraph(self._caches[PODS])
+        self._at = {kind.registry_prefix: [kind] for kind in KINDS}
+        self._defined: dict[str, Sequence[Kind]] = {}
+        self._waiters: list[tuple[int, asyncio.Future[None]]] = []
+        self.revision = self._due = 0
+        self.ready = asyncio.Event()
+
+    def cache(self, kind: Kind) -> Cache:
+        """The cache of a kind. Raises NotFound for a custom kind that no longer exists."""
+        cache = self._caches.get(kind)
+        if cache is None:
+            raise _gone()
+        return cache
+
+    def close(self) -> None:
+        """End every watch: the server is stopping."""
+        for cache in self._caches.values():
+            cache.close(_stopping)
+
+    def suspend(self) -> None:
+        """End every watch, and refuse new ones: the caches no longer follow the store."""
+        for cache in self._caches.values():
+            if cache.closed is None:
+                cache.close(_lost)
+
+    @property
+    def is_suspended(self) -> bool:
+        """Whether watches are refused."""
+        return self._caches[DEFINITIONS].closed is _lost
+
+    def resume(self) -> None:
+        """Undo :meth:`suspend`."""
+        for cache in self._caches.values():
+            if cache.closed is _lost:
+                cache.closed = None
+
+    async def reach(self, revision: int, timeout_s: float) -> bool:
+        """Wait until the feed has reached ``revision``; False when ``timeout_s`` passed first."""
+        if self.revision >= revision:
+            return True
+        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        entry = (revision, waiter)
+        self._waiters.append(entry)
+        try:
+            async with asyncio.timeout(timeout_s):
+                await waiter
+            return True
+        except TimeoutError:
+            return False
+        finally:
+            if entry in self._waiters:
+                self._waiters.remove(entry)
+
+    async def run(self) -> None:
+        """List everything, then watch; list again if the store has compacted the history. Runs until cancelled."""
+        while True:
+            try:
+                await self._list()
+                await self._follow()
+            except etcd_errors.Compacted:
+                log.warning("the watch fell behind the store's compaction; listing again")
+            except etcd_errors.EtcdError as err:
+                log.warning("the store does not answer; trying again", extra={"cause": str(err)})
+                await asyncio.sleep(RETRY_S)
+
+    async def _list(self) -> None:
+        """Read everything. The first time, read the past state from which ``_follow`` fills the caches' histories."""
+        latest = (await self._etcd.range(ROOT, count_only=True)).header.revision
+        if not self.revision:
+            last = await self._etcd.range(
+                *(ROOT, prefix_end(ROOT)),
+                limit=1,
+                keys_only=True,
+                sort_target=rpc_pb2.RangeRequest.MOD,
+                sort_order=rpc_pb2.RangeRequest.DESCEND,
+            )
+            self._due = last.kvs[0].mod_revision if last.kvs else 0
+        past = 0 if self.revision else min(BACKLOG, latest - 1)
+        while past:
+            try:
+                return await self._list_at(latest - past)
+            except etcd_errors.Compacted:
+                past //= 2
+        return await self._list_at(latest)
+
+    async def _list_at(self, revision: int) -> None:
+        definitions, _ = await self._range(DEFINITIONS.registry_prefix.encode(), revision)
+        names = {item.obj.metadata.name for item in definitions[DEFINITIONS]}
+        for item in definitions[DEFINITIONS]:
+            self._define(item.obj.metadata.name, kinds_of(item.obj))
+        for name in self._defined.keys() - names:
+            self._define(name, ())
+        by_kind, _ = await self._range(ROOT, revision)
+        for kind, cache in self._caches.items():
+            cache.reset(by_kind[kind], revision)
+        self._advance(revision)
+
+    async def _range(self, prefix: bytes, revision: int) -> tuple[dict[Kind, list[Stored]], int]:
+        """All objects below ``prefix`` at ``revision`` (0: the latest), and the revision they were read at."""
+        by_kind: dict[Kind, list[Stored]] = defaultdict(list)
+        start, more = prefix, True
+        while more:
+            page = await self._etcd.range(start, prefix_end(prefix), revision=revision, limit=PAGE)
+            revision, more = revision or page.header.revision, page.more
+            for kv in page.kvs:
+                for kind in self._kinds_at(kv.key.decode(errors="replace")):
+                    if item := await compute(_decoded, kind, kv, self._sealer):
+                        by_kind[kind].append(item)
+            start = page.kvs[-1].key + b"\0" if page.kvs else start
+        return by_kind, revision
+
+    def _kinds_at(self, key: str) -> Sequence[Kind]:
+        """The kinds stored at ``key``: all versions of a custom kind, none for a key that is not ours."""
+        parts = key.split("/")
+        return self._at.get("/".join(parts[:3]) + "/") or self._at.get("/".join(parts[:4]) + "/", ())
+
+    def _define(self, definition: str, kinds: Sequence[Kind]) -> list[Kind]:
+        """Register ``kinds`` as those of a definition. Returns the kinds whose objects must be read from the store."""
+        before = {kind: kind for kind in self._defined.pop(definition, ())}
+        kinds = [same if (same := before.get(kind)) and _is_same(same, kind) else kind for kind in kinds]
+        for kind in before.keys() - set(kinds):
+            self._caches.pop(kind).close(_gone)
+        for kind in before:
+            self._at.pop(kind.registry_prefix, None)
+        self.kinds.define(definition, kinds)
+        if kinds:
+            self._defined[definition] = kinds
+        unread = []
+        for kind in kinds:
+            self._at.setdefault(kind.registry_prefix, []).append(kind)
+            old, cache = before.get(kind), self._caches.pop(kind, None)
+            self._caches[kind] = cache or Cache()
+            if cache is None or old is None or _schema(old) != _schema(kind):
+                unread.append(kind)
+        return unread
+
+    async def _follow(self) -> None:
+        responses = self._etcd.watch(ROOT, prefix_end(ROOT), start_revision=self.revision + 1, prev_kv=False)
+        async with aclosing(responses) as stream:
+            async for response in stream:
+                if response.events:
+                    await self._apply(response.events)
+                elif not response.created:
+                    self._advance(response.header.revision)
+
+    async def _apply(self, events: Sequence[kv_pb2.Event]) -> None:
+        touched = set()
+        for _, together in groupby(events, lambda event: event.kv.mod_revision):
+            # Decoding may let other tasks run. They must see all changes of a revision, or none.
+            changes = [
+                (kind, event, await self._object_of(kind, event))
+                for event in together
+                for kind in self._kinds_at(event.kv.key.decode(errors="replace"))
+            ]
+            for kind, event, item in changes:
+                if event.type == kv_pb2.Event.DELETE and kind in self._caches:
+                    self._caches[kind].remove(event.kv.key.decode(), event.kv.mod_revision)
+                elif item is not None and kind in self._caches:
+                    self._caches[kind].put(item)
+                touched.add(kind)
+                if kind == DEFINITIONS:
+                    touched.update(await self._follow_definition(event.kv))
+        self._advance(events[-1].kv.mod_revision, touched)
+
+    async def _follow_definition(self, kv: kv_pb2.KeyValue) -> list[Kind]:
+        """Register the kinds of a definition that has changed, and read their objects."""
+        key = kv.key.decode()
+        definition = self._caches[DEFINITIONS].get(key)
+        kinds = await compute(kinds_of, definition) if definition is not None else ()
+        unread = self._define(key.rpartition("/")[2], kinds)
+        if unread:
+            by_kind, _ = await self._range(unread[0].registry_prefix.encode(), kv.mod_revision)
+            for kind in unread:
+                self._caches[kind].reset(by_kind[kind], kv.mod_revision)
+        return unread
+
+    async def _object_of(self, kind: Kind, event: kv_pb2.Event) -> Stored | None:
+        is_gone = event.type == kv_pb2.Event.DELETE
+        return None if is_gone else await compute(_decoded, kind, event.kv, self._sealer)
+
+    def _advance(self, revision: int, touched: set[Kind] | None = None) -> None:
+        self.revision = max(self.revision, revision)
+        if self.revision >= self._due:
+            self.ready.set()
+        for cache in self._caches.values():
+            cache.revision = self.revision
+        for kind in self._caches if touched is None else touched & self._caches.keys():
+            self._caches[kind].advance(self.revision)
+        self._release()
+
+    def _release(self) -> None:
+        waiting = []
+        for revision, waiter in self._waiters:
+            if revision > self.revision:
+                waiting.append((revision, waiter))
+            elif not waiter.done():
+                waiter.set_result(None)
+        self._waiters = waiting
+
+
+def _decoded(kind: Kind, kv: kv_pb2.KeyValue, sealer: Sealer) -> Stored | None:
+    """The object of a key-value pair. Bytes that are no object are logged and give None: the rest must be served."""
+    try:
+        return decode(kind, kv, sealer)
+    except DecodeError as err:
+        log.error(
+            "ignored a key whose value is not an object of its kind",
+            extra={"key": kv.key.decode(errors="replace"), "cause": str(err)},
+        )
+        return None
+
+
+def _is_same(one: Kind, other: Kind) -> bool:
+    """Whether all fields are equal, not only those that ``==`` compares: then all that the schema gave stays valid."""
+    return all(getattr(one, field.name) == getattr(other, field.name) for field in dataclasses.fields(Kind))
+
+
+def _schema(kind: Kind) -> object:
+    """The schema that the form of a custom kind's cached objects depends on."""
+    return kind.custom and (kind.custom.version.schema, kind.custom.conversion)
+
+
+def _gone() -> ApiError:
+    return NotFound("the server could not find the requested resource")
+
+
+def _lost() -> ApiError:
+    return Unavailable("this apiserver cannot use its store: connect to another, or try again")
+
+
+def _stopping() -> ApiError:
+    return Unavailable("the apiserver is stopping; connect again")

@@ -1,0 +1,315 @@
+"""Store objects in any etcd as Kubernetes does: key ``/registry/...``, value the ``k8s\\0`` envelope.
+
+An object's resourceVersion is its key's mod_revision; it is never stored inside. Every write is one transaction that
+compares mod_revision, so a lost update is impossible. Source: apiserver, storage/etcd3.
+"""
+
+from contextlib import suppress
+from dataclasses import dataclass
+from time import monotonic
+from typing import Any, NamedTuple
+
+from google.protobuf.message import Message
+
+from control.api.codec import MAGIC, DecodeError, from_envelope, from_json, parse_json, to_envelope, to_json
+from control.api.custom.settling import settle
+from control.api.errors import BadRequest, Expired, InternalError, Timeout, TooLarge, Unavailable
+from control.api.kind import Kind
+from control.api.scalars import canonical
+from control.apiserver.store.basis import NOTHING, Basis, Companion, Outdated
+from control.apiserver.store.journal import Journal
+from control.apiserver.store.sealing import Sealer
+from knarr.offload import compute
+from protos.etcd.kv_pb2 import KeyValue
+from protos.etcd.rpc_pb2 import StatusResponse
+from raftstore.client import Client, compare_mod, op_delete, op_put, op_range, prefix_end
+from raftstore.client import errors as etcd_errors
+
+ROOT = b"/registry/"
+COMPACTION_KEY = b"/registry/.compact"
+"""Below the watched prefix, so that each write advances the revision of the watch caches."""
+TABLES = "/registry/.tables/"
+"""Where the last writes of tables are recorded (see ``basis.py``). The keys have no value: their revision says it."""
+UNSEALED = Sealer()
+PAGE = 500
+"""Keys per read of a long range."""
+STATUS_S = 1.0
+"""How long the store may take to say whether its disk is full."""
+
+
+class KeyExists(Exception):
+    """The key of an object to create exists already."""
+
+
+class Changed(Exception):
+    """The key is not at the revision that the write expected. ``current`` is the object there now, or None."""
+
+    def __init__(self, current: "Stored | None") -> None:
+        super().__init__("the object changed")
+        self.current = current
+
+
+@dataclass(frozen=True)
+class Stored:
+    """One object as read: ``obj.metadata.resourceVersion`` is ``revision``."""
+
+    key: str
+    obj: Any
+    revision: int
+    is_stale: bool = False
+    """Whether another key than the configured one encrypts it."""
+    created: int = 0
+    """The revision of its creation."""
+
+
+@dataclass(frozen=True)
+class KeyPage:
+    """A page of a range: the objects, the revision they were read at, whether more follow, and the total count."""
+
+    items: list[Stored]
+    revision: int
+    more: bool
+    count: int
+
+
+def key_of(kind: Kind, namespace: str, name: str) -> str:
+    """The key of an object: ``/registry/pods/default/web``, ``/registry/minions/n1``."""
+    return kind.registry_prefix + (f"{namespace}/{name}" if kind.namespaced else name)
+
+
+def prefix_of(kind: Kind, namespace: str = "") -> str:
+    """The key prefix of a kind, or of its part in one namespace."""
+    return kind.registry_prefix + (f"{namespace}/" if namespace and kind.namespaced else "")
+
+
+def decode(kind: Kind, kv: KeyValue, sealer: Sealer = UNSEALED) -> Stored:
+    """The object of a key-value pair. Raises codec.DecodeError for bytes that are no object."""
+    key = kv.key.decode()
+    value, is_stale = sealer.open(kind, key, kv.value)
+    obj = from_envelope(value, kind.message) if value.startswith(MAGIC) else _from_json(kind, value)
+    if not isinstance(obj, kind.message) and not (kind.custom and type(obj) in kind.custom.versions.values()):
+        raise DecodeError([("kind", f"{key} holds a {obj.DESCRIPTOR.full_name}, not a {kind.kind}")])
+    obj.metadata.resourceVersion = str(kv.mod_revision)
+    return Stored(key, obj, kv.mod_revision, is_stale, kv.create_revision)
+
+
+def _from_json(kind: Kind, value: bytes) -> Any:
+    """Decode a stored JSON object. All versions of a custom kind are stored alike; each applies its own schema.
+
+    If a webhook converts between the versions, the object is returned in the version in which it is stored.
+    """
+    data = parse_json(value)
+    if kind.custom and isinstance(data, dict):
+        stored_as = kind.custom.versions.get(str(data.get("apiVersion")), kind.message)
+        if stored_as is not kind.message:
+            return from_json(data, stored_as, unknown=[])
+        data["apiVersion"] = kind.api_version
+    obj = from_json(data, kind.message, unknown=[], kind=kind)
+    with suppress(TooLarge):  # a later schema has such defaults: the object must stay readable
+        settle(kind, obj)
+    return obj
+
+
+def encode(kind: Kind, obj: Message) -> bytes:
+    """The stored bytes of an object, without its resourceVersion."""
+    copy: Any = type(obj)()
+    copy.CopyFrom(obj)
+    copy.metadata.ClearField("resourceVersion")
+    copy.metadata.ClearField("selfLink")
+    if not kind.custom and not kind.stored_as_json:
+        return to_envelope(copy)
+    data = to_json(copy)
+    if kind.custom:
+        data |= {"apiVersion": f"{kind.group}/{kind.custom.storage}", "kind": kind.kind}
+    return canonical(data)
+
+
+def _table(name: str) -> bytes:
+    return f"{TABLES}{name}".encode()
+
+
+def translate(err: etcd_errors.EtcdError) -> Exception:
+    """The ApiError for a failure of the store."""
+    if isinstance(err, etcd_errors.Compacted):
+        return Expired("the resource version is too old: the store has compacted it; list again")
+    if isinstance(err, etcd_errors.TooLarge) or "message larger than max" in str(err):  # the latter is gRPC's
+        return BadRequest(f"the object is larger than the store accepts: make it smaller, or split it ({err})")
+    if isinstance(err, etcd_errors.RequestTimeout):
+        return Timeout(f"the store did not answer in time: {err}")
+    return Unavailable(f"the store cannot be used: {err}")
+
+
+class Past(NamedTuple):
+    """A version of an object; ``stored`` is None for its deletion."""
+
+    revision: int
+    stored: Stored | None
+
+
+class Storage:
+    """Reads and writes objects. Raises ApiErrors for failures of the store, KeyExists and Changed for races."""
+
+    def __init__(self, etcd: Client, sealer: Sealer = UNSEALED) -> None:
+        self._etcd, self._sealer = etcd, sealer
+        self.journal = Journal(etcd)
+
+    async def get(self, kind: Kind, key: str) -> Stored | None:
+        """The object at ``key`` now, linearizably."""
+        try:
+            answer = await self._etcd.range(key.encode())
+        except etcd_errors.EtcdError as err:
+            raise translate(err) from err
+        return await self._first(kind, answer.kvs)
+
+    async def revision(self) -> int:
+        """The store's revision now, linearizably: every acknowledged write is at or below it."""
+        try:
+            return (await self._etcd.range(ROOT, count_only=True)).header.revision
+        except etcd_errors.EtcdError as err:
+            raise translate(err) from err
+
+    async def status(self) -> StatusResponse:
+        """The state of the member that answers. It needs no leader."""
+        try:
+            return await self._etcd.status()
+        except etcd_errors.EtcdError as err:
+            raise translate(err) from err
+
+    async def disk_trouble(self) -> str:
+        """The store's message while it waits for space; else empty."""
+        return await self._etcd.disk_trouble(STATUS_S)
+
+    async def create(self, kind: Kind, key: str, obj: Message, lease: int = 0, basis: Basis = NOTHING) -> int:
+        """Write a new key; returns its revision. Raises KeyExists, Outdated."""
+        name, value = key.encode(), self._sealer.seal(kind, key, await compute(encode, kind, obj))
+        began = monotonic()
+        answer = await self._txn(name, 0, op_put(name, value, lease=lease), basis)
+        if not answer.succeeded:
+            if answer.responses[0].response_range.kvs:
+                raise KeyExists(key)
+            raise Outdated(answer.header.revision)
+        revision: int = answer.header.revision
+        self.journal.note(kind, key, revision, "create", monotonic() - began)
+        return revision
+
+    async def replace(
+        self, kind: Kind, key: str, obj: Message, revision: int, lease: int = 0, basis: Basis = NOTHING
+    ) -> int:
+        """Overwrite ``key`` if it is still at ``revision``; returns the new one. Raises Changed, Outdated."""
+        name, value = key.encode(), self._sealer.seal(kind, key, await compute(encode, kind, obj))
+        began = monotonic()
+        answer = await self._txn(name, revision, op_put(name, value, lease=lease), basis)
+        written = await self._written(kind, answer, revision)
+        self.journal.note(kind, key, written, "update", monotonic() - began)
+        return written
+
+    async def delete(self, kind: Kind, key: str, revision: int, basis: Basis = NOTHING) -> int:
+        """Delete ``key`` if it is still at ``revision``; returns the revision of the deletion.
+
+        Raises Changed, Outdated.
+        """
+        name, began = key.encode(), monotonic()
+        written = await self._written(kind, await self._txn(name, revision, op_delete(name), basis), revision)
+        self.journal.note(kind, key, written, "delete", monotonic() - began)
+        return written
+
+    async def history(self, kind: Kind, key: str) -> tuple[list[Past], int]:
+        """All versions of the object at ``key`` that the store still has, and the oldest revision that it has.
+
+        Versions whose bytes are no object are left out: the others must be seen, also to repair this one.
+        """
+        oldest = await self.oldest()
+        try:
+            events = await self._etcd.history(key.encode(), oldest)
+        except etcd_errors.EtcdError as err:
+            raise translate(err) from err
+        first = await self.get_at(kind, key, oldest) if oldest > 1 else None
+        past = [Past(first.revision, first)] if first is not None and first.revision < oldest else []
+        for event in events:
+            with suppress(DecodeError):
+                is_there = event.type != event.DELETE
+                stored = await compute(decode, kind, event.kv, self._sealer) if is_there else None
+                past.append(Past(event.kv.mod_revision, stored))
+        return past, oldest
+
+    async def oldest(self) -> int:
+        """The oldest revision that can be read."""
+        try:
+            await self._etcd.history(COMPACTION_KEY, 1)
+        except etcd_errors.Compacted as err:
+            return err.compact_revision
+        except etcd_errors.EtcdError as err:
+            raise translate(err) from err
+        return 1
+
+    async def get_at(self, kind: Kind, key: str, revision: int) -> Stored | None:
+        """The object at ``key`` as it was at ``revision``. Raises Expired."""
+        try:
+            return await self._first(kind, (await self._etcd.range(key.encode(), revision=revision)).kvs)
+        except etcd_errors.EtcdError as err:
+            raise translate(err) from err
+
+    async def page(self, kind: Kind, prefix: str, start: str, limit: int, revision: int) -> KeyPage:
+        """Up to ``limit`` objects from key ``start`` on, as they were at ``revision``. Raises Expired."""
+        try:
+            answer = await self._etcd.range(start.encode(), prefix_end(prefix.encode()), revision=revision, limit=limit)
+        except etcd_errors.EtcdError as err:
+            raise translate(err) from err
+        items = [await compute(self._readable, kind, kv) for kv in answer.kvs]
+        return KeyPage(items, revision or answer.header.revision, answer.more, answer.count)
+
+    async def grant_lease(self, ttl_s: int) -> int:
+        """A store lease that deletes its keys after ``ttl_s`` seconds."""
+        try:
+            return (await self._etcd.lease_grant(ttl_s)).ID
+        except etcd_errors.EtcdError as err:
+            raise translate(err) from err
+
+    async def _txn(self, key: bytes, revision: int, op: Any, basis: Basis) -> Any:
+        conditions = [
+            compare_mod(key, "=", revision),
+            *(compare_mod(_table(name), "<", seen + 1) for name, seen in basis.tables.items()),
+            *(compare_mod(name.encode(), "=", seen) for name, seen in basis.unchanged.items()),
+            *(compare_mod(each.key.encode(), "=", each.revision) for each in basis.companions),
+        ]
+        effects = [
+            op,
+            *(op_put(_table(name), b"") for name in basis.written),
+            *map(self._companion, basis.companions),
+            *(op_delete(_table(name)) for name in basis.ended),
+        ]
+        try:
+            return await self._etcd.txn(conditions, effects, [op_range(key)])
+        except etcd_errors.EtcdError as err:
+            failure = translate(err)
+            if isinstance(failure, Timeout | Unavailable) and (trouble := await self.disk_trouble()):
+                failure = type(failure)(f"{trouble}; this change may still happen when there is space again")
+            raise failure from err
+
+    def _companion(self, each: Companion) -> Any:
+        name = each.key.encode()
+        if each.obj is None:
+            return op_delete(name)
+        return op_put(name, self._sealer.seal(each.kind, each.key, encode(each.kind, each.obj)), lease=each.lease)
+
+    async def _written(self, kind: Kind, answer: Any, expected: int) -> int:
+        if not answer.succeeded:
+            current = await self._first(kind, answer.responses[0].response_range.kvs)
+            if current is not None and current.revision == expected:
+                raise Outdated(answer.header.revision)
+            raise Changed(current)
+        revision: int = answer.header.revision
+        return revision
+
+    async def _first(self, kind: Kind, kvs: Any) -> Stored | None:
+        return await compute(self._readable, kind, kvs[0]) if kvs else None
+
+    def _readable(self, kind: Kind, kv: KeyValue) -> Stored:
+        """The object of a pair. Raises InternalError naming a key whose bytes are no object."""
+        try:
+            return decode(kind, kv, self._sealer)
+        except DecodeError as err:
+            name = kv.key.decode(errors="replace")
+            raise InternalError(
+                f"the store's bytes at {name} are not a {kind.kind}: repair or delete the key ({err})"
+            ) from err

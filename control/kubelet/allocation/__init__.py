@@ -1,0 +1,1 @@
+"""What a pod gets for itself alone: devices and user ids."""

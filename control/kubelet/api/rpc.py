@@ -1,0 +1,217 @@
+"""The node API (protos/knarr/node.proto), which the apiserver calls for logs, exec, attach, port-forward and stats.
+
+Only this module maps exceptions to gRPC status codes.
+"""
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import aclosing
+from pathlib import Path
+from typing import Any
+
+import grpc
+
+from control.api.nodecertificates import GROUP as NODES
+from control.kubelet.api import targets
+from control.kubelet.api.stats import Stats
+from control.kubelet.api.targets import NotHere, NotNow, worker_of
+from control.kubelet.cri.neighbours import NotShared, give
+from control.kubelet.cri.runtime import Runtime, RuntimeFailed
+from control.kubelet.kubelet import Kubelet
+from control.kubelet.logs.logformat import Place
+from control.kubelet.node import apiservers
+from control.kubelet.probing.http import Http
+from control.relay import StreamFailed, port_forward, remote_command
+from protos.cri import runtime_pb2 as cri
+from protos.knarr import node_pb2, node_pb2_grpc
+from protos.knarr import stream_pb2 as pb
+
+log = logging.getLogger(__name__)
+
+SERVICE = "knarr.node.v1.Node"
+MASTERS = "system:masters"
+
+
+WIRE: dict[type[Exception], grpc.StatusCode] = {
+    NotShared: grpc.StatusCode.NOT_FOUND,
+    NotHere: grpc.StatusCode.NOT_FOUND,
+    NotNow: grpc.StatusCode.FAILED_PRECONDITION,
+    FileNotFoundError: grpc.StatusCode.NOT_FOUND,
+    RuntimeFailed: grpc.StatusCode.INTERNAL,
+    StreamFailed: grpc.StatusCode.INTERNAL,
+}
+CAUGHT: tuple[type[Exception], ...] = tuple(WIRE)
+
+
+class NodeService(node_pb2_grpc.NodeServicer):
+    """See the proto. ``secure``: only clients with a certificate of system:masters (the apiserver) may call."""
+
+    def __init__(self, kubelet: Kubelet, http: Http, secure: bool, servers: Path | None = None) -> None:
+        """``servers``: the file with the API servers."""
+        self.kubelet, self.http, self.secure, self.servers = kubelet, http, secure, servers
+        self.runtime: Runtime = kubelet.services.runtime
+        self.stats = Stats(self.runtime)
+
+    async def Log(self, request: pb.LogRequest, context: grpc.aio.ServicerContext) -> AsyncIterator[pb.LogChunk]:
+        """Stream a container's log."""
+        await self._authorise(context)
+        try:
+            worker = worker_of(self.kubelet, request.target.namespace, request.target.pod)
+            place = Place()
+            async with aclosing(targets.read(worker, request, place)) as chunks:
+                async for data in chunks:
+                    yield pb.LogChunk(data=data, last_time_ns=place.time_ns)
+        except CAUGHT as err:
+            await _abort(context, err)
+
+    async def Exec(self, requests: Any, context: grpc.aio.ServicerContext) -> AsyncIterator[pb.StreamResponse]:
+        """Run a command in a container."""
+        async with aclosing(self._join(requests, context, "Exec", _exec_request)) as messages:
+            async for message in messages:
+                yield message
+
+    async def Attach(self, requests: Any, context: grpc.aio.ServicerContext) -> AsyncIterator[pb.StreamResponse]:
+        """Attach to a container's first process."""
+        async with aclosing(self._join(requests, context, "Attach", _attach_request)) as messages:
+            async for message in messages:
+                yield message
+
+    async def _join(
+        self, requests: Any, context: grpc.aio.ServicerContext, rpc: str, request_of: Callable[[Any, str], Any]
+    ) -> AsyncGenerator[pb.StreamResponse, None]:
+        """Relay input and output of the process that the runtime's ``rpc`` (Exec or Attach) opens."""
+        await self._authorise(context)
+        try:
+            start = (await _first(requests)).start
+            worker = worker_of(self.kubelet, start.target.namespace, start.target.pod)
+            container = targets.running(worker, start.target.container)
+            answer = await self.runtime.call(rpc, request_of(start, container.id))
+            async with aclosing(remote_command(self.http, answer.url, requests, start.stdin)) as messages:
+                async for message in messages:
+                    yield message
+        except CAUGHT as err:
+            await _abort(context, err)
+
+    async def PortForward(
+        self, requests: Any, context: grpc.aio.ServicerContext
+    ) -> AsyncIterator[pb.PortForwardResponse]:
+        """Relay one TCP connection into a pod."""
+        await self._authorise(context)
+        try:
+            start = (await _first(requests)).start
+            sandbox = targets.sandbox(worker_of(self.kubelet, start.namespace, start.pod))
+            request = cri.PortForwardRequest(pod_sandbox_id=sandbox, port=[start.port])
+            answer = await self.runtime.call("PortForward", request)
+            async with aclosing(port_forward(self.http, answer.url, requests)) as messages:
+                async for message in messages:
+                    yield message
+        except CAUGHT as err:
+            await _abort(context, err)
+
+    async def Stats(self, request: node_pb2.StatsRequest, context: grpc.aio.ServicerContext) -> node_pb2.StatsResponse:
+        """Usage of node and pods."""
+        await self._authorise(context)
+        try:
+            return await self.stats.read()
+        except RuntimeFailed as err:
+            await _abort(context, err)
+            raise
+
+    async def Spans(self, request: node_pb2.SpansRequest, context: grpc.aio.ServicerContext) -> node_pb2.SpansResponse:
+        """The last calls to the runtime for one pod."""
+        await self._authorise(context)
+        return node_pb2.SpansResponse(spans=self.runtime.spans.of(request.uid))
+
+    async def Sockets(self, request: pb.ContainerRef, context: grpc.aio.ServicerContext) -> node_pb2.SocketsResponse:
+        """The sockets that listen in a container's network."""
+        from control.kubelet.api import traffic
+
+        await self._authorise(context)
+        try:
+            container = targets.running(worker_of(self.kubelet, request.namespace, request.pod), request.container)
+            pid = await traffic.process_of(self.runtime, container.id)
+            return node_pb2.SocketsResponse(sockets=await asyncio.to_thread(traffic.sockets, pid))
+        except OSError as err:  # the runtime gives no pid, or one of another namespace
+            await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"the container's process is not visible: {err}")
+            raise
+        except CAUGHT as err:
+            await _abort(context, err)
+            raise
+
+    async def Callers(
+        self, request: node_pb2.CallersRequest, context: grpc.aio.ServicerContext
+    ) -> node_pb2.CallersResponse:
+        """The clients that have connected to some addresses lately."""
+        from control.kubelet.api import traffic
+
+        await self._authorise(context)
+        try:
+            return node_pb2.CallersResponse(callers=await asyncio.to_thread(traffic.callers, request))
+        except OSError as err:
+            await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"the kernel does not list its connections: {err}")
+            raise
+
+    async def Image(
+        self, request: node_pb2.ImageRequest, context: grpc.aio.ServicerContext
+    ) -> AsyncIterator[node_pb2.ImageChunk]:
+        """Stream an archive with an image of this node, for another node."""
+        await self._authorise(context, MASTERS, NODES)
+        try:
+            async for data in give(self.runtime, request.reference):
+                yield node_pb2.ImageChunk(data=data)
+        except CAUGHT as err:
+            await _abort(context, err)
+
+    async def Moved(self, request: node_pb2.MovedRequest, context: grpc.aio.ServicerContext) -> node_pb2.MovedResponse:
+        """Note the new address of an API server."""
+        await self._authorise(context)
+        if self.servers is not None and self.servers.exists():
+            apiservers.move(self.servers, request.before, request.now)
+        return node_pb2.MovedResponse()
+
+    async def _authorise(self, context: grpc.aio.ServicerContext, *groups: str) -> None:
+        """Abort the call unless the client is in one of ``groups``, by default that of the apiserver."""
+        if self.secure and not {*(groups or (MASTERS,))}.intersection(_organisations(context)):
+            await context.abort(grpc.StatusCode.PERMISSION_DENIED, "the node API answers only to the apiserver")
+
+
+def _organisations(context: grpc.aio.ServicerContext) -> list[str]:
+    # Imported here to save memory: the library is large, and an idle node gets no calls.
+    from cryptography import x509
+    from cryptography.x509.oid import NameOID
+
+    pems = context.auth_context().get("x509_pem_cert") or []
+    if not pems:
+        return []
+    subject = x509.load_pem_x509_certificate(pems[0]).subject
+    return [str(entry.value) for entry in subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)]
+
+
+async def _first(requests: Any) -> Any:
+    async for request in requests:
+        return request
+    raise NotNow("the stream ended before its start message")
+
+
+async def _abort(context: grpc.aio.ServicerContext, err: BaseException) -> None:
+    code = next(code for kind, code in WIRE.items() if isinstance(err, kind))
+    await context.abort(code, str(err))
+
+
+def _exec_request(start: Any, container_id: str) -> cri.ExecRequest:
+    return cri.ExecRequest(container_id=container_id, cmd=start.command, **_channels(start))
+
+
+def _attach_request(start: Any, container_id: str) -> cri.AttachRequest:
+    return cri.AttachRequest(container_id=container_id, **_channels(start))
+
+
+def _channels(start: Any) -> dict[str, bool]:
+    """The streams to open: stdout unless only others were requested. With a terminal stderr is part of stdout."""
+    return {
+        "tty": start.tty,
+        "stdin": start.stdin,
+        "stdout": start.stdout or not (start.stdin or start.stderr),
+        "stderr": start.stderr and not start.tty,
+    }

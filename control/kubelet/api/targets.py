@@ -1,0 +1,121 @@
+"""Finds the pod and container that a client of the node API names, and reads their logs."""
+
+import time
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from pathlib import Path
+
+from control.kubelet.decisions.config import log_directory
+from control.kubelet.decisions.state import Container
+from control.kubelet.kubelet import Kubelet
+from control.kubelet.logs.logformat import Place, Query
+from control.kubelet.logs.logs import read_log
+from control.kubelet.worker import PodWorker
+from protos.knarr import stream_pb2 as pb
+
+
+class NotHere(Exception):
+    """No such pod or container on this node."""
+
+
+class NotNow(Exception):
+    """The container or pod is not in a state that allows the call."""
+
+
+def worker_of(kubelet: Kubelet, namespace: str, name: str) -> PodWorker:
+    """The worker of a pod. Raises NotHere."""
+    worker = kubelet.find(namespace, name)
+    if worker is None:
+        raise NotHere(f'pod "{name}" in namespace "{namespace}" is not on this node')
+    return worker
+
+
+def instance(worker: PodWorker, name: str, previous: bool) -> Container:
+    """The newest instance of a container, or with ``previous`` the one before it. Raises NotHere, NotNow."""
+    instances = worker.subject.runtime.instances(_default(worker, name)) if worker.subject.runtime is not None else []
+    position = 1 if previous else 0
+    if len(instances) > position:
+        return instances[position]
+    if previous:
+        raise NotHere(f'previous terminated container "{name}" in pod "{worker.subject.name}" not found')
+    raise NotNow(f'container "{name}" in pod "{worker.subject.name}" is waiting to start')
+
+
+def running(worker: PodWorker, name: str) -> Container:
+    """The running instance of a container. Raises NotHere, NotNow."""
+    container = instance(worker, name, previous=False)
+    if not container.running:
+        raise NotNow(f'container "{container.name}" in pod "{worker.subject.name}" is not running')
+    return container
+
+
+def sandbox(worker: PodWorker) -> str:
+    """The id of the pod's ready sandbox. Raises NotNow."""
+    current = worker.subject.runtime.sandbox if worker.subject.runtime is not None else None
+    if current is None:
+        raise NotNow(f"pod {worker.subject.key} is not running")
+    return current.id
+
+
+async def read(worker: PodWorker, request: pb.LogRequest, place: Place | None = None) -> AsyncGenerator[bytes, None]:
+    """The part of a container's log that ``request`` asks for. ``place`` tells how far it has come.
+
+    Raises NotHere, NotNow, FileNotFoundError.
+    """
+    name = _default(worker, request.target.container)
+    try:
+        container = instance(worker, name, request.previous)
+        log, container_id = Path(container.log_path), container.id
+    except (NotHere, NotNow):
+        if (left := _log_left(worker, name, request.previous)) is None:
+            raise
+        log, container_id = left, ""
+    query = Query(
+        follow=request.follow and not request.previous,
+        timestamps=request.timestamps,
+        since_ns=_since_ns(request),
+        tail_lines=request.tail_lines if request.HasField("tail_lines") else None,
+        limit_bytes=request.limit_bytes,
+        stream=request.stream.lower() if request.stream != "All" else "",
+    )
+    async with aclosing(read_log(log, query, lambda: _alive(worker, container_id), place)) as chunks:
+        async for data in chunks:
+            yield data
+
+
+def _log_left(worker: PodWorker, name: str, previous: bool) -> Path | None:
+    """The log of an ended container that only the pod's status still knows, as after ``ctl down`` and ``up``.
+
+    Raises NotHere if the log is gone, too.
+    """
+    if (pod := worker.subject.pod) is None:
+        return None
+    reported = (
+        *pod.status.initContainerStatuses,
+        *pod.status.containerStatuses,
+        *pod.status.ephemeralContainerStatuses,
+    )
+    for status in reported:
+        if status.name == name and status.state.HasField("terminated") and status.restartCount >= previous:
+            log = Path(log_directory(pod, worker.services.node), name, f"{status.restartCount - previous}.log")
+            if not log.exists():
+                raise NotHere(f'container "{name}" in pod "{worker.subject.name}" has ended, and its log was removed')
+            return log
+    return None
+
+
+def _default(worker: PodWorker, name: str) -> str:
+    pod = worker.subject.pod
+    if name or pod is None:
+        return name
+    return pod.metadata.annotations.get("kubectl.kubernetes.io/default-container") or pod.spec.containers[0].name
+
+
+def _alive(worker: PodWorker, container_id: str) -> bool:
+    """True while the container may still write to its log."""
+    known = worker.subject.runtime.containers if worker.subject.runtime is not None else ()
+    return any(container.id == container_id and not container.over for container in known)
+
+
+def _since_ns(request: pb.LogRequest) -> int:
+    return time.time_ns() - request.since_seconds * 1_000_000_000 if request.since_seconds else request.since_time_ns

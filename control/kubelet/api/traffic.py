@@ -1,0 +1,64 @@
+"""The kernel's facts about the traffic of pods: the sockets that listen, and who has called a service.
+
+Both are read only when somebody asks ``ctl why``.
+"""
+
+import json
+import struct
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from ipaddress import IPv4Address, IPv6Address, ip_address
+from pathlib import Path
+
+from control.kubelet.cri.runtime import Runtime
+from knarr.linux import conntrack
+from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
+from protos.cri import runtime_pb2 as cri
+from protos.knarr import node_pb2 as pb
+
+WAITING = {"TCP": "0A", "UDP": "07"}
+"""The state of a socket that waits for clients, as /proc/net writes it."""
+CALLERS_MAX = 50
+
+
+async def process_of(runtime: Runtime, container_id: str) -> int:
+    """The pid of a container, which our runtime and containerd give as further information; 0 if it is not given."""
+    answer = await runtime.call("ContainerStatus", cri.ContainerStatusRequest(container_id=container_id, verbose=True))
+    return int(json.loads(answer.info.get("info", "{}")).get("pid", 0))
+
+
+def sockets(pid: int) -> list[pb.Socket]:
+    """The sockets that listen in the network of a process. Raises OSError if the process is gone."""
+    tables, listening = Path(f"/proc/{pid}/net"), list[pb.Socket]()
+    for protocol in WAITING:
+        with (tables / protocol.lower()).open() as lines:
+            listening += parse_sockets(protocol, lines)
+        with suppress(FileNotFoundError), (tables / f"{protocol.lower()}6").open() as lines:  # IPv6 may be off
+            listening += parse_sockets(protocol, lines)
+    return listening
+
+
+def parse_sockets(protocol: str, lines: Iterable[str]) -> Iterator[pb.Socket]:
+    """The listening sockets in a table of /proc/net. An address is written as words in the machine's order. Pure."""
+    for line in lines:
+        _, local, _, state, *_ = line.split()
+        if state == WAITING[protocol]:
+            digits, port = local.split(":")
+            words = [int(digits[at : at + 8], 16) for at in range(0, len(digits), 8)]
+            address = ip_address(struct.pack(f"={len(words)}I", *words))
+            if isinstance(address, IPv6Address):
+                address = address.ipv4_mapped or address
+            yield pb.Socket(protocol=protocol, address=str(address), port=int(port, 16))
+
+
+def callers(request: pb.CallersRequest) -> list[pb.Caller]:
+    """The most frequent clients of a service. The kernel remembers a connection for two minutes after its end.
+
+    Raises OSError.
+    """
+    addresses = {int(IPv4Address(each)) for each in request.addresses if ":" not in each}
+    with Netlink(NETLINK_NETFILTER) as kernel:
+        counts = Counter(each.client for each in conntrack.connections(kernel) if each.asked in addresses)
+    most = counts.most_common(CALLERS_MAX)
+    return [pb.Caller(address=str(IPv4Address(client)), connections=number) for client, number in most]

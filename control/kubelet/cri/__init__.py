@@ -1,0 +1,1 @@
+"""Calls to the runtime: its state, its events and its images."""

@@ -1,0 +1,179 @@
+"""Pulls images according to imagePullPolicy: one pull at a time per image, with back-off after failures.
+
+The back-off is 10 s doubling to 5 min, as for containers. It is per pod and image: another pod may have the right pull
+secret. It is only in memory, so a restarted kubelet tries again at once.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass
+
+from control.kubelet.cri.keyring import credentials
+from control.kubelet.cri.runtime import Runtime, RuntimeFailed
+from protos.cri import runtime_pb2 as cri
+from protos.k8s import core_v1_pb2 as core
+
+log = logging.getLogger(__name__)
+
+BACKOFF_INITIAL_S, BACKOFF_MAX_S = 10.0, 300.0
+
+Tell = Callable[[str, str, str], None]
+"""(event type, reason, message)"""
+
+
+Fetch = Callable[[str], Awaitable[str]]
+
+
+class ImageProblem(Exception):
+    """The image is not available now. ``reason``: the container's waiting reason. ``retry_at``: when to try again."""
+
+    def __init__(self, reason: str, message: str, retry_at: float) -> None:
+        super().__init__(message)
+        self.reason, self.message, self.retry_at = reason, message, retry_at
+
+
+@dataclass(frozen=True)
+class Image:
+    """An image on the node: its reference for CreateContainer, and its user (uid, name, or None if unset)."""
+
+    ref: str
+    user: str | int | None = None
+    size_bytes: int = 0
+
+
+@dataclass
+class _Backoff:
+    delay_s: float
+    until: float
+    message: str
+
+
+Backoffs = dict[str, _Backoff]
+"""The failed pulls of one pod, by image."""
+
+
+def pull_policy(spec: core.Container) -> str:
+    """imagePullPolicy, or Kubernetes' default: Always for tag latest or no tag, else IfNotPresent."""
+    if spec.imagePullPolicy:
+        return spec.imagePullPolicy
+    name = spec.image.rpartition("/")[2]
+    tagless = ":" not in name and "@" not in spec.image
+    return "Always" if tagless or name.endswith(":latest") else "IfNotPresent"
+
+
+class Images:
+    """The images of one runtime. ``now`` is the clock, seconds since the epoch.
+
+    ``fetch`` copies an image from another node and returns that node's name, or "" if none has it.
+    """
+
+    def __init__(self, runtime: Runtime, now: Callable[[], float] = time.time, fetch: Fetch | None = None) -> None:
+        self._runtime, self._now, self._fetch = runtime, now, fetch
+        self._pulls: dict[str, asyncio.Lock] = {}
+
+    async def ensure(
+        self, spec: core.Container, auths: Iterable[cri.AuthConfig], tell: Tell, backoffs: Backoffs
+    ) -> Image:
+        """The image of ``spec``, pulled if its policy says so. Raises ImageProblem; RuntimeFailed if the runtime is
+        down.
+        """
+        policy, name = pull_policy(spec), spec.image
+        if policy != "Always":
+            image = await self._find(name)
+            if image is not None:
+                tell("Normal", "Pulled", f'Container image "{name}" already present on machine')
+                return image
+        if policy == "Never":
+            message = f'Container image "{name}" is not present with pull policy of Never'
+            tell("Warning", "ErrImageNeverPull", message)
+            raise ImageProblem("ErrImageNeverPull", message, self._now() + BACKOFF_INITIAL_S)
+        asked = self._now()
+        async with self._pulls.setdefault(name, asyncio.Lock()):
+            return await self._pull(name, policy, list(auths), tell, asked, backoffs)
+
+    async def prefetch(
+        self, spec: core.Container, auths: Iterable[cri.AuthConfig], tell: Tell, backoffs: Backoffs
+    ) -> None:
+        """Pull a missing image before its container needs it, if the policy is IfNotPresent. Raises like ``ensure``."""
+        if pull_policy(spec) == "IfNotPresent" and await self._find(spec.image) is None:
+            asked = self._now()
+            async with self._pulls.setdefault(spec.image, asyncio.Lock()):
+                await self._pull(spec.image, "IfNotPresent", list(auths), tell, asked, backoffs)
+
+    async def _find(self, name: str) -> Image | None:
+        answer = await self._runtime.call("ImageStatus", cri.ImageStatusRequest(image=cri.ImageSpec(image=name)))
+        return _image(answer.image) if answer.HasField("image") else None
+
+    async def _pull(
+        self, name: str, policy: str, auths: list[cri.AuthConfig], tell: Tell, asked: float, backoffs: Backoffs
+    ) -> Image:
+        """Pull an image whose lock the caller holds; ``asked`` is when the caller began to wait for the lock.
+
+        With IfNotPresent another container may have pulled the image in the meantime.
+        """
+        if policy == "IfNotPresent" and (present := await self._find(name)) is not None:
+            tell("Normal", "Pulled", f'Container image "{name}" already present on machine')
+            return present
+        node = await self._fetch(name) if self._fetch is not None and policy == "IfNotPresent" else ""
+        if node and (present := await self._find(name)) is not None:
+            tell("Normal", "Pulled", f'Container image "{name}" copied from node {node}')
+            return present
+        held = backoffs.get(name)
+        if held is not None and held.until > self._now():
+            raise ImageProblem("ErrImagePull", held.message, held.until)
+        began = self._now()
+        tell("Normal", "Pulling", f'Pulling image "{name}"')
+        try:
+            await self._pull_with(name, auths)
+        except RuntimeFailed as err:
+            if err.unavailable:
+                raise
+            raise self._failed(name, err, tell, backoffs) from err
+        backoffs.pop(name, None)
+        present = await self._find(name)
+        if present is None:
+            raise ImageProblem("ErrImagePull", f"{name} was pulled but is not there", self._now() + BACKOFF_INITIAL_S)
+        now = self._now()
+        tell(
+            "Normal",
+            "Pulled",
+            f'Successfully pulled image "{name}" in {_duration(now - began)} ({_duration(now - asked)} including '
+            f"waiting). Image size: {present.size_bytes} bytes.",
+        )
+        return present
+
+    async def _pull_with(self, name: str, auths: list[cri.AuthConfig]) -> None:
+        """Pull with each credential in turn until one works; without credentials pull anonymously."""
+        request = cri.PullImageRequest(image=cri.ImageSpec(image=name))
+        for number, auth in enumerate(auths or [cri.AuthConfig()]):
+            if auths:
+                request.auth.CopyFrom(auth)
+            try:
+                await self._runtime.call("PullImage", request, timeout_s=None)
+                return
+            except RuntimeFailed:
+                if number + 1 >= len(auths):
+                    raise
+
+    def _failed(self, name: str, err: RuntimeFailed, tell: Tell, backoffs: Backoffs) -> ImageProblem:
+        held = backoffs.get(name)
+        delay = BACKOFF_INITIAL_S if held is None else min(2 * held.delay_s, BACKOFF_MAX_S)
+        backoff = backoffs[name] = _Backoff(delay, self._now() + delay, str(err))
+        tell("Warning", "Failed", f'Failed to pull image "{name}": {err}')
+        tell("Warning", "Failed", "Error: ErrImagePull")
+        log.info("image pull failed", extra={"image": name, "cause": str(err), "retry_s": delay})
+        return ImageProblem("ErrImagePull", backoff.message, backoff.until)
+
+
+def _image(image: cri.Image) -> Image:
+    user: str | int | None = image.uid.value if image.HasField("uid") else image.username or None
+    return Image(image.id, user, image.size)
+
+
+def _duration(seconds: float) -> str:
+    return f"{seconds * 1000:.0f}ms" if seconds < 1 else f"{seconds:.3f}s"
+
+
+__all__ = ["Backoffs", "Image", "ImageProblem", "Images", "credentials", "pull_policy"]

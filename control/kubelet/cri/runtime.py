@@ -1,0 +1,224 @@
+"""The CRI client: calls the runtime and reads the state of pods from it. Works with any CRI v1 runtime."""
+
+import asyncio
+import logging
+import tempfile
+from collections.abc import AsyncIterator, Iterable
+from dataclasses import dataclass
+from typing import Any
+
+import grpc
+
+from control.kubelet.cri.spans import Spans
+from control.kubelet.decisions.state import (
+    OWNER,
+    POD_UID,
+    Container,
+    PodRuntime,
+    Sandbox,
+    container_of,
+    named,
+    pod_runtime,
+    sandbox_of,
+)
+from knarr import containerd
+from knarr.rpc.serving import open_channel
+from protos.cri import runtime_pb2 as cri
+from protos.cri.runtime_pb2_grpc import ImageServiceStub, RuntimeServiceStub
+from protos.knarr import images_pb2
+from protos.knarr.images_pb2_grpc import ImagesStub
+
+log = logging.getLogger(__name__)
+
+CALL_TIMEOUT_S = 120.0
+"""Limit of a call that should be quick, seconds (Kubernetes' runtime request timeout is two minutes)."""
+
+
+class RuntimeFailed(Exception):
+    """A CRI call failed; the text is the runtime's. Observe the pod again before a retry.
+
+    ``missing``: the sandbox, container or image does not exist. ``unavailable``: the runtime did not answer.
+    """
+
+    def __init__(self, call: str, code: grpc.StatusCode, detail: str) -> None:
+        super().__init__(detail or f"{call}: {code.name}")
+        self.call, self.code, self.detail = call, code, detail
+        self.missing = code is grpc.StatusCode.NOT_FOUND
+        self.unavailable = code is grpc.StatusCode.UNAVAILABLE
+
+
+class RuntimeSilent(RuntimeFailed):
+    """The runtime does not offer this call (UNIMPLEMENTED)."""
+
+
+def _failed(call: str, err: grpc.aio.AioRpcError) -> RuntimeFailed:
+    kind = RuntimeSilent if err.code() is grpc.StatusCode.UNIMPLEMENTED else RuntimeFailed
+    return kind(call, err.code(), err.details() or "")
+
+
+@dataclass(frozen=True)
+class PodIdentity:
+    """The identity of a pod in the runtime, from its sandbox's metadata."""
+
+    uid: str
+    name: str
+    namespace: str
+
+
+class Runtime:
+    """A CRI runtime at ``endpoint`` (``unix:///...``). Every method raises RuntimeFailed.
+
+    ``owner``: the value of the annotation ``OWNER`` of this kubelet's pods, if the runtime has pods of others, too.
+    Those of others do not appear among changes.
+    """
+
+    def __init__(self, endpoint: str, owner: str = "") -> None:
+        self.endpoint, self.spans, self._owner = endpoint, Spans(), owner
+        self._channel = open_channel(endpoint)
+        self._runtime = RuntimeServiceStub(self._channel)
+        self._images = ImageServiceStub(self._channel)
+        self._own = ImagesStub(self._channel)
+        # The status of an exited container never changes, so it is requested only once.
+        self._exited: dict[str, cri.ContainerStatus] = {}
+
+    async def aclose(self) -> None:
+        """Close the connection."""
+        await self._channel.close()
+
+    async def call(self, name: str, request: Any, timeout_s: float | None = CALL_TIMEOUT_S) -> Any:
+        """Call rpc ``name`` of ImageService if it has one, else of RuntimeService. ``timeout_s`` None: no limit."""
+        stub: Any = self._images if hasattr(self._images, name) else self._runtime
+        try:
+            with self.spans.measured(name, request) as metadata:
+                return await getattr(stub, name)(request, timeout=timeout_s, wait_for_ready=False, metadata=metadata)
+        except grpc.aio.AioRpcError as err:
+            raise _failed(name, err) from err
+
+    async def save(self, request: images_pb2.SaveRequest) -> AsyncIterator[images_pb2.Chunk]:
+        """An archive with images, in chunks. Only our own runtime offers this."""
+        try:
+            async for chunk in self._own.Save(request):
+                yield chunk
+        except grpc.aio.AioRpcError as err:
+            raise _failed("Save", err) from err
+
+    async def load(self, chunks: AsyncIterator[images_pb2.Chunk]) -> None:
+        """Read images from an archive."""
+        if self._owner:
+            return await self._import(chunks)
+        try:
+            await self._own.Load(chunks)
+        except grpc.aio.AioRpcError as err:
+            raise _failed("Load", err) from err
+
+    async def _import(self, chunks: AsyncIterator[images_pb2.Chunk]) -> None:
+        with tempfile.TemporaryFile() as archive:
+            async for chunk in chunks:
+                archive.write(chunk.data)
+            archive.seek(0)
+            try:
+                await asyncio.to_thread(containerd.load, self.endpoint, archive)
+            except OSError as err:
+                raise RuntimeFailed("Load", grpc.StatusCode.UNKNOWN, str(err)) from err
+
+    async def version(self) -> cri.VersionResponse:
+        """Name and version of the runtime."""
+        return await self.call("Version", cri.VersionRequest(version="v1"), 5.0)
+
+    async def status(self) -> cri.StatusResponse:
+        """The runtime's conditions: RuntimeReady and NetworkReady."""
+        return await self.call("Status", cri.StatusRequest(), 10.0)
+
+    async def systemd_cgroups(self) -> bool:
+        """True if the runtime takes systemd slices as cgroup parents. Without RuntimeConfig it takes cgroupfs paths."""
+        try:
+            answer = await self.call("RuntimeConfig", cri.RuntimeConfigRequest(), 5.0)
+        except RuntimeSilent:
+            return False
+        return answer.HasField("linux") and answer.linux.cgroup_driver == cri.SYSTEMD
+
+    async def pods(self) -> dict[str, PodIdentity]:
+        """Every pod with a sandbox, by uid."""
+        answer = await self.call("ListPodSandbox", cri.ListPodSandboxRequest())
+        metadata = (item.metadata for item in answer.items if item.metadata.uid)
+        return {meta.uid: PodIdentity(meta.uid, meta.name, meta.namespace) for meta in metadata}
+
+    async def fingerprint(self) -> dict[str, int]:
+        """A hash per pod uid of the states of its sandboxes and containers: a cheap way to find changed pods."""
+        sandboxes, containers = await asyncio.gather(
+            self.call("ListPodSandbox", cri.ListPodSandboxRequest()),
+            self.call("ListContainers", cri.ListContainersRequest()),
+        )
+        facts: dict[str, set[tuple[str, int]]] = {}
+        ours = [item for item in sandboxes.items if not self._owner or item.annotations.get(OWNER) == self._owner]
+        for item in ours:
+            facts.setdefault(item.metadata.uid, set()).add((item.id, item.state))
+        for item in containers.containers:
+            uid = item.labels.get(POD_UID, "")
+            if not self._owner or uid in facts:
+                facts.setdefault(uid, set()).add((item.id, item.state))
+        return {uid: hash(frozenset(known)) for uid, known in facts.items()}
+
+    async def observe(self, uid: str) -> PodRuntime:
+        """Everything the runtime has of pod ``uid``."""
+        labels = {POD_UID: uid}
+        sandboxes, containers = await asyncio.gather(
+            self.call("ListPodSandbox", cri.ListPodSandboxRequest(filter=cri.PodSandboxFilter(label_selector=labels))),
+            self.call("ListContainers", cri.ListContainersRequest(filter=cri.ContainerFilter(label_selector=labels))),
+        )
+        sandbox_statuses, container_statuses = await asyncio.gather(
+            asyncio.gather(*(self._sandbox(item) for item in sandboxes.items)),
+            asyncio.gather(*(self._container(item) for item in containers.containers)),
+        )
+        runtime = pod_runtime(uid, _present(sandbox_statuses), _present(container_statuses))
+        if sandboxes.items:
+            newest = max(sandboxes.items, key=lambda item: item.metadata.attempt)
+            runtime = named(runtime, dict(newest.labels), dict(newest.annotations))
+        return runtime
+
+    async def _sandbox(self, item: cri.PodSandbox) -> Sandbox | None:
+        if item.state != cri.SANDBOX_READY:
+            return sandbox_of(item, None)
+        try:
+            answer = await self.call("PodSandboxStatus", cri.PodSandboxStatusRequest(pod_sandbox_id=item.id))
+        except RuntimeFailed as err:
+            if err.missing:
+                return None
+            raise
+        return sandbox_of(item, answer.status)
+
+    async def _container(self, item: cri.Container) -> Container | None:
+        known = self._exited.get(item.id)
+        if known is not None:
+            return container_of(item, known)
+        try:
+            answer = await self.call("ContainerStatus", cri.ContainerStatusRequest(container_id=item.id))
+        except RuntimeFailed as err:
+            if err.missing:
+                return None
+            raise
+        if answer.status.state == cri.CONTAINER_EXITED:
+            self._exited[item.id] = answer.status
+        return container_of(item, answer.status)
+
+    def forget(self, container_ids: Iterable[str]) -> None:
+        """Drop the cached status of removed containers."""
+        for container_id in container_ids:
+            self._exited.pop(container_id, None)
+
+    async def events(self) -> AsyncIterator[cri.ContainerEventResponse]:
+        """Container events as they happen, until the stream ends. Raises RuntimeSilent if the runtime has none."""
+        stream = self._runtime.GetContainerEvents(cri.GetEventsRequest())
+        try:
+            async for event in stream:
+                if not self._owner or event.pod_sandbox_status.annotations.get(OWNER) == self._owner:
+                    yield event
+        except grpc.aio.AioRpcError as err:
+            kind = RuntimeSilent if err.code() is grpc.StatusCode.UNIMPLEMENTED else RuntimeFailed
+            raise kind("GetContainerEvents", err.code(), err.details() or "") from err
+        finally:
+            stream.cancel()
+
+
+def _present(items: "Iterable[Any]") -> list[Any]:
+    return [item for item in items if item is not None]

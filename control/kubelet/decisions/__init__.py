@@ -1,0 +1,1 @@
+"""What a pod needs next, and its translation to CRI."""

@@ -1,0 +1,365 @@
+"""The Node object of this machine, and the loop that keeps it and its Lease fresh. ``node_status`` is pure.
+
+Two heartbeats, as in Kubernetes: a small Lease in namespace kube-node-lease every 10 s, and the whole status when it
+changed or every 5 minutes.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+from control.api import meta, quantity, times
+from control.api.nodes import LEASE_NAMESPACE, MACHINE, RELEASE, RESTRICTED, TUNNEL
+from control.client import Client, errors
+from control.kubelet.cri.podnetwork import PodNetwork
+from control.kubelet.cri.runtime import Runtime, RuntimeFailed, RuntimeSilent
+from control.kubelet.decisions.hugepages import PREFIX
+from control.kubelet.housekeeping.thresholds import DISK, MEMORY, PIDS
+from control.kubelet.node.machine import Machine
+from protos.cri import runtime_pb2 as cri
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s.coordination_v1_pb2 import Lease
+
+log = logging.getLogger(__name__)
+
+LEASE_S = 40
+HEARTBEAT_S = 10.0
+STATUS_EVERY_S = 300.0
+RETRY_S = 1.0
+RUNTIME_GRACE_S = 30.0
+"""How long the runtime may be unreachable before the node is reported as not ready, seconds.
+
+Pods keep running while the runtime restarts, and services must keep sending them traffic."""
+PODS_MAX = 110
+PRESSURES = {
+    MEMORY: ("KubeletHas{}Memory", "{} memory available", "Insufficient", "Sufficient"),
+    DISK: ("KubeletHas{}DiskPressure", "{}disk pressure", "", "No"),
+    PIDS: ("KubeletHas{}PID", "{} PID available", "Insufficient", "Sufficient"),
+}
+"""Per pressure condition: reason and message, and the word to put into both if it is true, and if it is false."""
+
+
+@dataclass(frozen=True)
+class Identity:
+    """The node's name, addresses and labels."""
+
+    name: str
+    ip: str
+    port: int = 10250
+    version: str = "v1.36.0-knarr"
+    labels: tuple[tuple[str, str], ...] = ()
+    pods_max: int = PODS_MAX
+    pod_cidr: str = ""
+    """The range of its pods' addresses, if its runtime has one already. Else the control plane gives one."""
+    machine_ip: str = ""
+    """The address of its machine, if other machines cannot reach ``ip``."""
+    taints: tuple[core.Taint, ...] = ()
+    """The taints with which it registers. Later they belong to the cluster's users."""
+    release: str = ""
+    """The version of knarr."""
+    tunnel: str = ""
+    """The machine's public key and port for encrypted traffic, as ``KEY:PORT``."""
+
+
+@dataclass(frozen=True)
+class RuntimeHealth:
+    """The runtime's version and health. ``problem``: why the node is not ready, or ""."""
+
+    version: str = ""
+    problem: str = ""
+    handlers: tuple[cri.RuntimeHandler, ...] = ()
+
+
+def node_labels(identity: Identity, machine: Machine) -> dict[str, str]:
+    """The labels that every node has, and those of ``--node-labels``."""
+    return {
+        "kubernetes.io/hostname": identity.name,
+        "kubernetes.io/os": "linux",
+        "kubernetes.io/arch": machine.architecture,
+        **dict(identity.labels),
+    }
+
+
+def node_status(
+    old: core.NodeStatus,
+    identity: Identity,
+    machine: Machine,
+    pressures: Collection[str],
+    runtime: RuntimeHealth,
+    now: float,
+    devices: Mapping[str, tuple[int, int]] | None = None,
+) -> core.NodeStatus:
+    """The status to report. ``pressures``: the pressure conditions that are true. ``old``: the last reported status,
+    for the transition times of conditions that have not changed, and for what others write into it. ``devices``:
+    (all, healthy) devices by the resource of their plugin."""
+    status = core.NodeStatus()
+    # Users offer further resources by adding them to the capacity.
+    for name, text in {
+        **{name: old.capacity[name].string for name in old.capacity},
+        **offer(identity, machine),
+    }.items():
+        status.capacity[name].string = status.allocatable[name].string = text
+    status.capacity["memory"].string = _kibibytes(machine.memory_bytes)
+    for name, counts in (devices or {}).items():
+        status.capacity[name].string, status.allocatable[name].string = (quantity.canonical(str(n)) for n in counts)
+    if identity.ip:
+        status.addresses.add(type="InternalIP", address=identity.ip)
+    status.addresses.add(type="Hostname", address=identity.name)
+    status.daemonEndpoints.kubeletEndpoint.Port = identity.port
+    status.volumesAttached.extend(old.volumesAttached)
+    status.volumesInUse.extend(old.volumesInUse)
+    info = status.nodeInfo
+    info.machineID, info.systemUUID, info.bootID = machine.machine_id, machine.machine_id, machine.boot_id
+    info.kernelVersion, info.osImage, info.architecture = machine.kernel, machine.os_image, machine.architecture
+    info.containerRuntimeVersion, info.kubeletVersion = runtime.version, identity.version
+    info.kubeProxyVersion, info.operatingSystem = "", "linux"
+    for handler in runtime.handlers:
+        status.runtimeHandlers.add(name=handler.name).features.userNamespaces = handler.features.user_namespaces
+    for condition in _conditions(pressures, runtime):
+        _stamp(condition, old, now)
+        status.conditions.append(condition)
+    return status
+
+
+def offer(identity: Identity, machine: Machine) -> dict[str, str]:
+    """The resources that the node has by itself for pods, as quantities. Huge pages are not part of the memory."""
+    amounts = {
+        "cpu": str(machine.cpus),
+        "memory": _kibibytes(machine.memory_bytes - sum(total for _, total in machine.hugepages)),
+        "ephemeral-storage": f"{machine.storage_bytes // 1024}Ki",
+        "pods": str(identity.pods_max),
+        **{f"{PREFIX}{size}": _kibibytes(total) for size, total in machine.hugepages},
+    }
+    return {name: quantity.canonical(text) for name, text in amounts.items()}
+
+
+def _kibibytes(size: int) -> str:
+    return quantity.canonical(f"{size // 1024}Ki")
+
+
+def _conditions(pressures: Collection[str], runtime: RuntimeHealth) -> list[core.NodeCondition]:
+    return [
+        *(_pressure(type_, type_ in pressures) for type_ in PRESSURES),
+        core.NodeCondition(
+            type="Ready",
+            status="False" if runtime.problem else "True",
+            reason="KubeletNotReady" if runtime.problem else "KubeletReady",
+            message=runtime.problem or "kubelet is posting ready status",
+        ),
+    ]
+
+
+def _pressure(type_: str, is_true: bool) -> core.NodeCondition:
+    reason, message, bad, good = PRESSURES[type_]
+    word = bad if is_true else good
+    text = f"kubelet has {message.format(word.lower() + ' ' if type_ == DISK and word else word.lower())}"
+    return core.NodeCondition(type=type_, status=str(is_true), reason=reason.format(word), message=text)
+
+
+def _stamp(condition: core.NodeCondition, old: core.NodeStatus, now: float) -> None:
+    before = meta.find_condition(old.conditions, condition.type)
+    condition.lastHeartbeatTime.seconds = int(now)
+    condition.lastTransitionTime.seconds = int(now)
+    if before is not None and before.status == condition.status:
+        condition.lastTransitionTime.CopyFrom(before.lastTransitionTime)
+
+
+def same_but_heartbeat(left: core.NodeStatus, right: core.NodeStatus) -> bool:
+    """True if the statuses differ only in the heartbeat times."""
+    one, other = core.NodeStatus(), core.NodeStatus()
+    one.CopyFrom(left)
+    other.CopyFrom(right)
+    for status in (one, other):
+        for condition in status.conditions:
+            condition.ClearField("lastHeartbeatTime")
+    return one == other
+
+
+def health_of(version: cri.VersionResponse, status: cri.StatusResponse) -> RuntimeHealth:
+    """The runtime's health from its answers to Version and Status."""
+    false = [c for c in status.status.conditions if not c.status and c.type in ("RuntimeReady", "NetworkReady")]
+    problem = "; ".join(f"{c.type}=false reason:{c.reason} message:{c.message}" for c in false)
+    name = f"{version.runtime_name}://{version.runtime_version.removeprefix('v')}"
+    return RuntimeHealth(name, problem, tuple(status.runtime_handlers))
+
+
+def _give_range(node: core.Node, pod_cidr: str) -> None:
+    """Write the range of a node whose runtime has one already. It cannot change later."""
+    if pod_cidr and not node.spec.podCIDR:
+        node.spec.podCIDR = pod_cidr
+        node.spec.podCIDRs[:] = [pod_cidr]
+
+
+class NodeReporter:
+    """Registers the node and keeps its status and lease fresh."""
+
+    def __init__(
+        self,
+        client: Client,
+        runtime: Runtime,
+        identity: Identity,
+        machine: Machine,
+        now: Callable[[], float] = time.time,
+        network: PodNetwork | None = None,
+    ) -> None:
+        """``network``: for a runtime that must be given one."""
+        self._network = network
+        self.client, self.runtime, self.identity, self.machine = client, runtime, identity, machine
+        self.now = now
+        self.pressures: Callable[[], Collection[str]] = frozenset
+        """Returns the pressure conditions that are true. ``Kubelet`` sets it."""
+        self.devices: Callable[[], Mapping[str, tuple[int, int]]] = dict
+        """Returns the numbers of devices that plugins offer. ``Kubelet`` sets it."""
+        self.node: core.Node | None = None
+        self._reported_at = 0.0
+        self._lease: Lease | None = None
+        self._last_health = RuntimeHealth()
+        self._runtime_cidr = self._range_problem = ""
+        self._registered_at = 0.0
+        self._heard_at = -RUNTIME_GRACE_S
+        self._changed = asyncio.Event()
+
+    def poke(self) -> None:
+        """Report at once: something in the status may have changed."""
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Report until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._report_status(), name="node-status")
+            tasks.create_task(self._renew_lease(), name="node-lease")
+
+    async def _report_status(self) -> None:
+        while True:
+            wait_s = HEARTBEAT_S
+            try:
+                await self._report()
+                if not self._runtime_cidr and self.now() - self._registered_at < HEARTBEAT_S:
+                    wait_s = RETRY_S  # the control plane is about to give the new node its range
+            except errors.ApiError as err:
+                log.info("cannot report node status", extra={"node": self.identity.name, "cause": err.message})
+                self.node, wait_s = None, RETRY_S
+            try:
+                async with asyncio.timeout(wait_s):
+                    await self._changed.wait()
+            except TimeoutError:
+                pass
+            self._changed.clear()
+
+    async def _report(self) -> None:
+        """Write the status if it differs from the API's: a controller may have marked the node as unreachable."""
+        self.node = await (self._read() if self.node is not None else self._register())
+        await self._tell_runtime(self.node.spec.podCIDR)
+        now, health = self.now(), await self._health()
+        due = now - self._reported_at >= STATUS_EVERY_S
+        changed = self._changed_node(self.node, health, now)
+        if due or not same_but_heartbeat(changed.status, self.node.status):
+            try:
+                self.node = await self.client.update_status(changed)
+            except (errors.Conflict, errors.Forbidden):  # such as a changed taint, which Kubernetes calls forbidden
+                newest = await self.client.get(core.Node, self.identity.name)
+                self.node = await self.client.update_status(self._changed_node(newest, health, now))
+            self._reported_at = now
+
+    async def _read(self) -> core.Node:
+        return await self.client.get(core.Node, self.identity.name)
+
+    def _changed_node(self, node: core.Node, health: RuntimeHealth, now: float) -> core.Node:
+        changed: core.Node = meta.copy_of(node)
+        status = node_status(node.status, self.identity, self.machine, self.pressures(), health, now, self.devices())
+        changed.status.CopyFrom(status)
+        return changed
+
+    async def _register(self) -> core.Node:
+        labels = node_labels(self.identity, self.machine)
+        node = core.Node()
+        node.metadata.name = self.identity.name
+        node.metadata.labels.update(labels)
+        node.spec.taints.extend(self.identity.taints)
+        annotations = {MACHINE: self.identity.machine_ip, RELEASE: self.identity.release, TUNNEL: self.identity.tunnel}
+        node.metadata.annotations.update({name: text for name, text in annotations.items() if text})
+        node.metadata.annotations[RESTRICTED] = "true"
+        _give_range(node, self.identity.pod_cidr)
+        now, health = self.now(), await self._health()
+        try:
+            # With its status: the control plane need not take it for a node that is not ready, and taint it.
+            created = await self.client.create(self._changed_node(node, health, now))
+            log.info("registered node", extra={"node": self.identity.name})
+            self._reported_at = self._registered_at = now
+            return created
+        except errors.AlreadyExists:
+            existing = await self.client.get(core.Node, self.identity.name)
+        wanted: core.Node = meta.copy_of(existing)
+        wanted.metadata.labels.update(labels)
+        wanted.metadata.annotations.pop(TUNNEL, None)
+        wanted.metadata.annotations.update(node.metadata.annotations)
+        _give_range(wanted, self.identity.pod_cidr)
+        return existing if wanted == existing else await self.client.update(wanted)
+
+    async def _tell_runtime(self, pod_cidr: str) -> None:
+        """Tell the runtime the range of pod addresses that the control plane has given this node.
+
+        A node whose runtime refuses it is not ready: its pods would get addresses that belong to another node.
+        """
+        if pod_cidr and pod_cidr != self._runtime_cidr:
+            network = cri.NetworkConfig(pod_cidr=pod_cidr)
+            request = cri.UpdateRuntimeConfigRequest(runtime_config=cri.RuntimeConfig(network_config=network))
+            try:
+                await self.runtime.call("UpdateRuntimeConfig", request)
+                if self._network is not None:
+                    await self._network.provide(pod_cidr)
+                self._runtime_cidr, self._range_problem = pod_cidr, ""
+            except RuntimeSilent:  # the runtime gets its addresses elsewhere
+                self._runtime_cidr = pod_cidr
+            except (RuntimeFailed, OSError) as err:
+                if not (isinstance(err, RuntimeFailed) and err.unavailable):
+                    self._range_problem = f"the runtime refuses the range of pod addresses {pod_cidr}: {err}"
+                log.warning("the runtime does not take the range of pod addresses", extra={"cause": str(err)})
+
+    async def _health(self) -> RuntimeHealth:
+        try:
+            version, status = await self.runtime.version(), await self.runtime.status()
+        except RuntimeFailed as err:
+            if self.now() - self._heard_at < RUNTIME_GRACE_S:
+                return replace(self._last_health, problem=self._range_problem)
+            return replace(self._last_health, problem=f"container runtime is down: {err}")
+        self._last_health, self._heard_at = health_of(version, status), self.now()
+        return replace(self._last_health, problem=self._range_problem or self._last_health.problem)
+
+    async def _renew_lease(self) -> None:
+        while True:
+            wait_s = HEARTBEAT_S
+            try:
+                async with asyncio.timeout(HEARTBEAT_S):
+                    await self._renew()
+            except (errors.ApiError, TimeoutError) as err:
+                log.info("cannot renew node lease", extra={"node": self.identity.name, "cause": str(err)})
+                wait_s = RETRY_S
+            await asyncio.sleep(wait_s)
+
+    async def _renew(self) -> None:
+        """Renew the lease as this kubelet has written it last. Read it only if somebody else has written it since."""
+        lease, self._lease = self._lease, None
+        if lease is not None:
+            with suppress(errors.Conflict, errors.NotFound):
+                self._lease = await self.client.update(self._claimed(lease))
+                return
+        try:
+            lease = await self.client.get(Lease, self.identity.name, namespace=LEASE_NAMESPACE)
+        except errors.NotFound:
+            self._lease = await self.client.create(self._claimed(Lease()))
+        else:
+            self._lease = await self.client.update(self._claimed(lease))
+
+    def _claimed(self, lease: Lease) -> Lease:
+        """The lease, renewed now. It ends with the node: the garbage collector deletes it."""
+        lease.metadata.name, lease.metadata.namespace = self.identity.name, LEASE_NAMESPACE
+        if self.node is not None and not lease.metadata.ownerReferences:
+            node = self.node.metadata
+            lease.metadata.ownerReferences.add(apiVersion="v1", kind="Node", name=node.name, uid=node.uid)
+        lease.spec.holderIdentity, lease.spec.leaseDurationSeconds = self.identity.name, LEASE_S
+        lease.spec.renewTime.CopyFrom(times.now_micro())
+        return lease

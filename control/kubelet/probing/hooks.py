@@ -1,0 +1,48 @@
+"""Runs lifecycle hooks: postStart right after a container starts, preStop right before it is stopped."""
+
+import asyncio
+
+from control.kubelet.cri.runtime import Runtime, RuntimeFailed
+from control.kubelet.probing.http import Http
+from control.kubelet.probing.probes import http_url, port_number
+from control.relay import http_error
+from protos.cri import runtime_pb2 as cri
+from protos.k8s import core_v1_pb2 as core
+
+
+class HookFailed(Exception):
+    """The hook failed; the text says why."""
+
+
+async def run_hook(
+    handler: core.LifecycleHandler,
+    spec: core.Container,
+    container_id: str,
+    ip: str,
+    runtime: Runtime,
+    http: Http,
+) -> None:
+    """Run ``handler``: exec in the container, httpGet to the pod's address, or sleep. Raises HookFailed.
+
+    The caller limits the time.
+    """
+    try:
+        if handler.HasField("exec"):
+            await _exec(list(handler.exec.command), container_id, runtime)
+        elif handler.HasField("httpGet"):
+            url = http_url(handler.httpGet, ip, port_number(spec, handler.httpGet.port))
+            headers = {header.name: header.value for header in handler.httpGet.httpHeaders}
+            async with http.get(url, headers=headers, ssl=False) as response:
+                if response.status >= 400:
+                    raise HookFailed(f"HTTP hook failed with statuscode: {response.status}")
+        elif handler.HasField("sleep"):
+            await asyncio.sleep(handler.sleep.seconds)
+    except (RuntimeFailed, OSError, ValueError, http_error()) as err:  # ValueError: a bad host or header
+        raise HookFailed(str(err)) from err
+
+
+async def _exec(command: list[str], container_id: str, runtime: Runtime) -> None:
+    answer = await runtime.call("ExecSync", cri.ExecSyncRequest(container_id=container_id, cmd=command), None)
+    if answer.exit_code:
+        output = (answer.stderr or answer.stdout)[:1024].decode(errors="replace").strip()
+        raise HookFailed(f"command '{' '.join(command)}' exited with {answer.exit_code}: {output}")

@@ -1,0 +1,59 @@
+"""Mounts the NFS volumes of pods, with the machine's ``mount`` and its helper ``mount.nfs``.
+
+Nothing here looks at a mounted directory: that would block while its server is down. ``Volumes`` unmounts them.
+"""
+
+import asyncio
+import shutil
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+from control.kubelet.decisions.env import ConfigError
+from control.kubelet.storage.mounts import mount_points_in
+from knarr import programs
+from protos.k8s import core_v1_pb2 as core
+
+MOUNT_S = 60.0
+Claimed = Mapping[str, core.PersistentVolume | None]
+
+
+def wanted_mounts(pod: core.Pod, claimed: Claimed) -> Iterator[tuple[str, str, list[str]]]:
+    """(volume name, ``SERVER:PATH``, mount options) of each NFS volume of the pod and of its claims. Pure."""
+    for volume in pod.spec.volumes:
+        source = volume.volumeSource
+        persistent = claimed.get(source.persistentVolumeClaim.claimName)
+        if source.HasField("nfs"):
+            share, options = source.nfs, []
+        elif persistent is not None and persistent.spec.persistentVolumeSource.HasField("nfs"):
+            share, options = persistent.spec.persistentVolumeSource.nfs, [*persistent.spec.mountOptions]
+        else:
+            continue
+        server = f"[{share.server.strip('[]')}]" if ":" in share.server else share.server
+        read_only = share.readOnly or source.persistentVolumeClaim.readOnly
+        yield volume.name, f"{server}:{share.path}", [*options, "ro"] if read_only else options
+
+
+async def mount(pod: core.Pod, claimed: Claimed, volumes: Path) -> dict[str, str]:
+    """Mount the pod's NFS volumes in the directory ``volumes``; returns their paths by name. Raises ConfigError."""
+    paths = {}
+    for name, share, options in wanted_mounts(pod, claimed):
+        if volumes / name not in mount_points_in(volumes):
+            (volumes / name).mkdir(parents=True, exist_ok=True)
+            if problem := await _mount(share, options, volumes / name):
+                raise ConfigError(f"volume {name}: cannot mount {share}: {problem}")
+        paths[name] = str(volumes / name)
+    return paths
+
+
+async def _mount(share: str, options: list[str], target: Path) -> str:
+    """Run ``mount``; returns why it failed, or ""."""
+    if share.startswith("-"):  # the helper would read it as an option
+        return "the server is no host name or address"
+    try:
+        async with asyncio.timeout(MOUNT_S):
+            done = await programs.run(["mount", "-t", "nfs", "-o", ",".join(options) or "defaults", share, target])
+    except TimeoutError:
+        return f"the server did not answer in {MOUNT_S:.0f} s"
+    if done.returncode and not shutil.which("mount.nfs", path="/sbin:/usr/sbin"):
+        return "this node has no mount.nfs: install the package nfs-common (Debian, Ubuntu) or nfs-utils"
+    return (done.stderr.decode(errors="replace").strip() or "mount failed") if done.returncode else ""

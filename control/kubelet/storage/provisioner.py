@@ -1,0 +1,118 @@
+"""Provisions local volumes: a directory on this node for each claim whose first pod is scheduled here.
+
+The directory is removed when the volume is released. Every node does this for its own disk, so no other component needs
+to know its paths. The results are ordinary local PersistentVolumes.
+"""
+
+import asyncio
+import logging
+from pathlib import Path
+
+from control.api import claims, meta
+from control.client import Client, Informer, WorkQueue, errors
+from control.client.events import EventRecorder, reference_to
+from control.kubelet.storage.volumes import remove_tree
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s.storage_v1_pb2 import StorageClass
+
+log = logging.getLogger(__name__)
+
+
+class Provisioner:
+    """Creates and removes the volumes below ``root`` on node ``node``."""
+
+    def __init__(self, client: Client, recorder: EventRecorder, node: str, root: Path) -> None:
+        self.client, self.recorder, self.node, self.root = client, recorder, node, root
+        self.queue = WorkQueue()
+        own = f"{claims.NODE_FIELD}={node}"
+        self.claims = Informer(client, core.PersistentVolumeClaim, field_selector=own)
+        self.volumes = Informer(client, core.PersistentVolume, field_selector=own)
+        self.claims.add_handler(self._claim_changed)
+        self.volumes.add_handler(self._volume_changed)
+
+    async def run(self) -> None:
+        """Serve until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self.claims.run(), name="informer-claims")
+            tasks.create_task(self.volumes.run(), name="informer-volumes")
+            await self.claims.synced()
+            await self.volumes.synced()
+            while True:
+                await self._next()
+
+    def _claim_changed(self, old: core.PersistentVolumeClaim | None, new: core.PersistentVolumeClaim | None) -> None:
+        if new is not None and self._wants_volume(new):
+            self.queue.add(f"make {meta.key(new)}")
+
+    def _wants_volume(self, claim: core.PersistentVolumeClaim) -> bool:
+        return claims.selected_node(claim) == self.node and not claim.spec.volumeName and not meta.is_deleting(claim)
+
+    def _volume_changed(self, old: core.PersistentVolume | None, new: core.PersistentVolume | None) -> None:
+        if new is not None and self._is_refuse(new):
+            self.queue.add(f"remove {new.metadata.name}")
+
+    def _is_refuse(self, volume: core.PersistentVolume) -> bool:
+        ours = volume.spec.persistentVolumeSource.local.path == str(self.root / volume.metadata.name)
+        released = volume.status.phase == "Released" and volume.spec.persistentVolumeReclaimPolicy == "Delete"
+        return ours and released and claims.node_of(volume) == self.node
+
+    async def _next(self) -> None:
+        key = await self.queue.get()
+        verb, _, name = key.partition(" ")
+        try:
+            await (self._make(name) if verb == "make" else self._remove(name))
+            self.queue.forget(key)
+        except (errors.ApiError, OSError) as err:
+            log.warning("cannot provision or remove volume", extra={"what": key, "cause": str(err)})
+            self.queue.add_rate_limited(key)
+        finally:
+            self.queue.done(key)
+
+    async def _make(self, key: str) -> None:
+        claim = self.claims.get(key)
+        if claim is None or not self._wants_volume(claim):
+            return
+        try:
+            storage_class = await self.client.get(StorageClass, claim.spec.storageClassName)
+        except errors.NotFound:
+            return
+        if storage_class.provisioner != claims.NODE_DISK:
+            return
+        volume = volume_for(claim, storage_class, self.node, self.root)
+        directory = Path(volume.spec.persistentVolumeSource.local.path)
+        await asyncio.to_thread(directory.mkdir, parents=True, exist_ok=True)
+        directory.chmod(0o777)  # containers run as any user
+        try:
+            await self.client.create(volume)
+        except errors.AlreadyExists:
+            return
+        self.recorder.normal(claim, "ProvisioningSucceeded", f"Successfully provisioned volume {volume.metadata.name}")
+
+    async def _remove(self, name: str) -> None:
+        volume = self.volumes.get(name)
+        if volume is None or not self._is_refuse(volume):
+            return
+        await asyncio.to_thread(remove_tree, self.root / name)
+        try:
+            await self.client.delete(core.PersistentVolume, name)
+        except errors.NotFound:
+            log.debug("volume already gone", extra={"volume": name})
+
+
+def volume_for(
+    claim: core.PersistentVolumeClaim, storage_class: StorageClass, node: str, root: Path
+) -> core.PersistentVolume:
+    """The volume for ``claim``. It has a claimRef from the start, so that no other claim can bind it."""
+    volume = core.PersistentVolume()
+    volume.metadata.name = f"pvc-{claim.metadata.uid}"
+    volume.metadata.annotations[claims.PROVISIONED_BY] = claims.NODE_DISK
+    spec = volume.spec
+    spec.capacity["storage"].CopyFrom(claim.spec.resources.requests["storage"])
+    spec.accessModes.extend(claim.spec.accessModes)
+    spec.persistentVolumeSource.local.path = str(root / volume.metadata.name)
+    spec.storageClassName = claim.spec.storageClassName
+    spec.persistentVolumeReclaimPolicy = storage_class.reclaimPolicy or "Delete"
+    spec.claimRef.CopyFrom(reference_to(claim))
+    term = spec.nodeAffinity.required.nodeSelectorTerms.add()
+    term.matchExpressions.add(key=claims.HOSTNAME, operator="In", values=[node])
+    return volume

@@ -1,0 +1,101 @@
+"""Bind-mounts sub-paths of volumes, so that a container cannot replace one by a link before the runtime mounts it.
+
+A container may write to its volume, so a name in it may be a link to anywhere by the time the runtime follows it
+(CVE-2017-1002101, CVE-2021-25741). Therefore the kernel resolves the name beneath the volume (openat2), and the result
+is bind-mounted in the pod's own directory, where no container can write. The runtime gets the path of that mount.
+"""
+
+import errno
+import os
+import stat
+from contextlib import suppress
+from pathlib import Path
+
+from control.kubelet.decisions.env import ConfigError
+from control.kubelet.storage.mounts import bind, unmount
+from knarr.linux.constants import RESOLVE_BENEATH, RESOLVE_NO_MAGICLINKS
+from knarr.linux.paths import openat2
+
+
+def bind_subpath(volume: str, path: str, target: Path) -> None:
+    """Bind-mount ``path`` of ``volume`` on ``target``. Missing directories are created with the volume's mode.
+
+    Raises:
+        ConfigError: a link in the path leads out of the volume.
+        OSError: the path cannot be created or mounted, for example on a read-only volume.
+    """
+    top = os.open(volume, os.O_PATH | os.O_CLOEXEC)
+    try:
+        source_fd = _ensure(top, path)
+        try:
+            _release(target)
+            _make_like(source_fd, target)
+            bind(f"/proc/self/fd/{source_fd}", target, path)
+        finally:
+            os.close(source_fd)
+    finally:
+        os.close(top)
+
+
+def release_subpaths(folder: Path) -> None:
+    """Unmount and remove the targets ``folder/CONTAINER/INDEX``.
+
+    Raises OSError if one cannot be unmounted. It stays then, so that no file of the volume is removed through it.
+    """
+    if folder.is_dir():
+        for container in folder.iterdir():
+            for target in container.iterdir():
+                _release(target)
+            container.rmdir()
+        folder.rmdir()
+
+
+def _release(target: Path) -> None:
+    """Unmount one target and remove its mount point, an empty file or directory."""
+    unmount(target)
+    with suppress(FileNotFoundError):
+        target.rmdir() if target.is_dir() else target.unlink()
+
+
+def _make_like(source_fd: int, target: Path) -> None:
+    target.parent.mkdir(parents=True, exist_ok=True, mode=0o750)
+    if stat.S_ISDIR(os.fstat(source_fd).st_mode):
+        target.mkdir()
+    else:
+        target.touch()
+
+
+def _ensure(top: int, path: str) -> int:
+    """Open ``path`` beneath ``top`` and return its descriptor. Missing directories are created."""
+    mode = stat.S_IMODE(os.fstat(top).st_mode)
+    parts = [part for part in path.split("/") if part not in ("", ".")]
+    for depth in range(1, len(parts)):
+        os.close(_open_or_make(top, parts[:depth], mode))
+    return _open_or_make(top, parts, mode)
+
+
+def _open_or_make(top: int, parts: list[str], mode: int) -> int:
+    with suppress(FileNotFoundError):
+        return _open(top, "/".join(parts) or ".", os.O_PATH)
+    parent = _open(top, "/".join(parts[:-1]) or ".", os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        with suppress(FileExistsError):
+            os.mkdir(parts[-1], dir_fd=parent)
+            fd = os.open(parts[-1], os.O_RDONLY | os.O_NOFOLLOW | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=parent)
+            try:
+                os.fchmod(fd, mode)  # regardless of the umask, with fsGroup's setgid bit
+            finally:
+                os.close(fd)
+    finally:
+        os.close(parent)
+    return _open(top, "/".join(parts), os.O_PATH)
+
+
+def _open(top: int, path: str, flags: int) -> int:
+    """Open ``path`` beneath ``top``. Raises ConfigError, OSError."""
+    try:
+        return openat2(top, path, flags, resolve=RESOLVE_BENEATH | RESOLVE_NO_MAGICLINKS)
+    except OSError as err:
+        if err.errno == errno.EXDEV:
+            raise ConfigError(f"subPath {path} leads out of the volume") from err
+        raise

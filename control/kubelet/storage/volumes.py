@@ -1,0 +1,415 @@
+"""Creates a pod's volumes as host directories before its containers start.
+
+``files_of`` is pure: it returns the files of a configMap, secret, downwardAPI or projected volume. ``Volumes`` writes
+them as Kubernetes does: into a new timestamped directory, then it renames the ``..data`` link, so that readers see
+either all old or all new files.
+"""
+
+import logging
+import os
+import shutil
+import stat
+import subprocess
+import threading
+import time
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from control.api import quantity
+from control.kubelet.csi.ownership import group_of
+from control.kubelet.decisions import hugepages, qos
+from control.kubelet.decisions.config import full_name_of
+from control.kubelet.decisions.env import ConfigError, Sources, field_value, resource_value
+from control.kubelet.storage.mounts import mount_hugepages, mount_points_in, mount_tmpfs, unmount
+from control.kubelet.storage.subpaths import bind_subpath, release_subpaths
+from protos.k8s import core_v1_pb2 as core
+
+log = logging.getLogger(__name__)
+
+DEFAULT_MODE = 0o644
+USUAL_DEVICE_PLUGINS = Path("/var/lib/kubelet/device-plugins")
+"""The manifests of device plugins mount this directory to reach the kubelet. They get this kubelet's in its place."""
+NODE_HOSTS = Path("/etc/hosts")
+SUBPATHS = "volume-subpaths"
+"""Subdirectory of a pod's directory with the bind mounts of ``Volumes.subpath``."""
+
+
+@dataclass(frozen=True)
+class File:
+    """One file of a volume."""
+
+    path: str
+    content: bytes
+    mode: int
+    owner: int = -1
+    """The user id of its owner; -1 leaves it to root."""
+
+
+def files_of(pod: core.Pod, volume: core.Volume, sources: Sources) -> list[File] | None:
+    """The files of a configMap, secret, downwardAPI or projected volume; None for other kinds. Raises ConfigError."""
+    source = volume.volumeSource
+    if source.HasField("configMap"):
+        ref = source.configMap
+        data = _config_map(ref.localObjectReference.name, ref.optional, sources)
+        return _chosen(data, ref.items, _mode(ref), f"configmap {ref.localObjectReference.name}", ref.optional)
+    if source.HasField("secret"):
+        secret_ref = source.secret
+        secret_data = _secret(secret_ref.secretName, secret_ref.optional, sources)
+        return _chosen(
+            secret_data, secret_ref.items, _mode(secret_ref), f"secret {secret_ref.secretName}", secret_ref.optional
+        )
+    if source.HasField("downwardAPI"):
+        return _downward(pod, source.downwardAPI.items, _mode(source.downwardAPI), sources)
+    if source.HasField("projected"):
+        return _projected(pod, source.projected, sources)
+    return None
+
+
+def _mode(source: object) -> int:
+    mode = getattr(source, "defaultMode", 0)
+    return mode or DEFAULT_MODE
+
+
+def _config_map(name: str, optional: bool, sources: Sources) -> dict[str, bytes]:
+    config_map = sources.config_maps.get(name)
+    if config_map is None:
+        if optional:
+            return {}
+        raise ConfigError(f'configmap "{name}" not found')
+    return {**{key: text.encode() for key, text in config_map.data.items()}, **config_map.binaryData}
+
+
+def _secret(name: str, optional: bool, sources: Sources) -> dict[str, bytes]:
+    secret = sources.secrets.get(name)
+    if secret is None:
+        if optional:
+            return {}
+        raise ConfigError(f'secret "{name}" not found')
+    return dict(secret.data)
+
+
+def _chosen(
+    data: Mapping[str, bytes], items: Iterable[core.KeyToPath], mode: int, what: str, optional: bool
+) -> list[File]:
+    chosen = list(items)
+    if not chosen:
+        return [File(key, content, mode) for key, content in sorted(data.items())]
+    files = []
+    for item in chosen:
+        if item.key in data:
+            files.append(File(_inside(item.path), data[item.key], item.mode or mode))
+        elif not optional:
+            raise ConfigError(f"{what} references non-existent key: {item.key}")
+    return files
+
+
+def _inside(path: str) -> str:
+    if path.startswith("/") or ".." in path.split("/"):
+        raise ConfigError(f"volume path {path} must be relative and stay inside the volume")
+    return path
+
+
+def _downward(pod: core.Pod, items: Iterable[core.DownwardAPIVolumeFile], mode: int, sources: Sources) -> list[File]:
+    files = []
+    for item in items:
+        if item.HasField("fieldRef"):
+            text = field_value(pod, item.fieldRef.fieldPath, sources)
+        else:
+            text = resource_value(pod, pod.spec.containers[0], item.resourceFieldRef, sources.allocatable)
+        files.append(File(_inside(item.path), text.encode(), item.mode or mode))
+    return files
+
+
+def _projected(pod: core.Pod, projected: core.ProjectedVolumeSource, sources: Sources) -> list[File]:
+    mode = _mode(projected)
+    files: list[File] = []
+    for source in projected.sources:
+        if source.HasField("configMap"):
+            name, optional = source.configMap.localObjectReference.name, source.configMap.optional
+            files += _chosen(
+                _config_map(name, optional, sources), source.configMap.items, mode, f"configmap {name}", optional
+            )
+        elif source.HasField("secret"):
+            name, optional = source.secret.localObjectReference.name, source.secret.optional
+            files += _chosen(_secret(name, optional, sources), source.secret.items, mode, f"secret {name}", optional)
+        elif source.HasField("downwardAPI"):
+            files += _downward(pod, source.downwardAPI.items, mode, sources)
+        elif source.HasField("serviceAccountToken"):
+            token = source.serviceAccountToken
+            content = sources.tokens[token.audience, token.expirationSeconds].encode()
+            user = _user(pod)
+            is_private = user >= 0 or group_of(pod) is not None
+            files.append(File(_inside(token.path), content, 0o600 if is_private else mode, user))
+        else:
+            kind = source.ListFields()[0][0].name if source.ListFields() else "empty"
+            raise ConfigError(f"projected volume source {kind} is not supported by this kubelet")
+    return files
+
+
+def _user(pod: core.Pod) -> int:
+    """The ``runAsUser`` that all containers of the pod have in common; -1 if there is none."""
+    shared = pod.spec.securityContext
+    default = shared.runAsUser if shared.HasField("runAsUser") else -1
+    contexts = (spec.securityContext for spec in (*pod.spec.initContainers, *pod.spec.containers))
+    users = {own.runAsUser if own.HasField("runAsUser") else default for own in contexts}
+    return users.pop() if len(users) == 1 else -1
+
+
+def wanted_objects(pod: core.Pod) -> tuple[set[str], set[str]]:
+    """(ConfigMap names, Secret names) that the pod's environment and volumes refer to, optional ones included."""
+    maps: set[str] = set()
+    secrets: set[str] = set()
+    for spec in (*pod.spec.initContainers, *pod.spec.containers):
+        for source in spec.envFrom:
+            maps.add(source.configMapRef.localObjectReference.name)
+            secrets.add(source.secretRef.localObjectReference.name)
+        for variable in spec.env:
+            maps.add(variable.valueFrom.configMapKeyRef.localObjectReference.name)
+            secrets.add(variable.valueFrom.secretKeyRef.localObjectReference.name)
+    for volume in pod.spec.volumes:
+        maps.add(volume.volumeSource.configMap.localObjectReference.name)
+        secrets.add(volume.volumeSource.secret.secretName)
+        for projection in volume.volumeSource.projected.sources:
+            maps.add(projection.configMap.localObjectReference.name)
+            secrets.add(projection.secret.localObjectReference.name)
+    return maps - {""}, secrets - {""}
+
+
+class Volumes:
+    """The volumes of this node's pods, below ``root``: ``<root>/<pod uid>/volumes/<volume name>``."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self._writing = threading.Lock()  # threads prepare the containers of a pod in parallel
+
+    def uids(self) -> set[str]:
+        """The uids of the pods that have a directory."""
+        return {entry.name for entry in self.root.iterdir()}
+
+    def pod_dir(self, uid: str) -> Path:
+        """The directory of everything the kubelet keeps for a pod, except logs."""
+        return self.root / uid
+
+    def mount(self, pod: core.Pod, sources: Sources) -> dict[str, str]:
+        """Make every volume of ``pod`` and return their host paths by name. Raises ConfigError, OSError.
+
+        Images are left out: the runtime mounts them.
+        """
+        prepared = (volume for volume in pod.spec.volumes if not volume.volumeSource.HasField("image"))
+        return {volume.name: str(self._mount_one(pod, volume, sources)) for volume in prepared}
+
+    def _mount_one(self, pod: core.Pod, volume: core.Volume, sources: Sources) -> Path:
+        source = volume.volumeSource
+        if volume.name in sources.mounted:
+            return Path(sources.mounted[volume.name])
+        if source.HasField("hostPath") and Path(source.hostPath.path) == USUAL_DEVICE_PLUGINS:
+            return self.root.parent / USUAL_DEVICE_PLUGINS.name
+        if source.HasField("hostPath"):
+            return _host_path(source.hostPath, volume.name)
+        if source.HasField("persistentVolumeClaim"):
+            return _claimed(source.persistentVolumeClaim.claimName, sources)
+        path = self.pod_dir(pod.metadata.uid) / "volumes" / volume.name
+        files = files_of(pod, volume, sources)
+        if files is not None:
+            with self._writing:
+                write_files(path, files, group_of(pod))
+        elif source.HasField("emptyDir") or not source.ListFields():
+            with self._writing:
+                _make_empty_dir(path, pod, source.emptyDir, sources)
+        else:
+            kind = source.ListFields()[0][0].name
+            raise ConfigError(f"volume {volume.name}: {kind} is not supported by this kubelet")
+        return path
+
+    def hosts_file(self, pod: core.Pod, hostname: str, ips: tuple[str, ...], domain: str) -> Path:
+        """Write the pod's /etc/hosts and return its path."""
+        path = self.pod_dir(pod.metadata.uid) / "etc-hosts"
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(hosts_text(pod, hostname, ips, domain))
+        return path
+
+    def message_file(self, pod: core.Pod, container: str, attempt: int) -> Path:
+        """Create the termination message file of instance ``attempt`` of a container."""
+        path = self.pod_dir(pod.metadata.uid) / "messages" / f"{container}.{attempt}"
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.touch()
+        path.chmod(0o666)
+        return path
+
+    def subpath(self, pod: core.Pod, container: str, index: int, volume: str, path: str) -> Path:
+        """Bind-mount ``path`` of a volume for volumeMount ``index`` of a container, and return the mount point. The
+        mount lasts until the pod's directory is removed. Raises ConfigError, OSError."""
+        target = self.pod_dir(pod.metadata.uid) / SUBPATHS / container / str(index)
+        bind_subpath(volume, path, target)
+        return target
+
+    def unmount(self, uid: str) -> None:
+        """Unmount the sub-paths, NFS volumes and volumes in memory of a pod that has ended. Raises OSError."""
+        release_subpaths(self.pod_dir(uid) / SUBPATHS)  # they would keep the memory in use
+        for path in mount_points_in(self.pod_dir(uid) / "volumes"):
+            unmount(path)
+
+    def remove(self, uid: str) -> None:
+        """Remove a pod's directory. If something in it cannot be unmounted, keep it and log a warning."""
+        if any((self.pod_dir(uid) / "volumes").glob("kubernetes.io~csi/*")):  # a bind mount would lose its data
+            log.warning("a storage driver has not released the pod's volumes", extra={"uid": uid})
+            return
+        try:
+            self.unmount(uid)
+        except OSError as err:
+            log.warning("cannot remove the pod's directory", extra={"uid": uid, "cause": str(err)})
+        else:
+            remove_tree(self.pod_dir(uid))
+
+
+def remove_tree(top: Path) -> None:
+    """Remove a directory that a pod wrote to, without crossing into other filesystems.
+
+    ``rm`` removes trees of any depth; shutil.rmtree fails on deep ones.
+    """
+    subprocess.run(["rm", "-rf", "--one-file-system", "--", str(top)], stderr=subprocess.DEVNULL, check=False)
+
+
+def memory_size(pod: core.Pod, source: core.EmptyDirVolumeSource, sources: Sources) -> int | None:
+    """The size in bytes of an emptyDir in memory; None for one on disk. Raises ConfigError for other media.
+
+    It is the smallest of ``sizeLimit``, the pod's memory limit and the node's memory; 0 if none of them is known.
+    """
+    if source.medium not in ("", "Memory"):
+        raise ConfigError(f"emptyDir medium {source.medium} is not known: use Memory, HugePages, or none")
+    if not source.medium:
+        return None
+    limits = (
+        quantity.whole(source.sizeLimit.string or "0"),
+        qos.pod_resources(pod).memory_limit_in_bytes,
+        quantity.whole(sources.allocatable.get("memory", "0")),
+    )
+    return min((limit for limit in limits if limit > 0), default=0)
+
+
+def _make_empty_dir(path: Path, pod: core.Pod, source: core.EmptyDirVolumeSource, sources: Sources) -> None:
+    """Make an emptyDir on disk, in memory or in huge pages. Raises ConfigError, OSError."""
+    is_huge = source.medium.startswith(hugepages.MEDIUM)
+    try:
+        size = hugepages.page_bytes(pod, source.medium) if is_huge else memory_size(pod, source, sources)
+    except hugepages.NoHugePages as err:
+        raise ConfigError(f"emptyDir: {err}") from err
+    path.mkdir(parents=True, exist_ok=True)
+    if size is not None and not path.is_mount():
+        (mount_hugepages if is_huge else mount_tmpfs)(path, size)
+    # As in Kubernetes, only a tmpfs is sticky: on disk, containers of different users may replace each other's files.
+    mode = 0o1777 if source.medium == "Memory" else 0o777
+    if (group := group_of(pod)) is not None:
+        os.chown(path, -1, group)
+        mode |= stat.S_ISGID
+    path.chmod(mode)
+
+
+HOST_PATH_TESTS = {
+    "Directory": stat.S_ISDIR,
+    "File": stat.S_ISREG,
+    "Socket": stat.S_ISSOCK,
+    "CharDevice": stat.S_ISCHR,
+    "BlockDevice": stat.S_ISBLK,
+}
+
+
+def _host_path(source: core.HostPathVolumeSource, name: str) -> Path:
+    path, kind = Path(source.path), source.type
+    if kind == "DirectoryOrCreate" or (not kind and not path.exists()):  # no type: as with containerd
+        path.mkdir(parents=True, exist_ok=True)
+    elif kind == "FileOrCreate" and not path.exists():
+        path.touch()
+    test = HOST_PATH_TESTS.get(kind.removesuffix("OrCreate"))
+    if test is not None and not (path.exists() and test(path.stat().st_mode)):
+        raise ConfigError(f"volume {name}: hostPath type check failed: {path} is not a {kind}")
+    return path
+
+
+def _claimed(name: str, sources: Sources) -> Path:
+    """The directory of a claim's volume on this node."""
+    volume = sources.claimed.get(name)
+    if volume is None:
+        raise ConfigError(f'persistentvolumeclaim "{name}" is not bound')
+    source = volume.spec.persistentVolumeSource
+    if source.HasField("hostPath"):
+        return _host_path(source.hostPath, volume.metadata.name)
+    if not source.HasField("local"):
+        kind = source.ListFields()[0][0].name if source.ListFields() else "none"
+        raise ConfigError(f"persistent volume {volume.metadata.name}: {kind} is not supported by this kubelet")
+    if not Path(source.local.path).exists():
+        raise ConfigError(f"persistent volume {volume.metadata.name}: {source.local.path} is not on this node")
+    return Path(source.local.path)
+
+
+def write_files(path: Path, files: Iterable[File], group: int | None = None) -> None:
+    """Replace the files of a volume atomically; do nothing if they are the same already.
+
+    ``group``, if given, owns the files and may read them whatever their mode is.
+    """
+    path.mkdir(parents=True, exist_ok=True)
+    wanted = list(files)
+    data = path / "..data"
+    if data.is_symlink() and _holds(data, wanted):
+        return
+    fresh = path / f"..{time.time_ns()}"
+    for file in wanted:
+        target = fresh / file.path
+        target.parent.mkdir(parents=True, exist_ok=True)
+        target.write_bytes(file.content)
+        if group is not None or file.owner >= 0:
+            os.chown(target, file.owner, -1 if group is None else group)
+        target.chmod(file.mode if group is None else file.mode | 0o440)
+    fresh.mkdir(exist_ok=True)
+    old = path / data.readlink() if data.is_symlink() else None
+    link = path / "..data_tmp"
+    link.unlink(missing_ok=True)
+    link.symlink_to(fresh.name)
+    link.rename(data)
+    _link_names(path, wanted)
+    if old is not None:
+        shutil.rmtree(old, ignore_errors=True)
+
+
+def _holds(data: Path, files: list[File]) -> bool:
+    there = {str(entry.relative_to(data)): entry for entry in data.rglob("*") if entry.is_file()}
+    return set(there) == {file.path for file in files} and all(
+        there[file.path].read_bytes() == file.content for file in files
+    )
+
+
+def _link_names(path: Path, files: list[File]) -> None:
+    """Create the visible names: links into ``..data``, which need no change when the data changes."""
+    wanted = {file.path.split("/")[0] for file in files}
+    for name in wanted:
+        link = path / name
+        if not link.is_symlink():
+            link.symlink_to(f"..data/{name}")
+    for entry in path.iterdir():
+        if not entry.name.startswith("..") and entry.name not in wanted:
+            entry.unlink()
+
+
+def hosts_text(pod: core.Pod, hostname: str, ips: tuple[str, ...], domain: str) -> str:
+    """The text of a pod's hosts(5) file. With hostNetwork it begins with the node's."""
+    if pod.spec.hostNetwork:
+        of_node = NODE_HOSTS.read_text(errors="replace").splitlines() if NODE_HOSTS.exists() else []
+        return _with_aliases(pod, ["# Kubernetes-managed hosts file (host network).", *of_node])
+    lines = [
+        "# Kubernetes-managed hosts file.",
+        "127.0.0.1\tlocalhost",
+        "::1\tlocalhost ip6-localhost ip6-loopback",
+        "fe00::0\tip6-localnet",
+        "fe00::1\tip6-allnodes",
+        "fe00::2\tip6-allrouters",
+    ]
+    names = "\t".join(filter(None, (full_name_of(pod, domain), hostname)))
+    return _with_aliases(pod, lines + [f"{ip}\t{names}" for ip in ips])
+
+
+def _with_aliases(pod: core.Pod, lines: list[str]) -> str:
+    if pod.spec.hostAliases:
+        lines += ["", "# Entries added by HostAliases."]
+        lines += ["\t".join([alias.ip, *alias.hostnames]) for alias in pod.spec.hostAliases]
+    return "\n".join(lines) + "\n"

@@ -1,0 +1,1 @@
+"""Which cluster, runtime and store a command uses."""

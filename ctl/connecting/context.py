@@ -1,0 +1,236 @@
+"""Resolves the global flags: which server, namespace, runtime and store a command uses."""
+
+from __future__ import annotations
+
+import os
+
+from ctl.parsing.globalflags import GlobalFlags
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from typing import Any
+
+    from control.client import Client
+    from control.client.config import Target
+    from control.client.http.login import Login
+    from knarr.rpc.serving import TLS
+
+RUNTIME_SOCKET = "/run/knarr/cri.sock"
+DEFAULT_STATE_DIR = "/var/lib/knarr"
+"""Both are those of the default cluster in ``ctl.local.state.layout``."""
+RUNTIME_VARIABLE = "CONTAINER_RUNTIME_ENDPOINT"
+"""crictl's variable. The flag takes precedence."""
+RUNTIME_CHOICES = (RUNTIME_VARIABLE, "IMAGE_SERVICE_ENDPOINT", "CRI_CONFIG_FILE")
+"""All variables with which a user chooses another runtime."""
+KUBECONFIG_VARIABLE = "KNARR_KUBECONFIG"
+"""The value ``no`` turns on ``--no-kubeconfig`` for every ``ctl up``. For programs that start clusters of their own."""
+
+
+class Context(GlobalFlags):
+    """The object that every command gets: the global flags, and what they select. Methods import only the modules that
+    they need."""
+
+    _login: Login | None = None
+    _clients: Sequence[Client] = ()
+
+    def target(self) -> Target:
+        """Server, credentials and namespace, from the flags and the config file.
+
+        Raises NoCluster if there is neither a config nor ``--server``, or the config lacks the context.
+        """
+        from ctl.connecting.config import target_of
+
+        return target_of(self)
+
+    def client(self, blocking: bool = False, server: str = "", timeout_s: float | None = None) -> Client:
+        """A client of the apiserver; use it with ``async with``. Raises NoCluster as ``target``.
+
+        ``blocking``: the caller uses ``knarr.rpc.calls.finish`` instead of an event loop. ``server``: only this one of
+        the cluster's API servers. ``timeout_s``: the limit of a call, if the user has given none.
+        """
+        from control.client import Client
+
+        target = self.target()
+        options: dict[str, Any] = {} if timeout_s is None else {"timeout_s": timeout_s}
+        if self.request_timeout is not None:
+            from ctl.parsing.durations import parse_duration
+
+            options["timeout_s"] = parse_duration(self.request_timeout) or None
+        client = Client(
+            [server] if server else [target.server, *self._others(target)],
+            target.tls,
+            act_as=target.act_as,
+            blocking=blocking,
+            warn=_Warnings().tell,
+            login=self._login or target.login,
+            trace_id=os.urandom(16).hex(),
+            field_manager=self.field_manager or "",
+            **options,
+        )
+        self._clients = (*self._clients, client)
+        return client
+
+    def go_over_http(self, login: Login) -> None:
+        """Use the cluster's HTTP API for the rest of the command, with the clients that are open, too."""
+        self._login = login
+        for client in self._clients:
+            client.go_over_http(login)
+
+    def http_login(self) -> Login | None:
+        """How to use the HTTP API of a cluster that has gRPC, too; None if its address is not known."""
+        from control.client.config import read_target
+        from control.client.http.login import Login
+
+        target = self.target()
+        url = target.http
+        if not url and self.is_own_cluster():
+            try:
+                url = read_target(self.layout.kubeconfig).http
+            except (OSError, ValueError):
+                return None
+        if not url or target.tls is None:
+            return None
+        return Login(url, ca=target.tls.ca, cert=target.tls.cert, key=target.tls.key)
+
+    def servers(self) -> list[str]:
+        """The addresses of all API servers of a cluster on several machines; empty for any other cluster."""
+        return self._others(self.target())
+
+    def _others(self, target: Target) -> list[str]:
+        """Further API servers of the cluster, for when the first does not answer."""
+        directory = os.fspath(self.state_dir or DEFAULT_STATE_DIR)
+        if self.server or target.tls is None or os.fspath(target.tls.ca) != f"{directory}/pki/ca.crt":
+            return []
+        try:
+            with open(f"{directory}/apiservers") as lines:  # noqa: PTH123 - pathlib takes longer to load
+                return lines.read().split()
+        except OSError:
+            return []
+
+    def is_own_cluster(self) -> bool:
+        """Whether the command is for the cluster of the state directory."""
+        tls = self.target().tls
+        return tls is not None and tls.ca == self.layout.pki / "ca.crt" and self.layout.settings.exists()
+
+    def current_namespace(self) -> str:
+        """The namespace of a command without ``-A``."""
+        return self.namespace or self.target().namespace
+
+    @property
+    def runtime_endpoint(self) -> str:
+        """The CRI endpoint of the node: the flag, crictl's variable, or the runtime of the cluster."""
+        return self._given_runtime or self._foreign_runtime or self.layout.runtime_endpoint
+
+    @property
+    def _foreign_runtime(self) -> str:
+        """The endpoint that ``ctl up --runtime-endpoint`` has named; empty if the cluster has a runtime of its own."""
+        run = f"{os.fspath(self.state_dir)}/run" if self.state_dir else "/run/knarr"
+        try:
+            return f"unix://{os.readlink(f'{run}/node.sock')}"  # noqa: PTH115 - pathlib takes longer to load
+        except OSError:
+            return ""
+
+    @property
+    def _given_runtime(self) -> str:
+        return self.runtime_flag or os.environ.get(RUNTIME_VARIABLE, "")
+
+    @property
+    def _named_runtime(self) -> str:
+        """The runtime for images that the user has named. The variable does not count if it has the node's runtime,
+        which is not ours: 'ctl env' sets it so."""
+        given = self._given_runtime
+        return "" if not self.runtime_flag and given == self._foreign_runtime else given
+
+    def ensure_runtime(self, is_listing: bool = False) -> str:
+        """The endpoint of a runtime of ours, for images and for containers without a pod. If none answers on the socket
+        of the state directory, start it first.
+
+        A runtime that was named by flag or variable is never started. Raises LabError if the runtime
+        does not start. A listing starts none if none has ever run there, or if the current context belongs to another
+        cluster: that raises Failure, after a message.
+        """
+        if named := self._named_runtime:
+            return named
+        path = os.fspath(self.layout.runtime_socket) if self.state_dir else RUNTIME_SOCKET
+        if listens(path):  # avoids importing gRPC's health service and most of ctl.lab
+            return f"unix://{path}"
+        is_elsewhere, is_used = self.note_other_state_dir(), self.layout.settings.exists()
+        if is_listing and (is_elsewhere or not is_used):
+            from ctl.errors import Failure
+            from ctl.parsing import cli
+
+            why = "is stopped" if is_used else "has never run, so it has no images, containers or volumes"
+            cli.echo(f"The node runtime of {self.layout.state_dir} {why}.", err=True)
+            raise Failure(int(is_used))
+        from ctl.local.running.runtime import ensure_runtime
+
+        return ensure_runtime(self.layout)
+
+    def note_other_state_dir(self) -> bool:
+        """Tell the user if the current context belongs to a cluster in another state directory. Returns whether."""
+        from ctl.connecting.contexts import other_state_dir
+        from ctl.parsing import cli
+
+        if note := other_state_dir(self):
+            cli.echo(note, err=True)
+        return bool(note)
+
+    def neighbours(self) -> list[str]:
+        """The CRI endpoints that get the images of our runtime: those of the cluster's other nodes, and the node's own
+        if that is not ours. Empty if a flag or variable names another runtime."""
+        from ctl.image.spread import neighbours
+
+        if self._named_runtime:
+            return []
+        foreign = self._foreign_runtime
+        return neighbours(self.state_dir or DEFAULT_STATE_DIR) + ([foreign] if foreign else [])
+
+    def store(self) -> tuple[list[str], TLS | None]:
+        """The store's client URLs and the credentials for them."""
+        urls = self.endpoints.split(",") if self.endpoints else []
+        if urls and not any(url.startswith("https://") for url in urls):
+            return urls, None
+        if not urls or self.layout.settings.exists():
+            from ctl.local.running.servers import store_access
+            from ctl.local.state.settings import read_settings
+
+            own, tls = store_access(self.layout, read_settings(self.layout))
+            if not urls or {url.replace("//localhost:", "//127.0.0.1:") for url in urls} & {*own}:
+                return urls or own, tls
+        return urls, self.layout.admin_tls()
+
+
+class _Warnings:
+    """Prints the server's warnings on stderr, each text once, like kubectl."""
+
+    def __init__(self) -> None:
+        self._warned: set[str] = set()
+
+    def tell(self, text: str) -> None:
+        from ctl.parsing import cli
+
+        if text not in self._warned:
+            self._warned.add(text)
+            cli.echo(f"Warning: {text}", err=True)
+
+
+def environment_for(state_dir: os.PathLike[str]) -> dict[str, str]:
+    """The environment for commands about a cluster that a program owns. It lacks the user's choice of a runtime."""
+    kept = {name: value for name, value in os.environ.items() if name not in RUNTIME_CHOICES}
+    return {**kept, "KNARR_STATE_DIR": os.fspath(state_dir), KUBECONFIG_VARIABLE: "no"}
+
+
+def listens(path: str) -> bool:
+    """Whether a process accepts connections on the socket ``path``. The socket file of a killed process accepts
+    none."""
+    import _socket  # loads faster than socket
+
+    connection = _socket.socket(_socket.AF_UNIX)
+    try:
+        connection.connect(path)
+    except OSError:
+        return False
+    finally:
+        connection.close()
+    return True

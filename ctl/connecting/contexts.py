@@ -1,0 +1,164 @@
+"""Selects the cluster of a command when several config files name one. docs/kubectl.md has the rule.
+
+A cluster in kubectl's files counts only if ``ctl up`` added it, or if the user names its context. Otherwise a
+$KUBECONFIG that somebody has set could lead a program that does not know these files to another cluster.
+"""
+
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from control.client.config import read_config
+from control.client.kubeconfig import entries, mark_of, merge
+from ctl.errors import CtlError
+
+if TYPE_CHECKING:
+    from ctl.parsing.globalflags import GlobalFlags
+
+
+@dataclass(frozen=True)
+class Source:
+    """Config files, merged into one config, and the name of the selected context; empty if there is none."""
+
+    files: tuple[Path, ...]
+    config: dict[str, Any]
+    name: str
+
+
+class Foreign(CtlError):
+    """The current context belongs to a cluster that ``ctl up`` did not make. ``source`` says where the context was
+    found."""
+
+    def __init__(self, source: Source, ours: Sequence[str]) -> None:
+        remedy = f"choose another ({', '.join(ours)})" if ours else "start a cluster with 'ctl up'"
+        super().__init__(
+            f"the cluster of the current context is not one of 'ctl up': to use it, name it with "
+            f"--context {source.name}, or {remedy}"
+        )
+        self.source = source
+
+
+def source_of(context: "GlobalFlags") -> Source:
+    """The config files and the context that the global flags select. Raises Foreign, ConfigError, DecodeError,
+    OSError."""
+    name, state = context.context_name or "", context.layout.config
+    if context.config is not None:
+        return _source(context.config, name)
+    others = _Others(name)
+    named = [
+        path for path in named_files() if path != context.layout.kubeconfig
+    ]  # ctl has its own config of this cluster
+    if context.state_dir is None and (other := others.current(named)):
+        return other
+    try:
+        source = _source(state, name)
+    except PermissionError:
+        if other := others.of_cluster(context.layout.state_dir):
+            return other
+        raise
+    except FileNotFoundError:
+        if context.state_dir is None and (other := others.current([_home()]) or others.named()):
+            return other
+        others.refuse()
+        raise
+    if context.state_dir is None and name and name not in entries(source.config, "contexts"):
+        if other := others.current([_home()]) or others.named():
+            return other
+        others.refuse()
+    return source
+
+
+def other_state_dir(context: "GlobalFlags") -> str:
+    """A note for a command about the default state directory, if 'ctl get' would use a cluster in another one."""
+    import shlex
+
+    if context.state_dir is not None:
+        return ""
+    try:
+        source = source_of(context)
+    except (CtlError, OSError, ValueError):
+        return ""
+    cluster = entries(source.config, "contexts").get(source.name, {}).get("cluster")
+    state_dir = mark_of(entries(source.config, "clusters").get(str(cluster), {})).get("state-dir", "")
+    if Path(state_dir) == context.layout.state_dir or not os.path.isdir(state_dir):  # noqa: PTH112 - it never raises
+        return ""
+    return (
+        f"note: the context {source.name} belongs to the cluster in {state_dir}, but this command is about "
+        f"{context.layout.state_dir}. For that cluster, run: export KNARR_STATE_DIR={shlex.quote(state_dir)}"
+    )
+
+
+def _source(path: Path, name: str) -> Source:
+    config = read_config(path)
+    return Source((path,), config, name or str(config.get("current-context") or ""))
+
+
+def named_files() -> list[Path]:
+    """The files of $KUBECONFIG."""
+    return [Path(name) for name in os.environ.get("KUBECONFIG", "").split(":") if name]
+
+
+def _home() -> Path:
+    return Path(os.environ.get("HOME") or "/", ".kube/config")
+
+
+class _Others:
+    """Looks for clusters of ``ctl up`` in kubectl's files, and records why it could not use one."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self.refusals: list[CtlError] = []
+
+    def current(self, files: Sequence[Path]) -> Source | None:
+        """The context that the flags name, else the current one, if ``ctl up`` made its cluster."""
+        config = self._read(files)
+        name = self._name or config.get("current-context") or ""
+        said = entries(config, "contexts").get(name)
+        if said is None:
+            return None
+        source = Source(tuple(files), config, name)
+        if _speaks_grpc(config, said):
+            return source
+        ours = [each for each, said in entries(config, "contexts").items() if _speaks_grpc(config, said)]
+        self.refusals.append(Foreign(source, ours))
+        return None
+
+    def of_cluster(self, state_dir: Path) -> Source | None:
+        """The context that ``ctl up`` added for a cluster whose own config this user may not read."""
+        files = [*named_files(), _home()]
+        config = self._read(files)
+        mine = [
+            name
+            for name, said in entries(config, "contexts").items()
+            if mark_of(said).get("state-dir") == str(state_dir.absolute()) and _speaks_grpc(config, said)
+        ]
+        if self._name:
+            mine = [name for name in mine if name == self._name]
+        return Source(tuple(files), config, mine[0]) if mine else None
+
+    def named(self) -> Source | None:
+        """The context that the flags name, if it belongs to a cluster that ``ctl up`` did not make."""
+        sources = (each.source for each in self.refusals if isinstance(each, Foreign))
+        return next(sources, None) if self._name else None
+
+    def refuse(self) -> None:
+        """Raise the first recorded reason (Foreign or CtlError), if there is one."""
+        if self.refusals:
+            raise self.refusals[0]
+
+    def _read(self, files: Sequence[Path]) -> dict[str, Any]:
+        configs = []
+        for path in files:
+            try:
+                configs.append((path, read_config(path)))
+            except FileNotFoundError:
+                pass
+            except (OSError, ValueError) as err:
+                self.refusals.append(CtlError(f"the config {path} cannot be used: {err}"))
+        return merge(configs)
+
+
+def _speaks_grpc(config: dict[str, Any], said: dict[str, Any]) -> bool:
+    return "grpc" in mark_of(entries(config, "clusters").get(str(said.get("cluster")), {}))

@@ -1,0 +1,39 @@
+"""Lets this computer's browser reach what listens on a machine's loopback address, as the page of ``ctl ui`` does."""
+
+import asyncio
+import socket
+from contextlib import suppress
+
+from ctl.lab.machine import Machine
+
+CHUNK = 1 << 16
+
+
+async def forward(machine: Machine, port: int) -> asyncio.Server:
+    """Listen on the same port here, or on another if it is taken, and pass connections on to the machine."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        inside = machine.socket(socket.SOCK_STREAM)
+        inside.setblocking(False)
+        try:
+            await asyncio.get_running_loop().sock_connect(inside, ("127.0.0.1", port))
+        except OSError:  # nobody listens there any more
+            inside.close()
+            writer.close()
+            return
+        answers, requests = await asyncio.open_connection(sock=inside)
+        await asyncio.gather(_pass(reader, requests), _pass(answers, writer))
+
+    try:
+        return await asyncio.start_server(serve, "127.0.0.1", port)
+    except OSError:
+        return await asyncio.start_server(serve, "127.0.0.1", 0)
+
+
+async def _pass(source: asyncio.StreamReader, target: asyncio.StreamWriter) -> None:
+    """Copy until one side closes the connection."""
+    with suppress(OSError):
+        while data := await source.read(CHUNK):
+            target.write(data)
+            await target.drain()
+    target.close()

@@ -1,2 +1,0 @@
-"""Machines on this computer, for those who learn and test: they are on one link, and can be cut off, killed and
-paused."""

@@ -1,0 +1,1 @@
+"""The cluster on this machine: ``ctl up``, ``down``, ``status``, ``join`` and the like, a file each."""

@@ -1,0 +1,255 @@
+"""``ctl down``: stop the cluster of the state directory and leave nothing of it but that directory."""
+
+import asyncio
+import os
+import shutil
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from ctl.connecting.context import Context
+from ctl.container.spec import is_ours
+from ctl.local import kubectl
+from ctl.local.running import boot, filters, processes, supervision, sweep
+from ctl.local.running.converge import STOP_GRACE_S, Say, converge
+from ctl.local.running.ports import TEARDOWN_DEADLINE_S, check_network
+from ctl.local.state.components import Component, components, runtime
+from ctl.local.state.errors import LabError, Leftovers, NotRoot
+from ctl.local.state.layout import Layout
+from ctl.local.state.lock import exclusive
+from ctl.local.state.nodes import nodes
+from ctl.local.state.reservations import release
+from ctl.local.state.settings import Settings, read_settings
+from ctl.parsing import cli
+from ctl.trees import remove_tree
+
+STOP_ORDER = ("hollow", "controllers", "scheduler", "proxy", "apiserver", "store", "registry")
+"""The kubelets stop before these, so that they do not restart pods; the runtimes stop last, because they remove the
+pods."""
+FORGET_HOLLOW_S = 120.0
+
+
+@cli.command()
+@cli.option("--purge", is_flag=True, help="Also remove the state directory: objects, images, certificates, logs.")
+def down(context: Context, purge: bool) -> None:
+    """Stop the cluster and remove what it left in the kernel: pods, network, mounts, cgroups, sockets.
+
+    The state directory stays, so that the next 'ctl up' finds every object and image again; --purge removes it. Objects
+    in an etcd cluster of yours ('ctl up --store-endpoints') stay there in any case.
+    Containers of 'ctl container' are stopped, and stay with all that they wrote: 'ctl container start' starts them
+    again, and the next 'ctl up' those with a restart policy. --purge removes them and their volumes.
+    """
+    layout = context.layout
+    context.note_other_state_dir()
+    stopped = False
+    if layout.settings.exists():
+        if os.geteuid() != 0:
+            raise NotRoot("ctl down")
+        if purge:
+            _check_purge(layout)
+        supervision.interrupt(layout)
+        with exclusive(layout):
+            stopped = bring_down(layout, cli.echo, keep=not purge)
+    for trouble in kubectl.take_back(layout, is_purged=purge):
+        cli.echo(f"warning: {trouble}", err=True)
+    if purge and layout.state_dir.exists():
+        lost, kept = _containers_and_volumes(layout), _objects_in_etcd(layout)
+        purge_state(layout)
+        cli.echo(f"removed {layout.state_dir}{lost}")
+        if kept:
+            cli.echo(kept)
+    elif purge and boot.remove(layout):  # the user has removed the directory by hand
+        cli.echo(f"removed {boot.unit_name(layout)}")
+    elif not stopped:
+        cli.echo(f"nothing is running ({layout.state_dir})")
+    else:
+        cli.echo(f"down; the state stays in {layout.state_dir}")
+
+
+def _check_purge(layout: Layout) -> None:
+    """Raise LabError if the cluster goes on elsewhere. Its store would wait for this machine's copy."""
+    settings = read_settings(layout)
+    if not settings.members:
+        return
+    from ctl.local.machines import controlplane  # here: a cluster on one machine needs none of it
+
+    if names := controlplane.others(layout, settings):
+        raise LabError(
+            f"the cluster goes on with {' and '.join(names)}: 'ctl leave' takes this machine out of it, and removes "
+            f"the same files"
+        )
+
+
+def _containers_and_volumes(layout: Layout) -> str:
+    """The data that the user loses with the state directory besides the cluster: containers and volumes of ``ctl
+    container``."""
+    counts = []
+    for folder, kind in ((layout.containers, "container"), (layout.volumes, "volume")):
+        count = len(list(folder.iterdir())) if folder.is_dir() else 0
+        counts += [f"{count} {kind}{'s' if count > 1 else ''}"] if count else []
+    return f", with {' and '.join(counts)} of 'ctl container'" if counts else ""
+
+
+def _objects_in_etcd(layout: Layout) -> str:
+    """The note about objects that are in an etcd cluster of the user's, which no command of ours removes."""
+    if not layout.settings.exists() or not (settings := read_settings(layout)).store:
+        return ""
+    from ctl.local.etcd.mark import removal
+
+    return f"its objects stay in etcd: '{removal(settings)}' removes them"
+
+
+@dataclass(frozen=True)
+class _Running:
+    component: Component
+    process: processes.Process
+
+
+def bring_down(layout: Layout, say: Say, keep: bool = True) -> bool:
+    """Stop the cluster of ``layout``. ``keep``: stop the containers of ``ctl container``, but do not remove them as
+    pods are. Returns whether there was anything to stop. Raises Leftovers, NetworkTaken, LabError."""
+    settings = read_settings(layout)
+    supervision.stop(layout)  # first, because it restarts components that stop
+    running = [
+        _Running(component, process)
+        for component in components(layout, settings)
+        if (process := processes.find(component, layout))
+    ]
+    if not running and not layout.run.exists() and not any(sweep.leftovers(layout, settings)):
+        return False
+    if not running:  # else another cluster's network would be taken for this one's
+        check_network(runtime(layout, settings, nodes(settings)[0]))
+    asyncio.run(_stop_all(layout, settings, running, say, keep))
+    _sweep(layout, settings)
+    return True
+
+
+def _sweep(layout: Layout, settings: Settings) -> None:
+    """Remove what no running process owns any more, and check that nothing is left. Raises Leftovers."""
+    sweep.remove_routes(settings)
+    filters.remove(settings)
+    everyone = [node.files(layout) for node in nodes(settings)]
+    for files in everyone:
+        sweep.remove_pod_cgroups(files)
+        sweep.unmount_subpaths(files)
+    for files in everyone:
+        if files.run.exists() and not sweep.mounts_below(layout):
+            shutil.rmtree(files.run)
+    if left := list(sweep.leftovers(layout, settings)):
+        raise Leftovers(left)
+
+
+async def _stop_all(layout: Layout, settings: Settings, running: list[_Running], say: Say, keep: bool) -> None:
+    by_name = {each.component.name: each for each in running}
+    everyone = nodes(settings)
+    for name in (*(node.kubelet for node in everyone), *STOP_ORDER):
+        if name in by_name:
+            await _stop(by_name[name], say)
+        if name == "hollow" and settings.hollow and "apiserver" in by_name:
+            await forget_hollow(layout, settings)
+    if settings.runtime and layout.foreign_socket.is_symlink():
+        from ctl.local.running.foreign import remove_pods
+
+        if count := await remove_pods(layout, settings):
+            say(f"removed {count} pod{'s' if count > 1 else ''} from {settings.runtime}")
+    for node in reversed(everyone):
+        mine = runtime(layout, settings, node)
+        await _remove_pods(layout, node.files(layout), mine, say, keep)
+        if (process := processes.find(mine, layout)) is not None:
+            await _stop(_Running(mine, process), say)
+        await _teardown(layout, mine, say)
+
+
+async def _stop(each: _Running, say: Say) -> None:
+    drained = await processes.stop(each.process, STOP_GRACE_S)
+    say(f"stopped {each.component.name}" + ("" if drained else " (it did not end by itself and was killed)"))
+
+
+async def _remove_pods(layout: Layout, files: Layout, mine: Component, say: Say, keep: bool) -> None:
+    """Stop and remove every pod sandbox of a node. ``keep``: only stop those of ``ctl container``. If the runtime was
+    killed, start it once more for this."""
+    if not (files.run / "cri").exists():
+        return
+    await converge(layout, [mine], lambda line: None)
+    from knarr.rpc.serving import open_channel
+    from protos.cri import runtime_pb2 as cri
+    from protos.cri import runtime_pb2_grpc
+
+    async with open_channel(files.runtime_endpoint) as channel:
+        stub = runtime_pb2_grpc.RuntimeServiceStub(channel)
+        sandboxes = (await stub.ListPodSandbox(cri.ListPodSandboxRequest())).items
+        if keep and any(map(is_ours, sandboxes)):
+            await _stop_containers(files, stub, say)
+            sandboxes = [sandbox for sandbox in sandboxes if not is_ours(sandbox)]
+        async with asyncio.TaskGroup() as tasks:
+            for sandbox in sandboxes:
+                tasks.create_task(_remove_sandbox(stub, sandbox.id))
+    if sandboxes:
+        say(f"removed {len(sandboxes)} pod{'s' if len(sandboxes) > 1 else ''}")
+
+
+async def _stop_containers(files: Layout, stub: Any, say: Say) -> None:
+    from ctl.container.ending import end_all
+    from ctl.container.node import Node
+
+    images: Any = None  # not used here
+    if kept := await end_all(Node(files.runtime_endpoint, stub, images, files)):
+        say(f"stopped {kept} container{'s' if kept > 1 else ''}, which 'ctl container start' starts again")
+
+
+async def _remove_sandbox(stub: object, sandbox_id: str) -> None:
+    from protos.cri import runtime_pb2 as cri
+
+    request = {"pod_sandbox_id": sandbox_id}
+    await stub.StopPodSandbox(cri.StopPodSandboxRequest(**request), timeout=TEARDOWN_DEADLINE_S)  # type: ignore[attr-defined]
+    await stub.RemovePodSandbox(cri.RemovePodSandboxRequest(**request), timeout=TEARDOWN_DEADLINE_S)  # type: ignore[attr-defined]
+
+
+async def _teardown(layout: Layout, mine: Component, say: Say) -> None:
+    """Run the runtime's own clean-up after its pods are gone: bridge, packet filter, cgroups, mounts."""
+    argv = [*mine.argv, "--teardown"]
+    with layout.log(mine.name).open("ab") as log:
+        cleaner = await asyncio.create_subprocess_exec(*argv, stdout=log, stderr=log, cwd="/")
+        try:
+            async with asyncio.timeout(TEARDOWN_DEADLINE_S):
+                code = await cleaner.wait()
+        except TimeoutError:
+            with suppress(ProcessLookupError):
+                cleaner.kill()
+            code = await cleaner.wait()
+    if code:
+        say(f"{mine.name} could not remove everything (exit code {code}): see {layout.log(mine.name)}")
+
+
+def purge_state(layout: Layout) -> None:
+    """Remove the state directory. Raises LabError if it never had a cluster, and Leftovers if something is still
+    mounted there. Nothing is removed then."""
+    inside = set(layout.state_dir.iterdir())
+    if layout.settings not in inside and inside - {layout.lock}:
+        raise LabError(
+            f"no cluster was ever up in {layout.state_dir}, but there is something in it: nothing was removed; "
+            "is this the right --state-dir (or KNARR_STATE_DIR)?"
+        )
+    if points := sweep.mounts_below(layout):
+        raise Leftovers([f"mount {point}" for point in points])
+    for node in nodes(read_settings(layout)) if layout.settings in inside else ():
+        sweep.remove_pod_logs(node.files(layout))  # the directory has the uids of these pods
+    boot.remove(layout)
+    # Remove the settings last, so that a failed removal can be repeated.
+    for path in (layout.run, *(inside - {layout.settings}), layout.state_dir):
+        if path.exists():
+            remove_tree(path)
+    release(layout.settings)
+
+
+async def forget_hollow(layout: Layout, settings: Settings) -> None:
+    """Delete the objects of all hollow nodes. Without an answer they stay, and count as lost the next time."""
+    from control.api.nodes import HOLLOW
+    from control.client import Client, errors
+    from protos.k8s import core_v1_pb2 as core
+
+    try:
+        async with Client(settings.address("apiserver"), tls=layout.admin_tls(), timeout_s=FORGET_HOLLOW_S) as client:
+            await client.delete_collection(core.Node, label_selector=HOLLOW)
+    except (errors.ApiError, OSError):
+        return

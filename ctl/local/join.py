@@ -1,0 +1,246 @@
+"""``ctl join``: make this machine a node of a cluster on other machines, or also one of its control planes."""
+
+import os
+import time
+from contextlib import suppress
+from dataclasses import replace
+from ipaddress import ip_address, ip_network
+
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from control.api import jointokens, nodecertificates
+from ctl.connecting.context import Context
+from ctl.local import kubectl
+from ctl.local.down import bring_down, purge_state
+from ctl.local.machines import controlplane, discovery, kubeadm
+from ctl.local.machines.discovery import Discovered, Refused
+from ctl.local.machines.invitation import SETTINGS, SETTINGS_NAMESPACE, read_shared
+from ctl.local.running import foreign, supervision
+from ctl.local.running.filters import warned_of
+from ctl.local.running.ports import check_room
+from ctl.local.running.servers import peer_of
+from ctl.local.state.addresses import card_of, reachable, source_for
+from ctl.local.state.components import SERVING, components
+from ctl.local.state.errors import LabError, NotRoot, NotWritable
+from ctl.local.state.layout import Layout
+from ctl.local.state.lock import exclusive
+from ctl.local.state.nodes import nodes
+from ctl.local.state.settings import Settings, check, flag, node_address, node_name_of, read_settings, write_settings
+from ctl.local.up import bring_up
+from ctl.parsing import cli
+from ctl.trees import set_aside
+from knarr.rpc.tls import default_context
+
+
+@cli.command()
+@cli.argument("address")
+@cli.option("--token", required=True, metavar="TOKEN", help="Token from 'ctl token create' on the cluster's machine.")
+@cli.option(
+    "--ca-hash",
+    "--discovery-token-ca-cert-hash",
+    "ca_hash",
+    required=True,
+    metavar="HASH",
+    help="Hash of the cluster's CA, which that command prints, too.",
+)
+@flag("node_name")
+@flag("node_ip", help="Address of this machine for other machines; default the one from which it reaches ADDRESS.")
+@flag("port_offset", default=0, help="Add N to every port of this machine.")
+@cli.option("--control-plane", is_flag=True, help="Make it a control plane, too, with a copy of the store.")
+@cli.option(
+    "--certificate-key", metavar="KEY", help="Key from 'ctl token create --control-plane', for the cluster's own keys."
+)
+@cli.option("--again", is_flag=True, help="This machine was in the cluster before: keep its volumes and images.")
+@kubectl.options
+def join(
+    context: Context,
+    address: str,
+    token: str,
+    ca_hash: str,
+    node_name: str | None,
+    node_ip: str | None,
+    port_offset: int,
+    control_plane: bool = False,
+    certificate_key: str | None = None,
+    again: bool = False,
+    kubeconfig: bool | None = None,
+    keep_context: bool | None = None,
+) -> None:
+    """Make this machine a node of the cluster at ADDRESS. 'ctl token create' there prints the whole command.
+
+    A cluster that kubeadm has set up takes this machine, too: run what 'kubeadm token create --print-join-command'
+    prints there, with 'ctl' in place of 'kubeadm'.
+
+    With three control planes ('ctl token create --control-plane'), the cluster survives the loss of any one.
+
+    If it fails, nothing is left of it. 'ctl leave' undoes it, 'ctl up' starts the node again after 'ctl down'.
+    """
+    began, layout = time.monotonic(), context.layout
+    if os.geteuid() != 0:
+        raise NotRoot("ctl join")
+    before: Settings | None = None
+    if layout.settings.exists():
+        before = read_settings(layout)
+        node_name, port_offset = node_name or before.node_name, port_offset or before.port_offset
+    if before and not (again and (before.joined or before.members)):
+        raise LabError(_in_the_way(before))
+    if (parsed := jointokens.parse(token)) is None:
+        raise LabError(f"{token!r} is no token: copy the whole of what 'ctl token create' prints")
+    name = node_name or node_name_of(os.uname().nodename)
+    cluster = discovery.find(address, parsed, ca_hash)
+    machine = Settings(node_name=name, node_ip=node_ip or _address_for(cluster.api.host), port_offset=port_offset)
+    machine = replace(machine, card=card_of(machine.node_ip))
+    published: kubeadm.Published | None = None
+    if shared := _shared(cluster, machine):
+        settings = check(shared)
+    else:
+        published = kubeadm.ask(cluster.api)
+        settings = check(kubeadm.settings_of(machine, cluster.server, published))
+    if control_plane and published:
+        raise LabError("a cluster that is not one of knarr takes this machine as a node only: omit --control-plane")
+    if runtime := foreign.chosen(layout, context.runtime_flag):
+        foreign.check(runtime)
+        settings = replace(settings, runtime=runtime)
+    parcel = controlplane.fetch(cluster, parsed, certificate_key) if control_plane else None
+    if shared:
+        _check_network(settings, needs_store=parcel is not None and not parcel.settings.get("store"))
+    if parcel is not None:
+        settings = controlplane.settings_of(settings, parcel)
+    supervision.interrupt(layout)
+    with warned_of(layout), exclusive(layout):
+        _refuse_taken(cluster, settings)
+        if before:
+            _forget_cluster(layout)
+        check_room(components(layout, settings))
+        write_settings(layout, settings)  # first, since they say what there is to remove
+        try:
+            if parcel is None:
+                _get_certificates(layout, settings, cluster, published)
+            else:
+                controlplane.enter(layout, settings, parcel)
+            bring_up(layout, settings, cli.echo)
+        except BaseException:
+            if parcel is not None:
+                controlplane.withdraw(layout, settings)
+            with suppress(LabError, OSError):
+                bring_down(layout, lambda line: None, keep=bool(before))
+            if not before:
+                purge_state(layout)
+            raise
+    cli.echo(f"joined in {time.monotonic() - began:.1f} s; node {name} is Ready")
+    if parcel is not None:
+        for line in kubectl.tell(layout, settings, kubeconfig, keep_context):
+            cli.echo(line)
+        cli.echo(controlplane.advice(layout, settings))
+    for line in kubeadm.advice(published) if published else ():
+        cli.echo(line)
+
+
+def _in_the_way(before: Settings) -> str:
+    """Why a machine with these settings cannot join, and what to do. Pure."""
+    if before.began_here:
+        return (
+            "this machine has a cluster: choose another --state-dir, or remove that cluster with all its objects, "
+            "volumes and images ('ctl down --purge')"
+        )
+    cluster = f"the cluster of {before.joined}" if before.joined else "a cluster"
+    return f"this machine has joined {cluster}: add --again, or run 'ctl leave' first, or choose another --state-dir"
+
+
+def _address_for(server: str) -> str:
+    """This machine's address in the cluster: the one from which it reaches ``server``, unless that is on loopback."""
+    address = source_for(server)
+    return node_address() if ip_address(address).is_loopback else address
+
+
+def _check_network(node: Settings, needs_store: bool) -> None:
+    """Raise LabError if this machine does not reach the ports of the control planes, or its address is a service's."""
+    if node.lan and ip_address(node.node_ip) in ip_network(node.lan):
+        raise LabError(f"the cluster gives {node.lan} to load balancers: this machine needs an address outside of that")
+    servers = node.joined.split(",")
+    if not (running := reachable(servers)):
+        raise LabError(f"the gRPC API does not answer at {' or '.join(servers)}: let this port through the firewall")
+    peers = [peer_of(server).removeprefix("https://") for server in running] if needs_store else []
+    if closed := sorted({*peers} - {*reachable(peers)}):
+        raise LabError(f"the store does not answer at {' and '.join(closed)}: let this port through the firewall")
+
+
+def _forget_cluster(layout: Layout) -> None:
+    """Stop this machine's components, and put its keys and its copy of the store aside. Raises LabError."""
+    bring_down(layout, cli.echo)
+    try:
+        set_aside(layout.state_dir / "store")
+        set_aside(layout.pki)
+        layout.servers.unlink(missing_ok=True)
+        layout.lan.unlink(missing_ok=True)
+    except OSError as err:
+        raise NotWritable(layout.state_dir, err) from err
+
+
+def _shared(cluster: Discovered, machine: Settings) -> Settings | None:
+    """``machine`` with the cluster's shared settings. None if it is not a cluster of knarr. Raises LabError."""
+    path = f"/api/v1/namespaces/{SETTINGS_NAMESPACE}/configmaps/{SETTINGS}"
+    try:
+        return read_shared(machine, cluster.api.call("GET", path)["data"])
+    except Refused as err:
+        if err.code in (403, 404):  # Kubernetes tells nobody without a role whether there is such an object
+            return None
+        raise
+    except (KeyError, ValueError, TypeError) as err:
+        raise LabError(f"the cluster's settings cannot be read: is another version of knarr there? ({err})") from err
+
+
+def _refuse_taken(cluster: Discovered, settings: Settings) -> None:
+    """Raise LabError if the cluster has a node of this name."""
+    try:
+        cluster.api.call("GET", f"/api/v1/nodes/{settings.node_name}")
+    except Refused as err:
+        if err.code == 404:
+            return
+        raise
+    program = "kubectl" if settings.is_guest else "ctl"
+    raise LabError(
+        f"the cluster has a node {settings.node_name} already: choose another --node-name, "
+        f"or delete it there with '{program} delete node {settings.node_name}' if it is this machine's"
+    )
+
+
+def _get_certificates(
+    layout: Layout, settings: Settings, cluster: Discovered, published: kubeadm.Published | None
+) -> None:
+    """Get the certificates of this node. Raises LabError, NotWritable."""
+    node = nodes(settings)[0]
+    keys = {node.kubelet: nodecertificates.make_key(), SERVING: nodecertificates.make_key()}
+    mine = discovery.certificate(cluster.api, nodecertificates.CLIENT, keys[node.kubelet], node.name)
+    try:
+        layout.pki.mkdir(mode=0o700, parents=True, exist_ok=True)
+        _write(layout, "ca.crt", cluster.ca)
+        _write_pair(layout, node.kubelet, keys[node.kubelet], mine)
+        for suffix in ("crt", "key"):  # commands on this machine have the rights of its node
+            (layout.pki / f"admin.{suffix}").symlink_to(f"{node.kubelet}.{suffix}")
+        tls = default_context(cadata=cluster.ca.decode())
+        tls.load_cert_chain(layout.tls(node.kubelet).cert, layout.tls(node.kubelet).key)
+        api = discovery.ClusterApi(cluster.api.host, cluster.api.port, tls)
+        if published is not None:
+            if settings.proxy:
+                kubeadm.check_rights(api)
+            served = kubeadm.serving_certificate(settings, keys[SERVING], published)
+            _write_pair(layout, SERVING, keys[SERVING], served)
+            _write(layout, "ca.crt", cluster.ca + served)  # commands on this machine check the kubelet's certificate
+            return
+        hosts = (node.name, node.ip, "localhost", "127.0.0.1")
+        served = discovery.certificate(api, nodecertificates.SERVING, keys[SERVING], node.name, hosts)
+        _write_pair(layout, SERVING, keys[SERVING], served)
+    except OSError as err:
+        raise NotWritable(layout.state_dir, err) from err
+
+
+def _write_pair(layout: Layout, name: str, key: ec.EllipticCurvePrivateKey, cert: bytes) -> None:
+    _write(layout, f"{name}.key", nodecertificates.to_pem(key))
+    _write(layout, f"{name}.crt", cert)
+
+
+def _write(layout: Layout, name: str, content: bytes) -> None:
+    path = layout.pki / name
+    path.touch(mode=0o600)
+    path.write_bytes(content)

@@ -1,0 +1,317 @@
+"""Adds the cluster to kubectl's own config at ``ctl up``, and removes it at ``ctl down --purge``.
+
+Like minikube's, the cluster becomes the current context. ``down`` keeps the entries, but goes back to the context that
+was current before. X/kubectl.json lists the files that were changed. Each file is changed with the rights of the user
+who typed the command, so that ``sudo ctl up`` does not leave files of root in a user's home.
+"""
+
+import base64
+import json
+import os
+import pwd
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, dataclass, field, replace
+from itertools import chain, count
+from pathlib import Path
+
+from control.client.config import read_config
+from control.client.kubeconfig import EXTENSION, SECTIONS, entries, extension, mark_of, merge
+from ctl.connecting.context import KUBECONFIG_VARIABLE
+from ctl.connecting.contexts import named_files
+from ctl.connecting.kubeconfig import Config, change, put
+from ctl.errors import CtlError
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings, read_settings
+from ctl.parsing import cli
+from ctl.sudo import caller
+from knarr.files import replace_file
+from knarr.rpc.tls import TLS
+from knarr.stored import from_stored
+
+
+@dataclass(frozen=True)
+class File:
+    """A config file with entries of ours, and the user whose rights are needed to change it."""
+
+    path: str
+    uid: int
+
+
+@dataclass(frozen=True)
+class Record:
+    """The content of X/kubectl.json: the choices made at ``ctl up``, and the changed files."""
+
+    is_told: bool = True
+    is_current: bool = True
+    files: tuple[File, ...] = field(default=())
+
+
+options = cli.options(
+    cli.option(
+        "--kubeconfig/--no-kubeconfig",
+        default=None,
+        envvar=KUBECONFIG_VARIABLE,
+        help="Add the cluster to kubectl's config (default), or leave that file alone.",
+    ),
+    cli.option(
+        "--keep-context/--switch-context",
+        default=None,
+        help="In kubectl's config, keep the current context, or switch to the cluster's (default).",
+    ),
+)
+"""The flags of ``ctl up`` for kubectl's config."""
+
+
+# --- the rules, pure -----------------------------------------------------------------------------------------------
+
+
+def names_of(layout: Layout) -> list[str]:
+    """The names that the cluster may get in kubectl's config, the best first: ``knarr`` for the default one, else made
+    from more and more of its directory."""
+    parts = layout.state_dir.absolute().parts[1:]
+    return ["knarr"] if layout.is_default else ["-".join(("knarr", *parts[-length:])) for length in (1, 2)]
+
+
+def free_name(names: Sequence[str], *configs: Config) -> str:
+    """The first of ``names`` that no entry of ``configs`` has; else the last one with a number."""
+    taken = {name for config in configs for section in SECTIONS for name in entries(config, section)}
+    return next(name for name in chain(names, (f"{names[-1]}-{number}" for number in count(2))) if name not in taken)
+
+
+def is_of(entry: Config, state_dir: str) -> bool:
+    """Whether a cluster, user or context was added for the cluster in ``state_dir``."""
+    return mark_of(entry).get("state-dir") == state_dir
+
+
+def own_name(config: Config, section: str, state_dir: str, user: str | None = None) -> str:
+    """The name of the cluster's entry for one of its users, by default the admin; empty if there is none."""
+    own = ((name, entry) for name, entry in entries(config, section).items() if is_of(entry, state_dir))
+    return next((name for name, entry in own if mark_of(entry).get("user") == user), "")
+
+
+def add(config: Config, others: Config, layout: Layout, said: dict[str, Config], is_current: bool) -> str:
+    """Put our cluster, user and context into ``config``, replacing those of an earlier ``ctl up``. Returns the
+    context's name.
+
+    ``said`` has the entry for each section. ``others`` are the further files that kubectl merges with this one. Names
+    that other entries use are not taken. If the user has renamed the context or changed its namespace, keep that.
+    """
+    state_dir = str(layout.state_dir.absolute())
+    mine = {section: own_name(config, section, state_dir) for section in SECTIONS}
+    free = mine["clusters"] if not mine["contexts"] and mine["clusters"] not in entries(config, "contexts") else ""
+    free = free or free_name(names_of(layout), config, others)
+    mine = {section: key or free for section, key in mine.items()}
+    old, current = entries(config, "contexts").get(mine["contexts"], {}), str(config.get("current-context") or "")
+    context = {**old, **said["contexts"], "cluster": mine["clusters"], "user": mine["users"]}
+    context["namespace"] = old.get("namespace") or context["namespace"]
+    for key, value in (("apiVersion", "v1"), ("kind", "Config")):
+        config.setdefault(key, value)
+    if is_current or not (current or others.get("current-context")):
+        config["current-context"] = mine["contexts"]
+        was_ours = is_of(entries(config, "contexts").get(current, {}), state_dir)
+        if before := mark_of(old).get("before") if was_ours else current:
+            context = _marked(context, before=before)
+    for section, entry in {**said, "contexts": context}.items():
+        put(config, section, mine[section], entry)
+    return mine["contexts"]
+
+
+def _marked(entry: Config, **fields: str) -> Config:
+    """One of our entries, with further fields in its extension."""
+    return {**entry, "extensions": [{"name": EXTENSION, "extension": {**mark_of(entry), **fields}}]}
+
+
+def unset(config: Config, others: Config, state_dir: str) -> str:
+    """If the current context is one of the cluster's, go back to the one before it. Returns that one's name, or ""."""
+    contexts = entries(others, "contexts") | entries(config, "contexts")
+    if not is_of(contexts.get(str(config.get("current-context") or ""), {}), state_dir):
+        return ""
+    before = mark_of(contexts.get(own_name(config, "contexts", state_dir), {})).get("before")
+    config["current-context"] = str(before) if before in contexts and not is_of(contexts[before], state_dir) else ""
+    return str(config["current-context"])
+
+
+def remove(config: Config, state_dir: str) -> None:
+    """Remove all entries of the cluster."""
+    for section, member in SECTIONS.items():
+        if config.get(section):
+            config[section] = [each for each in config[section] if not is_of(each.get(member) or {}, state_dir)]
+
+
+# --- the files -----------------------------------------------------------------------------------------------------
+
+
+def tell(
+    layout: Layout, settings: Settings, kubeconfig: bool | None, keep_context: bool | None, is_new: bool = True
+) -> Iterator[str]:
+    """Add the running cluster of ``layout`` to kubectl's config; yields messages for the user.
+
+    ``kubeconfig`` and ``keep_context`` are the flags; None means the choice of the last time. ``is_new``: something was
+    started. Only the default cluster replaces another current context, because ctl uses it, too, if no cluster is
+    named. Errors are only reported, because the cluster is up anyway.
+    """
+    record = _read(layout)
+    record = replace(record, is_told=record.is_told if kubeconfig is None else kubeconfig)
+    record = replace(record, is_current=record.is_current if keep_context is None else not keep_context)
+    if settings.rest and record.is_told:
+        file = _file()
+        messages: list[str] = []
+
+        def edit(config: Config) -> None:
+            others = _others(file)
+            before = str(config.get("current-context") or others["current-context"])
+            mine = add(config, others, layout, said, record.is_current and layout.is_default)
+            messages.append(_context_message(merge([(Path(), config), (Path(), others)]), before, mine, file.path))
+
+        said = _said(layout, settings, layout.admin_tls())
+        try:
+            with _as(file.uid):
+                change(Path(file.path), edit)
+        except (CtlError, OSError) as err:
+            yield f"kubectl {_by_file(layout)} get pods ({file.path} was left alone: {err})"
+        else:
+            record = replace(record, files=tuple(dict.fromkeys((*record.files, file))))
+            yield from messages
+    elif settings.rest and is_new:
+        yield f"kubectl {_by_file(layout)} get pods"
+    elif is_new and not settings.joined:  # a node's machine has no HTTP API to turn on
+        yield "kubectl cannot reach it: Kubernetes' HTTP API is off ('ctl down' and 'ctl up --rest' turn it on)"
+    _write(layout, record)
+
+
+def _context_message(config: Config, before: str, mine: str, path: str) -> str:
+    if (now := config["current-context"]) != mine:
+        state_dir = mark_of(entries(config, "contexts").get(now, {})).get("state-dir")
+        whose = f", the cluster in {state_dir}" if state_dir else ""
+        return f"kubectl --context={mine} get pods (its current context stays {now}{whose})"
+    was = f"; before it was {before}" if before not in ("", mine) else ""
+    return f"kubectl get pods (context {mine} in {path}{was})"
+
+
+def _by_file(layout: Layout) -> str:
+    return f"--kubeconfig={layout.kubeconfig}"
+
+
+def take_back(layout: Layout, is_purged: bool) -> Iterator[str]:
+    """Leave the cluster's context where it is the current one; if ``is_purged``, remove all its entries. Yields
+    warnings, and tells the user which context is current again."""
+    state_dir = str(layout.state_dir.absolute())
+
+    def edit(config: Config, others: Config) -> str:
+        before = unset(config, others, state_dir)
+        if is_purged:
+            remove(config, state_dir)
+        return before and f"kubectl's current context is {before} again"
+
+    return _change_all(layout, edit, "still names the cluster")
+
+
+def add_user(layout: Layout, user: str, tls: TLS) -> Iterator[str]:
+    """Give a user of the cluster a context in each file that has the cluster. Yields warnings, and tells the user the
+    contexts' names."""
+    state_dir = str(layout.state_dir.absolute())
+
+    def edit(config: Config, others: Config) -> str:
+        if not (cluster := own_name(config, "clusters", state_dir)):
+            return ""
+        name = own_name(config, "contexts", state_dir, user) or free_name((user, f"{cluster}-{user}"), config, others)
+        said["contexts"].update(cluster=cluster, user=own_name(config, "users", state_dir, user) or name)
+        put(config, "users", said["contexts"]["user"], _marked(said["users"], user=user))
+        put(config, "contexts", name, _marked(said["contexts"], user=user))
+        return f"kubectl --context={name} get pods"
+
+    said = _said(layout, read_settings(layout), tls)
+    return _change_all(layout, edit, "lacks the user")
+
+
+def _change_all(layout: Layout, edit: Callable[[Config, Config], str], otherwise: str) -> Iterator[str]:
+    """Edit the files that ``ctl up`` has changed. ``edit`` also gets the other files, and returns a message or ""."""
+    for file in _read(layout).files:
+        messages: list[str] = []
+        try:
+            with _as(file.uid):
+                if Path(file.path).exists():
+                    others = _others(file)
+                    change(Path(file.path), lambda config: messages.append(edit(config, others)))  # noqa: B023
+        except (CtlError, OSError) as err:
+            yield f"kubectl's config {file.path} {otherwise}: {err}"
+        else:
+            for message in filter(None, messages):
+                cli.echo(message)
+
+
+def _others(file: File) -> Config:
+    """The other files of $KUBECONFIG, merged. kubectl itself reports those that cannot be read."""
+    configs = []
+    for path in named_files():
+        if path.absolute() != Path(file.path):
+            with suppress(OSError, ValueError):
+                configs.append((path, read_config(path)))
+    return merge(configs)
+
+
+def _said(layout: Layout, settings: Settings, tls: TLS) -> dict[str, Config]:
+    """The entries for cluster, user and context. They contain the keys, since only root can read the key files."""
+    ca, cert, key = (base64.b64encode(path.read_bytes()).decode() for path in (tls.ca, tls.cert, tls.key))
+    mark = {"extensions": extension(settings.address("apiserver"), layout.state_dir)}
+    server = f"https://{settings.address('rest')}"
+    return {
+        "clusters": {"certificate-authority-data": ca, **mark, "server": server},
+        "users": {"client-certificate-data": cert, "client-key-data": key, **mark},
+        "contexts": {"cluster": "", **mark, "namespace": "default", "user": ""},
+    }
+
+
+def _file() -> File:
+    """The file that kubectl would change for the user who called ctl."""
+    uid = os.geteuid()
+    home = os.environ.get("HOME") or "/"
+    if uid == 0 and (user := caller()) is not None:
+        with suppress(KeyError):
+            uid, home = user, pwd.getpwuid(user).pw_dir
+    return File(str(default_file(home)), uid)
+
+
+def default_file(home: str) -> Path:
+    """The file that kubectl changes: the first in $KUBECONFIG that exists, else the last one there, else
+    ~/.kube/config."""
+    named = [path.absolute() for path in named_files()]
+    return next((path for path in named if path.exists()), named[-1] if named else Path(home, ".kube/config"))
+
+
+@contextmanager
+def _as(uid: int) -> Iterator[None]:
+    """Run the block with the rights of a user. They may have made the file a link to one that they may not write."""
+    if os.geteuid() != 0 or uid == 0:
+        yield
+        return
+    try:
+        user, groups = pwd.getpwuid(uid), os.getgroups()
+    except KeyError:
+        raise CtlError(f"its user {uid} does not exist any more") from None
+    try:
+        os.initgroups(user.pw_name, user.pw_gid)
+        os.setegid(user.pw_gid)
+        os.seteuid(uid)
+        yield
+    finally:
+        os.seteuid(0)
+        os.setegid(0)
+        os.setgroups(groups)
+
+
+def _read(layout: Layout) -> Record:
+    try:
+        record = json.loads(_record(layout).read_text())
+        return from_stored(Record, {**record, "files": tuple(from_stored(File, each) for each in record["files"])})
+    except (OSError, ValueError, TypeError, KeyError):
+        return Record()
+
+
+def _write(layout: Layout, record: Record) -> None:
+    replace_file(_record(layout), json.dumps(asdict(record), indent=2) + "\n")
+
+
+def _record(layout: Layout) -> Path:
+    return layout.state_dir / "kubectl.json"

@@ -1,0 +1,160 @@
+"""``ctl leave``: take this machine out of its cluster, and remove its files."""
+
+import asyncio
+import os
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+from control.api import claims
+from control.api.kinds import by_message
+from control.api.nodes import LEFT, administered_taints, machine_of
+from control.client import Client, errors
+from ctl.connecting.context import Context
+from ctl.local import kubectl
+from ctl.local.down import bring_down, purge_state
+from ctl.local.machines import controlplane
+from ctl.local.running import processes, supervision
+from ctl.local.running.converge import STOP_GRACE_S
+from ctl.local.running.patience import waiting_for
+from ctl.local.state.components import kubelet
+from ctl.local.state.errors import LabError, NotRoot
+from ctl.local.state.layout import Layout
+from ctl.local.state.lock import exclusive
+from ctl.local.state.nodes import Node, nodes
+from ctl.local.state.settings import Settings, read_settings
+from ctl.parsing import cli
+from ctl.verbs.delete import wait_until_gone
+from ctl.verbs.drain import empty
+from ctl.verbs.targets import Target
+from protos.k8s import core_v1_pb2 as core
+
+DELETION_S = 25.0
+"""How long a machine that leaves waits for the controller that deletes its node, seconds."""
+NAMES_S = 10.0
+"""How long the cluster may take to name the claims."""
+
+
+@cli.command()
+@cli.option("--force", is_flag=True, help="Also leave if the cluster does not answer, or cannot go on.")
+@cli.option("--delete-volumes", is_flag=True, help="Also leave if this machine has volumes. Their data is lost.")
+def leave(context: Context, force: bool, delete_volumes: bool = False) -> None:
+    """Take this machine out of its cluster: its pods go elsewhere, its files are removed.
+
+    A control plane also takes its copy of the store out, unless the others could not go on then.
+    """
+    layout = context.layout
+    if os.geteuid() != 0:
+        raise NotRoot("ctl leave")
+    settings = read_settings(layout)
+    if not settings.joined and not settings.members:
+        raise LabError("this machine has joined no cluster: 'ctl down' stops its own, and --purge removes all its data")
+    is_member = bool(settings.members) and controlplane.check_departure(layout, settings, force)
+    volumes = asyncio.run(_volumes(context, settings))
+    if volumes and not delete_volumes:
+        raise LabError(
+            "only this machine has the data of these volumes:"
+            + "".join(f"\n  {what} in {path}" for path, what in volumes.items())
+            + "\ncopy what you need, and leave with --delete-volumes"
+        )
+    is_deleted = False
+    supervision.interrupt(layout)
+    with _even_if_refused(force), waiting_for("this machine's pods to end, and the cluster to let it go"):
+        is_deleted = asyncio.run(_depart(context, settings))
+        if is_member:
+            controlplane.depart(layout, settings, settings.node_name)
+    with exclusive(layout):
+        bring_down(layout, cli.echo, keep=False)
+        for trouble in kubectl.take_back(layout, is_purged=True):
+            cli.echo(f"warning: {trouble}", err=True)
+        purge_state(layout)
+    cli.echo(f"left; nothing of node {settings.node_name} stays here")
+    if not is_deleted:
+        program = "kubectl" if settings.is_guest else "ctl"
+        name = settings.node_name
+        cli.echo(
+            f"if the cluster still has a node {name} at {settings.node_ip}, run '{program} delete node {name}' there"
+        )
+    if lost := [what for what in volumes.values() if what.startswith("claim ")]:
+        cli.echo(f"deleted the data of {', '.join(lost)}: their pods start elsewhere once you delete claim and pod")
+
+
+@contextmanager
+def _even_if_refused(force: bool) -> Iterator[None]:
+    """Ignore a failure of the block if ``force``, else raise LabError."""
+    try:
+        yield
+    except Exception as err:
+        if isinstance(err, LabError) and not force:
+            raise
+        if not force:
+            raise LabError(f"the cluster does not let the node go ({err}): try again, or leave with --force") from err
+
+
+async def _volumes(context: Context, settings: Settings) -> dict[str, str]:
+    """The directories of this machine's volumes, each with its name for users.
+
+    The disk decides which there are, since the cluster may not answer.
+    """
+    volumes: dict[str, str] = {}
+    for node in nodes(settings):
+        files = node.files(context.layout)
+        volumes |= {str(path): f"volume {path.name} of 'ctl container'" for path in files.volumes.glob("*/")}
+        if provisioned := {str(path): f"volume {path.name}" for path in files.kubelet.absolute().glob("claims/*")}:
+            named = await _claims(context, node.name)
+            volumes |= {path: named.get(path, what) for path, what in provisioned.items()}
+    return volumes
+
+
+async def _claims(context: Context, node: str) -> dict[str, str]:
+    """The claims that have local volumes on a node, by the paths of these. Empty if the cluster does not answer."""
+    try:
+        async with asyncio.timeout(NAMES_S), context.client() as client:
+            volumes = (await client.list(core.PersistentVolume, field_selector=f"{claims.NODE_FIELD}={node}")).items
+    except (errors.ApiError, TimeoutError):
+        return {}
+    return {
+        spec.persistentVolumeSource.local.path: f"claim {spec.claimRef.namespace}/{spec.claimRef.name}"
+        for spec in (volume.spec for volume in volumes)
+        if spec.claimRef.name
+    }
+
+
+async def _depart(context: Context, settings: Settings) -> bool:
+    """Keep new pods off this machine's node, evict its pods, and delete the node. Returns whether it is deleted.
+
+    A node of this name at another address stays. It belongs to the machine that has replaced this one.
+    """
+    is_deleted = True
+    async with context.client() as client:
+        for node in nodes(settings):
+            with suppress(errors.NotFound):
+                if machine_of(await client.get(core.Node, node.name)) in ("", *settings.addresses):
+                    await empty(client, node.name)
+                    await _end_kubelet(context.layout, settings, node)
+                    is_deleted &= not settings.is_guest and await _delete_node(client, node.name)
+    return is_deleted
+
+
+async def _delete_node(client: Client, name: str) -> bool:
+    """Delete a node, or ask the node controller to, since a node may not delete itself. Returns whether it is gone."""
+    with suppress(errors.Forbidden):
+        await client.delete(core.Node, name)
+        return True
+    node = await client.patch(core.Node, name, {"metadata": {"annotations": {LEFT: "true"}}})
+    if administered_taints(node):
+        return False
+    try:
+        await wait_until_gone(
+            client, Target(by_message(node), name, ""), node.metadata.uid, time.monotonic() + DELETION_S
+        )
+    except TimeoutError:
+        return False
+    return True
+
+
+async def _end_kubelet(layout: Layout, settings: Settings, node: Node) -> None:
+    """Stop the kubelet, which would register its node again, and first the supervisor, which would start it again."""
+    supervision.stop(layout)
+    if (process := processes.find(kubelet(layout, settings, node), layout)) is not None:
+        await processes.stop(process, STOP_GRACE_S)

@@ -1,0 +1,219 @@
+"""The control planes of a cluster: each machine with one has a member of the store. Adds, moves and removes members."""
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from control.api.errors import NotFound
+from control.api.nodes import CONTROL_PLANE
+from control.client import Client
+from ctl.local.machines.invitation import SETTINGS, SETTINGS_NAMESPACE, write_shared
+from ctl.local.running import servers, supervision
+from ctl.local.running.patience import waiting_for
+from ctl.local.running.ports import check_ports
+from ctl.local.running.servers import api_server_of, peer_of
+from ctl.local.running.upgrade import renew
+from ctl.local.state.components import components, store
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import PEER, Layout
+from ctl.local.state.lock import exclusive
+from ctl.local.state.pki import ensure_pki
+from ctl.local.state.settings import Settings, write_settings
+from protos.k8s import core_v1_pb2 as core
+from raftstore import errors
+from raftstore.peerclient import Members, Report, leader_of
+
+if TYPE_CHECKING:
+    from ctl.local.etcd.planes import Planes
+    from protos.etcd.rpc_pb2 import Member
+
+LEADER_S = 300.0
+"""How long ``ctl up`` waits for machines with the store's other members."""
+CATCH_UP_S = 300.0
+"""How long a new member may take to copy the store."""
+RETRY_S = 1.0
+REMOVED = "was removed from its cluster"
+"""From the last line of a member that the others have removed."""
+DELETED = (
+    "this control plane was deleted from its cluster. To bring it back with its volumes, run what 'ctl token create "
+    "--control-plane' prints on another, with --again; 'ctl leave' removes its files"
+)
+IF_MOVED = ". If a control plane has a new address, run 'ctl up --control-plane-ip ADDRESS' here"
+
+
+def connect(layout: Layout, settings: Settings) -> "Members | Planes":
+    """The store's members, as this machine knows them; with etcd as the store, the control planes."""
+    if settings.store:
+        from ctl.local.etcd.planes import Planes
+
+        return Planes(layout, settings)
+    return own_members(layout, settings)
+
+
+def own_members(layout: Layout, settings: Settings) -> Members:
+    """The members of a store of our own, at the addresses that they had at first and at those of now."""
+    at_first = [word.partition("=")[2] for word in settings.members.split(",")]
+    now = map(peer_of, servers.api_servers(layout, settings))
+    return Members([*dict.fromkeys([settings.store_peer, *now, *at_first])], layout.tls(PEER))
+
+
+def named(members: Iterable["Member"]) -> str:
+    """The members as NAME=URL, comma-separated. Pure."""
+    return ",".join(f"{member.name}={url}" for member in members for url in member.peerURLs)
+
+
+def is_own(member: "Member", settings: Settings) -> bool:
+    """Whether it is this machine's member. The address decides, since a replacement may have the same name. Pure."""
+    return any(f"https://{settings.at(host, 'store-peer')}" in member.peerURLs for host in settings.addresses)
+
+
+def api_servers(members: Iterable["Member"]) -> list[str]:
+    """The addresses of all API servers. Pure."""
+    return [api_server_of(url) for member in members for url in member.peerURLs if not member.isLearner]
+
+
+def known(layout: Layout, settings: Settings) -> Sequence["Member"]:
+    """All members. Raises LabError if none answers."""
+
+    async def ask() -> Sequence["Member"]:
+        async with connect(layout, settings) as members:
+            return await members.list()
+
+    try:
+        return asyncio.run(ask())
+    except errors.EtcdError as err:
+        raise LabError(str(err)) from err
+
+
+def opened(layout: Layout, settings: Settings, say: Callable[[str], None]) -> Settings:
+    """Let the store of a cluster with one control plane listen for further members, which restarts it once.
+
+    Returns the new settings. Raises LabError.
+    """
+    if settings.members:
+        return settings
+    changed = replace(settings, members="-")
+    changed = replace(changed, members=f"{settings.node_name}={changed.store_peer}")
+    if settings.store:
+        return _noted(layout, changed)
+    with exclusive(layout):
+        check_ports([replace(store(layout, changed), listens=[changed.at(changed.node_ip, "store-peer")])])
+        write_settings(layout, changed)
+        try:
+            ensure_pki(layout.pki, changed)
+            asyncio.run(_open(layout, changed, say))
+        except BaseException:
+            write_settings(layout, settings)
+            raise
+        supervision.keep(layout, changed, components(layout, changed))
+    return changed
+
+
+def _noted(layout: Layout, settings: Settings) -> Settings:
+    """Let others join a control plane whose store is an etcd cluster. Raises LabError."""
+    from ctl.local.etcd.flags import check_reach
+    from ctl.local.etcd.planes import enter
+
+    check_reach(settings.store)
+    with exclusive(layout):
+        asyncio.run(enter(layout, settings))
+        write_settings(layout, settings)
+    asyncio.run(announce(layout, settings))
+    return settings
+
+
+async def _open(layout: Layout, settings: Settings, say: Callable[[str], None]) -> None:
+    await renew(layout, settings, [store(layout, settings)], say)
+    await settle_own(layout, settings, say)
+    await announce(layout, settings)
+
+
+async def announce(layout: Layout, settings: Settings) -> None:
+    """Tell the cluster's machines all API servers, and mark this machine's node as a control plane. Raises ApiError,
+    LabError."""
+    if not await publish(layout, settings):
+        return
+    async with _api(layout, settings) as client:
+        await client.patch(core.Node, settings.node_name, {"metadata": {"labels": {CONTROL_PLANE: ""}}})
+
+
+async def publish(layout: Layout, settings: Settings, without: str = "") -> bool:
+    """Write the list of API servers that all machines read, but not that of machine ``without``. Raises ApiError,
+    LabError.
+
+    Returns False if there is no list, since the cluster has never been on several machines.
+    """
+    addresses = [settings.at(settings.node_ip, "apiserver")]
+    if settings.members:
+        async with connect(layout, settings) as members:
+            try:
+                addresses = api_servers(each for each in await members.list() if each.name != without)
+            except errors.EtcdError as err:
+                raise LabError(str(err)) from err
+    async with _api(layout, settings) as client:
+        data = write_shared(settings, ",".join(addresses))
+        try:
+            await client.patch(core.ConfigMap, SETTINGS, {"data": data}, SETTINGS_NAMESPACE)
+        except NotFound:
+            return False
+    return True
+
+
+def _api(layout: Layout, settings: Settings) -> Client:
+    return Client(settings.address("apiserver"), tls=layout.admin_tls(), more_servers=layout.servers)
+
+
+async def remove(members: "Members | Planes", name: str, url: str = "") -> bool:
+    """Remove the members called ``name`` or at ``url``, since a new one has no name yet. Returns whether there were
+    any. Raises EtcdError."""
+    matches = [each for each in await members.list() if each.name == name or url in each.peerURLs]
+    for member in matches:
+        await members.remove(member.ID)
+    return bool(matches)
+
+
+async def settle_own(layout: Layout, settings: Settings, say: Callable[[str], None]) -> bool:
+    """Make this machine's member a voter as soon as it has caught up, and tell the others if its address has changed.
+
+    Returns whether it is a voter only since now. Waits for the other members if there is no leader. Raises LabError.
+    """
+    async with own_members(layout, settings) as members:
+        own = await _with_leader(members, settings, say)
+        try:
+            if [*own.peerURLs] != [settings.store_peer]:
+                await members.move(own.ID, settings.store_peer)
+            if own.isLearner:
+                with waiting_for(f"a copy of the store, which the others send to {settings.store_peer}"):
+                    await members.promote(own.ID, CATCH_UP_S)
+        except errors.EtcdError as err:
+            raise LabError(f"this machine's member of the store cannot take part: {err}") from err
+    return own.isLearner
+
+
+async def _with_leader(members: Members, settings: Settings, say: Callable[[str], None]) -> "Member":
+    """This machine's member, as soon as the store has a leader. Raises LabError."""
+    end, has_reported = asyncio.get_running_loop().time() + LEADER_S, False
+    with waiting_for("a leader of the store"):
+        while True:
+            reports = await _reports(members)
+            own = next((each for each in reports if each.url == settings.store_peer), None)
+            if own is not None and leader_of(reports) is not None:
+                return own.member
+            if leader_of(reports) is not None and not any(is_own(each.member, settings) for each in reports):
+                raise LabError(DELETED)
+            silent = " and ".join(each.member.name for each in reports if not each.url)
+            if asyncio.get_running_loop().time() >= end:
+                raise LabError(f"the store has no leader: there is no answer from {silent or 'its members'}")
+            if silent and not has_reported:
+                say(f"waiting for the store's other members: run 'ctl up' on {silent}, too{IF_MOVED}")
+                has_reported = True
+            await members.introduce(reports)
+            await asyncio.sleep(RETRY_S)
+
+
+async def _reports(members: Members) -> Sequence[Report]:
+    try:
+        return await members.reports()
+    except errors.Unavailable:
+        return []

@@ -1,0 +1,153 @@
+"""Follows a new address of this machine, and a new range for load balancers, while pods go on.
+
+``settle`` chooses the new settings. This module stops the components that have the old ones, and tells the nodes where
+their control plane is now. The supervisor starts it all by ``ctl.local.service`` when it notices a change.
+"""
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import replace
+from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
+from typing import Any
+
+from control.api import apiservers
+from control.api.errors import ApiError, NotFound
+from control.api.meta import condition_is
+from control.api.nodes import machine_of
+from ctl.local.machines.members import IF_MOVED
+from ctl.local.running import processes, supervision
+from ctl.local.running.converge import Say, missing
+from ctl.local.running.servers import api_servers, client_of, kubelet_of, other_nodes
+from ctl.local.state import addresses
+from ctl.local.state.components import components
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings, read_settings, settle
+from knarr.files import replace_file
+
+ANSWER_S = 10.0
+"""How long a node may take to answer."""
+GRACE_S = 2.0
+"""How long a component may take to end. It would wait in vain for its connections from the old address."""
+
+
+def make_way(layout: Layout, settings: Settings, say: Say) -> None:
+    """Stop the components that run with another address or range than ``settings`` have.
+
+    Raises LabError before it stops any, if the machine has no address or other settings differ, too.
+    """
+    if not addresses.is_local(settings.node_ip):
+        raise LabError(
+            f"this machine has lost its address {settings.node_ip}, and {settings.card} has no other: connect that "
+            "card, or choose the address of another with 'ctl up --node-ip ADDRESS'"
+        )
+    stored = read_settings(layout) if layout.settings.exists() else settings
+    followed = replace(stored, node_ip=settings.node_ip, members=settings.members, lan=settings.lan)
+    before = components(layout, stored)
+    changed = {old.name for old, new in zip(before, components(layout, followed), strict=True) if old != new}
+    if not changed:
+        return
+    missing(layout, [each for each in components(layout, settings) if each.name not in changed])
+    if stored.node_ip != settings.node_ip:
+        say(f"this machine's address is {settings.node_ip} now, and was {stored.node_ip}")
+    running = [(each, process) for each in before if (process := processes.find(each, layout))]
+    if supervision.running(layout):  # else it would restart them as they were
+        supervision.keep(layout, stored, [each for each, _ in running if each.name not in changed])
+        supervision.expect(layout, stored, is_due=True)  # it starts them again if this command does not
+    asyncio.run(_stop([process for each, process in running if each.name in changed]))
+
+
+async def _stop(running: Iterable[processes.Process]) -> None:
+    await asyncio.gather(*(processes.stop(process, GRACE_S) for process in running))
+
+
+def check_place(layout: Layout, settings: Settings, say: Say) -> None:
+    """Before a joined machine starts, look what has become of its node. Raises LabError if another machine has it."""
+    from protos.k8s.core_v1_pb2 import Node
+
+    async def own_node() -> Node:
+        async with client_of(layout, settings, timeout_s=ANSWER_S) as client:
+            return await client.get(Node, settings.node_name)
+
+    if not addresses.reachable(servers := api_servers(layout, settings)):
+        say(f"waiting for an API server at {', '.join(servers)}: run 'ctl up' there, too{IF_MOVED}")
+        return
+    try:
+        node = asyncio.run(own_node())
+    except NotFound:  # it gets a new range of pod addresses; without a bridge, no pod has one of the recorded range
+        if not Path("/sys/class/net", settings.bridge).exists():
+            (layout.state_dir / "cri" / "pod-cidr").unlink(missing_ok=True)
+        return
+    except ApiError:
+        return
+    if machine_of(node) not in ("", *settings.addresses) and condition_is(node.status.conditions, "Ready"):
+        raise LabError(
+            f"the machine at {machine_of(node)} has replaced this one as node {settings.node_name}: run what "
+            "'ctl token create' prints, with --again and another --node-name; 'ctl leave' removes the files here"
+        )
+
+
+def add_control_plane(layout: Layout, host: str) -> None:
+    """Put ``host`` first among the API servers that this machine knows. Raises LabError."""
+    settings = read_settings(layout)
+    if settings.is_guest or not (settings.joined or settings.members):
+        raise LabError("--control-plane-ip is for a machine of a knarr cluster with a control plane on another machine")
+    known = api_servers(layout, settings)
+    servers = dict.fromkeys([*(f"{host}:{server.rpartition(':')[2]}" for server in known), *known])
+    replace_file(layout.servers, "".join(f"{server}\n" for server in servers), shared=True)
+
+
+async def tell_nodes(layout: Layout, settings: Settings) -> list[str]:
+    """Tell the kubelets of all other machines that this control plane has moved, since they may know no other.
+
+    Returns the nodes that did not answer. Raises ApiError.
+    """
+    import grpc
+
+    from knarr.rpc.serving import open_channel
+    from protos.knarr.node_pb2 import MovedRequest
+    from protos.knarr.node_pb2_grpc import NodeStub
+
+    request = MovedRequest(
+        before=[settings.at(host, "apiserver") for host in settings.moved_from.split(",")],
+        now=settings.at(settings.node_ip, "apiserver"),
+    )
+
+    async def notify(node: Any) -> bool:
+        try:
+            async with open_channel(kubelet_of(node), layout.admin_tls()) as channel:
+                await NodeStub(channel).Moved(request, timeout=ANSWER_S)
+        except grpc.aio.AioRpcError:
+            return False
+        return True
+
+    others = await other_nodes(layout, settings)
+    answers = await asyncio.gather(*map(notify, others))
+    return [node.metadata.name for node, has_answered in zip(others, answers, strict=True) if not has_answered]
+
+
+def lan_objection(layout: Layout, settings: Settings) -> str:
+    """Why services of type LoadBalancer cannot have the addresses of ``settings.lan``; empty if they can."""
+    if settings.joined:
+        is_shared = settings.lan == settle(layout).lan
+        return "" if is_shared else "--load-balancer-range is for the whole cluster: set it on a control plane"
+    if not settings.lan:
+        return ""
+    taken = {route.gateway: "a router" for route in addresses.routes() if route.gateway}
+    for host in {server.rpartition(":")[0] for server in api_servers(layout, settings)} - {settings.node_ip}:
+        with suppress(ValueError):  # an IPv6 address
+            taken[IPv4Address(host)] = "a control plane"
+    why = addresses.objection(IPv4Network(settings.lan), addresses.cards(), taken)
+    return why and f"--load-balancer-range {settings.lan} {why}"
+
+
+async def share_lan(layout: Layout, settings: Settings) -> None:
+    """Publish the range for load balancers, which the cluster's other machines then take. Raises ApiError."""
+    from protos.k8s.core_v1_pb2 import ConfigMap
+
+    async with client_of(layout, settings) as client:
+        with suppress(NotFound):  # the cluster has no other machines
+            patch = {"data": {apiservers.LAN: settings.lan}}
+            await client.patch(ConfigMap, apiservers.NAME, patch, apiservers.NAMESPACE)

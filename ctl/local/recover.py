@@ -1,0 +1,131 @@
+"""``ctl recover``: this machine goes on as the only control plane, with its volumes and images."""
+
+import asyncio
+import os
+import tempfile
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+from control.api import errors, jointokens
+from control.api.nodes import CONTROL_PLANE, HOLLOW
+from ctl.connecting.context import Context
+from ctl.local import kubectl
+from ctl.local.backup import begin_store
+from ctl.local.down import bring_down
+from ctl.local.machines import controlplane, members
+from ctl.local.machines.parcel import CAS
+from ctl.local.running import supervision
+from ctl.local.running.servers import client_of
+from ctl.local.state.errors import LabError, NotRoot, NotWritable
+from ctl.local.state.layout import Layout
+from ctl.local.state.lock import exclusive
+from ctl.local.state.nodes import nodes
+from ctl.local.state.settings import Settings, read_settings, settle, write_settings
+from ctl.local.up import bring_up
+from ctl.parsing import cli
+from ctl.trees import set_aside
+from protos.k8s import core_v1_pb2 as core
+from raftstore.errors import EtcdError, StorageError
+from raftstore.peerclient import leader_of
+from raftstore.snapshot import salvage
+
+
+@cli.command()
+@cli.option(
+    "--new-keys",
+    is_flag=True,
+    help="Also replace the CAs and the key of tokens: all certificates, kubeconfigs and tokens so far stop working.",
+)
+def recover(context: Context, new_keys: bool) -> None:
+    """Go on with this machine as the only control plane, after the others were lost, or after keys have leaked.
+
+    Objects, volumes and images stay. The pods of this machine restart. The nodes of the other control planes are
+    deleted, with --new-keys those of all other machines; 'ctl join --again' brings such a machine back.
+
+    Make sure first that the lost machines are off. If they are only cut off, there are two clusters afterwards.
+    """
+    layout = context.layout
+    if os.geteuid() != 0:
+        raise NotRoot("ctl recover")
+    if read_settings(layout).joined:
+        raise LabError("this machine has no copy of the store: run 'ctl recover' on a control plane")
+    supervision.interrupt(layout)
+    with exclusive(layout):
+        if not new_keys:
+            _check_need(layout, read_settings(layout))
+        bring_down(layout, cli.echo)
+        settings = settle(layout)
+        try:
+            if settings.has_members:
+                settings = _alone(layout, settings)
+            if new_keys:
+                _remove_keys(layout)
+            layout.servers.unlink(missing_ok=True)
+        except StorageError as err:
+            raise LabError(f"this machine's copy of the store cannot be used: {err}") from err
+        except OSError as err:
+            raise NotWritable(layout.state_dir, err) from err
+        bring_up(layout, settings, cli.echo)
+        others = asyncio.run(_drop_others(layout, settings, new_keys))
+        for name in others if settings.store and settings.members else ():
+            controlplane.depart(layout, settings, name)
+    for line in kubectl.tell(layout, settings, None, None):
+        cli.echo(line)
+    cli.echo(f"recovered{' with new keys' if new_keys else ''}: {settings.node_name} is the only control plane")
+    if others:
+        how = "run what 'ctl token create' prints there, with --again"
+        cli.echo(f"deleted the nodes {', '.join(others)}; to bring a machine back with its volumes, {how}")
+
+
+def _check_need(layout: Layout, settings: Settings) -> None:
+    """Raise LabError if the cluster can go on without this command."""
+
+    async def has_leader() -> bool:
+        async with members.own_members(layout, settings) as store:
+            try:
+                return leader_of(await store.reports()) is not None
+            except EtcdError:
+                return False
+
+    if not settings.has_members:
+        raise LabError("the store needs no other control plane: 'ctl up' starts what is missing")
+    if asyncio.run(has_leader()):
+        raise LabError("the store has a leader, so the cluster works: 'ctl delete node NAME' removes a lost machine")
+
+
+def _alone(layout: Layout, settings: Settings) -> Settings:
+    """Replace the stopped member by one with the same data and no others. Raises StorageError, OSError."""
+    own = f"{settings.node_name}={settings.store_peer}"
+    changed = replace(settings, members=own, restored=settings.restored or not settings.began_here)
+    with tempfile.TemporaryDirectory(dir=layout.state_dir) as scratch:
+        snapshot, database, fresh = (Path(scratch, name) for name in ("snapshot", "database", "store"))
+        database.mkdir()
+        salvage(layout.state_dir / "store", snapshot, database)
+        begin_store(snapshot, fresh, changed)
+        set_aside(layout.state_dir / "store")
+        fresh.rename(layout.state_dir / "store")
+    write_settings(layout, changed)
+    return changed
+
+
+def _remove_keys(layout: Layout) -> None:
+    """Remove the keys that sign, and users' certificates. The next start makes new keys and renews the rest."""
+    for path in (*(layout.pki / name for name in CAS), layout.signing_key, *layout.pki.glob("user-*")):
+        path.unlink(missing_ok=True)
+
+
+async def _drop_others(layout: Layout, settings: Settings, new_keys: bool) -> list[str]:
+    """Delete the nodes that cannot go on, and return their names. With ``new_keys``, also the tokens to join."""
+    here, dropped = {node.name for node in nodes(settings)}, []
+    async with client_of(layout, settings) as client:
+        if new_keys:
+            tokens = await client.list(core.Secret, jointokens.NAMESPACE, field_selector=f"type={jointokens.TYPE}")
+            for secret in tokens.items:
+                await client.delete(core.Secret, secret.metadata.name, jointokens.NAMESPACE)
+        for node in (await client.list(core.Node, label_selector=f"!{HOLLOW}")).items:
+            if node.metadata.name not in here and (new_keys or CONTROL_PLANE in node.metadata.labels):
+                with suppress(errors.NotFound):
+                    await client.delete(core.Node, node.metadata.name)
+                dropped.append(node.metadata.name)
+    return dropped

@@ -1,0 +1,1 @@
+"""The cluster's processes: start, health, supervision and what they leave behind."""

@@ -1,0 +1,173 @@
+"""The systemd unit that starts a cluster when the machine boots, and stops it when the machine shuts down.
+
+The main process of the unit is the supervisor. ``ctl.local.service`` does all other work, in the unit's start and stop
+commands. So systemd restarts the supervisor, and the supervisor restarts the components.
+"""
+
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from knarr.files import replace_file
+
+UNITS = Path("/etc/systemd/system")
+RUNNING = Path("/run/systemd/system")
+"""Exists while systemd is this machine's process 1 (sd_booted(3))."""
+
+KEPT = ("http_proxy", "https_proxy", "no_proxy", "all_proxy", "ssl_cert_file", "ssl_cert_dir")
+"""Environment variables, in upper or lower case, that ``ctl up`` saves for the components at boot."""
+
+UNIT = """\
+[Unit]
+Description=knarr cluster in {description}
+Wants=network-online.target
+After=network-online.target docker.service firewalld.service ufw.service nftables.service
+RequiresMountsFor={mounts}
+ConditionPathExists={settings}
+StartLimitIntervalSec=0
+
+[Service]
+Type=exec
+{environment}ExecStart={supervisor}
+ExecStartPost={start}
+ExecStop={stop}
+# Components outlive the supervisor, which may be killed and started again at any time.
+KillMode=process
+# The supervisor restarts a component that is killed for lack of memory. By default systemd would stop the cluster.
+OOMPolicy=continue
+Restart=on-failure
+RestartSec=5
+TimeoutStartSec=10min
+TimeoutStopSec=3min
+TasksMax=infinity
+
+[Install]
+WantedBy=multi-user.target
+"""
+
+
+def unit_name(layout: Layout) -> str:
+    """``knarr.service`` for the default cluster; another's is named after its directory, as systemd-escape(1) does."""
+    if layout.is_default:
+        return "knarr.service"
+    path = str(layout.state_dir.absolute()).strip("/")
+    return f"knarr-{''.join(map(_escaped, os.fsencode(path)))}.service"
+
+
+def _escaped(byte: int) -> str:
+    char = chr(byte)
+    if char == "/":
+        return "-"
+    return char if char.isascii() and (char.isalnum() or char in ":_.") else f"\\x{byte:02x}"
+
+
+def unit_text(layout: Layout, supervisor: Sequence[str], python_path: str = "") -> str:
+    """The unit of a cluster. Pure."""
+    state_dir = str(layout.state_dir.absolute())
+    service = [sys.executable, "-P", "-m", "ctl.local.service"]
+    environment = f"PYTHONPATH={python_path}"
+    return UNIT.format(
+        description=state_dir.replace("%", "%%"),
+        mounts=_quoted(state_dir),
+        # The value is the rest of the line, so it needs no quotes.
+        settings=str(layout.settings.absolute()).replace("%", "%%"),
+        environment=f"Environment={_quoted(environment)}\n" if python_path else "",
+        supervisor=_command(supervisor),
+        start=_command([*service, "start", state_dir]),
+        stop=_command([*service, "stop", state_dir]),
+    )
+
+
+def _command(words: Sequence[str]) -> str:
+    return " ".join(_quoted(word.replace("$", "$$")) for word in words)
+
+
+def _quoted(word: str) -> str:
+    """Quote a word for a unit file, so that blanks, quotes and specifiers have no special meaning."""
+    word = word.replace("%", "%%").replace("\\", "\\\\").replace('"', '\\"')
+    return f'"{word}"' if set(word) & set(" \t\"'\\;") else word
+
+
+def is_installed(layout: Layout) -> bool:
+    """Whether systemd starts the cluster at boot."""
+    return (UNITS / unit_name(layout)).exists()
+
+
+def is_current(layout: Layout, supervisor: Sequence[str]) -> bool:
+    """Whether the installed unit starts this program. The path changes when ctl is installed elsewhere."""
+    return f"\nExecStart={_command(supervisor)}\n" in (UNITS / unit_name(layout)).read_text()
+
+
+def is_usable(layout: Layout) -> bool:
+    """Whether systemd can start the supervisor now."""
+    return RUNNING.is_dir() and is_installed(layout)
+
+
+def install(layout: Layout, supervisor: Sequence[str]) -> None:
+    """Install and enable the unit. Raises LabError if this machine has no systemd."""
+    if not RUNNING.is_dir():
+        raise LabError("--boot needs systemd, which does not run here: let this machine's own init run 'ctl up'")
+    name = unit_name(layout)
+    text = unit_text(layout, supervisor, os.environ.get("PYTHONPATH", ""))
+    file = UNITS / name
+    if not file.exists() or file.read_text() != text:
+        replace_file(file, text)
+        _systemctl("daemon-reload")
+    _systemctl("enable", "--quiet", name)
+
+
+def remove(layout: Layout) -> bool:
+    """Remove the unit, after the supervisor has stopped. Returns whether there was one."""
+    if not is_installed(layout):
+        return False
+    name = unit_name(layout)
+    if RUNNING.is_dir():
+        _systemctl("stop", name)
+    _systemctl("disable", "--quiet", name)
+    (UNITS / name).unlink()
+    if RUNNING.is_dir():
+        _systemctl("daemon-reload")
+    return True
+
+
+def start(layout: Layout) -> None:
+    """Tell systemd to start the supervisor, and do not wait for it. Raises LabError."""
+    _systemctl("start", "--no-block", unit_name(layout))
+
+
+def has(layout: Layout, pid: int) -> bool:
+    """Whether a process belongs to the cluster's unit."""
+    try:
+        groups = Path(f"/proc/{pid}/cgroup").read_text()
+    except OSError:
+        return False
+    return any(line.endswith(f"/{unit_name(layout)}") for line in groups.splitlines())
+
+
+def _systemctl(*words: str) -> None:
+    try:
+        done = subprocess.run(["systemctl", *words], capture_output=True, text=True, check=False)
+    except FileNotFoundError as err:
+        raise LabError("systemctl is not there, by which systemd would be told of the cluster") from err
+    if done.returncode:
+        raise LabError(f"systemctl {' '.join(words)}: {done.stderr.strip() or f'exit code {done.returncode}'}")
+
+
+def write_environment(layout: Layout, variables: Mapping[str, str]) -> None:
+    """Save the proxy settings for the components at boot. They may contain a password, so only root may read the
+    file."""
+    kept = {name: value for name, value in variables.items() if name.lower() in KEPT}
+    replace_file(layout.environment, json.dumps(kept, indent=2) + "\n", 0o600)
+
+
+def read_environment(layout: Layout) -> dict[str, str]:
+    """The variables that ``write_environment`` saved; empty if the file is missing or damaged."""
+    try:
+        return {str(name): str(value) for name, value in json.loads(layout.environment.read_text()).items()}
+    except (OSError, ValueError, AttributeError):
+        return {}

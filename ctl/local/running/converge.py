@@ -1,0 +1,172 @@
+"""Starts the components that should run but do not, waits until they are healthy, and stops them again if one fails."""
+
+import asyncio
+import os
+from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
+
+from ctl.local.running import health, processes, supervision
+from ctl.local.running.patience import patiently, waiting_for
+from ctl.local.running.ports import check_room
+from ctl.local.state.components import Component, components
+from ctl.local.state.errors import ComponentFailed, LabError, NotWritable
+from ctl.local.state.layout import Layout
+from ctl.local.state.mirror import write_registries
+from ctl.local.state.nodes import nodes
+from ctl.local.state.reservations import reserve
+from ctl.local.state.settings import Settings, read_settings, write_settings
+
+HEALTH_DEADLINE_S = 360.0
+"""For a component that hangs; one that ends is reported at once. Time in which it waits for the machine is added."""
+STOP_GRACE_S = 5.0
+SOCKET_PATH_MAX = 107
+"""Bytes of a unix socket's path: the size of ``sun_path`` without its terminating zero."""
+
+Say = Callable[[str], None]
+Launch = Callable[[Component, Layout], processes.Running]
+Then = Callable[[Sequence[str]], Awaitable[None]]
+"""A further condition to wait for. It gets the names of the components that were started."""
+
+
+def prepare(layout: Layout, settings: Settings) -> None:
+    """Create the directories and files that the components use. Raises NotWritable, LabError."""
+    everyone = [node.files(layout) for node in nodes(settings)]
+    if len(os.fsencode(longest := everyone[-1].runtime_socket)) > SOCKET_PATH_MAX:
+        raise LabError(f"the path {longest} is too long for a socket: choose a shorter --state-dir")
+    try:
+        layout.logs.mkdir(mode=0o755, parents=True, exist_ok=True)
+        for files in everyone:
+            _prepare_node(files)
+        write_settings(layout, settings)
+        reserve(settings.bridge, layout.settings)
+        write_registries(layout, settings)
+        layout.foreign_socket.unlink(missing_ok=True)
+        if settings.runtime:
+            layout.foreign_socket.symlink_to(settings.runtime.removeprefix("unix://"))
+    except OSError as err:
+        raise NotWritable(layout.state_dir, err) from err
+
+
+def _prepare_node(layout: Layout) -> None:
+    layout.run.mkdir(mode=0o755, parents=True, exist_ok=True)
+    for directory in (layout.kubelet, layout.containers, layout.volumes):
+        directory.mkdir(mode=0o700, exist_ok=True)
+        directory.chmod(0o700)  # pods' volumes hold secrets, containers may hold setuid programs
+
+
+def missing(layout: Layout, wanted: Sequence[Component]) -> list[Component]:
+    """The components of ``wanted`` that do not run.
+
+    Raises LabError if one runs with other flags than wanted. If only the version of knarr differs, the running
+    component will do.
+    """
+    absent, before = [], settled(layout)
+    for component in wanted:
+        process = processes.find(component, layout)
+        if process is None:
+            absent.append(component)
+        elif before.get(component.name) != component.argv[1:] and (changed := changed_flags(component, process)):
+            raise LabError(
+                f"{component.name} runs with other settings ({', '.join(changed)} would change): "
+                "take the cluster down first ('ctl down')"
+            )
+    return absent
+
+
+def settled(layout: Layout) -> dict[str, Sequence[str]]:
+    """The command line, without the interpreter, by which this version runs each component with the stored settings."""
+    try:
+        return {each.name: each.argv[1:] for each in components(layout, read_settings(layout))}
+    except (LabError, OSError):  # no cluster was up, or its settings cannot be read
+        return {}
+
+
+def changed_flags(component: Component, process: processes.Process) -> list[str]:
+    """The flags in which a running component differs from the wanted one. The interpreter, and the flag ``-P`` for its
+    import path, may differ."""
+    running = processes.command_line(process.pid)
+    return [flag for flag in component.argv[1:] if flag not in (*running, "-P")] if running else []
+
+
+async def converge(
+    layout: Layout, wanted: Sequence[Component], say: Say, then: Then | None = None, launch: Launch = supervision.launch
+) -> list[str]:
+    """Start the components of ``wanted`` that do not run, each after those that it needs. Wait until all are healthy,
+    and for ``then``.
+
+    Returns the names of the started ones. If one fails, or ``then`` does, stop all that this call started. Raises
+    AddressTaken or NetworkTaken before it starts anything, later ComponentFailed (in a group) and what ``then`` raises.
+    """
+    absent = missing(layout, wanted)
+    check_room(absent)
+    ready = {component.name: asyncio.Event() for component in wanted}
+    started: list[processes.Running] = []
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            for component in wanted:
+                starts = launch if component in absent else None
+                tasks.create_task(_bring_up(component, starts, layout, ready, started, say))
+        names = [each.component.name for each in started]
+        if then is not None:
+            await then(names)
+    except BaseException:
+        await _undo(layout, started)
+        raise
+    finally:
+        for each in started:
+            each.release()
+    return names
+
+
+async def _bring_up(
+    component: Component,
+    launch: Launch | None,
+    layout: Layout,
+    ready: dict[str, asyncio.Event],
+    started: list[processes.Running],
+    say: Say,
+) -> None:
+    for name in component.needs:
+        if name in ready:
+            await ready[name].wait()
+    log = layout.log(component.name)
+    since = processes.log_size(log)
+    if launch is not None:
+        started.append(mine := launch(component, layout))
+        await _healthy_or_ended(mine, layout, log, since)
+        say(f"{component.name} is up (pid {mine.process.pid})")
+    else:
+        await _healthy(component, layout, log, since)
+    ready[component.name].set()
+
+
+async def _healthy_or_ended(mine: processes.Running, layout: Layout, log: Path, since: int) -> None:
+    """Wait until the component is healthy. Raises ComponentFailed as soon as its process ends, or after the
+    deadline."""
+    healthy = asyncio.create_task(_healthy(mine.component, layout, log, since))
+    ended = asyncio.create_task(mine.ended())
+    try:
+        await asyncio.wait((healthy, ended), return_when=asyncio.FIRST_COMPLETED)
+        if healthy.done():
+            return healthy.result()
+        raise ComponentFailed(mine.component.name, ended.result(), log, processes.log_tail(log, since))
+    finally:
+        healthy.cancel()
+        ended.cancel()
+
+
+async def _healthy(component: Component, layout: Layout, log: Path, since: int) -> None:
+    try:
+        healthy = health.wait_until_healthy(component, layout)
+        with waiting_for(f"{component.name} to become healthy", log):
+            await patiently(healthy, lambda: processes.find(component, layout), HEALTH_DEADLINE_S)
+    except TimeoutError:
+        what = f"was not healthy after {HEALTH_DEADLINE_S:.0f} s"
+        raise ComponentFailed(component.name, what, log, processes.log_tail(log, since)) from None
+
+
+async def _undo(layout: Layout, started: Sequence[processes.Running]) -> None:
+    """Stop the processes in the reverse order of their start."""
+    for each in reversed(started):
+        await processes.stop(each.process, STOP_GRACE_S)
+        layout.pid_file(each.component.name).unlink(missing_ok=True)

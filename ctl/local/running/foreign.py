@@ -1,0 +1,125 @@
+"""A CRI runtime that runs already, such as containerd, as the runtime of this machine's node."""
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import grpc
+
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings, read_settings
+from knarr import containerd
+from knarr.rpc.serving import open_channel
+from protos.cri import runtime_pb2 as cri
+from protos.cri.runtime_pb2_grpc import RuntimeServiceStub
+
+ANSWER_S = 5.0
+REMOVAL_S = 60.0
+OWNER = "knarr.dev/kubelet"
+"""The annotation of our pods there, see ``control.kubelet.decisions.state``."""
+PLUGINS = ("ptp", "host-local", "loopback")
+"""The CNI plugins with which the kubelet gives pods a network."""
+
+
+def endpoint_of(text: str, layout: Layout) -> str:
+    """A socket as a URL; empty for that of our own runtime. Raises LabError."""
+    path = text.removeprefix("unix://")
+    if not path.startswith("/"):
+        raise LabError(f"--runtime-endpoint {text} is no socket such as unix:///run/containerd/containerd.sock")
+    return "" if Path(path) == layout.runtime_socket else f"unix://{path}"
+
+
+def chosen(layout: Layout, flag: str | None) -> str | None:
+    """The runtime that the flag of ``ctl up`` names, as the setting; None without the flag. Raises LabError if a node
+    would change its runtime: its pods and their addresses depend on it."""
+    if not flag:
+        return None
+    asked = endpoint_of(flag, layout)
+    if layout.config.exists() and (before := read_settings(layout)).runtime != asked:
+        now = before.runtime or "a runtime of its own"
+        raise LabError(
+            f"node {before.node_name} runs its pods with {now}, and keeps it: choose another --state-dir, or remove "
+            "the cluster with all its objects, volumes and images ('ctl down --purge')"
+        )
+    return asked
+
+
+def check(endpoint: str) -> str:
+    """The runtime's name and version. Raises LabError if it cannot run pods."""
+    return asyncio.run(_check(endpoint))
+
+
+async def _check(endpoint: str) -> str:
+    async with open_channel(endpoint) as channel:
+        runtime: Any = RuntimeServiceStub(channel)
+        try:
+            version = await runtime.Version(cri.VersionRequest(), timeout=ANSWER_S)
+            status = await runtime.Status(cri.StatusRequest(verbose=True), timeout=ANSWER_S)
+        except grpc.aio.AioRpcError as err:
+            raise LabError(_explained(endpoint, err)) from err
+    name = f"{version.runtime_name} {version.runtime_version}"
+    states = {each.type: each for each in status.status.conditions}
+    if "RuntimeReady" in states and not states["RuntimeReady"].status:
+        raise LabError(f"{name} at {endpoint} is not ready: {states['RuntimeReady'].message}")
+    if "NetworkReady" in states and not states["NetworkReady"].status:
+        directory, absent = containerd.missing_plugins(status.info, PLUGINS)
+        if absent:
+            raise LabError(
+                f"{name} has no network for pods, and lacks the CNI plugins {', '.join(absent)} in {directory}: "
+                "install them (on Debian the package containernetworking-plugins)"
+            )
+    return name
+
+
+def _explained(endpoint: str, err: grpc.aio.AioRpcError) -> str:
+    if err.code() is grpc.StatusCode.UNIMPLEMENTED:
+        return (
+            f'{endpoint} does not serve CRI. Docker\'s package of containerd turns that off: take "cri" out of '
+            "disabled_plugins in /etc/containerd/config.toml, and restart containerd"
+        )
+    return f"no runtime answers at {endpoint}: start it, such as with 'systemctl start containerd' ({_cause(err)})"
+
+
+def _cause(err: grpc.aio.AioRpcError) -> str:
+    """The system's reason, which comes last."""
+    return (err.details() or err.code().name).rpartition("error: ")[2]
+
+
+def health(endpoint: str) -> tuple[bool, str]:
+    """Whether it can run pods, and its version or why not."""
+    try:
+        return True, check(endpoint)
+    except LabError as err:
+        return False, str(err)
+
+
+async def remove_pods(layout: Layout, settings: Settings) -> int:
+    """Remove this cluster's pods from the runtime, and the network that it got for them. Return how many there were.
+
+    Pods and containers of others stay. Raises LabError.
+    """
+    async with open_channel(settings.runtime) as channel:
+        runtime: Any = RuntimeServiceStub(channel)
+        try:
+            sandboxes = (await runtime.ListPodSandbox(cri.ListPodSandboxRequest(), timeout=REMOVAL_S)).items
+            ours = [each.id for each in sandboxes if each.annotations.get(OWNER) == layout.cgroup_root]
+            async with asyncio.TaskGroup() as tasks:
+                for id in ours:
+                    tasks.create_task(_remove(runtime, id))
+            status = await runtime.Status(cri.StatusRequest(verbose=True), timeout=ANSWER_S)
+        except* grpc.aio.AioRpcError as group:
+            err = group.exceptions[0]
+            why = _cause(err) if isinstance(err, grpc.aio.AioRpcError) else str(err)
+            raise LabError(
+                f"this node's pods are still in {settings.runtime}, which does not remove them: start or repair it, "
+                f"and repeat this command ({why})"
+            ) from group
+    if directory := containerd.configurations_of(status.info):
+        (directory / containerd.NETWORK).unlink(missing_ok=True)
+    return len(ours)
+
+
+async def _remove(runtime: Any, id: str) -> None:
+    await runtime.StopPodSandbox(cri.StopPodSandboxRequest(pod_sandbox_id=id), timeout=REMOVAL_S)
+    await runtime.RemovePodSandbox(cri.RemovePodSandboxRequest(pod_sandbox_id=id), timeout=REMOVAL_S)

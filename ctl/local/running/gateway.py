@@ -1,0 +1,30 @@
+"""Decides whether a cluster serves Kubernetes' HTTP API, which kubectl needs: a new cluster does by default."""
+
+from dataclasses import replace
+
+from ctl.local.running.ports import check_ports
+from ctl.local.running.processes import find
+from ctl.local.state.components import apiserver
+from ctl.local.state.errors import AddressTaken
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings
+
+
+def decide(layout: Layout, settings: Settings, asked: bool | None) -> tuple[Settings, str]:
+    """The settings to start with. If another process has the port of the HTTP API, it stays off, and the text says why.
+
+    Each later start of the API server tries again. Any other cluster that was up before keeps its setting.
+    """
+    if asked is not None:
+        return replace(settings, rest_postponed=False), ""
+    if settings.joined or (layout.config.exists() and not settings.rest_postponed):
+        return settings, ""
+    if settings.rest_postponed and find(apiserver(layout, settings), layout):
+        return settings, "its port was taken at the start: 'ctl down' and 'ctl up' try again"
+    served = replace(settings, rest=True, tokens=True, rest_postponed=False)
+    plain, full = apiserver(layout, settings), apiserver(layout, served)
+    try:
+        check_ports([replace(full, listens=[each for each in full.listens if each not in plain.listens])])
+    except AddressTaken as err:
+        return replace(settings, rest_postponed=True), str(err)
+    return served, ""

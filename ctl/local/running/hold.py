@@ -1,0 +1,46 @@
+"""Lets new connections to services wait while the proxy restarts, instead of refusing them.
+
+A table of ours in the packet filter drops their first packets, which clients send again after a second. The kernel
+removes the table when this process ends, however it ends.
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from ipaddress import IPv4Network
+
+from ctl.local.state.settings import Settings
+from knarr.linux import nft
+from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, Request
+
+NODE_PORTS = (30000, 32767)
+ACCEPT, DROP = nft.verdict(nft.ACCEPT), nft.verdict(nft.DROP)
+
+
+@contextmanager
+def held(settings: Settings) -> Iterator[None]:
+    """Hold new connections to the cluster's services during the block. Older kernels refuse them."""
+    with Netlink(NETLINK_NETFILTER) as kernel:
+        with suppress(OSError):  # the kernel knows no tables that end by themselves, or we may not filter packets
+            kernel.request(*table(settings))
+        yield
+
+
+def table(settings: Settings) -> list[Request]:
+    """The transaction that begins to hold connections. Pure."""
+    name, chain = f"{settings.bridge}_hold", "new"
+    networks = [each for each in (settings.service_cidr, settings.load_balancer_cidr, settings.lan) if each]
+    drops = [_to(IPv4Network(each)) for each in networks]
+    drops.append([*nft.match_local_destination(), *nft.match_ports(*NODE_PORTS)])
+    return nft.transaction(
+        [
+            nft.add_table(name, is_temporary=True),
+            nft.add_base_chain(name, chain, "filter", nft.PRE_ROUTING, 0),
+            nft.add_rule(name, chain, *nft.match_underway(), ACCEPT),
+            *(nft.add_rule(name, chain, *matches, DROP) for matches in drops),
+        ]
+    )
+
+
+def _to(network: IPv4Network) -> list[bytes]:
+    address, mask = network.network_address.packed, network.netmask.packed
+    return [*nft.match_ipv4(), *nft.match_network("destination", address, mask)]

@@ -1,0 +1,57 @@
+"""Waits for a component while it works, however slow the machine is, and says what takes long."""
+
+import asyncio
+import threading
+import time
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, TypeVar
+
+from ctl.local.running.processes import Process, log_size, log_tail
+from ctl.local.state.lock import REMINDER_S
+from ctl.parsing.cli import echo
+from ctl.supervisor import children, rules
+
+T = TypeVar("T")
+
+LOOK_INTERVAL_S = 2.0
+
+
+async def patiently(work: Coroutine[Any, Any, T], process: Callable[[], Process | None], deadline_s: float) -> T:
+    """Await ``work``, which depends on ``process``. Raises TimeoutError if it is not done after ``deadline_s``.
+
+    Time in which the process had to wait for the processor or the disk does not count.
+    """
+    loop, task = asyncio.get_running_loop(), asyncio.ensure_future(work)
+    chance_s, cpu_before_s, looked_at = 0.0, 0.0, loop.time()
+    try:
+        while not (await asyncio.wait([task], timeout=LOOK_INTERVAL_S))[0]:
+            running, now = process(), loop.time()
+            cpu_s, is_waiting = children.activity(running.pid) if running else (0.0, False)
+            chance_s += rules.chance_s(now - looked_at, max(cpu_s - cpu_before_s, 0.0), is_waiting, slowness=1.0)
+            cpu_before_s, looked_at = cpu_s, now
+            if chance_s >= deadline_s:
+                raise TimeoutError
+        return task.result()
+    finally:
+        task.cancel()
+        await asyncio.wait([task])
+
+
+@contextmanager
+def waiting_for(what: str, log: Path | None = None) -> Iterator[None]:
+    """Say on stderr what the block waits for, again and again while it takes long, with the last line of ``log``."""
+    began, done = time.monotonic(), threading.Event()
+    since = log_size(log) if log else 0
+
+    def remind() -> None:
+        while not done.wait(REMINDER_S):
+            last = "".join(f"; its log says: {line}" for line in (log_tail(log, since) if log else [])[-1:])
+            echo(f"waiting for {what} ({time.monotonic() - began:.0f} s){last}", err=True)
+
+    threading.Thread(target=remind, name="reminder", daemon=True).start()
+    try:
+        yield
+    finally:
+        done.set()

@@ -1,0 +1,168 @@
+"""Checks whether components can listen and have their network, and which process prevents it."""
+
+import os
+import re
+import select
+import socket
+import sys
+from collections.abc import Container, Iterable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from ctl.local.running.processes import command_line, pids
+from ctl.local.state.components import Component
+from ctl.local.state.errors import AddressTaken, NetworkTaken
+from ctl.local.state.reservations import offsets
+from ctl.local.state.settings import PORTS
+from ctl.sudo import as_typed
+
+TEARDOWN_DEADLINE_S = 60.0
+FLAG = "--port-offset"
+SHIFTS = range(0, 19_501, 300)
+"""Port offsets for clusters. With any two of them, no port of one cluster is a port of the other. The last one stays
+below the node ports of services."""
+
+
+def check_room(components: Sequence[Component]) -> None:
+    """Check ports and network for components that are about to start. Raises AddressTaken, NetworkTaken."""
+    check_ports(components)
+    for component in components:
+        check_network(component)
+
+
+def check_ports(components: Iterable[Component]) -> None:
+    """Raise AddressTaken for the first address of ``components`` that cannot be bound."""
+    for component in components:
+        for address in component.listens:
+            if not _can_bind(address):
+                holder = holder_of(int(address.rpartition(":")[2]))
+                raise AddressTaken(component.name, address, holder, as_typed(shifted(sys.argv[1:], free_shift())))
+
+
+def check_network(component: Component) -> None:
+    """Raise NetworkTaken if ``component`` is a runtime whose bridge belongs to another cluster."""
+    if holder := network_holder(component):
+        raise NetworkTaken(_flags(component.argv)["--bridge"], holder)
+
+
+def network_holder(component: Component) -> str:
+    """The file directory of another cluster's runtime that uses the same bridge; empty if there is none. A cluster on
+    a runtime that is not ours is known by its proxy, and the service addresses of that.
+
+    If that runtime is about to remove the bridge, wait for it.
+    """
+    ours = _flags(component.argv)
+    if "--bridge" not in ours:
+        return ""
+    for pid in pids():
+        theirs = _flags(command_line(pid))
+        if theirs.get("--bridge") == ours["--bridge"] and theirs.get("--root") != ours["--root"] and _is_near(pid):
+            if "--teardown" not in theirs:
+                return theirs.get("--root", "")
+            _wait_for_end(pid)
+        elif _serves_for_another(theirs, ours) and _is_near(pid):
+            return _home(theirs)
+    return ""
+
+
+def _serves_for_another(proxy: Mapping[str, str], runtime: Mapping[str, str]) -> bool:
+    """Whether these are flags of a proxy with the service addresses of the runtime's cluster, but of another one."""
+    services, home = proxy.get("--service-cidr"), _home(proxy)
+    return bool(home) and services in runtime.get("--cluster-cidr", "").split(",") and home != _home(runtime)
+
+
+def _home(flags: Mapping[str, str]) -> str:
+    """The state directory of the cluster to which a runtime or a proxy with these flags belongs."""
+    if "--root" in flags:
+        return re.sub(r"(/nodes/[^/]+)?/cri$", "", flags["--root"])
+    return flags.get("--apiservers-file", "").removesuffix("/apiservers")
+
+
+def _wait_for_end(pid: int) -> None:
+    with suppress(ProcessLookupError):
+        end = os.pidfd_open(pid)
+        select.select([end], [], [], TEARDOWN_DEADLINE_S)
+        os.close(end)
+
+
+def _is_near(pid: int) -> bool:
+    """Whether a process is in our network namespace, and so sees the same devices."""
+    with suppress(OSError):
+        return Path(f"/proc/{pid}/ns/net").readlink() == Path("/proc/self/ns/net").readlink()
+    return False
+
+
+def _flags(words: Iterable[str]) -> dict[str, str]:
+    return {name: value for name, _, value in (word.partition("=") for word in words)}
+
+
+def _can_bind(address: str) -> bool:
+    host, _, port = address.rpartition(":")
+    host = host.strip("[]")
+    with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
+        # Like a server, ignore connections in TIME_WAIT.
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            probe.bind((host, int(port)))
+        except OSError:
+            return False
+    return True
+
+
+def shift_of(taken: Container[int], shifts: Iterable[int] = SHIFTS) -> int:
+    """The first offset that uses none of the ports ``taken``, or the last one if all do. Pure."""
+    shift = 0
+    for shift in shifts:
+        if not any(port + shift in taken for port in PORTS.values()):
+            break
+    return shift
+
+
+def shifted(words: Sequence[str], offset: int) -> list[str]:
+    """The given command line with ``--port-offset``, if it starts a cluster, else that of ``ctl up``. Pure."""
+    if not {"up", "demo"} & set(words):
+        words = ["up"]
+    kept = [
+        word
+        for before, word in zip(["", *words], words, strict=False)
+        if FLAG not in (before, word) and not word.startswith(f"{FLAG}=")
+    ]
+    return [*kept, FLAG, str(offset)]
+
+
+def free_shift() -> int:
+    """An offset that is free now, and stays free when all other clusters of this machine are up."""
+    reserved = {port + offset for offset in offsets() for port in PORTS.values()}
+    return shift_of(reserved | {port for port, _ in _listeners()})
+
+
+def holder_of(port: int) -> str:
+    """The process that listens on TCP ``port``, as ``program (pid N)``; empty if it cannot be seen."""
+    inodes = {inode for theirs, inode in _listeners() if theirs == port}
+    for pid in pids() if inodes else ():
+        if inodes.intersection(_descriptors(pid)):
+            return f"{Path(f'/proc/{pid}/comm').read_text().strip()} (pid {pid})"
+    return ""
+
+
+def _descriptors(pid: int) -> Iterable[str]:
+    """The link targets of a process's descriptors, without those that are closed meanwhile."""
+    try:
+        links = list(Path(f"/proc/{pid}/fd").iterdir())
+    except OSError:
+        return
+    for link in links:
+        with suppress(OSError):
+            yield str(link.readlink())
+
+
+def _listeners() -> Iterable[tuple[int, str]]:
+    """The port of every TCP listener, and its ``socket:[inode]``, as in the links of its owner's descriptors."""
+    for table in ("/proc/net/tcp", "/proc/net/tcp6"):
+        try:
+            lines = Path(table).read_text().splitlines()[1:]
+        except OSError:
+            continue
+        for fields in map(str.split, lines):
+            if fields[3] == "0A":
+                yield int(fields[1].rpartition(":")[2], 16), f"socket:[{fields[9]}]"

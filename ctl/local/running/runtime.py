@@ -1,0 +1,52 @@
+"""Starts the node runtime alone, for commands that need no cluster (``ctl image build`` before ``ctl up``)."""
+
+import asyncio
+import os
+import sys
+
+from ctl.local.running import processes, supervision
+from ctl.local.running.converge import converge, prepare
+from ctl.local.running.health import is_healthy
+from ctl.local.running.ports import check_network
+from ctl.local.state import components
+from ctl.local.state.components import Component
+from ctl.local.state.errors import LabError, NotRoot
+from ctl.local.state.layout import Layout
+from ctl.local.state.lock import exclusive
+from ctl.local.state.nodes import nodes
+from ctl.local.state.settings import Settings, settle
+
+
+def ensure_runtime(layout: Layout) -> str:
+    """The CRI endpoint of ``layout``. If no runtime answers there, start it and print that on stderr.
+
+    Raises LabError if it cannot be started.
+    """
+    runtime = _runtime(layout, settle(layout))
+    if layout.runtime_socket.exists() and asyncio.run(is_healthy(runtime, layout)):
+        return layout.runtime_endpoint
+    if os.geteuid() != 0:
+        raise NotRoot("using the node runtime")
+    with exclusive(layout):
+        settings = settle(layout)
+        runtime = _runtime(layout, settings)
+        check_network(runtime)  # before creating anything
+        prepare(layout, settings)
+        with supervision.present(layout) as is_new:
+            _start(layout, runtime)
+            if is_new:  # other components still run, but their supervisor is gone
+                everyone = components.components(layout, settings)
+                supervision.keep(layout, settings, [each for each in everyone if processes.find(each, layout)])
+    print(f"started the node runtime of {layout.state_dir} ('ctl down' stops it)", file=sys.stderr)
+    return layout.runtime_endpoint
+
+
+def _runtime(layout: Layout, settings: Settings) -> Component:
+    return components.runtime(layout, settings, nodes(settings)[0])
+
+
+def _start(layout: Layout, runtime: Component) -> None:
+    try:
+        asyncio.run(converge(layout, [runtime], lambda line: None, launch=supervision.launch_patiently))
+    except ExceptionGroup as group:
+        raise LabError("; ".join(str(err) for err in group.exceptions)) from group

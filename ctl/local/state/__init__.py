@@ -1,0 +1,1 @@
+"""What a cluster keeps on this machine: paths, settings and keys."""

@@ -1,0 +1,272 @@
+"""The processes of a cluster: their command lines, listening addresses and health checks. Pure."""
+
+import sys
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import TYPE_CHECKING
+
+from ctl.local.state import mirror
+from ctl.local.state.layout import PEER, Layout
+from ctl.local.state.nodes import Node, nodes
+from ctl.local.state.settings import Settings, store_of
+
+if TYPE_CHECKING:
+    from knarr.rpc.tls import TLS
+
+SERVING = "kubelet-server"
+"""The certificate with which the kubelet of a joined machine answers. Kubernetes signs it apart from the client's."""
+
+POD_LOGS = "/var/log/pods"
+"""The directory for logs of the default cluster's pods: Kubernetes' own, where log collectors look."""
+
+
+class Probe(Enum):
+    """How to check the health of a component."""
+
+    GRPC_TLS = "gRPC health over mutual TLS"
+    GRPC = "gRPC health in plaintext"
+    HTTP = "GET /v2/ answers 200"
+
+
+@dataclass(frozen=True)
+class Component:
+    """One process. ``needs`` names components that must be healthy before it is started."""
+
+    name: str
+    argv: Sequence[str]
+    address: str
+    probe: Probe
+    listens: Sequence[str] = field(default=())
+    needs: Sequence[str] = field(default=())
+
+
+def components(layout: Layout, settings: Settings) -> list[Component]:
+    """Every component of this machine, in start order."""
+    everyone = nodes(settings)
+    if settings.joined:
+        agents = [kubelet(layout, settings, node) for node in everyone]
+        proxies = [proxy(layout, settings)] if settings.proxy else []
+        return [*_runtimes(layout, settings), *proxies, *agents]
+    return [
+        *_runtimes(layout, settings),
+        *([registry(layout, settings)] if settings.began_here else []),
+        *([] if settings.store else [store(layout, settings)]),
+        apiserver(layout, settings),
+        scheduler(layout, settings),
+        controllers(layout, settings),
+        proxy(layout, settings),
+        *(kubelet(layout, settings, node) for node in everyone),
+        *([hollow(layout, settings)] if settings.hollow else []),
+    ]
+
+
+def _runtimes(layout: Layout, settings: Settings) -> list[Component]:
+    return [] if settings.runtime else [runtime(layout, settings, node) for node in nodes(settings)]
+
+
+def store(layout: Layout, settings: Settings) -> Component:
+    """The etcd-compatible store: the only member, or one of several."""
+    address, peer = settings.address("store"), settings.store_peer
+    client, tls = f"https://{address}", layout.tls(PEER)
+    name = settings.node_name if settings.members else "default"
+    argv = [
+        *_module("raftstore"),
+        f"--name={name}",
+        f"--data-dir={layout.state_dir / 'store'}",
+        f"--listen-client-urls={client}",
+        f"--advertise-client-urls={client}",
+        f"--listen-peer-urls={peer}",
+        f"--initial-advertise-peer-urls={peer}",
+        f"--initial-cluster={settings.members or f'{name}={peer}'}",
+        f"--cert-file={tls.cert}",
+        f"--key-file={tls.key}",
+        f"--trusted-ca-file={tls.ca}",
+        "--client-cert-auth",
+        f"--peer-cert-file={tls.cert}",
+        f"--peer-key-file={tls.key}",
+        f"--peer-trusted-ca-file={tls.ca}",
+        "--peer-client-cert-auth",
+    ]
+    if not settings.began_here:
+        argv.append("--initial-cluster-state=existing")
+    return Component("store", argv, address, Probe.GRPC_TLS, [address, peer.removeprefix("https://")])
+
+
+def apiserver(layout: Layout, settings: Settings) -> Component:
+    """The cluster API."""
+    server, client = layout.tls("apiserver"), layout.tls("apiserver-client")
+    urls, access = store_of(layout, settings)
+    address = settings.address("apiserver")
+    listens = list(dict.fromkeys([address, settings.at(settings.node_ip, "apiserver")]))  # others use the second
+    argv = [
+        *_module("control", "apiserver"),
+        f"--store-endpoints={','.join(urls)}",
+        *(_store_access(access) if access else []),
+        f"--listen={','.join(listens)}",
+        f"--tls-cert-file={server.cert}",
+        f"--tls-private-key-file={server.key}",
+        f"--client-ca-file={server.ca}",
+        f"--kubelet-client-certificate={client.cert}",
+        f"--kubelet-client-key={client.key}",
+        f"--kubelet-certificate-authority={client.ca}",
+        f"--service-cluster-ip-range={settings.service_cidr}",
+    ]
+    if settings.store:
+        argv += ["--store-apart", f"--store-prefix={settings.store_prefix}"]
+    needs = ["store"]
+    if settings.rest:
+        rest = list(dict.fromkeys([settings.address("rest"), settings.at(settings.ip_for_pods, "rest")]))
+        argv.append(f"--rest-listen={','.join(rest)}")
+        if settings.ip_for_pods == settings.node_ip:
+            listens += rest
+        else:  # that address comes with the runtime's bridge
+            listens += rest[:1]
+            needs.append("cri_runtime")
+    if settings.tokens:
+        argv.append(f"--service-account-signing-key-file={layout.signing_key}")
+    if settings.encrypt is not None:
+        argv.append(f"--encryption-provider-config={layout.encryption}")
+    if settings.history:
+        argv.append(f"--history={settings.history}")
+    return Component("apiserver", argv, address, Probe.GRPC_TLS, listens, needs=needs)
+
+
+def _store_access(tls: "TLS") -> list[str]:
+    return [f"--store-cafile={tls.ca}", f"--store-certfile={tls.cert}", f"--store-keyfile={tls.key}"]
+
+
+def scheduler(layout: Layout, settings: Settings) -> Component:
+    """Assigns pods to nodes."""
+    address = settings.address("scheduler")
+    argv = _module("control", "scheduler") + _client_flags(layout, settings, "scheduler") + [f"--listen={address}"]
+    return Component("scheduler", argv, address, Probe.GRPC, [address], needs=["apiserver"])
+
+
+def controllers(layout: Layout, settings: Settings) -> Component:
+    """The controller manager."""
+    address = settings.address("controllers")
+    argv = _module("control", "controllers") + _client_flags(layout, settings, "controllers")
+    argv += [
+        f"--listen={address}",
+        f"--load-balancer-cidr={settings.lan or settings.load_balancer_cidr}",
+        f"--cluster-cidr={settings.cluster_cidr}",
+        f"--cluster-signing-cert-file={layout.pki / 'ca.crt'}",
+        f"--cluster-signing-key-file={layout.pki / 'ca.key'}",
+    ]
+    if settings.node_grace_s != Settings.node_grace_s:
+        argv.append(f"--node-monitor-grace-period={settings.node_grace_s:g}")
+    return Component("controllers", argv, address, Probe.GRPC, [address], needs=["apiserver"])
+
+
+def kubelet(layout: Layout, settings: Settings, node: Node) -> Component:
+    """The agent of one node."""
+    tls = layout.tls(SERVING if settings.joined else node.kubelet)
+    files, address = node.files(layout), settings.at(node.ip, "kubelet")
+    argv = _module("control", "kubelet") + _client_flags(layout, settings, node.kubelet)
+    argv += [
+        f"--node-name={node.name}",
+        f"--node-ip={node.ip}",
+        f"--runtime-endpoint={settings.runtime or files.runtime_endpoint}",
+        f"--root-dir={files.kubelet}",
+        f"--cgroup-root={files.cgroup_root}",
+        f"--listen={address}",
+        f"--tls-cert-file={tls.cert}",
+        f"--tls-private-key-file={tls.key}",
+        f"--client-ca-file={tls.ca}",
+        f"--cluster-dns={settings.cluster_dns}",
+        f"--pod-cidr={node.pod_cidr}",
+        "--shared-machine",
+    ]
+    if settings.joined:
+        argv.append("--rotate-certificates")
+    if settings.runtime:
+        argv.append("--shared-runtime")
+    argv += _encryption(layout, settings)
+    if node.mark:
+        argv.append(f"--machine-ip={settings.node_ip}")
+    if layout.is_default:  # other clusters use their own directory, since collectors read only this one
+        argv.append(f"--pod-logs-dir={POD_LOGS}")
+    listens = [] if node.mark else [address]  # the address of a further node comes with its runtime's bridge
+    return Component(node.kubelet, argv, address, Probe.GRPC_TLS, listens, needs=["apiserver", node.runtime])
+
+
+def hollow(layout: Layout, settings: Settings) -> Component:
+    """Nodes without containers. They renew their leases twice in the time after which they would count as lost."""
+    address = settings.address("hollow")
+    argv = _module("control", "hollow") + _client_flags(layout, settings, "hollow")
+    argv += [f"--nodes={settings.hollow}", f"--lease-seconds={settings.node_grace_s / 2:g}", f"--listen={address}"]
+    return Component("hollow", argv, address, Probe.GRPC, [address], needs=["apiserver"])
+
+
+def runtime(layout: Layout, settings: Settings, node: Node) -> Component:
+    """The runtime of one node. If that has another one, this is for ``ctl image`` and ``ctl container``."""
+    files, pod_cidr = node.files(layout), node.pod_cidr
+    if settings.runtime:
+        pod_cidr = settings.pod_cidr if settings.began_here else settings.pod_cidr.replace(".0.0/24", ".254.0/24")
+    argv = [
+        *_module("cri_runtime"),
+        f"--root={files.state_dir / 'cri'}",
+        f"--state={files.run / 'cri'}",
+        f"--listen={files.runtime_endpoint}",
+        f"--registries={layout.registries}",
+        f"--pod-cidr={pod_cidr}",
+        f"--cluster-cidr={','.join(settings.ranges)}",
+        f"--bridge={node.bridge}",
+    ]
+    return Component(node.runtime, argv, files.runtime_endpoint, Probe.GRPC)
+
+
+def proxy(layout: Layout, settings: Settings) -> Component:
+    """The service proxy."""
+    address = settings.address("proxy")
+    identity = nodes(settings)[0].kubelet if settings.joined else "proxy"
+    argv = _module("proxy") + _client_flags(layout, settings, identity)
+    argv += [
+        f"--node-name={settings.node_name}",
+        f"--listen={address}",
+        f"--service-cidr={settings.service_cidr}",
+        f"--load-balancer-cidr={settings.load_balancer_cidr}",
+        f"--cluster-dns={settings.cluster_dns}",
+    ]
+    if settings.lan:
+        argv.append(f"--lan-cidr={settings.lan}")
+    elif not settings.port_offset:  # the ports are the machine's: further clusters on it leave them alone
+        argv.append("--ingress-host-ports")
+    if not settings.kernel_path:
+        argv.append("--no-kernel-path")
+    if settings.runtime:
+        argv.append(f"--pods-masqueraded-beyond={','.join(settings.ranges)}")
+    argv += _encryption(layout, settings)
+    return Component("proxy", argv, address, Probe.GRPC, [address], needs=["apiserver"])
+
+
+def registry(layout: Layout, settings: Settings) -> Component:
+    """The local image registry."""
+    address = settings.address("registry")
+    argv = [*_module("cri_runtime.registry"), f"--root={layout.state_dir / 'registry'}", f"--listen={address}"]
+    argv += [f"--pushes={settings.pushes}", *mirror.flags(layout, settings)]
+    return Component("registry", argv, address, Probe.HTTP, [address])
+
+
+def _encryption(layout: Layout, settings: Settings) -> list[str]:
+    if not settings.wireguard:
+        return []
+    return [f"--wireguard-key={layout.wireguard_key}", f"--wireguard-port={settings.wireguard_port}"]
+
+
+def _module(*words: str) -> list[str]:
+    return [sys.executable, "-P", "-m", *words]  # do not import from the working directory
+
+
+def _client_flags(layout: Layout, settings: Settings, identity: str) -> list[str]:
+    if settings.is_guest:
+        return [f"--kubeconfig={layout.kubeconfig}"]
+    tls = layout.tls(identity)
+    return [
+        f"--server={settings.address('apiserver')}",
+        f"--client-certificate={tls.cert}",
+        f"--client-key={tls.key}",
+        f"--certificate-authority={tls.ca}",
+        f"--apiservers-file={layout.servers}",
+    ]

@@ -1,0 +1,57 @@
+"""Locks between commands: only one at a time changes a cluster. The second of two ``ctl up`` finds it already up.
+
+Commands that start different clusters at the same time each get a network and ports of their own.
+"""
+
+import fcntl
+import os
+import socket
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from ctl.local.state.errors import NotWritable
+from ctl.local.state.layout import Layout
+
+REMINDER_S = 25.0
+"""After how long a command says what it waits for."""
+
+
+def claim(name: str) -> socket.socket | None:
+    """Reserve a name until the returned socket is closed or this process ends. Returns None if another process has it.
+
+    This uses an abstract socket. Like bridges and ports it belongs to a network namespace, and it leaves no file.
+    """
+    mine = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    try:
+        mine.bind(f"\0knarr {name}")
+    except OSError:
+        mine.close()
+        return None
+    return mine
+
+
+@contextmanager
+def exclusive(layout: Layout) -> Iterator[None]:
+    """Hold the lock of the state directory during the block; first wait for other holders. Raises NotWritable."""
+    is_new = not layout.state_dir.exists()
+    try:
+        layout.state_dir.mkdir(mode=0o755, parents=True, exist_ok=True)
+        lock = os.open(layout.lock, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    except OSError as err:
+        raise NotWritable(layout.state_dir, err) from err
+    try:
+        line = f"waiting for another command that changes the cluster in {layout.state_dir}\n"
+        reminder = threading.Timer(REMINDER_S, sys.stderr.write, [line])
+        reminder.start()
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        finally:
+            reminder.cancel()
+        yield
+    finally:
+        os.close(lock)
+        if is_new and layout.state_dir.is_dir() and list(layout.state_dir.iterdir()) == [layout.lock]:
+            layout.lock.unlink()
+            layout.state_dir.rmdir()

@@ -1,0 +1,65 @@
+"""A pull-through cache: the local registry fetches what it lacks from another registry and keeps it for offline use.
+
+With ``ctl up --mirror docker.io``, the local registry fetches missing images from docker.io, and the node runtime asks
+the local registry first for images of that name.
+"""
+
+import tomllib
+from functools import reduce
+from urllib.parse import urlsplit
+
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings
+
+TEMPLATE = """# How the node runtime reaches registries: one table per registry. Loopback ones need none.
+#
+# ["registry.k8s.io"]
+# mirrors = ["http://127.0.0.1:5000"]
+"""
+_HUB, _HUB_URL = "docker.io", "https://registry-1.docker.io"
+
+
+def name_of(mirror: str) -> str:
+    """The registry's name in image names, from a name or a URL."""
+    return urlsplit(mirror).netloc if "://" in mirror else mirror
+
+
+def url_of(mirror: str) -> str:
+    """The registry's URL. A name stands for HTTPS."""
+    return mirror if "://" in mirror else _HUB_URL if mirror == _HUB else f"https://{mirror}"
+
+
+def flags(layout: Layout, settings: Settings) -> list[str]:
+    """The flags of the local registry for this."""
+    if not settings.mirror:
+        return []
+    return [f"--mirror={url_of(settings.mirror)}", f"--registries={layout.registries}"]
+
+
+def write_registries(layout: Layout, settings: Settings) -> None:
+    """Write the runtime's registries file. If a user has edited it, only check that it names the mirror.
+
+    Raises LabError, which says what to add to the file, and OSError.
+    """
+    name, local = name_of(settings.mirror), f"http://{settings.address('registry')}"
+    table = f'["{name}"]\nmirrors = ["{local}"]\n'
+    if not layout.registries.exists() or layout.registries.read_bytes() == TEMPLATE.encode():
+        layout.registries.touch(mode=0o600)  # people write passwords into it
+        layout.registries.write_text(f"{TEMPLATE}\n{table}" if settings.mirror else TEMPLATE)
+    elif settings.mirror and local not in _mirrors(layout, name):
+        raise LabError(f"{layout.registries} sends nothing to the mirror of {name}: add to it\n{table}")
+
+
+def _mirrors(layout: Layout, name: str) -> list[str]:
+    # Imported here, because a program that only starts clusters may have another package named knarr.
+    from knarr.text import decode_text
+
+    try:
+        body = tomllib.loads(decode_text(layout.registries.read_bytes()))
+        # TOML reads a host name without quotes as nested tables.
+        table = body.get(name) or reduce(lambda inner, part: inner.get(part, {}), name.split("."), body)
+        mirrors = table.get("mirrors", [])
+    except (ValueError, AttributeError) as err:
+        raise LabError(f"{layout.registries} is no registries file: {err}") from err
+    return [str(url).rstrip("/") for url in mirrors] if isinstance(mirrors, list) else []

@@ -1,0 +1,246 @@
+"""The cluster's certificates: one for each component with its identity in Kubernetes, and the CAs of cluster and store.
+
+The API server's authorization uses CN as the user and O as the group. Keys are ECDSA P-256, files have mode 0600.
+``ensure_pki`` may run at every start: it keeps certificates with the same CA and names that do not expire soon.
+"""
+
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
+from ipaddress import ip_address
+from pathlib import Path
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from ctl.local.state.layout import PEER, STORE_CA, STORE_CLIENT
+from ctl.local.state.nodes import Node, nodes
+from ctl.local.state.settings import Settings
+
+CA_LIFE = timedelta(days=3650)
+LEAF_LIFE = timedelta(days=365)
+RENEW_BEFORE = timedelta(days=30)
+SKEW = timedelta(minutes=5)
+"""How far the clock of a verifier may be behind."""
+
+
+@dataclass(frozen=True)
+class Identity:
+    """One certificate: file name, CN, O, and for servers their host names and addresses."""
+
+    name: str
+    user: str
+    group: str = ""
+    server: bool = False
+    hosts: Sequence[str] = field(default=())
+
+
+def identities(settings: Settings) -> list[Identity]:
+    """The identities that the cluster's CA signs: those of the admin and of all components but the store."""
+    here = ("localhost", "127.0.0.1")
+    names = ("kubernetes", "kubernetes.default", "kubernetes.default.svc", "kubernetes.default.svc.cluster.local")
+    api = tuple(dict.fromkeys((*here, *names, settings.kubernetes, settings.node_ip)))
+    return [
+        Identity("admin", "kubernetes-admin", "system:masters"),
+        Identity("apiserver", "kube-apiserver", server=True, hosts=api),
+        Identity("apiserver-client", "kube-apiserver", "system:masters"),
+        Identity("scheduler", "system:kube-scheduler", server=True, hosts=here),
+        Identity("controllers", "system:kube-controller-manager", server=True, hosts=here),
+        *(_kubelet(node, here) for node in nodes(settings)),
+        Identity("proxy", "system:kube-proxy", server=True, hosts=here),
+        *([Identity("hollow", "system:hollow-nodes", "system:nodes")] if settings.hollow else []),
+    ]
+
+
+def _of_store(settings: Settings) -> list[Identity]:
+    hosts = tuple(dict.fromkeys(("localhost", "127.0.0.1", settings.node_ip)))
+    return [Identity(PEER, "knarr-store", server=True, hosts=hosts), Identity(STORE_CLIENT, "knarr-store-client")]
+
+
+def _kubelet(node: Node, here: Sequence[str]) -> Identity:
+    hosts = tuple(dict.fromkeys((node.name, node.ip, *here)))
+    return Identity(node.kubelet, f"system:node:{node.name}", "system:nodes", server=True, hosts=hosts)
+
+
+@dataclass(frozen=True)
+class Authority:
+    """The certificate and the key of the CA."""
+
+    cert: x509.Certificate
+    key: ec.EllipticCurvePrivateKey
+
+
+def ensure_pki(directory: Path, settings: Settings, now: datetime | None = None) -> None:
+    """Make sure that ``directory`` has a valid CA and a certificate and key for each identity. Raises OSError if it
+    cannot be written."""
+    now = now or datetime.now(UTC)
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    ca = _ensure_ca(directory, now)
+    wanted = [(identity, ca) for identity in identities(settings)]
+    if not settings.store:
+        store_ca = _ensure_ca(directory, now, STORE_CA)
+        wanted += [(identity, store_ca) for identity in _of_store(settings)]
+    for identity, authority in wanted:
+        if not _is_good(directory, identity, authority, now):
+            _issue(directory, identity, authority, now)
+
+
+def exposed(directory: Path) -> list[Path]:
+    """The keys in ``directory`` whose mode lets others than their owner read or write them. Raises OSError."""
+    files = sorted(directory.iterdir()) if directory.is_dir() else []
+    return [path for path in files if path.suffix != ".crt" and path.is_file() and path.stat().st_mode & 0o077]
+
+
+def protect(directory: Path) -> list[Path]:
+    """Make ``directory`` and its keys private. Returns the keys that were not. Raises OSError."""
+    keys = exposed(directory)
+    for path in keys:
+        path.chmod(0o600)
+    directory.chmod(0o700)
+    return keys
+
+
+def ensure_key(file: Path) -> None:
+    """Make sure that ``file`` has a private key. Raises OSError if it cannot be written."""
+    try:
+        serialization.load_pem_private_key(file.read_bytes(), None)
+    except (FileNotFoundError, ValueError):
+        write_private(file, _pem(ec.generate_private_key(ec.SECP256R1())))
+
+
+def issue_user(directory: Path, name: str, user: str, group: str) -> None:
+    """Issue a certificate and key called ``name`` for a user. Raises OSError if there is no CA that we may read."""
+    (directory / "ca.key").read_bytes()  # fail here, because the cluster would not trust a new CA
+    now = datetime.now(UTC)
+    _issue(directory, Identity(name, user, group), _ensure_ca(directory, now), now)
+
+
+def make_pair(directory: Path, name: str) -> None:
+    """Write a certificate that nobody else has signed, and its key. Raises OSError."""
+    _make_ca(directory, datetime.now(UTC), name)
+
+
+def _ensure_ca(directory: Path, now: datetime, name: str = "ca") -> Authority:
+    try:
+        cert = x509.load_pem_x509_certificate((directory / f"{name}.crt").read_bytes())
+        key = serialization.load_pem_private_key((directory / f"{name}.key").read_bytes(), None)
+        if isinstance(key, ec.EllipticCurvePrivateKey) and cert.not_valid_after_utc > now + RENEW_BEFORE:
+            return Authority(cert, key)
+    except (FileNotFoundError, ValueError):
+        pass
+    return _make_ca(directory, now, name)
+
+
+def _make_ca(directory: Path, now: datetime, file: str) -> Authority:
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"knarr-{file}")])
+    usage = x509.KeyUsage(
+        digital_signature=True,
+        key_cert_sign=True,
+        crl_sign=True,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        encipher_only=False,
+        decipher_only=False,
+    )
+    cert = (
+        _builder(name, name, key.public_key(), now, CA_LIFE)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(usage, critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        .sign(key, hashes.SHA256())
+    )
+    _write_pair(directory, file, cert, key)
+    return Authority(cert, key)
+
+
+def _issue(directory: Path, identity: Identity, ca: Authority, now: datetime) -> None:
+    key = ec.generate_private_key(ec.SECP256R1())
+    uses = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if identity.server else [])]
+    builder = (
+        _builder(_subject(identity), ca.cert.subject, key.public_key(), now, LEAF_LIFE)
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(ca.key.public_key()), critical=False)
+    )
+    if identity.hosts:
+        builder = builder.add_extension(x509.SubjectAlternativeName(_names(identity.hosts)), critical=False)
+    _write_pair(directory, identity.name, builder.sign(ca.key, hashes.SHA256()), key)
+
+
+def _builder(
+    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, now: datetime, life: timedelta
+) -> x509.CertificateBuilder:
+    return (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .issuer_name(issuer)
+        .public_key(key)
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(now - SKEW)
+        .not_valid_after(now + life)
+    )
+
+
+def _subject(identity: Identity) -> x509.Name:
+    attributes = [x509.NameAttribute(NameOID.ORGANIZATION_NAME, identity.group)] if identity.group else []
+    return x509.Name([*attributes, x509.NameAttribute(NameOID.COMMON_NAME, identity.user)])
+
+
+def _names(hosts: Sequence[str]) -> list[x509.GeneralName]:
+    return [_general_name(host) for host in hosts]
+
+
+def _general_name(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ip_address(host))
+    except ValueError:
+        return x509.DNSName(host)
+
+
+def _is_good(directory: Path, identity: Identity, ca: Authority, now: datetime) -> bool:
+    """Whether certificate and key on disk are still valid for the identity."""
+    try:
+        cert = x509.load_pem_x509_certificate((directory / f"{identity.name}.crt").read_bytes())
+        key = serialization.load_pem_private_key((directory / f"{identity.name}.key").read_bytes(), None)
+        cert.verify_directly_issued_by(ca.cert)
+    except (FileNotFoundError, ValueError, TypeError, InvalidSignature):
+        return False
+    return (
+        cert.public_key() == key.public_key()
+        and cert.subject == _subject(identity)
+        and _hosts_of(cert) == set(_names(identity.hosts))
+        and cert.not_valid_after_utc > now + RENEW_BEFORE
+    )
+
+
+def _hosts_of(cert: x509.Certificate) -> set[x509.GeneralName]:
+    try:
+        return set(cert.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
+    except x509.ExtensionNotFound:
+        return set()
+
+
+def _write_pair(directory: Path, name: str, cert: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> None:
+    """Write the key first. A crash in between leaves a pair that does not match, which is issued again."""
+    write_private(directory / f"{name}.key", _pem(key))
+    write_private(directory / f"{name}.crt", cert.public_bytes(serialization.Encoding.PEM))
+
+
+def _pem(key: ec.EllipticCurvePrivateKey) -> bytes:
+    return key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+
+
+def write_private(path: Path, content: bytes) -> None:
+    """Write a file that only its owner may read."""
+    path.unlink(missing_ok=True)
+    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb") as file:
+        file.write(content)

@@ -1,0 +1,182 @@
+"""``ctl status``: the components' health, uptime, memory, and why they last ended."""
+
+import asyncio
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any
+from urllib.parse import urlsplit
+
+from control.api.nodes import HOLLOW, machine_of
+from control.api.times import human_duration
+from ctl.connecting.context import Context
+from ctl.errors import Failure
+from ctl.local.machines import overview
+from ctl.local.running import processes, supervision
+from ctl.local.running.filters import warned_of
+from ctl.local.running.health import disk_trouble, is_healthy
+from ctl.local.running.servers import api_servers, client_of
+from ctl.local.state.addresses import is_local
+from ctl.local.state.components import Component, components
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings, read_settings
+from ctl.parsing import cli
+from ctl.printing.table import render
+
+HEADER = ("COMPONENT", "STATUS", "PID", "UPTIME", "MEMORY", "ADDRESS", "RESTARTS", "REASON")
+
+ANSWER_S = 3.0
+"""How long the API server may take to tell the nodes, seconds."""
+
+
+@cli.command()
+def status(context: Context) -> None:
+    """Show components, their health, uptime and memory (proportional set size). Exit code 1 unless all are healthy.
+
+    If the cluster has several machines, a second table shows them all: their nodes, their members of the store, and how
+    many log entries each of these lacks. What is wrong follows, with the remedy.
+
+    What dies is started again, at once the first time, then after 10 s, 20 s and so on up to 5 min; REASON says how it
+    ended last. The supervisor does this: when it is itself stopped, 'ctl up' starts it.
+    """
+    layout = context.layout
+    context.note_other_state_dir()
+    if not layout.settings.exists():
+        cli.echo(f"nothing is running ({layout.state_dir}); 'ctl up' starts a cluster")
+        raise Failure(1)
+    with warned_of(layout):
+        settings = read_settings(layout)
+        rows = asyncio.run(_rows(layout, components(layout, settings)))
+        if any(row[1] != "Stopped" for row in rows):
+            rows.append(_supervisor(layout))
+            rows[:0] = [asyncio.run(_etcd(layout, settings))] if settings.store else []
+            rows[:0] = [_foreign(settings)] if settings.runtime else []
+        cli.echo(render(HEADER, rows), nl=False)
+        if not is_local(settings.node_ip):
+            cli.echo(f"\nthis machine has lost its address {settings.node_ip}: 'ctl up' goes on with the new one.")
+        everyone = asyncio.run(machines(layout))
+        if table := overview.rows(everyone, time.time()):
+            cli.echo("")
+            cli.echo(render(overview.HEADER, table), nl=False)
+            for sentence in overview.advice(everyone):
+                cli.echo(f"\n{sentence}.")
+    if any(row[1] != "Healthy" for row in rows):
+        raise Failure(1)
+
+
+async def machines(layout: Layout) -> list[overview.Machine]:
+    """All machines of the cluster, as far as its API servers answer."""
+    settings = read_settings(layout)
+    servers = api_servers(layout, settings)
+    members = await asyncio.gather(*(_member(layout, server) for server in servers))
+    working = [server for server, member in zip(servers, members, strict=True) if member and member.leader]
+    nodes = await _nodes(layout, settings, working)
+    hosts = [server.rpartition(":")[0].strip("[]") for server in servers]
+    names = await _names(layout, settings) if {*hosts} - {machine_of(node) for node in nodes or ()} else {}
+    return overview.machines(nodes, dict(zip(hosts, members, strict=True)), names)
+
+
+async def _nodes(layout: Layout, settings: Settings, working: Sequence[str]) -> Sequence[Any] | None:
+    """The nodes, from the first API server that lists them; None if none does. ``working``: those with a leader."""
+    from control.client import Client, errors
+    from protos.k8s import core_v1_pb2 as core
+
+    clients = [partial(Client, server, layout.admin_tls()) for server in working]
+    for connect in clients or [partial(client_of, layout, settings)]:
+        with suppress(errors.ApiError, OSError):
+            async with connect(timeout_s=ANSWER_S) as client:
+                return (await client.list(core.Node, label_selector=f"!{HOLLOW}")).items
+    return None
+
+
+async def _names(layout: Layout, settings: Settings) -> dict[str, str]:
+    """The names of the store's members by their hosts, if this machine has one of them."""
+    from ctl.local.machines.members import connect
+    from raftstore.errors import EtcdError
+
+    if not settings.members:
+        return {}
+    try:
+        async with connect(layout, settings) as store:
+            return {urlsplit(url).hostname or "": each.name for each in await store.list() for url in each.peerURLs}
+    except EtcdError:
+        return {}
+
+
+async def _member(layout: Layout, server: str) -> overview.Member | None:
+    """The store's member beside an API server; None if that does not answer."""
+    from raftstore.client import Client, errors
+
+    try:
+        async with Client([f"https://{server}"], layout.admin_tls(), ANSWER_S) as store:
+            status = await store.status()
+    except (errors.EtcdError, OSError):
+        return None
+    return overview.Member(
+        status.header.member_id,
+        status.leader,
+        status.raftTerm,
+        status.raftAppliedIndex,
+        status.isLearner,
+        tuple(status.errors),
+    )
+
+
+async def _rows(layout: Layout, everyone: list[Component]) -> list[tuple[str, ...]]:
+    past = supervision.history(layout)
+    return list(await asyncio.gather(*(_row(layout, each, past.get(each.name, {})) for each in everyone)))
+
+
+async def _row(layout: Layout, component: Component, past: Mapping[str, Any]) -> tuple[str, ...]:
+    process = processes.find(component, layout)
+    if process is None:
+        return _cells(component, stopped(past), None, past)
+    is_serving = await is_healthy(component, layout)
+    if is_serving and component.name == "store" and (trouble := await disk_trouble(component, layout)):
+        return (*_cells(component, "Unhealthy", process, past)[:-1], trouble)
+    return _cells(component, "Healthy" if is_serving else "Unhealthy", process, past)
+
+
+def _foreign(settings: Settings) -> tuple[str, ...]:
+    """The row of a runtime that is not ours."""
+    from ctl.local.running.foreign import health
+
+    is_healthy, what = health(settings.runtime)
+    return ("runtime", "Healthy" if is_healthy else "Unhealthy", "-", "-", "-", settings.runtime, "-", what)
+
+
+async def _etcd(layout: Layout, settings: Settings) -> tuple[str, ...]:
+    """The row of an etcd cluster that is the store."""
+    from ctl.local.etcd.access import health
+
+    is_healthy, what = await health(layout, settings)
+    return ("store", "Healthy" if is_healthy else "Unhealthy", "-", "-", "-", settings.store, "-", what)
+
+
+def _supervisor(layout: Layout) -> tuple[str, ...]:
+    process = supervision.running(layout)
+    return _cells(supervision.supervisor(layout), "Healthy" if process else "Stopped", process, {})
+
+
+def _cells(
+    component: Component, status: str, process: processes.Process | None, past: Mapping[str, Any]
+) -> tuple[str, ...]:
+    pid, uptime, memory = "-", "-", "-"
+    if process is not None:
+        pid, uptime = str(process.pid), human_duration(process.uptime_s())
+        memory = f"{process.memory_bytes() / (1 << 20):.1f}Mi"
+    return (component.name, status, pid, uptime, memory, component.address, *ends(past, time.time()))
+
+
+def stopped(past: Mapping[str, Any]) -> str:
+    """The status of a component that does not run: stopped, or about to be restarted. Pure."""
+    wait_s = past.get("starts_in_s")
+    return "Stopped" if wait_s is None else f"BackOff ({human_duration(wait_s)})"
+
+
+def ends(past: Mapping[str, Any], now: float) -> tuple[str, str]:
+    """How often a component was restarted, and how it last ended. Pure."""
+    if not past.get("reason"):
+        return "0", ""
+    return str(past["restarts"]), f"{human_duration(max(0.0, now - past['ended_at']))} ago: {past['reason']}"

@@ -1,0 +1,326 @@
+"""``ctl up``: start the cluster of the state directory, or the components that are missing."""
+
+import asyncio
+import json
+import os
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import aclosing, contextmanager, suppress
+from dataclasses import replace
+from ipaddress import IPv4Address
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from control.client.config import read_config
+from control.client.kubeconfig import extension
+from ctl.connecting.config import merged, render_config
+from ctl.connecting.context import Context, listens
+from ctl.doctor.command import warn
+from ctl.errors import CtlError
+from ctl.image.spread import catch_up
+from ctl.local import kubectl, moving
+from ctl.local.etcd import flags as etcd
+from ctl.local.etcd import mark
+from ctl.local.etcd.planes import enter
+from ctl.local.machines import kubeadm, members
+from ctl.local.machines.clusterlock import alone
+from ctl.local.machines.room import check_ranges
+from ctl.local.running import boot, foreign, gateway, supervision
+from ctl.local.running.converge import HEALTH_DEADLINE_S, Say, converge, missing, prepare
+from ctl.local.running.filters import warned_of
+from ctl.local.running.patience import patiently, waiting_for
+from ctl.local.running.ports import check_network, check_room
+from ctl.local.running.processes import find, log_tail
+from ctl.local.running.servers import client_of
+from ctl.local.running.upgrade import outdated, renew
+from ctl.local.state import wireguard
+from ctl.local.state.components import Component, apiserver, components, kubelet, runtime, store
+from ctl.local.state.encryption import write_encryption
+from ctl.local.state.errors import LabError, NotRoot, NotWritable
+from ctl.local.state.layout import Layout
+from ctl.local.state.lock import exclusive
+from ctl.local.state.nodes import Node, nodes
+from ctl.local.state.pki import ensure_key, ensure_pki, protect
+from ctl.local.state.settings import Settings, flags, settle, write_settings
+from ctl.parsing import cli
+from knarr.files import replace_file
+from raftstore.errors import EtcdError
+
+if TYPE_CHECKING:
+    from control.client import Client
+
+
+@cli.command()
+@flags("port_offset", "hollow")
+@flags("node_name", "node_ip")
+@cli.option(
+    "--control-plane-ip",
+    type=IPv4Address,
+    metavar="ADDRESS",
+    help="New address of a control plane, if this machine finds none where they were.",
+)
+@flags("lan", "encrypt")
+@etcd.options
+@kubectl.options
+@flags("restart")
+@cli.option(
+    "--boot/--no-boot",
+    "at_boot",
+    default=None,
+    help="Also start the cluster when this machine boots, by systemd (default not).",
+)
+def up(
+    context: Context, at_boot: bool | None, kubeconfig: bool | None, keep_context: bool | None, **asked: Any
+) -> None:
+    """Start the cluster of the state directory, or what is missing of it, and wait until it is healthy.
+
+    Running it again is safe: it starts only what does not run. Choices made by flags are kept for the next time.
+    """
+    began = time.monotonic()
+    layout = context.layout
+    if os.geteuid() != 0:
+        raise NotRoot("ctl up")
+    files = etcd.taken_out(asked)
+    control_plane_ip = asked.pop("control_plane_ip")
+    asked["runtime"] = foreign.chosen(layout, context.runtime_flag)
+    etcd.check_choice(layout, asked["store"])
+    chosen = settle(layout, **asked)  # reports wrong flags before anything is created
+    if why := moving.lan_objection(layout, chosen):
+        if asked["lan"] is not None:
+            raise LabError(why)
+        cli.echo(f"warning: {why}", err=True)  # the machine is in another network now
+    if control_plane_ip:
+        moving.add_control_plane(layout, str(control_plane_ip))
+    if chosen.runtime:
+        foreign.check(chosen.runtime)
+    if chosen.store:
+        mark.check(layout, chosen, files)
+    supervision.interrupt(layout)
+    with warned_of(layout), exclusive(layout):
+        settings, obstacle = gateway.decide(layout, settle(layout, **asked), asked["rest"])
+        check_ranges(layout, settings)
+        if settings.store:
+            etcd.place(layout.pki, settings, files)
+        with boot_settled(layout, at_boot):
+            if files and find(api := apiserver(layout, settings), layout):  # it has read the old ones
+                asyncio.run(renew(layout, settings, [api], cli.echo))
+            changed = bring_up(layout, settings, cli.echo)
+        if asked["lan"] is not None and not settings.joined:
+            asyncio.run(moving.share_lan(layout, settings))
+    if changed:
+        _tell(layout, settings, time.monotonic() - began)
+    else:
+        cli.echo(f"already up ({layout.state_dir})")
+    if obstacle:
+        cli.echo(f"warning: Kubernetes' HTTP API is off: {obstacle}", err=True)
+    for line in kubectl.tell(layout, settings, kubeconfig, keep_context, is_new=changed):
+        cli.echo(line)
+
+
+def _tell(layout: Layout, settings: Settings, took_s: float) -> None:
+    names = ", ".join(node.name for node in nodes(settings))
+    ready = f"node {names} is Ready" if settings.nodes == 1 else f"nodes {names} are Ready"
+    cli.echo(f"up in {took_s:.1f} s; {ready}")
+    cli.echo(f"logs   {layout.logs}/COMPONENT.log")
+    cli.echo(f"config {layout.config} (ctl finds it by itself)")
+
+
+@contextmanager
+def boot_settled(layout: Layout, asked: bool | None) -> Iterator[None]:
+    """Install or remove the systemd unit, as ``asked``; None changes nothing. Raises LabError.
+
+    If a cluster does not come up the first time, remove the unit again.
+    """
+    was_installed = boot.is_installed(layout)
+    program = supervision.supervisor(layout).argv
+    if asked or (was_installed and asked is None and not boot.is_current(layout, program)):
+        boot.install(layout, program)
+        if asked:
+            boot.write_environment(layout, os.environ)
+    elif asked is False and was_installed:
+        supervision.stop(layout)  # a supervisor without systemd replaces it
+        boot.remove(layout)
+    try:
+        yield
+    except BaseException:
+        if asked and not was_installed:
+            supervision.stop(layout)
+            boot.remove(layout)
+        raise
+
+
+def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Component] | None = None) -> bool:
+    """Start what is missing, and restart what is ``old``: by default the components with flags of another version.
+
+    Returns False if everything was up already. Raises LabError, and then leaves what ran before unchanged.
+    """
+    if settings.wireguard:
+        wireguard.check_kernel()
+    moving.make_way(layout, settings, say)
+    wanted = components(layout, settings)
+    absent = missing(layout, wanted)
+    if old is None and (old := outdated(layout, wanted)):
+        with alone(layout, settings):
+            return bring_up(layout, settings, say, old)
+    check_room(absent)
+    if settings.runtime:
+        check_network(runtime(layout, settings, nodes(settings)[0]))
+    if absent:
+        warn(layout, settings)
+    if settings.joined and absent and not settings.is_guest:
+        moving.check_place(layout, settings, say)
+    try:
+        prepare(layout, settings)
+        with supervision.present(layout):
+            if not settings.joined:  # else another machine's cluster has signed the certificates
+                ensure_pki(layout.pki, settings)
+            if keys := protect(layout.pki):
+                say(f"warning: only root may read these keys now, but others could: {', '.join(map(str, keys))}")
+            if settings.wireguard:
+                wireguard.ensure_key(layout.wireguard_key)
+            if settings.tokens:
+                ensure_key(layout.signing_key)
+            if settings.encrypt is not None and absent:  # a running apiserver keeps the order that it has read
+                write_encryption(layout.encryption, settings.encrypt)
+            if settings.store:
+                asyncio.run(enter(layout, settings))
+            if old:
+                say("another version of knarr runs here: its components are started anew, one by one; pods go on")
+            if settings.is_guest:
+                kubeadm.certify_address(layout, settings)
+                write_configs(layout, settings)  # its components read the config
+            supervision.warm(layout, [*absent, *old])
+            asyncio.run(_converge(layout, settings, say, old))
+            for name in ("store.crt", "store.key"):  # the store of older versions had them, and nothing renews them
+                (layout.pki / name).unlink(missing_ok=True)
+            write_configs(layout, settings)
+            supervision.keep(layout, settings, wanted)
+            supervision.expect(layout, settings, is_due=not _is_known(layout, settings, say))
+    except* LabError as group:
+        text = "; ".join(str(err) for err in group.exceptions)
+        raise LabError(members.DELETED if members.REMOVED in text else text) from group
+    except* OSError as group:
+        cause = group.exceptions[0]
+        assert isinstance(cause, OSError)
+        raise NotWritable(layout.state_dir, cause) from group
+    return bool(absent or old)
+
+
+def _is_known(layout: Layout, settings: Settings, say: Say) -> bool:
+    """Tell the other machines this one's new address. Returns whether all know it, and then forgets the former ones."""
+    if not settings.moved_from:
+        return True
+    if not settings.joined and (silent := asyncio.run(moving.tell_nodes(layout, settings))):
+        say(f"no answer from {' and '.join(silent)}: the supervisor goes on telling them this machine's new address")
+        return False
+    write_settings(layout, replace(settings, moved_from=""))
+    return True
+
+
+def write_configs(layout: Layout, settings: Settings) -> None:
+    """Write the admin's config. Do this when the cluster is up, because it would be of no use before.
+
+    Also write kubectl's config if the HTTP API is served.
+    """
+    _write_config(layout, layout.config, settings.address("apiserver"))
+    if settings.rest:
+        marks = extension(settings.address("apiserver"), layout.state_dir)
+        _write_config(layout, layout.kubeconfig, f"https://{settings.address('rest')}", marks)
+    elif settings.is_guest:
+        _write_config(layout, layout.kubeconfig, settings.joined)
+    else:
+        layout.kubeconfig.unlink(missing_ok=True)
+
+
+def _write_config(layout: Layout, path: Path, server: str, marks: Sequence[Any] = ()) -> None:
+    tls = layout.admin_tls()
+    config = render_config(server, tls.ca, tls.cert, tls.key, marks=marks)
+    with suppress(FileNotFoundError, ValueError):  # there is none yet, or it is damaged
+        config = merged(config, read_config(path))
+    replace_file(path, json.dumps(config, indent=2) + "\n", 0o600)
+
+
+async def _converge(layout: Layout, settings: Settings, say: Say, old: Sequence[Component]) -> None:
+    began = int(time.time())
+    await renew(layout, settings, old, say)
+    renewed = [each.name for each in old]
+
+    async def nodes_are_ready(started: Sequence[str]) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            for node in nodes(settings):
+                since_s = began if node.kubelet in (*started, *renewed) else 0
+                tasks.create_task(wait_for_node(layout, settings, node, since_s))
+
+        if not settings.joined:
+            await members.announce(layout, settings)
+
+    async def rest(started: Sequence[str]) -> None:
+        is_new = settings.has_members and await members.settle_own(layout, settings, say)
+        if several and started:  # a node may have missed new images: copy them before its kubelet starts pods
+            runtimes = [node.files(layout).runtime_endpoint for node in everyone]
+            await catch_up(runtimes[0], runtimes[1:])
+        try:
+            await converge(layout, components(layout, settings), say, nodes_are_ready, supervision.launch_patiently)
+        except BaseException:
+            if is_new:  # remove the member while it runs: a cluster of two cannot do so without its vote
+                with suppress(EtcdError):
+                    async with members.connect(layout, settings) as others:
+                        await members.remove(others, settings.node_name, settings.store_peer)
+            raise
+
+    everyone = nodes(settings)
+    several = len(everyone) > 1
+    if settings.runtime and listens(str(layout.runtime_socket)):  # 'ctl image' was used before
+        try:
+            await catch_up(layout.runtime_endpoint, [settings.runtime])
+        except CtlError as err:  # the cluster can do without
+            say(f"warning: {err}")
+    first = [runtime(layout, settings, node) for node in everyone] if several else []
+    first += [store(layout, settings)] if settings.has_members else []  # the API server needs a member that may vote
+    if first:
+        await converge(layout, first, say, rest, supervision.launch_patiently)
+    else:
+        await rest(())
+
+
+async def wait_for_node(layout: Layout, settings: Settings, node: Node, since_s: int) -> None:
+    """Return when ``node`` reports that it is Ready, with a heartbeat after ``since_s``.
+
+    Raises LabError after the deadline.
+    """
+    from control.client import errors
+
+    async with client_of(layout, settings) as client:
+        try:
+            agent = kubelet(layout, settings, node)
+            ready = _until_ready(client, node.name, since_s)
+            with waiting_for(f"node {node.name} to become Ready", layout.log(node.kubelet)):
+                await patiently(ready, lambda: find(agent, layout), HEALTH_DEADLINE_S)
+        except (TimeoutError, errors.ApiError) as err:
+            why = f": {err}" if str(err) else f" after {HEALTH_DEADLINE_S:.0f} s"
+            log = layout.log(node.kubelet)
+            tail = "".join(f"\n  | {line}" for line in log_tail(log))
+            raise LabError(f"node {node.name} is not Ready{why}; {log} ends so:{tail}") from err
+
+
+async def _until_ready(client: "Client", node: str, since_s: int) -> None:
+    while not await _turns_ready(client, node, since_s):
+        pass
+
+
+async def _turns_ready(client: "Client", node: str, since_s: int) -> bool:
+    """Watch the node until it is Ready. Returns False if the server ends the watch first."""
+    from protos.k8s import core_v1_pb2 as core
+
+    async with aclosing(client.watch(core.Node, field_selector=f"metadata.name={node}")) as events:
+        async for event in events:
+            if event.type in ("ADDED", "MODIFIED") and _is_ready(event.object, since_s):
+                return True
+    return False
+
+
+def _is_ready(node: Any, since_s: int) -> bool:
+    return any(
+        condition.type == "Ready" and condition.status == "True" and condition.lastHeartbeatTime.seconds >= since_s
+        for condition in node.status.conditions
+    )

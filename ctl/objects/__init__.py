@@ -1,0 +1,1 @@
+"""The objects that a command names, reads from files, or makes."""

@@ -1,0 +1,140 @@
+"""Reads objects from manifests: files, directories, URLs and stdin. Error messages name the file and the field path."""
+
+import sys
+from collections.abc import Iterator, Sequence
+from glob import glob
+from pathlib import Path
+from typing import Any
+
+from control.api.codec import DecodeError, from_json, from_yaml_documents, yaml_documents
+from control.api.kinds import by_message, define
+from ctl.connecting.context import Context
+from ctl.console.reading import SUFFIXES, download, read_text, text_of
+from ctl.errors import CtlError
+from ctl.kustomize.files import NAMES as KUSTOMIZATIONS
+from ctl.objects.resources import Request, parse_requests
+from ctl.parsing import cli
+
+DEFINITION = "CustomResourceDefinition"
+KUSTOMIZE = "kustomize.config.k8s.io/"
+
+
+class Kustomization(str):
+    """The directory of a kustomization. It is a ``str``, so that it can stand in a list of file names."""
+
+
+def read_objects(files: Sequence[str], recursive: bool = False, validation: str = "strict") -> list[Any]:
+    """All objects in ``files`` (``-`` is stdin), in order. ``recursive``: also those in subdirectories.
+
+    ``validation``: the value of ``--validate``, which decides about unknown and duplicate fields.
+
+    Raises CtlError, which names file and field, also if there is no object at all.
+    """
+    objects = [obj for name, text in _texts(files, recursive) for obj in _objects(name, text, validation)]
+    if not objects:
+        raise CtlError(f"no objects in {', '.join('standard input' if name == '-' else name for name in files)}")
+    return objects
+
+
+def _texts(files: Sequence[str], recursive: bool) -> Iterator[tuple[str, str]]:
+    for name in files:
+        if isinstance(name, Kustomization):
+            from ctl.kustomize.build import build
+
+            yield f"what {name} makes", build(Path(name))
+            continue
+        if name.startswith(("http://", "https://")):
+            yield name, text_of(name, download(name))
+            continue
+        if name == "-":
+            yield "standard input", text_of("standard input", sys.stdin.buffer.read())
+            continue
+        yield from ((str(path), read_text(path)) for path in _paths(Path(name), recursive))
+
+
+def _paths(path: Path, recursive: bool) -> list[Path]:
+    if not path.exists():
+        if matches := sorted(glob(str(path))):  # noqa: PTH207 (a quoted pattern, which the shell did not expand)
+            return [each for match in matches for each in _paths(Path(match), recursive)]
+        raise CtlError(f'the path "{path}" does not exist')
+    if not path.is_dir():
+        return [path]
+    paths = sorted(each for each in path.glob("**/*" if recursive else "*") if _is_manifest(each))
+    if not paths:
+        raise CtlError(f"the directory {path} has no manifests ({', '.join(SUFFIXES)})")
+    manifests = [each for each in paths if each.name not in KUSTOMIZATIONS]
+    if manifests and len(manifests) < len(paths):
+        cli.echo(
+            f"Warning: {path} has a kustomization, which only -k follows: -f takes the other files as is", err=True
+        )
+    return manifests or paths
+
+
+def _is_manifest(path: Path) -> bool:
+    return path.suffix.lower() in SUFFIXES and not path.is_dir()
+
+
+def _objects(name: str, text: str, validation: str) -> list[Any]:
+    doubtful: list[str] | None = None if validation == "strict" else []
+    try:
+        if DEFINITION in text:
+            _know(text)
+        objects = from_yaml_documents(text, doubtful)
+        for warning in doubtful or () if validation == "warn" else ():
+            cli.echo(f"Warning: {warning}", err=True)
+        return objects
+    except DecodeError as err:
+        if KUSTOMIZE in text and any(path.endswith("kind") for path, _ in err.errors):
+            raise CtlError(f"{name} is a kustomization: name its directory with -k") from err
+        faults = "".join(f"\n  {path + ': ' if path else ''}{fault}" for path, fault in err.errors)
+        raise CtlError(f"error validating {name}:{faults}") from err
+
+
+def _know(text: str) -> None:
+    """Register the custom kinds that a manifest defines, because it may also contain objects of these kinds."""
+    from control.api.custom.definitions import kinds_of
+    from control.api.custom.status import accept_names
+    from control.api.defaults import set_defaults
+    from control.api.validation import validate
+
+    for data in yaml_documents(text):
+        if isinstance(data, dict) and data.get("kind") == DEFINITION:
+            definition = from_json(data)
+            set_defaults(definition)
+            accept_names(definition, ())
+            if not validate(definition):
+                define(definition.metadata.name, kinds_of(definition))
+
+
+def requests_of(context: Context, words: Sequence[str], files: Sequence[str], recursive: bool) -> list[Request]:
+    """The objects that ``words`` or the manifests in ``files`` name. Raises CtlError, also if both or neither are
+    given."""
+    if not files:
+        return parse_requests(words)
+    if words:
+        raise CtlError(
+            "when paths, URLs, or stdin is provided as input, you may not specify resource arguments as well"
+        )
+    namespace, explicit = context.current_namespace(), context.namespace is not None
+    objects = [place(obj, namespace, explicit) for obj in read_objects(files, recursive)]
+    return [Request(by_message(obj), (obj.metadata.name,), obj.metadata.namespace) for obj in objects]
+
+
+def place(obj: Any, namespace: str, explicit: bool) -> Any:
+    """Put a namespaced object without a namespace into ``namespace``.
+
+    Any other object loses the namespace that its manifest has, as with kubectl. Raises CtlError when a namespaced one
+    has another namespace than the user explicitly asked for.
+    """
+    if not by_message(obj).namespaced:
+        obj.metadata.namespace = ""
+        return obj
+    own = obj.metadata.namespace
+    if own and explicit and own != namespace:
+        raise CtlError(
+            f'the namespace from the provided object "{own}" does not match the namespace "{namespace}". '
+            f"You must pass '--namespace={own}' to perform this operation."
+        )
+    if not own:
+        obj.metadata.namespace = namespace
+    return obj

@@ -1,0 +1,91 @@
+"""Parses what a user names (``pods``, ``pod/x``, ``rc,svc``, ``all``) into kinds and names. Pure."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from control.answers.wording import named
+from control.api.kinds import Kind, UnknownKind, by_name, in_category
+from ctl.errors import CtlError
+from ctl.parsing.words import FILES
+
+
+@dataclass(frozen=True)
+class Request:
+    """Objects of one kind: those named, or all when ``names`` is empty."""
+
+    kind: Kind
+    names: tuple[str, ...] = ()
+    namespace: str = ""
+    """Their namespace, if a manifest names it."""
+
+    def within(self, namespace: str) -> str:
+        """The namespace to search when the command uses ``namespace``; "" for kinds without namespaces."""
+        return self.namespace or (namespace if self.kind.namespaced else "")
+
+
+def parse_requests(arguments: Sequence[str]) -> list[Request]:
+    """``[po a b]``, ``[po/a svc/b]``, ``[po,svc]``, ``[all]`` as requests. Raises CtlError in kubectl's words."""
+    if not arguments:
+        raise CtlError("Required resource not specified: name a resource type ('ctl api-resources' lists them)")
+    if any("/" in argument for argument in arguments):
+        return _pairs(arguments)
+    try:
+        kinds = [kind for word in arguments[0].split(",") for kind in _kinds(word)]
+    except CtlError as err:
+        hint = "" if arguments[1:] or "did you mean" in str(err) else _lone(arguments[0])
+        raise CtlError(f"{err}{hint}") from err
+    return [Request(kind, tuple(arguments[1:])) for kind in dict.fromkeys(kinds)]
+
+
+def _lone(word: str) -> str:
+    """How to say what a single word probably means, which is no type."""
+    if word.endswith(FILES):
+        return f"; name files with -f, as -f {word}"
+    return f"; name an object with its type, as pod/{word}"
+
+
+def _pairs(arguments: Sequence[str]) -> list[Request]:
+    requests = []
+    for argument in arguments:
+        word, slash, name = argument.partition("/")
+        if not slash:
+            raise CtlError(
+                "there is no need to specify a resource type as a separate argument when passing arguments in "
+                f"resource/name form (e.g. 'ctl get {arguments[-1]}' instead of 'ctl get {argument} {arguments[-1]}')"
+            )
+        if not word or not name or "/" in name:
+            raise CtlError(f'"{argument}" is not of the form TYPE/NAME')
+        requests.append(Request(kind_named(word), (name,)))
+    return requests
+
+
+def _kinds(word: str) -> list[Kind]:
+    return in_category(word) if word == "all" else [kind_named(word)]
+
+
+def kind_named(word: str) -> Kind:
+    """The kind that ``word`` names. Raises CtlError."""
+    try:
+        return by_name(word)
+    except UnknownKind as err:
+        hint = str(err).partition("did you mean ")[2].rstrip("?")
+        text = f'the server doesn\'t have a resource type "{word}"'
+        raise CtlError(text + (f" (did you mean {hint}?)" if hint else "")) from err
+
+
+def one_object(arguments: Sequence[str], default: str | None = None) -> tuple[Kind, str]:
+    """Exactly one object: ``[pod, x]``, ``[pod/x]`` or, with a ``default`` kind, ``[x]``. Raises CtlError."""
+    if default is not None and len(arguments) == 1 and "/" not in arguments[0]:
+        return by_name(default), arguments[0]
+    requests = parse_requests(arguments)
+    if len(requests) != 1 or len(requests[0].names) != 1:
+        raise CtlError("name exactly one object, as TYPE NAME or TYPE/NAME")
+    return requests[0].kind, requests[0].names[0]
+
+
+def full_name(obj: Any) -> str:
+    """``named`` of an object."""
+    from control.api.kinds import by_message
+
+    return named(by_message(obj), obj.metadata.name)

@@ -1,0 +1,1 @@
+"""Command lines: how commands are declared, parsed and explained."""

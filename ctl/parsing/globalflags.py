@@ -1,0 +1,60 @@
+"""The global flags of a command line, as given."""
+
+from __future__ import annotations
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from pathlib import Path
+    from typing import Any
+
+    from ctl.local.state.layout import Layout
+
+
+class PathFlag:
+    """An attribute that is a Path or None, and is given as text. It loads pathlib when it is read, since many commands
+    need not."""
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    def __get__(self, flags: Any, owner: type) -> Path | None:
+        given = vars(flags).get(self._name)
+        if not isinstance(given, str):
+            return given
+        from pathlib import Path
+
+        return Path(given)
+
+    def __set__(self, flags: Any, given: Path | str | None) -> None:
+        vars(flags)[self._name] = given
+
+
+class GlobalFlags:
+    """The global flags, which every command accepts."""
+
+    config = PathFlag()
+    """The config file."""
+    state_dir = PathFlag()
+    """The directory of the cluster."""
+    context_name: str | None = None
+    server: str | None = None
+    namespace: str | None = None
+    runtime_flag: str | None = None
+    endpoints: str | None = None
+    request_timeout: str | None = None
+    field_manager: str | None = None
+    act_as: str | None = None
+    act_as_groups: Sequence[str] = ()
+    of_cri: Mapping[str, Any] = {}
+    """The options of ``ctl cri``, which are crictl's."""
+
+    def __init__(self, **flags: Any) -> None:
+        self.__dict__.update(flags)
+
+    @property
+    def layout(self) -> Layout:
+        """Paths of the state directory."""
+        from ctl.local.state.layout import DEFAULT_STATE_DIR, Layout
+
+        return Layout(self.state_dir or DEFAULT_STATE_DIR)

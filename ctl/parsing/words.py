@@ -1,0 +1,259 @@
+"""Parses command lines, by the rules of Go's flag library, which kubectl, docker and crictl use."""
+
+from __future__ import annotations
+
+import os
+
+from ctl.errors import CtlError
+from ctl.parsing.cli import Choice, Command, Group, Parameter
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+    from typing import Any
+
+Names = dict[str, tuple[Parameter, bool | None]]
+"""The option that has this name, and the value that the name sets. None: the value follows the name."""
+Given = dict[Parameter, list[str | bool]]
+"""The values that the command line has for each parameter."""
+
+HELP = Parameter("option", ("-h", "--help"), {"is_flag": True})
+
+BOOLEANS = {
+    **dict.fromkeys(("1", "t", "T", "true", "True", "TRUE"), True),
+    **dict.fromkeys(("0", "f", "F", "false", "False", "FALSE"), False),
+}
+"""The values of a flag, as in ``--wait=false``."""
+VARIABLES = {**BOOLEANS, "yes": True, "on": True, "no": False, "off": False}
+"""The values of a flag in an environment variable, in lower case."""
+
+FILES = (".yaml", ".yml", ".json")
+"""Endings of manifests."""
+
+
+class UsageError(CtlError):
+    """The command line is wrong."""
+
+
+class UnknownOption(UsageError):
+    """The command has no option ``name``."""
+
+    def __init__(self, name: str, hint: str) -> None:
+        super().__init__(f"No such option '{name}'{hint}")
+        self.name = name
+
+
+class HelpWanted(Exception):
+    """The command line asks for the help of the command that ``path`` leads to."""
+
+    def __init__(self, *path: str) -> None:
+        super().__init__(*path)
+        self.path = path
+
+
+def read(root: Group, words: Sequence[str], context_of: Callable[..., Any]) -> tuple[Command, Any, dict[str, Any]]:
+    """The command that ``words`` name, its context object, and the values of its parameters.
+
+    ``context_of`` creates the context object from the values of ``root``'s options. These options may also follow a
+    command, unless the command has an option of the same name. Raises UsageError, HelpWanted.
+    """
+    command: Any = root
+    path: list[str] = []
+    try:
+        given, rest = _split(root.parameters, words, options_first=True)
+        context = context_of(**_values(root.parameters, given, ()))
+        while isinstance(command, Group):
+            if command.alone and not rest:
+                return command.alone, context, _values(command.parameters, given, ())
+            if not rest:
+                raise HelpWanted
+            _enter(command, root, context, given, rest[0])
+            command = _find(command, rest[0], path)
+            options_first = isinstance(command, Group) or command.options_first
+            given, rest = _split([*root.parameters, *command.parameters], rest[1:], options_first)
+            for option in root.parameters:
+                if option in given:
+                    setattr(context, option.name, _value(option, given[option]))
+        return command, context, _values(command.parameters, given, rest)
+    except UsageError as err:
+        raise _with_hint(err, command, path) from None
+    except HelpWanted:
+        raise HelpWanted(*path) from None
+
+
+def _enter(group: Group, root: Group, context: Any, given: Given, name: str) -> None:
+    """Use the options of a group, of which the command ``name`` follows."""
+    if group.begin:
+        group.begin(context, **_values(group.parameters, given, ()))
+    elif own := [option for option in given if option not in root.parameters]:
+        if name not in group.commands and name not in group.aliases:
+            raise UsageError(f"Got unexpected extra argument ({name})")
+        raise UsageError(f"{own[0].names[0]} goes after {name}, or without it")
+
+
+def _find(group: Group, name: str, path: list[str]) -> Any:
+    """The command of a group, whose name is added to ``path``. Raises UsageError with a suggestion."""
+    command = group.find(name)
+    if command is None:
+        known = [each for each in (*group.commands, *group.aliases) if not each.startswith("_")]
+        hint = _instead(path, name) or _similar(name, known)
+        raise UsageError(f'unknown command "{name}" for "{" ".join(["ctl", *path])}"{hint}')
+    path.append(group.aliases.get(name, name))
+    return command
+
+
+def _with_hint(err: UsageError, command: Any, path: Sequence[str]) -> UsageError:
+    """The error with the command for help, and the exit code of ``command``."""
+    if isinstance(err, UnknownOption) and (hint := _instead(path, err.name)):
+        err = UnknownOption(err.name, hint)
+    if path == ["run"] and str(err).startswith(("Missing option '--image'", "No such option")):
+        err = UsageError(f"{err}\nTo run an image as 'docker run' does, use 'ctl container run'")
+    flag = "--help" if "-h" in _names(command.parameters) else "-h"
+    hinted = UsageError(f"{err}\nSee '{' '.join(['ctl', *path])} {flag}' for help and examples")
+    hinted.code = getattr(command, "usage_code", 1)
+    return hinted
+
+
+def _instead(path: Sequence[str], name: str) -> str:
+    """The replacement for a command or option that docker has, or of a kind or file in the place of a command."""
+    from ctl.parsing.dockers import advice
+
+    hint = f"name files with -f, as -f {name}" if name.endswith(FILES) else advice(path, name)
+    if not hint and not path and not name.startswith("-"):
+        from control.api.kinds import UnknownKind, by_name
+
+        try:
+            by_name(name)
+            hint = f"use 'ctl get {name}'"
+        except UnknownKind:
+            pass
+    return f": {hint}" if hint else ""
+
+
+def _similar(name: str, known: Sequence[str]) -> str:
+    from difflib import get_close_matches
+
+    near = get_close_matches(name, known, 1)
+    return f"; did you mean {near[0]}?" if near else ""
+
+
+def _names(parameters: Iterable[Parameter]) -> Names:
+    names: Names = {}
+    for parameter in parameters:
+        for name in parameter.names if parameter.kind == "option" else ():
+            on, _, off = name.partition("/")
+            names |= {on: (parameter, True if parameter.is_flag else None), off: (parameter, False)}
+    return names
+
+
+def _split(parameters: Iterable[Parameter], words: Iterable[str], options_first: bool) -> tuple[Given, list[str]]:
+    """Separate the options from the other words. ``options_first``: the first other word ends the options.
+
+    Raises UsageError, HelpWanted.
+    """
+    names = _names([HELP, *parameters])
+    given: Given = {}
+    others: list[str] = []
+    left = [*words]
+    while left:
+        word = left.pop(0)
+        if word == "--":
+            break
+        if word.startswith("-") and word != "-":
+            option, value = _take(names, word, left)
+            if option is HELP:
+                raise HelpWanted
+            given.setdefault(option, []).append(value)
+            continue
+        others.append(word)
+        if options_first:
+            break
+    return given, [*others, *left]
+
+
+def _take(names: Names, word: str, left: list[str]) -> tuple[Parameter, str | bool]:
+    """The option at the beginning of ``word``, and its value, which is in the same word or in the next one."""
+    name = word.partition("=")[0] if word.startswith("--") else word[:2]
+    if name not in names:
+        raise UnknownOption(name, _similar(name, [*names]))
+    option, value = names[name]
+    is_alone, is_set = name == word, word.startswith("=", len(name))
+    text = word[len(name) + is_set :]
+    if value is None:
+        return option, _following(option, name, left) if is_alone else text
+    if is_set:
+        if text not in BOOLEANS:
+            raise UsageError(f'invalid argument "{text}" for "{name}": it is true or false')
+        return option, value is BOOLEANS[text]
+    if not is_alone:
+        left.insert(0, f"-{text}")  # -it is -i -t
+    return option, value
+
+
+def _following(option: Parameter, name: str, left: list[str]) -> str:
+    """The value of an option that ends its word."""
+    if "flag_value" in option.attributes and not (left and _fits(option, left[0])):
+        return str(option.attributes["flag_value"])
+    if not left:
+        raise UsageError(f"Option '{name}' requires an argument")
+    return left.pop(0)
+
+
+def _fits(option: Parameter, text: str) -> bool:
+    """Whether the text is a value of an option that can go without one. If not, it is an argument."""
+    try:
+        _convert(option, text)
+    except UsageError:
+        return False
+    return True
+
+
+def _values(parameters: Sequence[Parameter], given: Given, words: Iterable[str]) -> dict[str, Any]:
+    """The values of all parameters, by name. Arguments take theirs from ``words``, each as many as it may."""
+    values, left = {}, [*words]
+    for parameter in parameters:
+        texts = given.get(parameter, [])
+        if parameter.kind == "argument" and left:
+            texts = [left.pop(0)]
+            if parameter.attributes.get("nargs") == -1:
+                texts += left
+                left.clear()
+        values[parameter.name] = _value(parameter, texts)
+    if left:
+        takes_files = any("--filename" in parameter.names for parameter in parameters)
+        hint = f"; name files with -f, as -f {left[0]}" if takes_files else ""
+        raise UsageError(f"Got unexpected extra argument{'s' if left[1:] else ''} ({' '.join(left)}){hint}")
+    return values
+
+
+def _value(parameter: Parameter, texts: Sequence[str | bool]) -> Any:
+    """The value of a parameter, from the command line, the environment, or the default."""
+    if not texts and (text := os.environ.get(parameter.attributes.get("envvar", ""))):
+        texts = [VARIABLES.get(text.lower(), text) if parameter.is_flag else text]
+    if not texts and parameter.is_required:
+        raise UsageError(f"Missing {parameter.kind} {_shown(parameter)}")
+    if parameter.is_many:
+        return tuple(_convert(parameter, each) for each in texts)
+    return _convert(parameter, texts[-1]) if texts else parameter.default
+
+
+def _convert(parameter: Parameter, value: str | bool) -> Any:
+    """Convert a text to the type of the parameter."""
+    kind = parameter.attributes.get("type", str)
+    if isinstance(value, bool) or kind is str:
+        return value
+    try:
+        return BOOLEANS[value] if kind is bool else kind(value)
+    except (KeyError, ValueError) as err:
+        names = {int: "integer", float: "number", bool: "boolean"}
+        why = f"{value!r} is not a valid {names[kind]}" if kind in names else str(err)
+        raise UsageError(f"Invalid value for {_shown(parameter)}: {why}") from None
+
+
+def _shown(parameter: Parameter) -> str:
+    """The names of an option, or what help calls an argument; with the choices if there are any."""
+    if parameter.kind == "option":
+        return " / ".join(f"'{name}'" for name in parameter.names if name.startswith("-"))
+    kind = parameter.attributes.get("type")
+    choices = f" ({', '.join(kind.choices)})" if isinstance(kind, Choice) else ""
+    return f"'{parameter.attributes.get('metavar') or parameter.name.upper()}'{choices}"
