@@ -1,4 +1,4 @@
-"""The README of each folder of the source names all its files."""
+"""The README of each folder of the source names all its files, and docs/packages.md gives the true sizes."""
 
 import re
 from pathlib import Path
@@ -27,3 +27,12 @@ def test_a_readme_names_every_file(readme: Path) -> None:
         and not any(other in path.parents for other in others)
     ]
     assert unnamed == []
+
+
+@pytest.mark.parametrize("package", [package for package in PACKAGES if package != "protos"])
+def test_the_size_of_a_package_is_right_within_a_tenth(package: str) -> None:
+    row = re.search(rf"^\| `{package}` \| ([\d,]+) \|(.*)", (ROOT / "docs/packages.md").read_text(), re.MULTILINE)
+    assert row
+    for folder, stated in [("", row[1]), *re.findall(r"`(\w+)` (\d+(?:,\d+)*)", row[2])]:
+        lines = sum(path.read_bytes().count(b"\n") for path in (ROOT / package / folder).rglob("*.py"))
+        assert int(stated.replace(",", "")) == pytest.approx(lines, rel=0.1), f"{package}/{folder}"
