@@ -107,6 +107,7 @@ class RuntimeService(RuntimeServiceServicer):
         """Return the cgroup driver that the kubelet must use."""
         return cri.RuntimeConfigResponse(linux=cri.LinuxRuntimeConfiguration(cgroup_driver=cri.CGROUPFS))
 
+    @translated
     async def UpdateRuntimeConfig(
         self, request: cri.UpdateRuntimeConfigRequest, context: grpc.aio.ServicerContext
     ) -> cri.UpdateRuntimeConfigResponse:

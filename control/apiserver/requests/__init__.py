@@ -1,1 +1,1 @@
-"""What all requests pass: the audit log, metrics, and their turns."""
+"""The steps that every request passes: the audit log, metrics, and the queue for its turn."""

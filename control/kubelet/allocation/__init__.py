@@ -1,1 +1,1 @@
-"""What a pod gets for itself alone: devices and user ids."""
+"""Resources that belong to one pod alone: devices and user ids."""

@@ -1,1 +1,1 @@
-"""What a pod needs next, and its translation to CRI."""
+"""The next actions for a pod, and their translation to CRI."""

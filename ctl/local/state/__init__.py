@@ -1,1 +1,1 @@
-"""What a cluster keeps on this machine: paths, settings and keys."""
+"""The state of a cluster on this machine: paths, settings and keys."""

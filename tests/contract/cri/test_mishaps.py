@@ -134,3 +134,17 @@ def test_a_removal_that_is_given_up_goes_on_alone(mortal: Any) -> None:
         time.sleep(0.001 * (number % 12))  # another moment of it each time
         first.cancel()
         mortal.cri.RemovePodSandbox(request)
+
+
+def test_a_range_that_is_no_network_is_refused_in_plain_words(mortal: Any) -> None:
+    mortal.stop()
+    own, mortal.pod_cidr = mortal.pod_cidr, ""
+    mortal.start()
+
+    def assign(pod_cidr: str) -> None:
+        config = cri.RuntimeConfig(network_config=cri.NetworkConfig(pod_cidr=pod_cidr))
+        mortal.cri.UpdateRuntimeConfig(cri.UpdateRuntimeConfigRequest(runtime_config=config))
+
+    refusal = mortal.refuses(grpc.StatusCode.UNKNOWN, lambda: assign("ten"))
+    assign(own)
+    assert refusal.startswith("the range of pod addresses 'ten' is no IPv4 network")

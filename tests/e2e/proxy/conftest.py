@@ -187,7 +187,7 @@ class ProxyProcess:
         return await asyncio.to_thread(self.process.wait, 30)
 
     def output(self) -> str:
-        """What it logged."""
+        """Its log."""
         return (self.folder / "log").read_text()
 
     async def aclose(self) -> None:

@@ -1,4 +1,4 @@
-"""What is listened on, and what happens when services, endpoints and pods come and go."""
+"""The proxy's listeners follow services, endpoints and pods that come and go."""
 
 import asyncio
 import contextlib

@@ -40,7 +40,7 @@ def network(ns: Any) -> Iterator[dict[str, Any]]:
 
 
 def known(*policies: NetworkPolicy) -> Any:
-    """What these policies come to, with both pods."""
+    """The result of these policies for both pods."""
     pods = [
         Pod(metadata={"name": n, "namespace": "a", "labels": {"app": n}}, status={"podIP": ip})
         for n, ip in ADDRESSES.items()

@@ -1,4 +1,4 @@
-"""What the control half says of listeners, against a real worker."""
+"""The control process opens and closes the listeners of a real worker."""
 
 import asyncio
 import socket

@@ -1,4 +1,4 @@
-"""Which first connections are told, and that the data plane notices them."""
+"""Which first connections are reported, and that the data plane notices them."""
 
 import asyncio
 import contextlib
@@ -38,12 +38,12 @@ class Client:
 async def test_the_first_connection_of_each_new_pod_is_reported_once(monkeypatch: Any) -> None:
     monkeypatch.setattr(firsts, "PAUSE_S", 0)
     client, slices = Client(), [slice_of("old", "web", "shop")]
-    told = FirstConnections(client, "n1", lambda address: slices)  # type: ignore[arg-type]
-    told.note("10.0.0.1")  # before it is known which pods are old
-    told.begin([slice_of("old")])
+    reporter = FirstConnections(client, "n1", lambda address: slices)  # type: ignore[arg-type]
+    reporter.note("10.0.0.1")  # before it is known which pods are old
+    reporter.begin([slice_of("old")])
     for address in ("10.0.0.0", "10.0.0.1", "10.0.0.1", "10.0.0.2", "10.0.0.9"):
-        told.note(address)
-    running = asyncio.create_task(told.run())
+        reporter.note(address)
+    running = asyncio.create_task(reporter.run())
     await asyncio.sleep(0.05)
     running.cancel()
     with contextlib.suppress(asyncio.CancelledError):
@@ -56,11 +56,11 @@ async def test_a_connection_may_come_before_the_slices(monkeypatch: Any) -> None
     monkeypatch.setattr(firsts, "LATER_S", 0.01)
     slices: list[Any] = []
     client = Client()
-    told = FirstConnections(client, "n1", lambda address: slices)  # type: ignore[arg-type]
-    told.begin([])
-    told.note("10.0.0.0")
+    reporter = FirstConnections(client, "n1", lambda address: slices)  # type: ignore[arg-type]
+    reporter.begin([])
+    reporter.note("10.0.0.0")
     slices.append(slice_of("web"))
-    running = asyncio.create_task(told.run())
+    running = asyncio.create_task(reporter.run())
     await asyncio.wait_for(client.is_asked.wait(), 10)
     running.cancel()
     assert client.created[0].involvedObject.name == "web"

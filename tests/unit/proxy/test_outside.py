@@ -97,8 +97,12 @@ def test_the_health_check_response_is_that_of_kube_proxy() -> None:
     for pods, status in ((2, "200 OK"), (0, "503 Service Unavailable")):
         head, _, body = response("default/web", pods).decode().partition("\r\n\r\n")
         assert head.startswith(f"HTTP/1.1 {status}\r\n") and f"X-Load-Balancing-Endpoint-Weight: {pods}\r\n" in head
-        told = {"service": {"namespace": "default", "name": "web"}, "localEndpoints": pods, "serviceProxyHealthy": True}
-        assert json.loads(body) == told
+        health = {
+            "service": {"namespace": "default", "name": "web"},
+            "localEndpoints": pods,
+            "serviceProxyHealthy": True,
+        }
+        assert json.loads(body) == health
 
 
 class Host:

@@ -10,7 +10,7 @@ from proxy.reactor import Reactor
 
 def test_no_event_of_a_closed_socket_reaches_the_next_with_its_number():
     """Of two sockets with news, the first to be heard closes the other, and opens one that gets its number."""
-    told = []
+    events = []
     with ExitStack() as stack:
         reactor = stack.enter_context(closing(Reactor()))
         pairs = [[stack.enter_context(sock) for sock in socket.socketpair()] for _ in range(3)]
@@ -19,7 +19,7 @@ def test_no_event_of_a_closed_socket_reaches_the_next_with_its_number():
         def first(other):
             reactor.forget(other)
             os.dup2(silent.fileno(), other)  # closes it, too
-            reactor.add(other, select.EPOLLIN, told.append)
+            reactor.add(other, select.EPOLLIN, events.append)
             reactor.stop()
 
         reactor.add(one.fileno(), select.EPOLLIN, lambda _: first(two.fileno()))
@@ -27,4 +27,4 @@ def test_no_event_of_a_closed_socket_reaches_the_next_with_its_number():
         one_peer.send(b"x")
         two_peer.send(b"x")
         reactor.run()
-    assert told == []
+    assert events == []

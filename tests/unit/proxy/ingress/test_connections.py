@@ -317,7 +317,7 @@ async def test_connections_have_tcp_keepalive() -> None:
         writer.close()
 
 
-# What a backend may answer to request NUMBER, with its body: "END" closes the connection.
+# A backend's possible answers to request NUMBER, with its body: "END" closes the connection.
 ANSWERS = {
     "counted": b"HTTP/1.1 200 OK\r\nX: NUMBER\r\nContent-Length: SIZE\r\n\r\nBODY",
     "last": b"HTTP/1.1 200 OK\r\nX: NUMBER\r\nConnection: close\r\nContent-Length: SIZE\r\n\r\nBODYEND",

@@ -1,4 +1,4 @@
-"""What ingresses come to: listeners, routes, backends, certificates."""
+"""The plan that ingresses result in: listeners, routes, backends, certificates."""
 
 from typing import Any
 

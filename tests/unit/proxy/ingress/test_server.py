@@ -45,7 +45,7 @@ async def backend(handler: Any) -> AsyncIterator[int]:
 
 
 async def echo(request: web.Request) -> web.StreamResponse:
-    """What it was asked, as JSON; its body backwards."""
+    """Answer with the request as JSON, and with its body backwards."""
     said = {"path": request.raw_path, "method": request.method, "headers": dict(request.headers)}
     headers = {"X-Body": (await request.read())[::-1].decode(), "Connection": "X-Hop", "X-Hop": "1"}
     response = web.json_response(said, status=203, headers=headers)
