@@ -23,7 +23,7 @@ from ctl.local.state.settings import Settings
 from ctl.supervisor.children import writable
 
 NAME = "supervisor"
-PROGRAM = Path(__file__).parents[1] / NAME / "__main__.py"
+PROGRAM = Path(__file__).parents[2] / NAME / "__main__.py"
 ANSWER_S = 10.0
 WARM_S = 600.0
 """How long a fork server may take to import all modules. Without one, components start by themselves."""

@@ -9,7 +9,7 @@ from proxy.reactor import Reactor
 
 
 def test_no_event_of_a_closed_socket_reaches_the_next_with_its_number():
-    """Of two sockets with news, the first to be heard closes the other, and opens one that gets its number."""
+    """Two sockets are ready. The first handler closes the other socket, and opens one that gets its number."""
     events = []
     with ExitStack() as stack:
         reactor = stack.enter_context(closing(Reactor()))
