@@ -43,7 +43,7 @@ class Client(Objects, Subresources, Insight):
         blocking: calls block the thread and need no event loop (see ``knarr.rpc.calls``). Such a client starts faster,
             which suits short commands, but has no exec, attach and port_forward.
 
-    Every method raises ``control.client.errors.ApiError``; Unavailable when the server cannot be reached.
+    Every method raises ``control.api.errors.ApiError``; Unavailable when the server cannot be reached.
     """
 
     def __init__(

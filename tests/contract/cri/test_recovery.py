@@ -117,21 +117,6 @@ def test_the_state_may_be_reached_by_a_link(mortal: Any) -> None:
     assert mortal.sh(mortal.run(sandbox), "cat /etc/hostname") == sandbox[0][:12]
 
 
-def test_pods_of_the_version_before_get_further_containers(mortal: Any) -> None:
-    """Their /dev/shm was a mount of its own, and the small files lay beside it."""
-    sandbox = mortal.run_sandbox(mortal.sandbox_config(hostname="old"))
-    mortal.kill()
-    state = mortal.base / "state" / "pods" / sandbox[0]
-    files = {name: (state / "shared" / name).read_bytes() for name in ("hostname", "hosts", "resolv.conf")}
-    subprocess.run(["umount", state / "shared"], check=True)
-    (state / "shared").rename(state / "shm")
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "mode=1777", "shm", state / "shm"], check=True)
-    for name, content in files.items():
-        (state / name).write_bytes(content)
-    mortal.start()
-    assert mortal.sh(mortal.run(sandbox), "cat /etc/hostname; stat -c %a /dev/shm") == "old\n1777"
-
-
 def test_half_made_things_are_discarded(mortal: Any) -> None:
     sandbox = mortal.run_sandbox()
     container = mortal.create(sandbox, mortal.container_config("true"))

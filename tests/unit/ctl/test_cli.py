@@ -427,7 +427,7 @@ def test_the_example_is_there_to_be_built(ctl: Ctl) -> None:
 
 
 def test_every_package_says_that_it_is_typed() -> None:
-    root = Path(cli.__file__).parents[1]
+    root = Path(cli.__file__).parents[2]
     packages = {path.parent.name for path in root.glob("*/__init__.py")} - {"tests"}
     assert {path.parent.name for path in root.glob("*/py.typed")} == packages
     assert '"*" = ["py.typed"]' in (root / "pyproject.toml").read_text()

@@ -4,14 +4,14 @@ import errno
 import json
 import os
 import socket
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from cri_runtime.linux import bpf
-from cri_runtime.linux.namespace import clone3
-from cri_runtime.shim import init, reaper
 from tests.unit.cri_runtime.shim.specs import specification
 
 pytestmark = [pytest.mark.root, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
@@ -19,22 +19,39 @@ pytestmark = [pytest.mark.root, pytest.mark.skipif(os.geteuid() != 0, reason="ne
 CHOWN, KILL = 1 << 0, 1 << 5
 
 
-def run(command: list[str], is_kept: bool = False, **changes: Any) -> tuple[int, str, dict[str, Any]]:
-    """The exit code and output of ``command``, and its error. It runs as an exec into this process's namespaces."""
+SUPERVISOR = """
+import json, os, sys
+from cri_runtime.shim import init, reaper
+
+spec, is_kept, report, change = json.load(sys.stdin)
+exec(change)
+null = os.open("/dev/null", os.O_RDWR)
+given = init.Given((null, os.dup(1), os.dup(1)), os.dup(report))
+given.container, given.keeper = os.pidfd_open(os.getpid()), reaper.executable(spec["process"]) if is_kept else -1
+if (pid := os.fork()) == 0:
+    init.main(spec, given)
+sys.exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+"""
+"""The fork comes from an interpreter of its own. Pytest has threads, and a supervisor has none."""
+
+
+def run(command: list[str], is_kept: bool = False, change: str = "", **fields: Any) -> tuple[int, str, dict[str, Any]]:
+    """The exit code and output of ``command``, and its error. It runs as an exec into its parent's namespaces."""
     spec = specification("/none") | {"oom_score_adj": None}
-    spec["process"] |= {"args": command, "env": ["PATH=/nowhere:/usr/bin:/bin"], **changes}
-    (read, write), (ours, theirs) = os.pipe(), socket.socketpair()
-    given = init.Given((os.open("/dev/null", os.O_RDWR), write, write), theirs.fileno())
-    given.container, given.keeper = os.pidfd_open(os.getpid()), reaper.executable(spec["process"]) if is_kept else -1
-    pid, pidfd = clone3(0)  # unlike os.fork, it does not let gRPC start threads in the child
-    if pid == 0:
-        init.main(spec, given)
-    for fd in {*given.streams, given.container, given.keeper, pidfd, theirs.detach()} - {-1}:
-        os.close(fd)
-    with os.fdopen(read) as output, ours, ours.makefile("rb") as reports:
-        text, report = output.read(), reports.read()
-    code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
-    return code, text, json.loads(report[4:])["error"] if report else {}
+    spec["process"] |= {"args": command, "env": ["PATH=/nowhere:/usr/bin:/bin"], **fields}
+    ours, theirs = socket.socketpair()
+    with ours, ours.makefile("rb") as reports:
+        with theirs:
+            done = subprocess.run(
+                [sys.executable, "-c", SUPERVISOR],
+                input=json.dumps([spec, is_kept, theirs.fileno(), change]),
+                stdout=subprocess.PIPE,
+                text=True,
+                pass_fds=[theirs.fileno()],
+                check=False,
+            )
+        report = reports.read()
+    return done.returncode, done.stdout, json.loads(report[4:])["error"] if report else {}
 
 
 def test_capabilities_are_dropped_and_kept() -> None:
@@ -77,10 +94,10 @@ def test_a_program_that_cannot_run_is_named(tmp_path: Path, is_kept: bool) -> No
     assert code == errno.ENOENT and error["text"] == "no such program in $PATH"
 
 
-def test_no_module_is_imported_on_the_way_in(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_module_is_imported_on_the_way_in() -> None:
     """It would come from the image."""
-    monkeypatch.setattr(init, "_enter_directory", lambda path, make: __import__("this"))
-    assert "No module named 'this'" in run(["true"])[2]["text"]
+    change = "init._enter_directory = lambda path, make: __import__('this')"
+    assert "No module named 'this'" in run(["true"], change=change)[2]["text"]
 
 
 @pytest.mark.parametrize(
