@@ -21,6 +21,7 @@ from control.kubelet.decisions.config import (
     sandbox_config,
     subpath_of,
     volume_path,
+    wants_recursion,
 )
 from control.kubelet.decisions.env import ConfigError, Sources, environment
 from control.kubelet.decisions.plan import (
@@ -94,6 +95,11 @@ class Executor:
 
     # -- sandboxes -----------------------------------------------------------------------------------------------
 
+    async def _features(self, pod: core.Pod) -> cri.RuntimeHandlerFeatures:
+        """The features of the pod's runtime handler; none if the runtime does not report them."""
+        name, status = await self._handler(pod.spec.runtimeClassName), await self.services.runtime.status()
+        return next((one.features for one in status.runtime_handlers if one.name == name), cri.RuntimeHandlerFeatures())
+
     async def _run_sandbox(self, action: RunSandbox) -> None:
         pod = self._pod()
         for sandbox_id in action.replaces:
@@ -102,7 +108,7 @@ class Executor:
         node = self.services.node_now()
         handler = await self._handler(pod.spec.runtimeClassName)
         if userns.is_wanted(pod):
-            userns.require_support(await self.services.runtime.status(), handler)
+            userns.require_support(await self._features(pod), handler)
             userns.allocate(self._pod_dir())
         config = sandbox_config(pod, action.attempt, node, userns.namespace_of(self._pod_dir()))
         if node.dns.missing and not (config.dns_config.servers or pod.spec.hostNetwork):
@@ -161,6 +167,8 @@ class Executor:
             inputs = replace(inputs, devices=await self.services.devices.of(pod, spec))
         if self.services.device_plugins is not None:
             inputs = replace(inputs, plugged=await self.services.device_plugins.of(pod, spec))
+        if any(map(wants_recursion, spec.volumeMounts)):
+            inputs = replace(inputs, can_protect_submounts=(await self._features(pod)).recursive_read_only_mounts)
         if self.subject.is_resize_refused:
             spec = allotted(pod, spec)
         config = container_config(pod, spec, action.attempt, action.backoff_s, node, inputs)

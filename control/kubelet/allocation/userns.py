@@ -24,9 +24,9 @@ def is_wanted(pod: core.Pod) -> bool:
     return pod.spec.HasField("hostUsers") and not pod.spec.hostUsers
 
 
-def require_support(status: cri.StatusResponse, handler: str) -> None:
+def require_support(features: cri.RuntimeHandlerFeatures, handler: str) -> None:
     """Raises OSError unless the runtime has user namespaces. One without them would silently ignore the request."""
-    if not any(each.name == handler and each.features.user_namespaces for each in status.runtime_handlers):
+    if not features.user_namespaces:
         which = f'the runtime handler "{handler}"' if handler else "the container runtime"
         raise OSError(
             f"{which} of this node does not support user namespaces, which hostUsers: false needs: "

@@ -98,6 +98,8 @@ class Inputs:
     """The settings that device plugins add to the container."""
     userns: cri.UserNamespace | None = None
     """The pod's user namespace."""
+    can_protect_submounts: bool = False
+    """Whether the runtime has recursive read-only mounts. One without them would silently ignore the request."""
 
 
 def parse_resolv_conf(text: str) -> DNS:
@@ -327,10 +329,25 @@ def _mounts(pod: core.Pod, spec: core.Container, inputs: Inputs) -> Iterable[cri
             container_path=target,
             host_path=inputs.subpaths.get(index) or volume_path(mount, inputs.volumes),
             readonly=mount.readOnly or mount.name in readonly,
+            recursive_read_only=_is_recursive(mount, inputs.can_protect_submounts),
             propagation=PROPAGATION.get(mount.mountPropagation, cri.PROPAGATION_PRIVATE),
         )
     taken = {mount.mountPath for mount in spec.volumeMounts}
     yield from (mount for mount in inputs.mounts if mount.container_path not in taken)
+
+
+def wants_recursion(mount: core.VolumeMount) -> bool:
+    """Whether the mounts below a read-only one should be read-only, too."""
+    return mount.recursiveReadOnly in ("IfPossible", "Enabled")
+
+
+def _is_recursive(mount: core.VolumeMount, is_possible: bool) -> bool:
+    if mount.recursiveReadOnly == "Enabled" and not is_possible:
+        raise ConfigError(
+            f"volumeMount {mount.mountPath}: the runtime of this node does not support recursiveReadOnly: "
+            "use knarr's runtime or containerd 2.0 or later, or set IfPossible"
+        )
+    return wants_recursion(mount) and is_possible
 
 
 def volume_path(mount: core.VolumeMount, volumes: Mapping[str, str]) -> str:

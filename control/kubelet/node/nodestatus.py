@@ -117,7 +117,9 @@ def node_status(
     info.containerRuntimeVersion, info.kubeletVersion = runtime.version, identity.version
     info.kubeProxyVersion, info.operatingSystem = "", "linux"
     for handler in runtime.handlers:
-        status.runtimeHandlers.add(name=handler.name).features.userNamespaces = handler.features.user_namespaces
+        features = status.runtimeHandlers.add(name=handler.name).features
+        features.userNamespaces = handler.features.user_namespaces
+        features.recursiveReadOnlyMounts = handler.features.recursive_read_only_mounts
     for condition in _conditions(pressures, runtime):
         _stamp(condition, old, now)
         status.conditions.append(condition)

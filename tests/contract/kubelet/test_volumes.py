@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -61,6 +62,38 @@ async def test_a_pod_gets_huge_pages(plane: Any, manifest: Manifest, huge_pages:
     await plane.until(lambda: pod_in_phase(plane, "big", "Succeeded"))
     assert re.match("hugetlbfs rw,.*pagesize=2M", await log_of(plane, "big"))
     await plane.client.delete(core.Pod, "big", namespace="default")
+
+
+@pytest.fixture
+def nested(tmp_path: Path) -> Iterator[Path]:
+    """A directory with a mount below it."""
+    (tmp_path / "below").mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "below", tmp_path / "below"], check=True)
+    yield tmp_path
+    subprocess.run(["umount", tmp_path / "below"], check=True)
+
+
+async def test_recursive_read_only_protects_the_mounts_below(plane: Any, manifest: Manifest, nested: Path) -> None:
+    command = ["sh", "-c", "(echo x > /data/below/file) 2>/dev/null && echo written || echo protected"]
+    volumes = [{"name": "data", "hostPath": {"path": str(nested)}}]
+    for mode in ("Disabled", "IfPossible", "Enabled"):
+        mounts = {"volumeMounts": [{"name": "data", "mountPath": "/data", "readOnly": True, "recursiveReadOnly": mode}]}
+        await plane.client.create(manifest(mode.lower(), command, mounts, volumes=volumes, restartPolicy="Never"))
+
+    async def outcome(name: str) -> str:
+        await plane.until(lambda: pod_in_phase(plane, name, "Succeeded"))
+        return (await log_of(plane, name)).strip()
+
+    async def is_refused() -> bool:
+        statuses = (await plane.pod("enabled")).status.containerStatuses
+        return any("does not support recursiveReadOnly" in status.state.waiting.message for status in statuses)
+
+    assert await outcome("disabled") == "written"
+    if plane.runtime.name == "containerd":  # version 1.6 would ignore the request
+        assert await outcome("ifpossible") == "written"
+        await plane.until(is_refused)
+    else:
+        assert [await outcome("ifpossible"), await outcome("enabled")] == ["protected", "protected"]
 
 
 async def test_a_file_that_a_pod_writes_to_its_claim_is_there_for_the_next(plane: Any, manifest: Manifest) -> None:
