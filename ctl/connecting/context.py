@@ -125,11 +125,16 @@ class Context(GlobalFlags):
     @property
     def _foreign_runtime(self) -> str:
         """The endpoint that ``ctl up --runtime-endpoint`` has named; empty if the cluster has a runtime of its own."""
-        run = f"{os.fspath(self.state_dir)}/run" if self.state_dir else "/run/knarr"
         try:
-            return f"unix://{os.readlink(f'{run}/node.sock')}"  # noqa: PTH115 - pathlib takes longer to load
+            return f"unix://{os.readlink(f'{self._run}/node.sock')}"  # noqa: PTH115 - pathlib takes longer to load
         except OSError:
             return ""
+
+    @property
+    def _run(self) -> str:
+        """``Layout.run``, without loading pathlib."""
+        directory = os.fspath(self.state_dir or DEFAULT_STATE_DIR)
+        return "/run/knarr" if directory == DEFAULT_STATE_DIR else f"{directory}/run"
 
     @property
     def _given_runtime(self) -> str:
@@ -166,6 +171,18 @@ class Context(GlobalFlags):
         from ctl.local.running.runtime import ensure_runtime
 
         return ensure_runtime(self.layout)
+
+    def ensure_engine(self, is_listing: bool = False) -> str:
+        """The socket of the Docker Engine API for the runtime of ``ensure_runtime``. Starts what does not run."""
+        path = f"{self._run}/docker.sock"
+        if self._named_runtime in ("", f"unix://{self._run}/cri.sock") and listens(path):
+            return path
+        return self._start_engine(self.ensure_runtime(is_listing))
+
+    def _start_engine(self, endpoint: str) -> str:
+        from ctl.parsing.cli import load
+
+        return os.fspath(load("ctl.local.running.engine:ensure_engine")(self.layout, endpoint))
 
     def note_other_state_dir(self) -> bool:
         """Tell the user if the current context belongs to a cluster in another state directory. Returns whether."""

@@ -4,9 +4,9 @@ from ctl.errors import CtlError
 
 
 class DaemonError(CtlError):
-    """The runtime refuses, or this command in its place. ``str()`` is what docker prints after "Error response from
-    daemon: "."""
+    """The engine refuses, with the HTTP ``status``. ``str()`` is what docker prints after "Error response from daemon:
+    "."""
 
-    def __init__(self, text: str, code: int | None = None) -> None:
+    def __init__(self, text: str, code: int | None = None, status: int = 0) -> None:
         super().__init__(text)
-        self.code = code
+        self.code, self.status = code, status

@@ -1,8 +1,10 @@
 """The ``container`` group, and what its commands share: a runtime that answers, and errors in docker's words."""
 
-from collections.abc import Callable, Coroutine
+import json
+from collections.abc import Callable, Coroutine, Iterable
 from typing import Any
 
+from ctl.container.engine import connect
 from ctl.container.errors import DaemonError
 from ctl.errors import CtlError, Failure, WordedErrors, explain
 from ctl.image.contract import images_at
@@ -105,4 +107,69 @@ async def for_all(names: tuple[str, ...], work: Callable[[str], Coroutine[Any, A
             cli.echo(f"Error response from daemon: {err}", err=True)
             failed = True
     if failed:
+        raise Failure(1)
+
+
+def engine_command(
+    name: str, fails_with: int = 1, is_listing: bool = False, **attributes: Any
+) -> Callable[[Callable[..., None]], cli.Command]:
+    """Make ``def f(client, ...)`` a command. The engine is started (see ``Context.ensure_engine``).
+
+    A refusal of the engine is printed as docker does. The command then exits with the error's own code, if it has one,
+    else with ``fails_with``, as it does after a wrong command line.
+    """
+
+    def decorate(function: Callable[..., None]) -> cli.Command:
+        def command(context: Any, /, **values: Any) -> None:
+            client = connect(context, is_listing)
+            try:
+                function(client, **values)
+            except BrokenPipeError:
+                raise
+            except DaemonError as err:
+                cli.echo(f"Error response from daemon: {err}", err=True)
+                raise Failure(err.code or fails_with) from err
+            except (CtlError, OSError) as err:
+                cli.echo(explain(err) or "", err=True)
+                raise Failure(fails_with) from err
+
+        return cli.Command(function, name, command, usage_code=fails_with, **attributes)
+
+    return decorate
+
+
+def for_each(names: Iterable[str], work: Callable[[str], object]) -> None:
+    """Do ``work`` for each name, in order. A refusal is printed and does not stop the rest. Raises Failure(1) after
+    one."""
+    failed = False
+    for name in names:
+        try:
+            work(name)
+        except DaemonError as err:
+            cli.echo(f"Error response from daemon: {err}", err=True)
+            failed = True
+    if failed:
+        raise Failure(1)
+
+
+def show_documents(
+    names: Iterable[str], fetch: Callable[[str], Any], form: str, prefix: str = "Error response from daemon"
+) -> None:
+    """Print the document of each name, as ``inspect`` does: a JSON list, JSON lines, or a template's text. Then print
+    the refusals after ``prefix``, and raise Failure(1) if there are any."""
+    from ctl.printing.template import render
+
+    documents, refusals = [], []
+    for name in names:
+        try:
+            documents.append(fetch(name))
+        except DaemonError as err:
+            refusals.append(f"{prefix}: {err}")
+    if not form:
+        cli.echo(json.dumps(documents, indent=4, ensure_ascii=False))
+    for each in documents if form else ():
+        cli.echo(json.dumps(each, ensure_ascii=False) if form == "json" else render(form, each), raw=True)
+    for text in refusals:
+        cli.echo(text, err=True)
+    if refusals:
         raise Failure(1)

@@ -1,0 +1,163 @@
+"""Connects our streams, terminal and signals to a container, or to a program that is executed in one."""
+
+import os
+import signal
+import socket
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Any
+
+from ctl.console.terminal import CHUNK_BYTES, raw_terminal, window_size, write_all
+from ctl.container.engine import Client, Response
+from ctl.container.errors import DaemonError
+from ctl.container.flags import parse_detach_keys
+from ctl.errors import CtlError, fail
+from ctl.parsing import cli
+
+DETACH_KEYS = "ctrl-p,ctrl-q"
+PROXIED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
+FORCED_AFTER = 3
+"""After so many SIGINTs or SIGTERMs we detach from the container."""
+
+
+class Detached(Exception):
+    """The user pressed the detach keys, or sent FORCED_AFTER signals."""
+
+
+def require_terminal(stdin: bool, tty: bool) -> None:
+    """Raises CtlError when the container's terminal is to get our input, and our input is no terminal."""
+    if stdin and tty and not os.isatty(0):
+        fail("the input device is not a TTY")
+
+
+def console_size() -> list[int] | None:
+    """Our terminal as the API's ``ConsoleSize``: height, then width. None if stdout is no terminal."""
+    size = window_size(1)
+    return [size.height, size.width] if size else None
+
+
+def attach(
+    client: Client, name: str, stdin: bool = False, keys: str = DETACH_KEYS, proxy: bool = True, start: bool = False
+) -> int | None:
+    """Stay attached to a container until it ends, and return its exit code; None if the user has detached.
+
+    ``start`` starts the container once it is attached, so no output is lost. ``proxy`` passes our signals on. If the
+    container's program cannot be started, the DaemonError has docker's exit code for that.
+    """
+    container = client.get(f"/containers/{name}/json")
+    path, tty = f"/containers/{container['Id']}", container["Config"]["Tty"]
+    stdin = stdin and container["Config"]["OpenStdin"]
+    start = start and not container["State"]["Running"]
+    is_removed = container["HostConfig"]["AutoRemove"]
+    condition = "removed" if is_removed else "next-exit" if start else "not-running"
+    with (
+        client.upgrade(f"{path}/attach", stream=True, stdin=stdin, stdout=True, stderr=True, detachKeys=keys) as stream,
+        client.open("POST", f"{path}/wait", condition=condition) as end,
+    ):
+        try:
+            with _handling(_forwarders(client, path) if proxy and not (tty and stdin) else {}):
+                if start:
+                    start_container(client, container["Id"], end if is_removed else None)
+                _carry(client, path, stream, stdin, tty, keys)
+                return int(end.json()["StatusCode"])
+        except Detached:
+            return None
+
+
+def start_container(client: Client, name: str, removal: Response | None = None) -> None:
+    """Start a container. If that fails, wait for the answer ``removal``, and raise DaemonError with docker's exit
+    code."""
+    try:
+        client.post(f"/containers/{name}/start")
+    except DaemonError as err:
+        if removal:
+            removal.read()
+        err.code = code_of_failed_start(str(err))
+        raise
+
+
+def code_of_failed_start(text: str) -> int | None:
+    """Pure: 127 for a program that does not exist, 126 for one that cannot be invoked, None for other failures."""
+    text = text.lower()
+    if "working directory" in text:
+        return 126
+    if any(words in text for words in ("no such file or directory", "executable file not found", "no such program")):
+        return 127
+    return 126 if any(words in text for words in ("permission denied", "exec format error", "is a directory")) else None
+
+
+def execute(client: Client, name: str, config: Mapping[str, Any], detach: bool = False) -> int:
+    """Run a program in a running container, and return its exit code; 0 if it goes on without us.
+
+    ``config`` is the API's ExecConfig: ``Cmd``, and any of ``Tty AttachStdin Env User WorkingDir DetachKeys``.
+    """
+    tty, stdin = bool(config.get("Tty")), bool(config.get("AttachStdin")) and not detach
+    terminal = {"Tty": tty, "ConsoleSize": console_size() if tty else None}
+    streams = {"AttachStdin": stdin, "AttachStdout": not detach, "AttachStderr": not detach}
+    path = "/exec/" + client.post(f"/containers/{name}/exec", {**config, **terminal, **streams})["Id"]
+    if detach:
+        client.post(f"{path}/start", {**terminal, "Detach": True})
+        return 0
+    with client.upgrade(f"{path}/start", terminal) as stream, suppress(Detached):
+        _carry(client, path, stream, stdin, tty, config.get("DetachKeys", DETACH_KEYS))
+    return client.get(f"{path}/json")["ExitCode"] or 0
+
+
+def _carry(client: Client, path: str, stream: Response, stdin: bool, tty: bool, keys: str) -> None:
+    """Copy the streams until the output ends. Raises Detached."""
+
+    def resize(*_: object) -> None:
+        if size := window_size(1):
+            with suppress(CtlError):  # it has ended meanwhile
+                client.post(f"{path}/resize", h=size.height, w=size.width)
+
+    detached = threading.Event()
+    with raw_terminal(0 if tty and stdin else -1), _handling({signal.SIGWINCH: resize} if tty else {}):
+        if tty:
+            resize()
+        if stdin:
+            arguments = (stream.socket, parse_detach_keys(keys) if tty else b"", detached)
+            threading.Thread(target=_send_input, args=arguments, daemon=True).start()
+        for fd, data in stream.frames(tty):
+            write_all(fd, data)
+    if detached.is_set():
+        raise Detached
+
+
+def _send_input(connection: socket.socket, keys: bytes, detached: threading.Event) -> None:
+    """Send our stdin until its end. The engine ends the stream at ``keys``, and ``detached`` says that it did."""
+    signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals() - {signal.SIGTTIN})  # they are the main thread's
+    typed = b""
+    with suppress(OSError):  # our terminal is gone, or the program has ended
+        while data := os.read(0, CHUNK_BYTES):
+            typed = typed[-len(keys) :] + data if keys else b""
+            if keys and keys in typed:
+                detached.set()
+            connection.sendall(data)
+    with suppress(OSError):
+        connection.shutdown(socket.SHUT_WR)
+
+
+def _forwarders(client: Client, path: str) -> dict[int, Callable[..., None]]:
+    """Handlers that pass signals on to a container. They raise Detached at the third SIGINT or SIGTERM."""
+    insisted = 0
+
+    def forward(number: int, _frame: object) -> None:
+        nonlocal insisted
+        insisted += number in (signal.SIGINT, signal.SIGTERM)
+        with suppress(CtlError):  # it has ended meanwhile
+            client.post(f"{path}/kill", signal=number)
+        if insisted == FORCED_AFTER:
+            cli.echo(f"got {FORCED_AFTER} SIGTERM/SIGINTs, leaving the container to itself", err=True)
+            raise Detached
+
+    return dict.fromkeys(PROXIED, forward)
+
+
+@contextmanager
+def _handling(handlers: Mapping[int, Callable[..., None]]) -> Iterator[None]:
+    with ExitStack() as restoring:
+        for number, handler in handlers.items():
+            restoring.callback(signal.signal, number, signal.signal(number, handler))
+        yield

@@ -1,0 +1,37 @@
+"""Has the engine pull an image, and shows the progress on stderr."""
+
+import sys
+from types import SimpleNamespace
+from typing import Any
+
+from ctl.container.engine import Client
+from ctl.image.progress import Transfer
+
+STATES = {"Downloading": "downloading", "Extracting": "unpacking"}
+"""The API's states of a layer that have a word of their own in ``Transfer``."""
+
+
+def pull(client: Client, image: str, platform: str = "", quiet: bool = False) -> None:
+    """Pull an image, with the logins that the runtime has. Raises DaemonError."""
+    shown = Transfer(sys.stderr, quiet)
+    for message in client.open("POST", "/images/create", fromImage=tagged(image), platform=platform).lines():
+        shown.show(_progress(message))
+
+
+def tagged(image: str) -> str:
+    """Pure: the name with a tag or digest. The API takes a name with neither for all tags."""
+    return image if ":" in image.rpartition("/")[2] else f"{image}:latest"
+
+
+def _progress(message: dict[str, Any]) -> SimpleNamespace:
+    """A message of the API in the form of the runtime's ``Progress``."""
+    status, detail = message.get("status", ""), message.get("progressDetail")
+    if detail is None:
+        return SimpleNamespace(text=status, id="")
+    return SimpleNamespace(
+        text="",
+        id=f"sha256:{message['id']}",
+        status=STATES.get(status, status),
+        current_bytes=detail.get("current", 0),
+        total_bytes=detail.get("total", 0),
+    )
