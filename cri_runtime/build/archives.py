@@ -52,6 +52,14 @@ def decompressed(file: BinaryIO) -> BinaryIO:
 def _is_archive(file: BinaryIO) -> bool:
     """Whether the uncompressed bytes of ``file`` begin with a tar header."""
     try:
-        return tarfile.TarInfo.frombuf(file.read(tarfile.BLOCKSIZE), "utf-8", "surrogateescape").size >= 0
-    except (tarfile.HeaderError, UnsafeLayer, EOFError, OSError):
+        return is_header(file.read(tarfile.BLOCKSIZE))
+    except (UnsafeLayer, EOFError, OSError):
+        return False
+
+
+def is_header(block: bytes) -> bool:
+    """Whether a block is the header of an entry of a tar archive."""
+    try:
+        return tarfile.TarInfo.frombuf(block, "utf-8", "surrogateescape").size >= 0
+    except tarfile.HeaderError:
         return False

@@ -7,9 +7,12 @@ layer.md). A directory that is in the upper directory only because something bel
 import os
 import stat
 import tarfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
+from pathlib import Path
 
+from cri_runtime.images.blobs import BlobStore
 from cri_runtime.images.entry import WHITEOUT_PREFIX
 from cri_runtime.images.errors import UnsafeLayer
 from cri_runtime.images.layer import (
@@ -21,7 +24,7 @@ from cri_runtime.images.layer import (
     special_entry,
     symlink_entry,
 )
-from cri_runtime.images.tree import Rel, Stack, Tree, is_whiteout
+from cri_runtime.images.tree import Rel, Stack, Tree, is_whiteout, split
 from cri_runtime.images.upper import OPAQUE_MARKER
 from cri_runtime.images.xattrs import kept_xattrs
 
@@ -38,6 +41,16 @@ class Change:
 
     entry: tarfile.TarInfo
     source: Rel | None = None
+
+
+def layer_of(
+    blobs: BlobStore, upper: Path, lower: Sequence[Path], mount_points: Iterable[str], mtime_max: int | None = None
+) -> WrittenLayer | None:
+    """:func:`write_changes` for directories, ``lower`` topmost first, into a new blob."""
+    with ExitStack() as opened, LayerWriter(blobs) as writer:
+        stack = Stack([opened.enter_context(Tree(path)) for path in lower])
+        mounted = [stack.resolve(split(point), follow_last=True) for point in mount_points]
+        return write_changes(opened.enter_context(Tree(upper)), stack, writer, mtime_max, mounted)
 
 
 def write_changes(

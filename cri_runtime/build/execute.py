@@ -82,7 +82,7 @@ class Builder:
             read(dockerfile), request.build_args, request.target, platform, dockerfile.escape, request.contexts
         )
         base = partial(self._base, request.logins, "," in request.platform)
-        tools = Tools(self._store, self.cache, self.runner, base, self._download, self.cache_mounts)
+        tools = Tools(self._store, self.cache, self.runner, base, self.download, self.cache_mounts)
         return await Stages(tools, request, arrangement, context, hold, report, platform, dockerfile.escape).finish()
 
     async def _add_index(self, manifests: Sequence[Descriptor], names: Sequence[str]) -> Image:
@@ -150,7 +150,8 @@ class Builder:
         except ImageNotFound:
             return None
 
-    async def _download(self, url: str, checksum: str) -> Download:
+    async def download(self, url: str, checksum: str = "") -> Download:
+        """Download a URL into a blob, which the caller holds. Raises BuildError, ContentMismatch, OSError."""
         if self._session is None:
             raise BuildError(0, f"{url}: this runtime fetches nothing")
         return await download(self._session, self._store, url, checksum)

@@ -13,7 +13,7 @@ from typing import Protocol
 
 from cri_runtime.build.agent import forwarded
 from cri_runtime.build.cache import BuildCache, Record
-from cri_runtime.build.diff import write_changes
+from cri_runtime.build.diff import layer_of
 from cri_runtime.build.errors import BuildError, StepFailed
 from cri_runtime.build.explain import BELOW, FILE, TEXT, why
 from cri_runtime.build.files import Files
@@ -26,7 +26,7 @@ from cri_runtime.build.state import Action, CopyFiles, MakeDirectory, RunCommand
 from cri_runtime.images.digest import Digest
 from cri_runtime.images.layer import LayerWriter, WrittenLayer
 from cri_runtime.images.manifest import Platform, chain_ids
-from cri_runtime.images.tree import Rel, Stack, Tree, split
+from cri_runtime.images.tree import Stack, Tree, split
 from cri_runtime.linux.binfmt import can_run
 from knarr.linux import resolver
 from knarr.linux.trees import remove_tree
@@ -278,7 +278,7 @@ class Performer:
                     await self._look_around(step, ran, failure)
                     raise failure
                 targets = [mount.target for mount in mounts]
-                layer = await asyncio.to_thread(self._write_changes, ran.upper, lower, targets)
+                layer = await asyncio.to_thread(layer_of, self._store.blobs, ran.upper, lower, targets, self._epoch)
         except RunError as err:
             raise StepFailed(action.line, f"cannot run {_shown(action)}: {err}") from err
         return Record(self._now) if layer is None else self._recorded(layer, diff_ids)
@@ -292,13 +292,6 @@ class Performer:
             await self._request.on_error(ran.shell)
         except RunError as err:
             step.say("warning", f"no shell: {err}")
-
-    def _write_changes(self, upper: Path, lower: Sequence[Path], targets: Sequence[str]) -> WrittenLayer | None:
-        with ExitStack() as opened, LayerWriter(self._store.blobs) as writer:
-            stack = Stack([opened.enter_context(Tree(path)) for path in lower])
-            changed = opened.enter_context(Tree(upper))
-            mounted: list[Rel] = [stack.resolve(split(target), follow_last=True) for target in targets]
-            return write_changes(changed, stack, writer, self._epoch, mounted)
 
     # --- shared
 

@@ -239,6 +239,15 @@ class LayerWriter:
         """Finish the layer, make its blob durable, and return its descriptor and diff id."""
         self._write(bytes(2 * tarfile.BLOCKSIZE))
         self._write(bytes(-self._size % tarfile.RECORDSIZE))
+        return self._finish()
+
+    def copy(self, archive: LayerReader) -> WrittenLayer:
+        """Instead of adding entries, copy a whole tar archive unchanged, and finish as :meth:`commit` does."""
+        while chunk := archive.read(CHUNK_BYTES):
+            self._write(chunk)
+        return self._finish()
+
+    def _finish(self) -> WrittenLayer:
         self._compress()
         self._blob.write(self._engine.flush())
         digest = self._blob.commit()

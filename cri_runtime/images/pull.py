@@ -178,6 +178,28 @@ class Puller:
         async with self._store.holding() as hold:
             return await self._first(reference, auth, list_at, silent)
 
+    async def resolve(self, name: str, auth: Auth | None = None) -> tuple[Descriptor, list[Platform]]:
+        """The manifest or index that a name has in the registry, and its platforms. Raises as :meth:`pull`."""
+        reference = normalize(name)
+
+        async def resolve_at(remote: Remote) -> tuple[Descriptor, list[Platform]]:
+            target, data = await self._manifest(remote, reference.selector, reference.familiar, None)
+            document = parse_document(data, target.media_type)
+            if isinstance(document, Index):
+                return target, [entry.platform for entry in document.manifests if entry.platform]
+            if document.artifact_type:
+                return target, []
+            await hold([document.config.digest])
+            await self.blob(remote, document.config, silent)
+            return target, [parse_config(self._store.blobs.read(document.config.digest)).platform]
+
+        async with self._store.holding() as hold:
+            return await self._first(reference, auth, resolve_at, silent)
+
+    async def tags(self, name: str, auth: Auth | None = None) -> list[str]:
+        """The tags of a repository in its registry. Raises as :meth:`pull`."""
+        return await self._first(normalize(name), auth, Remote.tags, silent)
+
     async def _fetch_referrers(self, resolved: _Resolved, hold: Hold, report: Report) -> None:
         """Download the referrers of the image and of its index, and the referrers of these, level by level."""
         content = await asyncio.to_thread(content_of, self._store.blobs, resolved.target)

@@ -19,6 +19,7 @@ from cri_runtime.images.authorize import authorization
 from cri_runtime.images.bodies import chunks, read_bounded
 from cri_runtime.images.challenges import parse_challenges
 from cri_runtime.images.errors import ImageError, RegistryError, RegistryUnavailable
+from cri_runtime.images.manifest import MANIFEST_BYTES_MAX, load_json
 from cri_runtime.images.session import Session, absolute
 
 if TYPE_CHECKING:
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     from cri_runtime.images.hosts import Endpoint
 
 _ATTEMPTS = 4
+_PAGES_MAX = 1000
 _BACKOFF_S = 0.25
 _BACKOFF_S_MAX = 8.0
 _WAIT_S_MAX = 30.0
@@ -117,6 +119,24 @@ class Remote:
                     if response.status not in RETRIED or attempt + 1 == attempts or is_late:
                         raise await self._refusal(response, what, wait_s)
             await self._wait(max(backoff_s(attempt), wait_s or 0.0))
+
+    async def tags(self) -> list[str]:
+        """The tags of the repository, from all pages of the list. Raises as :meth:`request`."""
+        tags: list[str] = []
+        url = self.url("tags/list")
+        for _ in range(_PAGES_MAX):
+            async with self.request("GET", url, self.repository) as response:
+                page, links = await read_bounded(response, MANIFEST_BYTES_MAX), response.links
+            try:
+                tags += map(str, load_json(page)["tags"] or ())
+            except (ValueError, LookupError, TypeError) as err:
+                raise RegistryError(
+                    self.host, f"{self.repository}: registry {self.host} sends no list of tags"
+                ) from err
+            if "next" not in links:
+                return tags
+            url = self.absolute(str(links["next"]["url"]))
+        raise RegistryError(self.host, f"{self.repository}: the list of tags has more than {_PAGES_MAX} pages")
 
     async def _wait(self, wait_s: float) -> None:
         if self._tell is not None and wait_s >= _REPORTED_WAIT_S_MIN:

@@ -30,7 +30,9 @@ from cri_runtime.images.errors import (
 from cri_runtime.images.finding import find_artifact, find_image, find_name
 from cri_runtime.images.image import Artifact, DiskUsage, Image, Layer, Removal
 from cri_runtime.images.manifest import (
+    DOCKER_LAYER,
     OCI_CONFIG,
+    OCI_LAYER,
     OCI_MANIFEST,
     Descriptor,
     ImageConfig,
@@ -71,12 +73,13 @@ class ImageStore:
 
     # --- reading
 
-    def get(self, reference: str) -> Image:
+    def get(self, reference: str, removed: bool = False) -> Image:
         """The image with this name, id, or unique prefix of an id.
 
+        ``removed``: also find, by its id, an image that was removed but is still used by a container.
         Raises ImageNotFound, AmbiguousId, and InvalidReference for a text that is neither a name nor an id.
         """
-        return self._image(find_image(self._table, reference))
+        return self._image(find_image(self._table, reference, removed))
 
     def images(self) -> list[Image]:
         """All images, newest first, without those whose manifest or config cannot be read."""
@@ -228,7 +231,7 @@ class ImageStore:
         """
         data = config.to_bytes()
         config_digest = await asyncio.to_thread(self.blobs.put, data)
-        manifest = Manifest(OCI_MANIFEST, Descriptor(OCI_CONFIG, config_digest, len(data)), tuple(layers))
+        manifest = Manifest(OCI_MANIFEST, Descriptor(OCI_CONFIG, config_digest, len(data)), tuple(map(_as_oci, layers)))
         body = manifest.to_bytes()
         return Descriptor(OCI_MANIFEST, await asyncio.to_thread(self.blobs.put, body), len(body))
 
@@ -307,6 +310,14 @@ class ImageStore:
             raise ImageInUse(f'container {users} uses "{reference}"; remove it first')
         names = (*image.repo_tags, *image.repo_digests)
         return table.without_image(image.id, True), Removal(names, () if holders else (image.id,))
+
+    async def untag(self, reference: str) -> Removal:
+        """Remove a name and keep its image. Raises ImageNotFound."""
+        name = find_name(self._table, reference)
+        if name is None:
+            raise ImageNotFound(reference)
+        await self._commit(lambda table: table.without_names({name}))
+        return Removal((name,))
 
     async def remove_image(self, image: Image) -> Removal:
         """Remove an image with all its names. If a container uses it, its content stays until it is unpinned."""
@@ -474,6 +485,11 @@ def _row(manifest: Descriptor, document: Manifest | Index) -> catalog.ArtifactRo
 def artifact_type_of(document: Manifest | Index) -> str:
     """The artifact type as the referrers API reports it: the manifest's own, else the media type of its config."""
     return document.artifact_type or (document.config.media_type if isinstance(document, Manifest) else "")
+
+
+def _as_oci(layer: Descriptor) -> Descriptor:
+    """The layer with OCI's media type in place of Docker's. Other tools refuse a manifest that mixes them."""
+    return replace(layer, media_type=f"{OCI_LAYER}+gzip") if layer.media_type == f"{DOCKER_LAYER}.gzip" else layer
 
 
 def _layer_digests(layers: tuple[Layer, ...]) -> list[Digest]:

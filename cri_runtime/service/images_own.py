@@ -8,6 +8,7 @@ from pathlib import Path
 
 import grpc
 
+from cri_runtime.build.commit import NewImage, commit, import_archive
 from cri_runtime.build.execute import Builder, BuildRequest
 from cri_runtime.build.instructions import NETWORKS
 from cri_runtime.build.runner import OpenShell, Shell
@@ -53,7 +54,7 @@ class Images(images_pb2_grpc.ImagesServicer):
     @answers
     async def List(self, request: pb.ListRequest, context: grpc.aio.ServicerContext) -> pb.ListResponse:
         """List images, newest first; with a reference only those of that repository, tag or digest."""
-        images = [to_message(image) for image in self._store.images()]
+        images = [self._message(image) for image in self._store.images()]
         images += [artifact_message(artifact) for artifact in self._store.artifacts()]
         if request.reference:
             images = [narrowed for image in images if (narrowed := _narrow(image, request.reference))]
@@ -68,13 +69,17 @@ class Images(images_pb2_grpc.ImagesServicer):
             return pb.InspectResponse(image=artifact_message(artifact), manifest=body)
         image = self._store.get(request.image)
         config, manifest = self._store.blobs.read(image.id), self._store.blobs.read(image.manifest.digest)
-        return pb.InspectResponse(image=to_message(image), config=config, manifest=manifest)
+        return pb.InspectResponse(image=self._message(image), config=config, manifest=manifest)
 
     @answers
     async def History(self, request: pb.HistoryRequest, context: grpc.aio.ServicerContext) -> pb.HistoryResponse:
         """Return the command that created each layer, newest first."""
         image = self._store.get(request.image)
         entries = list(_history(self._store, image))
+        for other in self._store.images():  # an image with the beginning of this history is an ancestor
+            steps, layers = other.config.history, other.config.diff_ids
+            if steps and (steps, layers) == (image.config.history[: len(steps)], image.config.diff_ids[: len(layers)]):
+                entries[len(steps) - 1].id = other.id
         if entries:
             entries[-1].id = image.id
         return pb.HistoryResponse(entries=reversed(entries))
@@ -88,7 +93,8 @@ class Images(images_pb2_grpc.ImagesServicer):
     @answers
     async def Remove(self, request: pb.RemoveRequest, context: grpc.aio.ServicerContext) -> pb.RemoveResponse:
         """Remove a name, and with the last name the image."""
-        removal = await self._store.remove(request.image, request.force)
+        store = self._store
+        removal = await (store.untag(request.image) if request.untag else store.remove(request.image, request.force))
         return pb.RemoveResponse(untagged=removal.untagged, deleted=removal.deleted)
 
     @answers
@@ -246,6 +252,65 @@ class Images(images_pb2_grpc.ImagesServicer):
         finally:
             scratch.unlink(missing_ok=True)
 
+    @answers
+    async def Commit(self, request: pb.CommitRequest, context: grpc.aio.ServicerContext) -> pb.Image:
+        """Create an image from the changes of a container."""
+        upper, new = Path(request.upper), _new_image(request.image)
+        if not upper.is_absolute():
+            raise ImageInputError("upper is the absolute path of a container's upper directory")
+        return self._message(await commit(self._store, request.base, upper, request.mount_points, request.config, new))
+
+    @answers
+    async def Import(self, requests: AsyncIterator[pb.ImportRequest], context: grpc.aio.ServicerContext) -> pb.Image:
+        """Create an image from an archive of files."""
+        first = await anext(aiter(requests), pb.ImportRequest())
+        if first.WhichOneof("message") != "start":
+            raise ImageInputError("the first message of Import is start")
+        start, blobs = first.start, self._store.blobs
+        scratch = blobs.scratch()
+        try:
+            await _spool(scratch, (message.archive async for message in requests))
+            platform = Platform.parse(start.platform) if start.platform else Platform.host()
+            async with self._store.holding():
+                source = blobs.path((await self._builder.download(start.url)).digest) if start.url else scratch
+                return self._message(await import_archive(self._store, source, platform, _new_image(start.image)))
+        finally:
+            scratch.unlink(missing_ok=True)
+
+    @answers
+    async def Resolve(self, request: pb.RemoteRequest, context: grpc.aio.ServicerContext) -> pb.ResolveResponse:
+        """Ask a registry what a name refers to."""
+        target, platforms = await self._puller.resolve(request.image, _auth(request))
+        return pb.ResolveResponse(
+            media_type=target.media_type, digest=target.digest, size_bytes=target.size, platforms=map(str, platforms)
+        )
+
+    @answers
+    async def ListTags(self, request: pb.RemoteRequest, context: grpc.aio.ServicerContext) -> pb.ListTagsResponse:
+        """List the tags of a repository in its registry."""
+        return pb.ListTagsResponse(tags=await self._puller.tags(request.image, _auth(request)))
+
+    def _message(self, image: Image) -> pb.Image:
+        return pb.Image(
+            id=image.id,
+            repo_tags=image.repo_tags,
+            repo_digests=image.repo_digests,
+            created_s=_seconds(image.config.created),
+            size_bytes=image.size_bytes,
+            labels=image.config.labels,
+            layers=_layers(self._store, image),
+        )
+
+
+def _new_image(new: pb.NewImage) -> NewImage:
+    return NewImage(new.tag, new.author, new.comment, [*new.changes])
+
+
+def _layers(store: ImageStore, image: Image) -> Iterator[pb.Layer]:
+    for layer in image.layers:
+        snapshot = store.snapshots.get(layer.chain_id)
+        yield pb.Layer(chain_id=layer.chain_id, size_bytes=snapshot.size_bytes if snapshot else 0)
+
 
 async def _spool(path: Path, chunks: AsyncIterator[bytes]) -> None:
     """Write a client's stream to a file."""
@@ -288,17 +353,6 @@ def _network(text: str) -> str:
     if text not in ("", *NETWORKS):
         raise ImageInputError(f'a build\'s network is {", ".join(NETWORKS)}, not "{text}"')
     return text or "default"
-
-
-def to_message(image: Image) -> pb.Image:
-    """An image as a message of this service."""
-    return pb.Image(
-        id=image.id,
-        repo_tags=image.repo_tags,
-        repo_digests=image.repo_digests,
-        created_s=_seconds(image.config.created),
-        size_bytes=image.size_bytes,
-    )
 
 
 def artifact_message(artifact: Artifact) -> pb.Image:
@@ -348,7 +402,7 @@ def _narrow(image: pb.Image, text: str) -> pb.Image | None:
 
 def _history(store: ImageStore, image: Image) -> Iterator[pb.HistoryEntry]:
     """The history, oldest first. Layers without a history entry come last, with only their size."""
-    sizes = iter([(s.size_bytes if s else 0) for s in (store.snapshots.get(layer.chain_id) for layer in image.layers)])
+    sizes = (layer.size_bytes for layer in _layers(store, image))
     for entry in image.config.history:
         yield pb.HistoryEntry(
             created_s=_seconds(entry.created),
@@ -378,7 +432,7 @@ def _progress(progress: Progress) -> pb.Progress:
     )
 
 
-def _auth(request: pb.PullRequest | pb.PushRequest | pb.ReferrersRequest) -> Auth | None:
+def _auth(request: pb.PullRequest | pb.PushRequest | pb.ReferrersRequest | pb.RemoteRequest) -> Auth | None:
     return _login(request.auth) if request.HasField("auth") else None
 
 

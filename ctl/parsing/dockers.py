@@ -104,8 +104,6 @@ EVENTS: dict[str, str] = dict.fromkeys(
     ("--since", "--until"), "events are not kept: run this before, with -f as filter"
 )
 """By flag, for ``ctl container events``."""
-IMPORT: dict[str, str] = dict.fromkeys(("--message", "-m"), "use --change 'LABEL message=...'")
-"""By flag, for ``ctl image import``."""
 
 
 def advice(path: Sequence[str], name: str) -> str:
@@ -114,7 +112,7 @@ def advice(path: Sequence[str], name: str) -> str:
     place = " ".join(path)
     if not name.startswith("-"):
         return COMMANDS.get(name, "") if place in ("", "container", "image", "container system") else ""
-    flags = {"image build": BUILD, "image import": IMPORT, "image pull": PULL, "container events": EVENTS}
+    flags = {"image build": BUILD, "image pull": PULL, "container events": EVENTS}
     flags |= dict.fromkeys(("image history", "image inspect", "image load", "image push", "image save"), ONE_PLATFORM)
     flags |= {"container rm": dict.fromkeys(("--link", "-l"), _NAMES), "container system df": DETAILS}
     flags |= dict.fromkeys(("container run", "container create", "container update"), RUN)

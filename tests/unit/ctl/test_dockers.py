@@ -6,7 +6,7 @@ import pytest
 
 from ctl.main import ROOT, run
 from ctl.parsing.cli import Group
-from ctl.parsing.dockers import BUILD, COMMANDS, IMPORT, RUN, advice
+from ctl.parsing.dockers import BUILD, COMMANDS, RUN, advice
 from ctl.parsing.words import UsageError
 
 # The options of docker run, release 29, and of docker buildx build, release 0.30.
@@ -43,7 +43,7 @@ def options_of(*path: str) -> set[str]:
         (("container", "run"), RUN_FLAGS, RUN),
         (("container", "create"), re.sub(r"\b(detach-keys|detach|sig-proxy)\b", "", RUN_FLAGS), RUN),
         (("image", "build"), BUILD_FLAGS, BUILD),
-        (("image", "import"), "change message platform", IMPORT),
+        (("image", "import"), "change message platform", {}),
     ],
 )
 def test_each_flag_of_docker_is_there_or_explained(path: tuple[str, ...], flags: str, table: dict[str, str]) -> None:

@@ -1,0 +1,129 @@
+"""Create images without a Dockerfile: from the changes of a container (commit), or from a tar archive (import).
+
+Both add one layer at most, and accept the instructions of a Dockerfile that change only the config.
+"""
+
+import asyncio
+import lzma
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from pathlib import Path
+from tarfile import BLOCKSIZE
+
+from cri_runtime.build.archives import decompressed, is_header
+from cri_runtime.build.diff import layer_of
+from cri_runtime.build.errors import DockerfileError
+from cri_runtime.build.instructions import read_triggers
+from cri_runtime.build.state import DEFAULT_PATH, StageState, apply
+from cri_runtime.images.errors import ImageInputError, InvalidArchive, UnsafeLayer
+from cri_runtime.images.image import Image
+from cri_runtime.images.layer import LayerReader, LayerWriter, WrittenLayer
+from cri_runtime.images.manifest import (
+    EPOCH,
+    Descriptor,
+    HistoryEntry,
+    ImageConfig,
+    Platform,
+    dump,
+    load_json,
+    parse_config,
+)
+from cri_runtime.images.reference import normalize
+from cri_runtime.images.store import ImageStore
+
+CHANGES = (
+    *("CMD", "ENTRYPOINT", "ENV", "EXPOSE", "HEALTHCHECK", "LABEL", "ONBUILD", "STOPSIGNAL", "USER", "VOLUME"),
+    "WORKDIR",
+)
+_NO_ARCHIVE = "this is no archive of files: write one with tar or 'ctl container export'"
+
+
+@dataclass(frozen=True)
+class NewImage:
+    """What the user says about the image. ``changes`` are instructions of a Dockerfile."""
+
+    tag: str = ""
+    author: str = ""
+    comment: str = ""
+    changes: Sequence[str] = ()
+
+    @property
+    def names(self) -> list[str]:
+        """The full name, if there is a tag. Raises InvalidReference."""
+        return [str(normalize(self.tag))] if self.tag else []
+
+
+async def commit(
+    store: ImageStore, base: str, upper: Path, mount_points: Sequence[str], run_config: bytes, new: NewImage
+) -> Image:
+    """Add an image that consists of the image ``base`` and the changes in an overlay's upper directory.
+
+    ``run_config``, unless empty, is JSON that replaces the ``config`` object of the base. Raises ImageError, OSError.
+    """
+    names, image = new.names, store.get(base, removed=True)
+    config = changed(_with_run_config(image.config, run_config) if run_config else image.config, new.changes)
+    layers = [layer.descriptor for layer in image.layers]
+    async with store.holding(digest for each in image.layers for digest in (each.descriptor.digest, each.chain_id)):
+        lower = await store.lower_dirs(image.id)
+        layer = await asyncio.to_thread(layer_of, store.blobs, upper, lower, mount_points)
+        return await _add(store, config, layers, layer, " ".join(config.cmd or ()), new, names)
+
+
+async def import_archive(store: ImageStore, archive: Path, platform: Platform, new: NewImage) -> Image:
+    """Add an image whose only layer is a tar archive, compressed or not. Raises ImageError, OSError."""
+    names, config = new.names, changed(ImageConfig(platform.os, platform.architecture, platform.variant), new.changes)
+    async with store.holding():
+        layer = await asyncio.to_thread(_copy_archive, store, archive)
+        return await _add(store, config, [], layer, "", new, names)
+
+
+def changed(config: ImageConfig, changes: Sequence[str]) -> ImageConfig:
+    """Pure: the config after ``changes``. One change may have several lines. Raises ImageInputError."""
+    state = StageState(config, {}, {}, variables={"PATH": DEFAULT_PATH, **config.environment})
+    for line in (line for change in changes for line in change.replace("\\\n", "").splitlines() if line.strip()):
+        if (word := line.split()[0].upper()) not in CHANGES:
+            raise ImageInputError(f"{word} is not a valid change command: use {', '.join(CHANGES)}")
+        try:
+            for instruction in read_triggers([line], 0, state.escape):
+                state, _ = apply(state, instruction)
+        except DockerfileError as err:
+            raise ImageInputError(f"--change {line!r}: {str(err).removeprefix(f'Dockerfile:{err.line}: ')}") from err
+    return state.config
+
+
+def _with_run_config(config: ImageConfig, run_config: bytes) -> ImageConfig:
+    try:
+        return parse_config(dump({**load_json(config.to_bytes()), "config": load_json(run_config)}))
+    except ValueError as err:
+        raise ImageInputError(f"the config of the commit is not JSON: {err}") from err
+
+
+def _copy_archive(store: ImageStore, archive: Path) -> WrittenLayer:
+    with archive.open("rb") as file, LayerReader(decompressed(file)) as reader, LayerWriter(store.blobs) as writer:
+        try:
+            head = reader.peek(BLOCKSIZE)
+            if not (is_header(head) or head == bytes(BLOCKSIZE)):  # an archive without files has only zeros
+                raise InvalidArchive(_NO_ARCHIVE)
+            return writer.copy(reader)
+        except (UnsafeLayer, EOFError, lzma.LZMAError) as err:
+            raise InvalidArchive(f"{_NO_ARCHIVE} ({err})") from err
+
+
+async def _add(
+    store: ImageStore,
+    config: ImageConfig,
+    layers: Sequence[Descriptor],
+    layer: WrittenLayer | None,
+    created_by: str,
+    new: NewImage,
+    names: Sequence[str],
+) -> Image:
+    now = datetime.now(UTC).isoformat().replace("+00:00", "Z")
+    # Entries and layers are matched by position, so the layers of a base without a history need entries too.
+    lacking = [HistoryEntry(EPOCH, "")] * (len(layers) - sum(not entry.empty_layer for entry in config.history))
+    history = (*config.history, *lacking, HistoryEntry(now, created_by, new.comment, empty_layer=layer is None))
+    config = replace(config, created=now, author=new.author, history=history)
+    if layer is not None:
+        config, layers = replace(config, diff_ids=(*config.diff_ids, layer.diff_id)), [*layers, layer.descriptor]
+    return await store.add_config(config, layers, names)
