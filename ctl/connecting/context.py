@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+from ctl.defaults import RUN_DIR, STATE_DIR
 from ctl.parsing.globalflags import GlobalFlags
 
 TYPE_CHECKING = False
@@ -16,8 +17,8 @@ if TYPE_CHECKING:
     from control.client.http.login import Login
     from knarr.rpc.serving import TLS
 
-RUNTIME_SOCKET = "/run/knarr/cri.sock"
-DEFAULT_STATE_DIR = "/var/lib/knarr"
+RUNTIME_SOCKET = f"{RUN_DIR}/cri.sock"
+DEFAULT_STATE_DIR = STATE_DIR
 """Both are those of the default cluster in ``ctl.local.state.layout``."""
 RUNTIME_VARIABLE = "CONTAINER_RUNTIME_ENDPOINT"
 """crictl's variable. The flag takes precedence."""
@@ -134,7 +135,7 @@ class Context(GlobalFlags):
     def _run(self) -> str:
         """``Layout.run``, without loading pathlib."""
         directory = os.fspath(self.state_dir or DEFAULT_STATE_DIR)
-        return "/run/knarr" if directory == DEFAULT_STATE_DIR else f"{directory}/run"
+        return RUN_DIR if directory == DEFAULT_STATE_DIR else f"{directory}/run"
 
     @property
     def _given_runtime(self) -> str:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import TYPE_CHECKING
 
+from ctl.defaults import rootless_user
 from ctl.local.state import mirror
 from ctl.local.state.layout import PEER, Layout
 from ctl.local.state.nodes import Node, nodes
@@ -185,7 +186,7 @@ def kubelet(layout: Layout, settings: Settings, node: Node) -> Component:
     argv += _encryption(layout, settings)
     if node.mark:
         argv.append(f"--machine-ip={settings.node_ip}")
-    if layout.is_default:  # other clusters use their own directory, since collectors read only this one
+    if layout.is_default and not rootless_user():  # others use their own directory: collectors read only this one
         argv.append(f"--pod-logs-dir={POD_LOGS}")
     listens = [] if node.mark else [address]  # the address of a further node comes with its runtime's bridge
     return Component(node.kubelet, argv, address, Probe.GRPC_TLS, listens, needs=["apiserver", node.runtime])

@@ -15,11 +15,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from ctl import defaults
+
 if TYPE_CHECKING:
     from knarr.rpc.serving import TLS
 
-DEFAULT_STATE_DIR = Path("/var/lib/knarr")
-DEFAULT_RUN_DIR = Path("/run/knarr")
+DEFAULT_STATE_DIR = Path(defaults.STATE_DIR)
+DEFAULT_RUN_DIR = Path(defaults.RUN_DIR)
 PEER, STORE_CLIENT, STORE_CA = "store-peer", "store-client", "store-ca"
 """The certificates of this machine's member of the store and of its clients, and their CA. The store has a CA of its
 own, because it gives every client all data, and nodes and users have certificates of the cluster's CA."""
@@ -40,8 +42,10 @@ class Layout:
 
     @property
     def run(self) -> Path:
-        """The directory of files that a reboot may remove: /run/knarr for the default cluster, else in the state
-        directory."""
+        """The directory of files that a reboot may remove: for the default cluster /run/knarr or
+        $XDG_RUNTIME_DIR/knarr, else in the state directory."""
+        if self.state_dir == Path(defaults.ROOT_STATE_DIR):  # also for a user who looks at root's cluster
+            return Path(defaults.ROOT_RUN_DIR)
         return DEFAULT_RUN_DIR if self.is_default else self.state_dir / "run"
 
     @property
@@ -78,6 +82,11 @@ class Layout:
     def lock(self) -> Path:
         """The lock file of commands that change the cluster."""
         return self.state_dir / "lock"
+
+    @property
+    def rootless(self) -> Path:
+        """The record of the namespaces of a cluster without root."""
+        return self.state_dir / "rootless.json"
 
     @property
     def registries(self) -> Path:

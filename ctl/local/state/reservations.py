@@ -8,12 +8,14 @@ import json
 from contextlib import suppress
 from pathlib import Path
 
-TABLE = Path("/run/knarr-networks")
+from ctl.defaults import RUN_DIR
+
+TABLE = Path(f"{RUN_DIR}-networks")
 
 
 def reserve(bridge: str, settings: Path) -> None:
     """Reserve ``bridge`` for the cluster with these settings. Raises OSError."""
-    TABLE.mkdir(mode=0o755, exist_ok=True)
+    TABLE.mkdir(mode=0o755, parents=True, exist_ok=True)
     fresh = TABLE / f"{bridge}.new"
     fresh.unlink(missing_ok=True)
     fresh.symlink_to(settings.absolute())

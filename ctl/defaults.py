@@ -1,0 +1,32 @@
+"""The directories of the default cluster: the machine's for root, and the user's own for anybody else.
+
+Source: XDG Base Directory Specification.
+"""
+# ruff: noqa: PTH111, PTH112, PTH117 -- every command loads this module, and pathlib takes longer to load
+
+import os
+
+ROOT_STATE_DIR, ROOT_RUN_DIR = "/var/lib/knarr", "/run/knarr"
+USER_VARIABLE = "_KNARR_USER"
+"""The user's id on the machine. It is set in the namespaces of a cluster without root, where the user has id 0."""
+
+
+def rootless_user() -> int:
+    """The id on the machine of the user whose clusters this process works on; 0 for root."""
+    return os.geteuid() or int(os.environ.get(USER_VARIABLE, "0"))
+
+
+def directories(user: int) -> tuple[str, str]:
+    """The state directory of the user's default cluster, and its directory for sockets."""
+    if not user:
+        return ROOT_STATE_DIR, ROOT_RUN_DIR
+    data = os.environ.get("XDG_DATA_HOME", "")
+    state = os.path.normpath(f"{data if os.path.isabs(data) else os.path.expanduser('~/.local/share')}/knarr")
+    if not os.path.isdir(f"{state}/run"):  # else the cluster was started while the user had no runtime directory
+        for runtime in (os.environ.get("XDG_RUNTIME_DIR", ""), f"/run/user/{user}"):
+            if os.path.isabs(runtime) and os.access(runtime, os.W_OK):  # after su, the variable names another user's
+                return state, os.path.normpath(f"{runtime}/knarr")
+    return state, f"{state}/run"
+
+
+STATE_DIR, RUN_DIR = directories(rootless_user())
