@@ -9,8 +9,10 @@ import os
 import socket
 import struct
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv4Interface
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network, ip_network
 
 from cri_runtime.linux.namespace import setns
 from knarr.linux.constants import CLONE_NEWNET
@@ -19,6 +21,7 @@ from knarr.linux.netlink import (
     NLM_F_CREATE,
     NLM_F_DUMP,
     NLM_F_EXCL,
+    NLM_F_REPLACE,
     Message,
     Netlink,
     Request,
@@ -29,16 +32,16 @@ from knarr.linux.netlink import (
 )
 
 RTM_NEWLINK, RTM_DELLINK, RTM_GETLINK, RTM_SETLINK = 16, 17, 18, 19
-RTM_NEWADDR, RTM_NEWROUTE = 20, 24
+RTM_NEWADDR, RTM_NEWROUTE, RTM_GETROUTE = 20, 24, 26
 
 IFF_UP = 0x1
 IFLA_ADDRESS, IFLA_IFNAME, IFLA_MTU, IFLA_MASTER, IFLA_LINKINFO, IFLA_NET_NS_FD = 1, 3, 4, 10, 18, 28
-IFLA_GROUP = 27
+IFLA_LINK, IFLA_GROUP = 5, 27
 IFLA_AF_SPEC, IFLA_INET6_ADDR_GEN_MODE, IN6_ADDR_GEN_MODE_NONE = 26, 8, 1
 IFLA_NUM_TX_QUEUES, IFLA_NUM_RX_QUEUES = 31, 32
 IFLA_INFO_KIND, IFLA_INFO_DATA, VETH_INFO_PEER = 1, 2, 1
-IFLA_INFO_SLAVE_KIND, IFLA_INFO_SLAVE_DATA, IFLA_BRPORT_MODE = 4, 5, 4
-IFA_ADDRESS, IFA_LOCAL, IFA_BROADCAST = 1, 2, 4
+IFLA_INFO_SLAVE_KIND, IFLA_INFO_SLAVE_DATA, IFLA_BRPORT_MODE, IFLA_BRPORT_ISOLATED = 4, 5, 4, 33
+IFA_ADDRESS, IFA_LOCAL, IFA_BROADCAST, IFA_F_NODAD = 1, 2, 4, 0x2
 RTA_DST, RTA_OIF, RTA_GATEWAY, RTA_PREFSRC, RTA_METRICS, RTAX_MTU = 1, 4, 5, 7, 8, 2
 RTPROT_KERNEL, RT_SCOPE_LINK = 2, 253
 RT_TABLE_MAIN, RTPROT_STATIC, RT_SCOPE_UNIVERSE, RTN_UNICAST = 254, 4, 0, 1
@@ -46,21 +49,38 @@ RT_TABLE_MAIN, RTPROT_STATIC, RT_SCOPE_UNIVERSE, RTN_UNICAST = 254, 4, 0, 1
 LOOPBACK_INDEX = 1
 """The kernel gives the loopback device of every network namespace this index."""
 
+Address = IPv4Address | IPv6Address
+Interface = IPv4Interface | IPv6Interface
+Prefix = IPv4Network | IPv6Network
+FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
 
-def inside(netns: int, family: int = NETLINK_ROUTE) -> Netlink:
-    """Open a netlink socket in another network namespace, which is given as a descriptor.
 
-    Only the calling thread enters the namespace, and it has left it when this returns. Raises OSError naming setns.
-    """
+@contextmanager
+def entered(netns: int) -> Iterator[None]:
+    """Keep the calling thread in another network namespace, which is given as a descriptor. Sockets that it opens in
+    the block stay there. Raises OSError naming setns."""
     home = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
     try:
         setns(netns, CLONE_NEWNET)
         try:
-            return Netlink(family)
+            yield
         finally:
             setns(home, CLONE_NEWNET)
     finally:
         os.close(home)
+
+
+def inside(netns: int, family: int = NETLINK_ROUTE) -> Netlink:
+    """Open a netlink socket in another network namespace. Raises OSError."""
+    with entered(netns):
+        return Netlink(family)
+
+
+def _device(device: int | str, flags: int = 0) -> bytes:
+    """The start of a request about one device, by index or name, that sets ``flags``."""
+    if isinstance(device, int):
+        return _ifinfomsg(device, flags, flags)
+    return _ifinfomsg(0, flags, flags) + attr(IFLA_IFNAME, device)
 
 
 def _ifinfomsg(index: int = 0, flags: int = 0, change: int = 0) -> bytes:
@@ -82,7 +102,7 @@ def add_veth(
     name: str, bridge_index: int, mtu: int, peer_name: str, peer_mac: bytes, peer_netns: int | None = None
 ) -> Request:
     """Create a veth pair: ``name`` here, as a port of the bridge, and its peer in the namespace of the descriptor
-    ``peer_netns``. Both are down.
+    ``peer_netns``. Both are down. The kernel replaces ``%d`` in ``peer_name`` by the first number that is free.
 
     One queue for each direction: the default is one per possible CPU, and costs memory per pod.
     """
@@ -99,17 +119,21 @@ def add_veth(
 
 def set_link_up(device: int | str) -> Request:
     """Bring a device up, by index or name."""
-    index, name = (device, b"") if isinstance(device, int) else (0, attr(IFLA_IFNAME, device))
-    return Request(RTM_NEWLINK, 0, _ifinfomsg(index, IFF_UP, IFF_UP) + name, f"bring up device {device}")
+    return Request(RTM_NEWLINK, 0, _device(device, IFF_UP), f"bring up device {device}")
 
 
-def without_link_local(name: str) -> Request:
+def set_mac(device: int | str, mac: bytes) -> Request:
+    """Change the MAC address of a device."""
+    return Request(RTM_SETLINK, 0, _device(device) + attr(IFLA_ADDRESS, mac), f"set the MAC address {mac.hex(':')}")
+
+
+def without_link_local(name: int | str) -> Request:
     """Keep the kernel from giving a device, which is still down, an IPv6 address by itself. Others can still be added.
 
     For such an address the kernel sends half a dozen multicast packets, which a bridge forwards to all its ports.
     """
     mode = attr(IFLA_INET6_ADDR_GEN_MODE, bytes([IN6_ADDR_GEN_MODE_NONE]))
-    body = _ifinfomsg() + attr(IFLA_IFNAME, name) + nested(IFLA_AF_SPEC, nested(socket.AF_INET6, mode))
+    body = _device(name) + nested(IFLA_AF_SPEC, nested(socket.AF_INET6, mode))
     no_ipv6 = frozenset({errno.EAFNOSUPPORT})
     return Request(RTM_SETLINK, 0, body, f"keep device {name} from making an IPv6 address", no_ipv6)
 
@@ -127,10 +151,18 @@ def set_master(name: str, bridge_index: int) -> Request:
 
 def set_hairpin(name: str) -> Request:
     """Let a bridge port send a frame back to where it came from."""
-    port = nested(IFLA_INFO_SLAVE_DATA, attr(IFLA_BRPORT_MODE, b"\x01"))
-    body = _ifinfomsg() + attr(IFLA_IFNAME, name)
-    body += nested(IFLA_LINKINFO, attr(IFLA_INFO_SLAVE_KIND, "bridge"), port)
-    return Request(RTM_NEWLINK, 0, body, f"set hairpin mode of {name}")
+    return _set_port_flag(name, IFLA_BRPORT_MODE, f"set hairpin mode of {name}")
+
+
+def set_isolated(name: str) -> Request:
+    """Keep a bridge port from reaching the other isolated ports."""
+    return _set_port_flag(name, IFLA_BRPORT_ISOLATED, f"isolate {name}")
+
+
+def _set_port_flag(name: str, flag: int, what: str) -> Request:
+    port = nested(IFLA_INFO_SLAVE_DATA, attr(flag, b"\x01"))
+    body = _device(name) + nested(IFLA_LINKINFO, attr(IFLA_INFO_SLAVE_KIND, "bridge"), port)
+    return Request(RTM_NEWLINK, 0, body, what)
 
 
 def retire_link(name: str, group: int, tolerated: frozenset[int] = frozenset()) -> Request:
@@ -151,9 +183,9 @@ def delete_group(group: int, tolerated: frozenset[int] = frozenset()) -> Request
     )
 
 
-def get_link(name: str) -> Request:
+def get_link(name: int | str) -> Request:
     """Ask for one device; the answer is an RTM_NEWLINK for :func:`parse_link`."""
-    return Request(RTM_GETLINK, 0, _ifinfomsg() + attr(IFLA_IFNAME, name), f"find device {name}")
+    return Request(RTM_GETLINK, 0, _device(name), f"find device {name}")
 
 
 def dump_ports(bridge_index: int) -> Request:
@@ -162,33 +194,62 @@ def dump_ports(bridge_index: int) -> Request:
     return Request(RTM_GETLINK, NLM_F_DUMP, body, f"list the ports of bridge {bridge_index}")
 
 
-def add_address(index: int, address: IPv4Interface, tolerated: frozenset[int] = frozenset()) -> Request:
-    """Give a device an address, and with it the route to the address's network."""
-    body = struct.pack("=BBBBi", socket.AF_INET, address.network.prefixlen, 0, RT_SCOPE_UNIVERSE, index)
+def add_address(index: int, address: Interface, tolerated: frozenset[int] = frozenset()) -> Request:
+    """Give a device an address, and with it the route to the address's network. An IPv6 address is usable at once: the
+    kernel does not ask for a second whether somebody else has it."""
+    flags = IFA_F_NODAD if address.version == 6 else 0
+    body = struct.pack("=BBBBi", FAMILIES[address.version], address.network.prefixlen, flags, RT_SCOPE_UNIVERSE, index)
     body += attr(IFA_LOCAL, address.packed) + attr(IFA_ADDRESS, address.packed)
-    body += attr(IFA_BROADCAST, address.network.broadcast_address.packed)
+    if address.version == 4:
+        body += attr(IFA_BROADCAST, address.network.broadcast_address.packed)
     return Request(RTM_NEWADDR, NLM_F_CREATE | NLM_F_EXCL, body, f"add address {address}", tolerated)
 
 
-def add_network_route(index: int, address: IPv4Interface, tolerated: frozenset[int] = frozenset()) -> Request:
-    """Add the route that the kernel makes with an address of a device."""
-    body = _rtmsg(address.network.prefixlen, RTPROT_KERNEL, RT_SCOPE_LINK)
-    body += attr(RTA_DST, address.network.network_address.packed) + attr(RTA_OIF, index)
+def add_network_route(index: int, address: Interface, tolerated: frozenset[int] = frozenset()) -> Request:
+    """Add the route that the kernel makes with an IPv4 address of a device."""
+    body = _rtmsg(address.network, RTPROT_KERNEL, RT_SCOPE_LINK) + attr(RTA_OIF, index)
     body += attr(RTA_PREFSRC, address.packed)
     return Request(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_EXCL, body, f"add route to {address.network}", tolerated)
 
 
-def add_route(gateway: IPv4Address, mtu: int = 0) -> Request:
-    """Add the default route through ``gateway``, for packets up to ``mtu`` bytes; 0 is the device's MTU."""
-    body = _rtmsg(0, RTPROT_STATIC, RT_SCOPE_UNIVERSE) + attr(RTA_GATEWAY, gateway.packed)
+def add_route(gateway: Address, mtu: int = 0, destination: Prefix | None = None) -> Request:
+    """Add or replace the route to ``destination`` through ``gateway``; None is the default route. It takes packets up
+    to ``mtu`` bytes; 0 is the device's MTU."""
+    destination = destination or ip_network((bytes(len(gateway.packed)), 0))
+    body = _rtmsg(destination, RTPROT_STATIC, RT_SCOPE_UNIVERSE) + attr(RTA_GATEWAY, gateway.packed)
     body += nested(RTA_METRICS, attr(RTAX_MTU, mtu)) if mtu else b""
-    return Request(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_EXCL, body, f"add route via {gateway}")
+    return Request(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_REPLACE, body, f"add route via {gateway}")
 
 
-def _rtmsg(prefix_length: int, protocol: int, scope: int) -> bytes:
-    return struct.pack(
-        "=BBBBBBBBI", socket.AF_INET, prefix_length, 0, 0, RT_TABLE_MAIN, protocol, scope, RTN_UNICAST, 0
-    )
+def dump_routes() -> Request:
+    """Ask for the routes of all tables; :func:`parse_route` decodes the answers."""
+    return Request(RTM_GETROUTE, NLM_F_DUMP, bytes(12), "list the routes")
+
+
+def _rtmsg(destination: Prefix, protocol: int, scope: int) -> bytes:
+    family, length = FAMILIES[destination.version], destination.prefixlen
+    head = struct.pack("=BBBBBBBBI", family, length, 0, 0, RT_TABLE_MAIN, protocol, scope, RTN_UNICAST, 0)
+    return head + attr(RTA_DST, destination.network_address.packed)
+
+
+@dataclass(frozen=True)
+class Route:
+    """A route to ``destination`` over the device with the index ``device``."""
+
+    destination: Prefix
+    device: int
+    is_connected: bool
+    """Whether the kernel made the route for an address of the device."""
+
+
+def parse_route(message: Message) -> Route | None:
+    """Decode an RTM_NEWROUTE; None for a default route, and for other protocols than IP."""
+    family, length, _, _, _, protocol = message.payload[:6]
+    attrs = parse_attrs(message.payload[12:])
+    if family not in FAMILIES.values() or RTA_DST not in attrs:
+        return None
+    device = int.from_bytes(attrs.get(RTA_OIF, b""), sys.byteorder)
+    return Route(ip_network((attrs[RTA_DST], length), strict=False), device, protocol == RTPROT_KERNEL)
 
 
 @dataclass(frozen=True)
@@ -201,6 +262,7 @@ class Link:
     mtu: int
     kind: str
     master: int  # the index of the bridge it is a port of; 0 = none
+    peer: int  # the index of the other end of a veth pair, in that end's namespace
 
 
 def parse_link(message: Message) -> Link:
@@ -215,4 +277,5 @@ def parse_link(message: Message) -> Link:
         mtu=int.from_bytes(attrs.get(IFLA_MTU, b""), sys.byteorder),
         kind=text(info.get(IFLA_INFO_KIND, b"")),
         master=int.from_bytes(attrs.get(IFLA_MASTER, b""), sys.byteorder),
+        peer=int.from_bytes(attrs.get(IFLA_LINK, b""), sys.byteorder),
     )

@@ -72,6 +72,10 @@ class AssignedNetwork:
         """See :class:`Network`."""
         return await self._network.attach(sandbox_id, netns, pod, port_mappings)
 
+    async def publish(self, sandbox_id: str, port_mappings: Iterable[PortMapping]) -> None:
+        """See :class:`Network`."""
+        await self._network.publish(sandbox_id, port_mappings)
+
     async def detach(self, sandbox_id: str, netns: Path | None = None) -> None:
         """See :class:`Network`."""
         if self._inner is not None:

@@ -1,4 +1,5 @@
-"""The built-in network: one bridge per node, one veth pair and one address per pod, one nftables table.
+"""The built-in network: one bridge per node, one veth pair and one address per pod, one nftables table. Each
+network of the container engine is another such bridge.
 
 Attaching writes the address's record first and then makes kernel objects, so after a crash at any point
 :meth:`BridgeNetwork.reconcile` finds everything by record or as a port of the bridge. All kernel work happens in one
@@ -13,26 +14,27 @@ import zlib
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
-from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from ipaddress import IPv4Network, IPv6Interface
 from pathlib import Path
 from typing import TypeVar
 
 from cri_runtime.linux import links
-from cri_runtime.linux.links import Link
+from cri_runtime.linux.links import Address, Interface, Link
 from cri_runtime.network import ruleset
 from cri_runtime.network.errors import DeviceConflict, KernelRefused, NetworkError
-from cri_runtime.network.hostports import HostPort, HostPorts, plan_host_ports
+from cri_runtime.network.hostports import HostPorts, plan_host_ports
 from cri_runtime.network.ipam import AddressPool
-from cri_runtime.network.node import WITNESS, forward_packets, stop_forwarding, table_exists
-from cri_runtime.network.types import Attachment, PodIdentity, PortMapping
+from cri_runtime.network.node import WITNESS, firewall_of, forward_ipv6, forward_packets, remove_bridge, table_exists
+from cri_runtime.network.types import Attachment, PodIdentity, PortMapping, UserNetwork
 from knarr.linux import nft
 from knarr.linux.firewall import kernel as firewall
 from knarr.linux.firewall import packets
-from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError
+from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
 
 log = logging.getLogger(__name__)
 
-INTERFACE = "eth0"
+INTERFACE = "eth%d"
+"""The name of the pod's device: the kernel gives it the first free number."""
 CLUSTER_CIDRS = ("10.244.0.0/16", "10.96.0.0/16", "10.98.0.0/24")
 """The ranges of all nodes' pods, of services and of load balancers. Pods reach them without masquerade."""
 
@@ -48,7 +50,8 @@ T = TypeVar("T")
 class BridgeNetwork:
     """The network of a node whose pods are ports of ``bridge``, with addresses of ``pod_cidr``. See :class:`Network`.
 
-    ``state_dir`` holds the records; ``mtu`` 0 takes the default route's.
+    ``state_dir`` holds the records; ``mtu`` 0 takes the default route's. The subnets of ``user`` replace
+    ``pod_cidr``.
     """
 
     is_blind = True
@@ -61,11 +64,15 @@ class BridgeNetwork:
         *,
         cluster_cidrs: Sequence[str] = CLUSTER_CIDRS,
         mtu: int = 0,
+        user: UserNetwork | None = None,
     ) -> None:
+        self._user = user
         self._bridge = bridge
         self._mtu = mtu
         self._cluster = [IPv4Network(cidr) for cidr in cluster_cidrs]
-        self._pool = AddressPool(state_dir / "addresses", pod_cidr)
+        ranges = zip(("addresses", "addresses6"), user.subnets if user else [pod_cidr], strict=False)
+        self._pools = [AddressPool(state_dir / name, subnet) for name, subnet in ranges]
+        self._pool = self._pools[0]  # that of IPv4
         self._ports = HostPorts(state_dir / "hostports", bridge)
         # Deleting a device is slow. So devices of stopped pods move to the device group ``_deleted``, which another
         # thread deletes.
@@ -104,13 +111,29 @@ class BridgeNetwork:
     ) -> Attachment:
         """Give the namespace ``eth0`` with an address, a default route, its host ports, and loopback. Raises
         NetworkError, having left nothing behind; so does cancellation."""
+        return await self.join(sandbox_id, netns, port_mappings=port_mappings)
+
+    async def join(
+        self,
+        owner: str,
+        netns: Path,
+        wanted: Sequence[Address] = (),
+        interface: str = INTERFACE,
+        port_mappings: Iterable[PortMapping] = (),
+    ) -> Attachment:
+        """As :meth:`attach`, with a choice of addresses and of the device's name. A user's network sets no default
+        route, since the namespace may be in several."""
         if not self._state[0]:
             await self.setup()
         try:
-            return await self._run(self._attach, sandbox_id, netns, list(port_mappings))
+            return await self._run(self._attach, owner, netns, wanted, interface, list(port_mappings))
         except asyncio.CancelledError:
-            self._thread.submit(self._undo, sandbox_id)  # runs after the attach, which a cancel cannot stop
+            self._thread.submit(self._undo, owner)  # runs after the attach, which a cancel cannot stop
             raise
+
+    async def publish(self, sandbox_id: str, port_mappings: Iterable[PortMapping]) -> None:
+        """Replace the host ports of an attached pod. Raises NetworkError; the pod may have none then."""
+        await self._run(self._publish, sandbox_id, list(port_mappings))
 
     async def detach(self, sandbox_id: str, netns: Path | None = None) -> None:
         """Cut the pod off and free its address and host ports. Idempotent.
@@ -169,8 +192,9 @@ class BridgeNetwork:
     def _setup(self) -> None:
         if self._sockets is None:
             self._sockets = Netlink(), Netlink(NETLINK_NETFILTER)
-            self._firewall = firewall.Firewall(f"pods of {self._bridge}", self._tables)
-        self._pool.load()
+            self._firewall = firewall_of(self._bridge, self._tables)
+        for pool in self._pools:
+            pool.load()
         self._ports.load()
         self._mtu = self._mtu or firewall.uplink_mtu()
         self._adopt_bridge()
@@ -191,7 +215,10 @@ class BridgeNetwork:
     def _write_table(self) -> None:
         entries = self._ports.load()
         forward_packets(self._bridge, self._tables)
-        self._tables.request(*ruleset.replace_table(self._bridge, self._pool.network, self._cluster, entries))
+        if self._has_ipv6 and self._user and not self._user.is_internal:
+            forward_ipv6(self._tables)
+        pods = IPv4Network(self._pool.network)
+        self._tables.request(*ruleset.replace_table(self._bridge, pods, self._cluster, entries, self._user))
 
     def _pass_filters(self) -> None:
         """Make the node's other packet filters let pods through. It costs some 100 µs when nothing is missing."""
@@ -200,7 +227,13 @@ class BridgeNetwork:
             if self._owes_forwarding:
                 self._tables.request(*nft.transaction([nft.add_table(WITNESS)]))
             self._write_table()
-        self._firewall.open(packets.of_pods(self._bridge, str(self._pool.network[2]), firewall.uplink()))
+        uplink = firewall.uplink()
+        samples = (packets.of_pods(self._bridge, str(pool.network[2]), uplink) for pool in self._pools)
+        self._firewall.open([packet for each in samples for packet in each])
+
+    @property
+    def _has_ipv6(self) -> bool:
+        return len(self._pools) > 1
 
     @property
     def _routes(self) -> Netlink:
@@ -226,66 +259,96 @@ class BridgeNetwork:
             links.set_link_up(link.index),
             links.add_address(link.index, gateway, EXISTS),
             links.add_network_route(link.index, gateway, EXISTS),
+            *self._ipv6_addresses(link.index, [pool.gateway for pool in self._pools]),
         )
         if link.index != self._index:  # the bridge may be new, and the pods older
             for sandbox_id in self._pool.owners().values():
                 with suppress(NetlinkError):  # the pod is gone
                     self._routes.request(links.set_master(device_of(sandbox_id), link.index))
-                    if sandbox_id in self._ports.owners():
+                    self._routes.request(*self._port_flags(device_of(sandbox_id)))
+                    if self._ports.of(sandbox_id):
                         self._routes.request(links.set_hairpin(device_of(sandbox_id)))
         self._index = link.index
 
-    def _attach(self, sandbox_id: str, netns: Path, mappings: list[PortMapping]) -> Attachment:
-        try:
-            address = self._pool.allocate(sandbox_id)
-            self._connect(sandbox_id, netns, address)
-            self._open_ports(sandbox_id, plan_host_ports(mappings, address.ip))
-        except (OSError, NetworkError):
-            self._undo(sandbox_id)
-            raise
-        return Attachment([str(address.ip)], INTERFACE, mac_of(address).hex(":"))
+    def _ipv6_addresses(self, index: int, addresses: list[Interface]) -> list[Request]:
+        """Give a device the second of its ``addresses``, if any, and the link-local one that neighbour discovery
+        needs."""
+        if not self._has_ipv6:
+            return []
+        link_local = IPv6Interface((0xFE80 << 112 | int(addresses[0]), 64))
+        return [links.add_address(index, address, EXISTS) for address in (addresses[1], link_local)]
 
-    def _connect(self, sandbox_id: str, netns: Path, address: IPv4Interface) -> None:
+    def _port_flags(self, device: str) -> list[Request]:
+        isolated = [links.set_isolated(device)] if self._user and not self._user.has_icc else []
+        return [*isolated, links.set_link_up(device)]
+
+    def _attach(
+        self, owner: str, netns: Path, wanted: Sequence[Address], interface: str, mappings: list[PortMapping]
+    ) -> Attachment:
+        try:
+            by_version = {address.version: address for address in wanted}
+            addresses = [pool.allocate(owner, by_version.get(pool.network.version)) for pool in self._pools]
+            device = self._connect(owner, netns, addresses, interface)
+            self._publish(owner, mappings)
+        except (OSError, NetworkError):
+            self._undo(owner)
+            raise
+        return Attachment([str(address.ip) for address in addresses], device.name, device.mac)
+
+    def _connect(self, owner: str, netns: Path, addresses: list[Interface], interface: str) -> Link:
         descriptor = os.open(netns, os.O_RDONLY | os.O_CLOEXEC)
         try:
-            self._plug(device_of(sandbox_id), descriptor, mac_of(address))
+            index = self._plug(device_of(owner), descriptor, interface, mac_of(addresses[0]))
             with links.inside(descriptor) as pod:
-                self._configure(pod, address)
+                return self._configure(pod, index, addresses)
         finally:
             os.close(descriptor)
 
-    def _plug(self, device: str, netns: int, mac: bytes) -> None:
+    def _plug(self, device: str, netns: int, interface: str, mac: bytes) -> int:
+        """Create the veth pair, and return the index of the pod's end."""
         plug = (
-            links.add_veth(device, self._index, self._mtu, INTERFACE, mac, netns),
+            links.add_veth(device, self._index, self._mtu, interface, mac, netns),
             links.without_link_local(device),
-            links.set_link_up(device),
+            *self._port_flags(device),
+            links.get_link(device),
         )
         try:
-            self._routes.request(*plug)
+            answers = self._routes.request(*plug)
         except NetlinkError as err:
             if err.errno != errno.EEXIST:
                 raise
             # An earlier attempt to attach this sandbox was cut short by a crash: replace its device.
             self._routes.request(links.delete_link(device, GONE))
-            self._routes.request(*plug)
+            answers = self._routes.request(*plug)
+        return links.parse_link(answers[0]).peer
 
-    def _configure(self, pod: Netlink, address: IPv4Interface) -> None:
-        index = self._find(pod, INTERFACE).index
-        pod.request(
+    def _configure(self, pod: Netlink, index: int, addresses: list[Interface]) -> Link:
+        # Pods on other machines may be behind a tunnel, now or later. Larger datagrams would be lost there.
+        route = [] if self._user else [links.add_route(self._pool.gateway.ip, self._mtu - firewall.TUNNEL_BYTES)]
+        answers = pod.request(
             links.set_link_up(links.LOOPBACK_INDEX),
-            links.without_link_local(INTERFACE),
+            links.without_link_local(index),
             links.set_link_up(index),
-            links.add_address(index, address),
-            # Pods on other machines may be behind a tunnel, now or later. Larger datagrams would be lost there.
-            links.add_route(self._pool.gateway.ip, self._mtu - firewall.TUNNEL_BYTES),
+            links.add_address(index, addresses[0]),
+            *self._ipv6_addresses(index, addresses),
+            *route,
+            links.get_link(index),
         )
+        return links.parse_link(answers[0])
 
-    def _open_ports(self, sandbox_id: str, ports: list[HostPort]) -> None:
+    def _publish(self, owner: str, mappings: list[PortMapping]) -> None:
+        address = self._pool.address_of(owner)
+        if address is None:
+            raise NetworkError(f"sandbox {owner[:13]} is not attached to bridge {self._bridge}")
+        ports = plan_host_ports(mappings, address)
+        if ports == self._ports.of(owner):
+            return
+        self._ports.release(owner, self._tables)
         if ports:
             # With br_netfilter the bridge itself translates addresses. When a pod connects to its own host port, the
             # bridge has to send the packets back to where they came from.
-            self._routes.request(links.set_hairpin(device_of(sandbox_id)))
-            self._ports.claim(sandbox_id, ports, self._tables)
+            self._routes.request(links.set_hairpin(device_of(owner)))
+            self._ports.claim(owner, ports, self._tables)
 
     def _undo(self, sandbox_id: str) -> None:
         """Detach what was attached so far. What fails here is left to :meth:`reconcile`."""
@@ -297,7 +360,8 @@ class BridgeNetwork:
     def _detach(self, sandbox_id: str) -> None:
         self._delete_later([device_of(sandbox_id)])
         self._ports.release(sandbox_id, self._tables)
-        self._pool.release(sandbox_id)
+        for pool in self._pools:
+            pool.release(sandbox_id)
 
     def _delete_later(self, devices: list[str]) -> None:
         if not devices:
@@ -318,18 +382,13 @@ class BridgeNetwork:
         ports = [links.parse_link(answer).name for answer in self._routes.request(links.dump_ports(self._index))]
         self._delete_later([name for name in ports if name not in wanted])
         self._ports.reconcile(live, self._tables)
-        self._pool.reconcile(live)
+        for pool in self._pools:
+            pool.reconcile(live)
 
     def _teardown(self) -> None:
-        missing = frozenset({errno.ENOENT})
         self._reconcile(set())
         self._index = 0
-        self._routes.request(links.delete_link(self._bridge, GONE))
-        try:
-            self._tables.request(*nft.transaction([nft.delete_table(ruleset.table_of(self._bridge), missing)]))
-        finally:
-            self._firewall.close(self._bridge)
-            stop_forwarding(self._tables)
+        remove_bridge(self._bridge, self._routes, self._tables)
 
     def _close(self) -> None:
         for kernel in self._sockets or ():
@@ -345,7 +404,7 @@ def device_of(sandbox_id: str) -> str:
     return f"veth{sandbox_id[:11]}"
 
 
-def mac_of(address: IPv4Interface | IPv4Address) -> bytes:
+def mac_of(address: Address) -> bytes:
     """A locally administered MAC made of the address. So the entry in a neighbour's cache stays right when another pod
     gets the address."""
     return b"\x0a\x58" + address.packed

@@ -120,6 +120,10 @@ class CNINetwork:
         for plugin in config.plugins:
             await self._run(config, plugin, "CHECK", record, record.result)
 
+    async def publish(self, sandbox_id: str, port_mappings: Iterable[PortMapping]) -> None:
+        """Raises NetworkError: CNI has no command for it."""
+        raise NetworkError("CNI plugins cannot change the host ports of a running pod: start it again")
+
     async def detach(self, sandbox_id: str, netns: Path | None = None) -> None:
         """DEL with every plugin, last first. Idempotent.
 

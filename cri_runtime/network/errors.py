@@ -2,6 +2,7 @@
 
 NetworkError
 ├── AddressesExhausted   every address of the pod CIDR is taken
+├── AddressTaken         somebody else has the address that was asked for
 ├── HostPortTaken        another pod has the host port
 ├── DeviceConflict       the bridge's name belongs to some other device
 ├── ConfigInvalid        a CNI configuration cannot be used
@@ -16,6 +17,10 @@ class NetworkError(Exception):
 
 class AddressesExhausted(NetworkError):
     """Every address of the pod CIDR is taken: remove pods or give the node a larger CIDR."""
+
+
+class AddressTaken(NetworkError):
+    """Somebody else has the address that was asked for."""
 
 
 class HostPortTaken(NetworkError):

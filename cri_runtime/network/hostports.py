@@ -7,17 +7,21 @@ absent.
 
 import errno
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from ipaddress import IPv4Address
 from pathlib import Path
 
+from cri_runtime.linux.links import Address
 from cri_runtime.network.errors import HostPortTaken, NetworkError
-from cri_runtime.network.ruleset import HOSTPORTS, HOSTPORTS_AT, table_of
+from cri_runtime.network.ruleset import HOSTPORTS, HOSTPORTS_AT, ISOLATE, table_of
 from cri_runtime.network.types import PortMapping
 from knarr.files import DRAFT_SUFFIX, replace_file
 from knarr.linux import nft
 from knarr.linux.conntrack import UDP, forget_pod, forget_port
+from knarr.linux.firewall.plan import OUR_TABLES
+from knarr.linux.firewall.ruleset import chains
 from knarr.linux.netlink import Netlink, NetlinkError, Request
 from knarr.stored import from_stored
 
@@ -52,16 +56,21 @@ class HostPort:
         """The value that the key maps to."""
         return nft.ipv4(self.pod_ip) + nft.port(self.container_port)
 
+    def collides(self, other: "HostPort") -> bool:
+        """Whether both want the same connections."""
+        share_address = not (self.host_ip and other.host_ip) or self.host_ip == other.host_ip
+        return (self.protocol, self.host_port) == (other.protocol, other.host_port) and share_address
+
     def __str__(self) -> str:
         return f"{self.host_ip or '*'}:{self.host_port}/{NAMES[self.protocol]}"
 
 
-def plan_host_ports(mappings: Iterable[PortMapping], pod_ip: IPv4Address) -> list[HostPort]:
+def plan_host_ports(mappings: Iterable[PortMapping], pod_ip: Address) -> list[HostPort]:
     """The mappings that have a host port. Raises NetworkError for an invalid port or address."""
     return [_plan(mapping, pod_ip) for mapping in mappings if mapping.host_port != 0]
 
 
-def _plan(mapping: PortMapping, pod_ip: IPv4Address) -> HostPort:
+def _plan(mapping: PortMapping, pod_ip: Address) -> HostPort:
     for port in (mapping.host_port, mapping.container_port):
         if not 0 < port < 65536:
             raise NetworkError(f"port mapping: {port} is not a port number (1 to 65535)")
@@ -72,6 +81,17 @@ def _plan(mapping: PortMapping, pod_ip: IPv4Address) -> HostPort:
         raise NetworkError(f"port mapping: host IP {host_ip!r} is not an IPv4 address") from err
     protocol = PROTOCOLS[mapping.protocol]
     return HostPort(protocol, mapping.host_port, mapping.container_port, address, str(pod_ip))
+
+
+def mapped(kernel: Netlink, chain: str = HOSTPORTS) -> Iterator[HostPort]:
+    """The host ports of this machine, without their targets: those of all our tables that have ``chain``."""
+    for (_, table), named in chains(kernel.request(nft.dump(nft.GETCHAIN))).items():
+        if table.startswith(OUR_TABLES) and chain in named:
+            with suppress(NetlinkError):  # the network was just removed
+                for name in (HOSTPORTS, HOSTPORTS_AT):
+                    for key, _ in nft.counted(kernel.request(nft.dump_elements(table, name))):
+                        address = str(IPv4Address(key[:4])) if name == HOSTPORTS_AT else ""
+                        yield HostPort(key[-8], int.from_bytes(key[-4:-2]), 0, address, "")
 
 
 class HostPorts:
@@ -93,13 +113,13 @@ class HostPorts:
         }
         return [request for ports in self._held.values() for request in self._additions(ports)]
 
-    def owners(self) -> set[str]:
-        """The sandboxes that have host ports."""
-        return set(self._held)
+    def of(self, owner: str) -> list[HostPort]:
+        """The host ports of a sandbox."""
+        return self._held.get(owner, [])
 
     def claim(self, owner: str, ports: list[HostPort], kernel: Netlink) -> None:
         """Record and open ``ports`` for ``owner``. Raises HostPortTaken, having changed nothing."""
-        self._refuse_taken(ports)
+        self._refuse_taken(ports, kernel)
         self._write(owner, ports)
         self._held[owner] = ports
         try:
@@ -132,11 +152,16 @@ class HostPorts:
         for owner in set(self._held) - live:
             self.release(owner, kernel)
 
-    def _refuse_taken(self, ports: list[HostPort]) -> None:
+    def _refuse_taken(self, ports: list[HostPort], kernel: Netlink) -> None:
         holders = {(port.map, port.key): owner for owner, held in self._held.items() for port in held}
         for port in ports:
             if (port.map, port.key) in holders:
                 raise HostPortTaken(f"host port {port} belongs to sandbox {holders[port.map, port.key][:13]}")
+        # The pod networks of other nodes on this machine may have the same port. The networks of containers may not.
+        numbers = {port.host_port for port in ports}
+        for other in mapped(kernel, ISOLATE):
+            if other.host_port in numbers and any(map(other.collides, ports)):
+                raise HostPortTaken(f"host port {other} is published by a container: 'ctl container ls' shows it")
 
     def _write(self, owner: str, ports: list[HostPort]) -> None:
         replace_file(self._directory / f"{owner}.json", json.dumps([asdict(port) for port in ports]))

@@ -6,30 +6,33 @@ writers cannot take the same address, and ``ls -l`` shows the pool. The records 
 and their addresses do not. So nothing is synced.
 """
 
-from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from ipaddress import ip_address, ip_interface, ip_network
 from pathlib import Path
 
-from cri_runtime.network.errors import AddressesExhausted
+from cri_runtime.linux.links import Address, Interface
+from cri_runtime.network.errors import AddressesExhausted, AddressTaken
+from cri_runtime.network.types import Subnet
 
 
 class AddressPool:
-    """The addresses of a node's pod CIDR. The first host address is the gateway's.
+    """The addresses of a node's pod CIDR, whose first host address is the gateway's, or of a user's :class:`Subnet`.
+
+    A freed address of a pod rests for a while, since services may still lead to it. A subnet gives out its lowest free
+    address, as docker does: so a container that restarts mostly keeps its address.
 
     Not thread-safe. Invariant: ``_owners`` mirrors the directory.
     """
 
-    def __init__(self, directory: Path, cidr: str) -> None:
-        self.network = IPv4Network(cidr)
+    def __init__(self, directory: Path, cidr: str | Subnet) -> None:
+        self._rests = isinstance(cidr, str)
+        subnet = Subnet(cidr) if isinstance(cidr, str) else cidr
+        self.network = ip_network(subnet.cidr)
+        self.gateway = ip_interface(f"{subnet.gateway or self.network[1]}/{self.network.prefixlen}")
         self._directory = directory
-        self._first = int(self.network.network_address) + 2  # after the network's own and the gateway's
-        self._size = self.network.num_addresses - 3  # without the broadcast address
-        self._owners: dict[IPv4Address, str] = {}
+        self._dynamic = ip_network(subnet.dynamic or subnet.cidr)
+        self._reserved = {self.network[0], self.network[-1], self.gateway.ip, *map(ip_address, subnet.reserved)}
+        self._owners: dict[Address, str] = {}
         self._next = 0
-
-    @property
-    def gateway(self) -> IPv4Interface:
-        """The node's address on the bridge."""
-        return IPv4Interface((self.network.network_address + 1, self.network.prefixlen))
 
     def load(self) -> None:
         """Read the records. The search for free addresses continues after the youngest, so that a freed one rests for a
@@ -39,29 +42,37 @@ class AddressPool:
         """
         self._directory.mkdir(parents=True, exist_ok=True)
         links = sorted(self._directory.iterdir(), key=lambda link: link.lstat().st_mtime_ns)
-        self._owners = {IPv4Address(link.name): str(link.readlink()) for link in links}
+        self._owners = {ip_address(link.name): str(link.readlink()) for link in links}
         mine = [address for address in self._owners if address in self.network]
-        self._next = (int(mine[-1]) - self._first + 1) if mine else 0
+        self._next = (int(mine[-1]) - int(self._dynamic[0]) + 1) if mine else 0
 
-    def allocate(self, owner: str) -> IPv4Interface:
-        """Take the next free address for ``owner``, durably. An owner has one address: a second call returns the same.
+    def allocate(self, owner: str, wanted: Address | None = None) -> Interface:
+        """Take ``wanted``, or else a free address, for ``owner``. An owner has one address: a second call returns the
+        same.
 
-        Raises AddressesExhausted.
+        Raises AddressesExhausted, AddressTaken.
         """
-        address = self.address_of(owner) or self._take(owner)
-        return IPv4Interface((address, self.network.prefixlen))
+        address = self.address_of(owner)
+        if address is None:
+            address = wanted or self._free()
+            if address in self._owners or address in self._reserved:
+                raise AddressTaken(f"Address already in use: {address}")
+            (self._directory / str(address)).symlink_to(owner)
+            self._owners[address] = owner
+        return ip_interface(f"{address}/{self.network.prefixlen}")
 
-    def _take(self, owner: str) -> IPv4Address:
-        for offset in range(self._size):
-            address = IPv4Address(self._first + (self._next + offset) % self._size)
-            if address not in self._owners:
-                (self._directory / str(address)).symlink_to(owner)
-                self._owners[address] = owner
-                self._next += offset + 1
+    def _free(self) -> Address:
+        first, size = self._next if self._rests else 0, self._dynamic.num_addresses
+        for offset in range(first, first + size):
+            address = self._dynamic[offset % size]
+            if address not in self._owners and address not in self._reserved:
+                self._next = offset % size + 1
                 return address
-        raise AddressesExhausted(f"all {self._size} addresses of {self.network} are taken: remove pods from this node")
+        count = size - sum(address in self._dynamic for address in self._reserved)
+        remedy = "remove pods from this node" if self._rests else "stop containers, or use a larger subnet"
+        raise AddressesExhausted(f"all {count} addresses of {self._dynamic} are taken: {remedy}")
 
-    def address_of(self, owner: str) -> IPv4Address | None:
+    def address_of(self, owner: str) -> Address | None:
         """The address that ``owner`` holds."""
         return next((a for a, o in self._owners.items() if o == owner and a in self.network), None)
 
@@ -76,6 +87,6 @@ class AddressPool:
         for owner in set(self._owners.values()) - live:
             self.release(owner)
 
-    def owners(self) -> dict[IPv4Address, str]:
+    def owners(self) -> dict[Address, str]:
         """The owner of each address that is taken."""
         return dict(self._owners)

@@ -4,18 +4,25 @@ there."""
 import errno
 import fcntl
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from cri_runtime.linux import links
+from cri_runtime.network.ruleset import table_of
 from knarr.linux import nft
 from knarr.linux.firewall import ruleset
-from knarr.linux.firewall.kernel import pod_bridges
-from knarr.linux.netlink import Netlink, NetlinkError
+from knarr.linux.firewall.kernel import Firewall, pod_bridges
+from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
+from knarr.linux.trees import remove_tree
 
+USER_BRIDGES = "bridges"
+"""The folder in the runtime's ``--state`` with the records of the container engine's bridges."""
 FORWARDING = Path("/proc/sys/net/ipv4/ip_forward")
 DEVICES = Path("/proc/sys/net/ipv4/conf")
 WITNESS = "knarr_turned_on_forwarding"
 """An empty nftables table. It records that forwarding was off before the first pod network of this node."""
+DEVICES_IPV6 = Path("/proc/sys/net/ipv6/conf")
+FORWARDING_IPV6, WITNESS_IPV6 = DEVICES_IPV6 / "all/forwarding", "knarr_turned_on_ipv6_forwarding"
 
 
 def table_exists(tables: Netlink, name: str) -> bool:
@@ -51,15 +58,47 @@ def forward_packets(bridge: str, tables: Netlink) -> bool:
     return was_off
 
 
+def forward_ipv6(tables: Netlink) -> None:
+    """Let the node route IPv6. Its devices go on listening to routers, or it would lose its own default route."""
+    with _lock():
+        if FORWARDING_IPV6.read_text().strip() == "0":
+            tables.request(*nft.transaction([nft.add_table(WITNESS_IPV6)]))
+            for setting in DEVICES_IPV6.glob("*/accept_ra"):
+                with suppress(FileNotFoundError):  # pods end all the time, and their devices with them
+                    if setting.read_text().strip() == "1" and setting.parent.name != "default":
+                        setting.write_text("2")
+            FORWARDING_IPV6.write_text("1")
+
+
+def remove_bridge(bridge: str, routes: Netlink, tables: Netlink) -> None:
+    """Remove a bridge with its table and its rules in other firewalls. Idempotent. Raises OSError."""
+    routes.request(links.delete_link(bridge, frozenset({errno.ENODEV})))
+    try:
+        tables.request(*nft.transaction([nft.delete_table(table_of(bridge), frozenset({errno.ENOENT}))]))
+    finally:
+        firewall_of(bridge, tables).close(bridge)
+        stop_forwarding(tables)
+
+
+def remove_user_bridges(directory: Path) -> None:
+    """Remove the bridges of the container engine, each of which has a folder of its name in ``directory``."""
+    for folder in directory.glob("*"):
+        with Netlink() as routes, Netlink(NETLINK_NETFILTER) as tables:
+            remove_bridge(folder.name, routes, tables)
+        remove_tree(folder)
+
+
+def firewall_of(bridge: str, tables: Netlink) -> Firewall:
+    """What lets the packets of a bridge pass other firewalls."""
+    return Firewall(f"pods of {bridge}", tables)
+
+
 def stop_forwarding(tables: Netlink) -> None:
     """Turn forwarding off again, if it was off before the first pod network, and this was the last one."""
     with _lock():
         if any(pod_bridges()):
             return
-        try:
-            tables.request(*nft.transaction([nft.delete_table(WITNESS)]))
-        except NetlinkError as err:
-            if err.errno != errno.ENOENT:
-                raise
-        else:
-            FORWARDING.write_text("0")
+        for witness, setting in ((WITNESS, FORWARDING), (WITNESS_IPV6, FORWARDING_IPV6)):
+            if table_exists(tables, witness):
+                tables.request(*nft.transaction([nft.delete_table(witness)]))
+                setting.write_text("0")

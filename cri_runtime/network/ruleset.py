@@ -31,16 +31,28 @@ on a node::
         chain entered    { type filter hook input priority -140;   iifname B ct state established,related mark }
         chain forwarded_clear, sent_clear, entered_clear { ... priority 290; clear the mark }
     }
+
+The table of a user's network, see :class:`UserNetwork`, also masquerades IPv6, and has one more chain::
+
+        chain isolate    { type filter hook forward priority -150
+                           iifname B oifname != B drop                       # these two only if it is internal
+                           oifname B iifname != B drop
+                           ct state established,related accept
+                           ct status dnat accept                             # published ports
+                           oifname B iifname != B drop                       # without ICC: oifname B drop
+                           iifname B ip daddr C drop }
 """
 
 from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Network
 
+from cri_runtime.network.types import UserNetwork
 from knarr.linux import nft
 from knarr.linux.firewall import marks
 from knarr.linux.netlink import Request
 
 HOSTPORTS, HOSTPORTS_AT = "hostports", "hostports_at"
+ISOLATE = "isolate"
 LOOPBACK = IPv4Network("127.0.0.0/8")
 PRIORITY_RAW, PRIORITY_DSTNAT, PRIORITY_SRCNAT = -300, -100, 100
 
@@ -51,11 +63,16 @@ def table_of(bridge: str) -> str:
 
 
 def replace_table(
-    bridge: str, pods: IPv4Network, cluster: Sequence[IPv4Network], entries: Iterable[Request]
+    bridge: str,
+    pods: IPv4Network,
+    cluster: Sequence[IPv4Network],
+    entries: Iterable[Request],
+    user: UserNetwork | None = None,
 ) -> list[Request]:
     """The transaction that makes the table as described above, whatever it was before, with ``entries`` in its maps.
 
     ``cluster`` are the ranges of other nodes' pods and of services: reached without masquerade, and never host ports.
+    The range of the pods comes first. Its local addresses lead to the host ports of a ``user``'s network, too.
     """
     table = table_of(bridge)
     fresh = [nft.add_table(table), nft.delete_table(table), nft.add_table(table)]
@@ -64,8 +81,9 @@ def replace_table(
             *fresh,
             *_maps(table),
             *_guard(table, bridge),
-            *_hostports(table, pods, cluster),
-            *_postrouting(table, bridge, pods, cluster),
+            *_hostports(table, pods, cluster[1:] if user else cluster),
+            *_postrouting(table, bridge, pods, cluster, user),
+            *(_isolate(table, bridge, cluster, user) if user else ()),
             *_marks(table, bridge),
             *entries,
         ]
@@ -121,23 +139,37 @@ def _hostports(table: str, pods: IPv4Network, cluster: Sequence[IPv4Network]) ->
     ]
 
 
-def _postrouting(table: str, bridge: str, pods: IPv4Network, cluster: Sequence[IPv4Network]) -> list[Request]:
-    def rule(*expressions: bytes) -> Request:
-        return nft.add_rule(table, "postrouting", *nft.match_ipv4(), *expressions)
-
-    from_pods, to_pods = _network("source", pods), _network("destination", pods)
-    return [
-        nft.add_base_chain(table, "postrouting", "nat", nft.POST_ROUTING, PRIORITY_SRCNAT),
-        rule(*nft.match_dnatted(), *from_pods, *to_pods, nft.masquerade()),
-        rule(*_network("source", LOOPBACK), *nft.match_device("out", bridge), nft.masquerade()),
-        *(rule(*from_pods, *_network("destination", net), nft.verdict(nft.RETURN)) for net in cluster),
-        rule(
-            *from_pods,
-            *_network("destination", pods, equal=False),
-            *nft.match_device("out", bridge, equal=False),
-            nft.masquerade(),
-        ),
+def _postrouting(
+    table: str, bridge: str, pods: IPv4Network, cluster: Sequence[IPv4Network], user: UserNetwork | None
+) -> list[Request]:
+    from_pods, leaving = [*nft.match_ipv4(), *_network("source", pods)], nft.match_device("out", bridge, equal=False)
+    rules = [
+        [*from_pods, *nft.match_dnatted(), *_network("destination", pods), nft.masquerade()],
+        [*nft.match_ipv4(), *_network("source", LOOPBACK), *nft.match_device("out", bridge), nft.masquerade()],
+        *([*from_pods, *_network("destination", net), nft.verdict(nft.RETURN)] for net in cluster),
     ]
+    if user is None or user.masquerades:
+        rules.append([*from_pods, *_network("destination", pods, equal=False), *leaving, nft.masquerade()])
+        if user and len(user.subnets) > 1:
+            rules.append([*nft.match_ipv4(equal=False), *nft.match_device("in", bridge), *leaving, nft.masquerade()])
+    chain = nft.add_base_chain(table, "postrouting", "nat", nft.POST_ROUTING, PRIORITY_SRCNAT)
+    return [chain, *(nft.add_rule(table, "postrouting", *rule) for rule in rules)]
+
+
+def _isolate(table: str, bridge: str, cluster: Sequence[IPv4Network], user: UserNetwork) -> list[Request]:
+    drop, accept = nft.verdict(nft.DROP), nft.verdict(nft.ACCEPT)
+    to_it, from_it = nft.match_device("out", bridge), nft.match_device("in", bridge)
+    entering = [*to_it, *nft.match_device("in", bridge, equal=False)]
+    leaving = [*from_it, *nft.match_device("out", bridge, equal=False)]
+    rules = [
+        *([[*leaving, drop], [*entering, drop]] if user.is_internal else []),
+        [*nft.match_underway(), accept],
+        [*nft.match_dnatted(), accept],
+        [*(entering if user.has_icc else to_it), drop],
+        *([*from_it, *nft.match_ipv4(), *_network("destination", net), drop] for net in cluster),
+    ]
+    chain = nft.add_base_chain(table, ISOLATE, "filter", nft.FORWARD, marks.BEFORE - 10)
+    return [chain, *(nft.add_rule(table, ISOLATE, *rule) for rule in rules)]
 
 
 def _marks(table: str, bridge: str) -> list[Request]:

@@ -48,6 +48,32 @@ class Attachment:
     mac: str
 
 
+@dataclass(frozen=True)
+class Subnet:
+    """The addresses of a network in one IP version."""
+
+    cidr: str
+    gateway: str = ""
+    """The node's address; empty for the first of ``cidr``."""
+    dynamic: str = ""
+    """The part of ``cidr`` whose addresses are given out unasked; empty for all of it."""
+    reserved: tuple[str, ...] = ()
+    """Addresses that nobody gets."""
+
+
+@dataclass(frozen=True)
+class UserNetwork:
+    """How a network of the container engine differs from the pod network. Other networks reach only its host ports."""
+
+    subnets: tuple[Subnet, ...]
+    """The subnet for IPv4, and maybe one for IPv6."""
+    is_internal: bool = False
+    """No packet is forwarded to or from the network."""
+    has_icc: bool = True
+    """Its members reach each other."""
+    masquerades: bool = True
+
+
 class Network(Protocol):
     """Gives pods their network. Every method may be repeated after a crash, and converges."""
 
@@ -64,6 +90,9 @@ class Network(Protocol):
         self, sandbox_id: str, netns: Path, pod: PodIdentity, port_mappings: Iterable[PortMapping] = ()
     ) -> Attachment:
         """Connect a network namespace. Raises NetworkError, having left nothing behind."""
+
+    async def publish(self, sandbox_id: str, port_mappings: Iterable[PortMapping]) -> None:
+        """Replace the host ports of an attached pod. Raises NetworkError."""
 
     async def detach(self, sandbox_id: str, netns: Path | None = None) -> None:
         """Disconnect a pod and free what it held. Idempotent; the namespace may be gone already."""

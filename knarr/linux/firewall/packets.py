@@ -60,12 +60,13 @@ def of_pods(bridge: str, pod: str, uplink: str) -> tuple[Packet, ...]:
     """The packets that must pass for pods on ``bridge``. ``pod`` is the address of one of them; ``uplink`` is the
     device that leads out of the node."""
     inside = Packet("pods do not reach each other", nft.FORWARD, bridge, bridge, pod, pod)
+    world = WORLD_IPV6 if ":" in pod else WORLD
     return (
-        replace(inside, consequence="pods do not reach the world", outgoing=uplink, destination=WORLD),
+        replace(inside, consequence="pods do not reach the world", outgoing=uplink, destination=world),
         inside,
         Packet("published ports do not answer", nft.FORWARD, uplink, bridge, destination=pod, is_translated=True),
         Packet("the node does not reach its pods", nft.OUTPUT, "", bridge, destination=pod),
-        Packet("pods do not answer the node", nft.INPUT, bridge, source=pod, state=ESTABLISHED),
+        Packet("pods do not answer the node", nft.INPUT, bridge, source=pod, destination=world, state=ESTABLISHED),
     )
 
 
