@@ -197,12 +197,9 @@ class Context(GlobalFlags):
     def neighbours(self) -> list[str]:
         """The CRI endpoints that get the images of our runtime: those of the cluster's other nodes, and the node's own
         if that is not ours. Empty if a flag or variable names another runtime."""
-        from ctl.image.spread import neighbours
+        from knarr.spread import neighbours
 
-        if self._named_runtime:
-            return []
-        foreign = self._foreign_runtime
-        return neighbours(self.state_dir or DEFAULT_STATE_DIR) + ([foreign] if foreign else [])
+        return [] if self._named_runtime else neighbours(self.state_dir or DEFAULT_STATE_DIR, self._run)
 
     def store(self) -> tuple[list[str], TLS | None]:
         """The store's client URLs and the credentials for them."""

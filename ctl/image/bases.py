@@ -12,13 +12,13 @@ from cri_runtime.build import parser, plan
 from cri_runtime.build.errors import BuildError
 from cri_runtime.build.instructions import read
 from ctl.image.contract import pb
-from ctl.image.spread import CHUNK_BYTES
 from ctl.local.running.servers import kubelet_of, other_nodes
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import read_settings
 from ctl.parsing import cli
 from knarr.rpc.calls import CallFailed
 from knarr.rpc.serving import open_channel
+from knarr.spread import CHUNK_BYTES
 from protos.knarr.node_pb2 import ImageRequest
 from protos.knarr.node_pb2_grpc import NodeStub
 

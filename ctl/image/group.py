@@ -5,7 +5,6 @@ from __future__ import annotations
 
 from ctl.errors import WordedErrors
 from ctl.image.contract import images_at
-from ctl.image.spread import spread
 from ctl.parsing import cli
 from knarr.rpc.calls import finish
 
@@ -63,7 +62,10 @@ def image_command(
             endpoint = context.ensure_runtime(is_listing)
             names = finish(_run(function, endpoint, {**values, "cluster": context} if with_cluster else values))
             if names and (others := context.neighbours()):
-                finish(spread(endpoint, others, names))
+                from knarr.spread import spread
+
+                with WordedErrors(endpoint):
+                    finish(spread(endpoint, others, names))
 
         return cli.Command(function, name, command, **attributes)
 

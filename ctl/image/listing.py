@@ -130,23 +130,11 @@ async def inspect(images: "ImagesStub", names: tuple[str, ...], form: str) -> No
 def _document(answer: Any) -> dict[str, Any]:
     if answer.image.artifact_type:
         return _artifact_document(answer)
-    config = json.loads(answer.config)
-    rootfs = config.get("rootfs", {})
-    return {
-        **zero.IMAGE,
-        "Id": answer.image.id,
-        "RepoTags": [familiar(name) for name in answer.image.repo_tags],
-        "RepoDigests": [familiar(name) for name in answer.image.repo_digests],
-        "Created": config.get("created", ""),
-        "Author": config.get("author", ""),
-        "Architecture": config.get("architecture", ""),
-        "Os": config.get("os", ""),
-        "Size": answer.image.size_bytes,
-        "Variant": config.get("variant", ""),
-        "Config": {**zero.IMAGE_CONFIG, **(config.get("config") or {})},
-        "RootFS": {"Type": rootfs.get("type", "layers"), "Layers": rootfs.get("diff_ids", [])},
-        "Manifest": json.loads(answer.manifest),
-    }
+    from cri_runtime.images.dockers import document_of
+
+    document = document_of(answer)
+    config = {**zero.IMAGE_CONFIG, **document["Config"]}
+    return {**zero.IMAGE, **document, "Config": config, "Manifest": json.loads(answer.manifest)}
 
 
 def _artifact_document(answer: Any) -> dict[str, Any]:

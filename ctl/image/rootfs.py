@@ -10,8 +10,8 @@ from ctl.image import elsewhere
 from ctl.image.changes import changes_option
 from ctl.image.contract import pb
 from ctl.image.group import image_command
-from ctl.image.spread import CHUNK_BYTES
 from ctl.parsing import cli
+from knarr.spread import CHUNK_BYTES
 
 if TYPE_CHECKING:
     from protos.knarr.images_pb2_grpc import ImagesStub
