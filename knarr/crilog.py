@@ -31,11 +31,11 @@ def parse(line: bytes) -> Entry | None:
     return Entry(parts[0].decode(errors="replace"), parts[1].decode(), tags[0] == b"P", content)
 
 
-def tail_offset(read: Callable[[int, int], bytes], size: int, lines: int) -> int:
+def tail_offset(read: Callable[[int, int], bytes], size: int, lines: int, parts: bool = False) -> int:
     """The offset at which the last ``lines`` complete lines of a file begin.
 
     Reads blocks from the end of the file with ``read(offset, length)``. A line that was written in parts counts once:
-    only entries with tag F end a line.
+    only entries with tag F end a line. With ``parts`` each entry counts, as in docker.
     """
     if lines <= 0:
         return size
@@ -52,13 +52,13 @@ def tail_offset(read: Callable[[int, int], bytes], size: int, lines: int) -> int
         for piece in pieces[1:]:
             if piece and offset < size:
                 entry = parse(piece)
-                if entry is not None and not entry.partial:
+                if entry is not None and (parts or not entry.partial):
                     offsets.append(offset + len(piece) + 1)
             offset += len(piece) + 1
         ends += reversed(offsets)
         if len(ends) > lines:
             return ends[lines]
     first = parse(tail)
-    if first is not None and not first.partial:
+    if first is not None and (parts or not first.partial):
         ends.append(len(tail) + 1)
     return ends[lines] if len(ends) > lines else 0

@@ -52,6 +52,8 @@ class Command:
     """The fields in which it differs from the container's first process; ``env`` is added."""
     size: tuple[int, ...]
     """(width, height) of its terminal, if they are known."""
+    stays: bool
+    """It keeps running when its client or the daemon goes away."""
 
 
 class Collector:
@@ -161,7 +163,10 @@ class Execs:
             process |= {"uid": user.uid, "gid": user.gid, "groups": [*user.groups]}
         if options.cwd:
             process |= {"cwd": options.cwd, "stays_out": True}  # unlike the first process, do not create it
-        return Command(str(home), {**process, "env": [*env, *options.env]}, options.size)
+        if options.privileged:
+            process |= dict.fromkeys(("bounding", "effective", "permitted"), self._world.available_capabilities)
+            process["apparmor"] = ""
+        return Command(str(home), {**process, "env": [*env, *options.env]}, options.size, options.stays)
 
     async def open(
         self,
@@ -194,18 +199,20 @@ class Execs:
             _close_all(theirs)
         return ExecSession(self._world, process, ours, -1)
 
-    async def attach(self, name: str, *, stdin: bool, stdout: bool, stderr: bool) -> "AttachSession":
-        """Connect to a container's streams; earlier output is not repeated. Raises NotFound, WrongState, ShimFailed."""
+    async def attach(
+        self, name: str, *, stdin: bool, stdout: bool, stderr: bool, patient: bool = False
+    ) -> "AttachSession":
+        """Connect to a container's streams; earlier output is not repeated. ``patient``: the container waits for a slow
+        client. Raises NotFound, WrongState, ShimFailed."""
         container = self.require_running(name)
         sandbox = self._world.sandbox(container.record.sandbox_id)
         tty = container.record.tty
         wanted = (stdout, stderr and not tty)
         reads, writes = _output_pipes(wanted)
         want_input = tty or (stdin and container.record.stdin)  # a resize needs the terminal
+        how = {"stdout": wanted[0], "stderr": wanted[1], "stdin": want_input, "patient": patient}
         try:
-            ok, fds = await sandbox.require_supervisor().request(
-                "attach", writes, container=container.record.id, stdout=wanted[0], stderr=wanted[1], stdin=want_input
-            )
+            ok, fds = await sandbox.require_supervisor().request("attach", writes, container=container.record.id, **how)
         except BaseException:
             _close_all(fd for fd in reads if fd is not None)
             raise
@@ -256,6 +263,7 @@ class Process:
 
     def __init__(self, sandbox: Sandbox, name: str) -> None:
         self._sandbox, self._name = sandbox, name
+        self.pid, self.stays = 0, False
         self._supervisor: Supervisor | None = None
         self._exit: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         sandbox.execs[name] = self._exit
@@ -266,12 +274,13 @@ class Process:
         self._supervisor = self._sandbox.require_supervisor()
         how: dict[str, Any] = {"tty": not streams, **vars(command)}
         try:
-            _, received = await self._supervisor.request(
+            ok, received = await self._supervisor.request(
                 "exec", streams, exec=self._name, container=container.record.id, **how
             )
         except ShimFailed as err:
             self.forget()
             raise StartFailed(f"cannot run {command.process['args'][0]!r} in the container: {err}") from err
+        self.pid, self.stays = ok["pid"], command.stays
         return received[0] if received else -1
 
     async def wait(self) -> int:
@@ -327,7 +336,7 @@ class Session:
 
 
 class ExecSession(Session):
-    """The streams of a command. Closing the session kills the command if it still runs."""
+    """The streams of a command. Closing the session kills the command if it still runs, unless it stays."""
 
     def __init__(
         self, world: World, process: Process, ends: tuple[int | None, int | None, int | None], terminal: int
@@ -335,6 +344,7 @@ class ExecSession(Session):
         super().__init__(ends, terminal)
         self._world = world
         self._process = process
+        self.pid = process.pid
         self._closed = False
 
     async def wait(self) -> int:
@@ -349,7 +359,8 @@ class ExecSession(Session):
             self._world.spawn(self._kill())
 
     async def _kill(self) -> None:
-        await self._process.kill()
+        if not self._process.stays:
+            await self._process.kill()
         self._process.forget()
 
 

@@ -22,6 +22,8 @@ INIT = "dev.knarr/init"
 does."""
 LOG_LIMITS = "dev.knarr/log-limits"
 """Container annotation: ``BYTES:FILES``, the size at which its log is rotated and the number of files that are kept."""
+EXACT_LOG = "dev.knarr/exact-log"
+"""Container annotation: ``true`` keeps a carriage return at the end of a line in its log. CRI's runtimes drop it."""
 LATE = "dev.knarr/late"
 """Container annotation: ``true`` if its writable layer or its mounts may still change before its start. The runtime
 then creates the root file system only at the start."""
@@ -37,6 +39,9 @@ KUBELETS_LABEL = "io.kubernetes.pod.uid"
 """A label that every kubelet sets on its pods. Users of the cluster write the annotations of these: ignore them."""
 EXEC = "knarr-exec"
 """Metadata of Exec and ExecSync: an ExecOptions as JSON."""
+AT_ONCE = "knarr-at-once"
+"""Metadata of Exec and Attach: ``true`` opens the streams during the call, not when a client connects to the URL. The
+call then reports a failure, the fragment of an exec's URL is its pid, and a container waits for a slow client."""
 TERMINAL_SIZE = "knarr-terminal-size"
 """Metadata of StartContainer and Exec: ``WIDTHxHEIGHT`` of the terminal. CRI's streams bring the size only when the
 program runs already."""
@@ -68,6 +73,10 @@ class ExecOptions:
     """``USER[:GROUP]``, names or numbers."""
     cwd: str = ""
     env: tuple[str, ...] = ()
+    privileged: bool = False
+    """It has all capabilities, and no AppArmor profile."""
+    stays: bool = False
+    """It keeps running when its client or the daemon goes away."""
     size: tuple[int, ...] = ()
     """(width, height) of its terminal."""
 
@@ -86,15 +95,21 @@ def exec_options(metadata: Iterable[tuple[str, Any]]) -> ExecOptions:
     text = dict(metadata).get(EXEC, "{}")
     try:
         given = json.loads(text)
+        switches = {name: given.pop(name, False) is True for name in ("privileged", "stays")}
         options = ExecOptions(given.pop("user", ""), given.pop("cwd", ""), tuple(given.pop("env", ())))
     except (ValueError, TypeError, AttributeError):
         raise InvalidConfig(EXEC, f"is JSON with user, cwd and env, not {text!r}") from None
     texts = [options.user, options.cwd, *options.env]
     if given or not all(isinstance(value, str) and "\0" not in value for value in texts):
-        raise InvalidConfig(EXEC, "knows user, cwd and env, which are text")
+        raise InvalidConfig(EXEC, "knows user, cwd and env, which are text, and privileged and stays")
     if (options.cwd and not options.cwd.startswith("/")) or not all("=" in value for value in options.env):
         raise InvalidConfig(EXEC, "wants an absolute cwd, and NAME=VALUE in env")
-    return replace(options, size=terminal_size(metadata))
+    return replace(options, privileged=switches["privileged"], stays=switches["stays"], size=terminal_size(metadata))
+
+
+def is_at_once(metadata: Iterable[tuple[str, Any]]) -> bool:
+    """True if a call's metadata has AT_ONCE."""
+    return bool(dict(metadata).get(AT_ONCE) == "true")
 
 
 def is_started_again(config: cri.PodSandboxConfig) -> bool:

@@ -110,6 +110,7 @@ def build(
         "init": extensions.wants_init(config.annotations, machine),
         "log_path": places.log,
         "log_limits": extensions.log_limits(config.annotations),
+        "log_exact": config.annotations.get(extensions.EXACT_LOG) == "true",
         "cgroup": {"tasks": [], "directory": "", "oom_file": ""},
         "process": _process(config, sandbox, image, user, machine, available),
     }

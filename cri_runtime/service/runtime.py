@@ -17,8 +17,8 @@ from cri_runtime.pod.creation import create_container
 from cri_runtime.pod.documents import read_spec
 from cri_runtime.pod.errors import InvalidConfig
 from cri_runtime.pod.events import Kind
-from cri_runtime.pod.execs import Execs
-from cri_runtime.pod.extensions import aftercare, exec_options, terminal_size
+from cri_runtime.pod.execs import Execs, ExecSession
+from cri_runtime.pod.extensions import aftercare, exec_options, is_at_once, terminal_size
 from cri_runtime.pod.layers import Layers
 from cri_runtime.pod.lifecycle import require_ready
 from cri_runtime.pod.resources import update_resources
@@ -27,7 +27,7 @@ from cri_runtime.pod.stats import Stats
 from cri_runtime.pod.world import Container, Sandbox, World
 from cri_runtime.service import views
 from cri_runtime.service.errors import translated
-from cri_runtime.service.streaming import TOKEN_TTL_S, Session, StreamingServer
+from cri_runtime.service.streaming import TOKEN_TTL_S, Opener, Session, StreamingServer
 from knarr.release import VERSION
 from knarr.rpc.serving import unimplemented
 from protos.cri import runtime_pb2 as cri
@@ -291,9 +291,13 @@ class RuntimeService(RuntimeServiceServicer):
             raise InvalidConfig("cmd", "must name a program")
         options = exec_options(context.invocation_metadata() or ())
 
-        async def opener() -> Session:
+        async def opener() -> ExecSession:
             return await self._execs.open(container_id, list(request.cmd), tty=request.tty, options=options, **wanted)
 
+        if is_at_once(context.invocation_metadata() or ()):
+            session = await opener()
+            url = self._streaming.exec_url(_kept(session), tty=request.tty, **wanted)
+            return cri.ExecResponse(url=f"{url}#{session.pid}")
         return cri.ExecResponse(url=self._streaming.exec_url(opener, tty=request.tty, **wanted))
 
     @translated
@@ -302,23 +306,13 @@ class RuntimeService(RuntimeServiceServicer):
         wanted = _streams(request)
         container = self._world.container(_given(request.container_id, "container_id"))
         if container.record.status.state == "created" and not request.stdin:
-            return self._attach_early(container, request)
-        record = self._execs.require_running(request.container_id).record
-
-        async def opener() -> Session:
-            return await self._execs.attach(record.id, **wanted)
-
-        return cri.AttachResponse(url=self._streaming.attach_url(opener, tty=request.tty, **wanted))
-
-    def _attach_early(self, container: Container, request: cri.AttachRequest) -> cri.AttachResponse:
-        session = self._execs.attach_early(container, stdout=request.stdout, stderr=request.stderr)
-        forget = asyncio.get_running_loop().call_later(TOKEN_TTL_S, session.close)
-
-        async def opener() -> Session:
-            forget.cancel()
-            return session
-
-        wanted = {"stdin": False, "stdout": request.stdout, "stderr": request.stderr}
+            opener = _kept(self._execs.attach_early(container, stdout=request.stdout, stderr=request.stderr))
+        elif is_at_once(context.invocation_metadata() or ()):
+            opener = _kept(await self._execs.attach(container.record.id, patient=True, **wanted))
+        else:
+            opener = functools.partial(
+                self._execs.attach, self._execs.require_running(container.record.id).record.id, **wanted
+            )
         return cri.AttachResponse(url=self._streaming.attach_url(opener, tty=request.tty, **wanted))
 
     @translated
@@ -457,6 +451,17 @@ def _streams(request: cri.ExecRequest | cri.AttachRequest) -> dict[str, bool]:
     if request.tty and request.stderr:
         raise InvalidConfig("stderr", "a terminal has only one output: ask for stdout alone")
     return {"stdin": request.stdin, "stdout": request.stdout, "stderr": request.stderr}
+
+
+def _kept(session: Session) -> Opener:
+    """An opener for a session that is open already. The session is closed if no client comes while its URL is valid."""
+    forget = asyncio.get_running_loop().call_later(TOKEN_TTL_S, session.close)
+
+    async def opener() -> Session:
+        forget.cancel()
+        return session
+
+    return opener
 
 
 def _given(value: str, field: str) -> str:

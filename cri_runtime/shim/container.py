@@ -20,7 +20,7 @@ from cri_runtime.shim.birth import (
     status_socket,
 )
 from cri_runtime.shim.hearing import Hearing
-from cri_runtime.shim.logs import LogFile
+from cri_runtime.shim.logs import Framer, LogFile
 from cri_runtime.shim.loop import Loop
 from cri_runtime.shim.stages import Failure, whole
 from cri_runtime.shim.streams import Output
@@ -136,22 +136,17 @@ class Container:
         self._early = outputs
 
     def _attach_early(self) -> None:
-        for name, fd in self._early:
-            output = self._outputs.get(name)
-            if output is None:
-                os.close(fd)
-            else:
-                output.attach(fd, patient=True)
+        self.attach(self._early, patient=True)
         self._early = []
 
-    def attach(self, outputs: list) -> None:
-        """Copy output to ``outputs``, pairs of (name, fd)."""
+    def attach(self, outputs: list, patient: bool) -> None:
+        """Copy output to ``outputs``, pairs of (name, fd). ``patient``: the container waits for slow readers."""
         for name, fd in outputs:
             output = self._outputs.get("stdout" if self.spec["tty"] else name)
             if output is None:
                 os.close(fd)
             else:
-                output.attach(fd)
+                output.attach(fd, patient)
 
     def take_input(self) -> int:
         """A descriptor for the container's input, or -1. With stdin_once only the first call gets one."""
@@ -178,7 +173,8 @@ class Container:
             if fd >= 0:
                 # With stdin_once ('run -i') there is one client. It attaches when the program runs already, and wants
                 # all output.
-                self._outputs[name] = Output(self._loop, name, fd, self._log, keep=self.spec["stdin_once"])
+                framer = Framer(name, self.spec.get("log_exact", False))
+                self._outputs[name] = Output(self._loop, framer, fd, self._log, keep=self.spec["stdin_once"])
         self._attach_early()
         self._hearing = Hearing(self._loop, sock, self._heard)
         self._write_down()

@@ -16,6 +16,7 @@ class Exec:
         self, loop: Loop, request: dict, started: tuple, send, terminal: tuple
     ) -> None:
         self.name, self._seq, self._send = request["exec"], request["seq"], send
+        self.stays = request.get("stays", False)
         self._first, sock = started
         self._terminal = terminal
         self._hearing = Hearing(loop, sock, self._heard)

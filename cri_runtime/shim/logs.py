@@ -17,8 +17,10 @@ CONTENT_MAX = 16 << 10
 class Framer:
     """Frames one stream. It holds back an unfinished line, at most CONTENT_MAX bytes of it."""
 
-    def __init__(self, stream: str) -> None:
+    def __init__(self, stream: str, exact: bool = False) -> None:
+        """``exact``: keep a carriage return at the end of a line."""
         self._stream = stream.encode()
+        self._dropped = b"" if exact else b"\r"
         self._rest = b""
 
     def feed(self, data: bytes, stamp: bytes) -> bytes:
@@ -31,7 +33,7 @@ class Framer:
             while len(line) > CONTENT_MAX:
                 entries.append(partial + line[:CONTENT_MAX])
                 line = line[CONTENT_MAX:]
-            entries.append(full + (line[:-1] if line.endswith(b"\r") else line))
+            entries.append(full + line.removesuffix(self._dropped))
         while len(self._rest) >= CONTENT_MAX:
             entries.append(partial + self._rest[:CONTENT_MAX])
             self._rest = self._rest[CONTENT_MAX:]

@@ -123,6 +123,8 @@ class Spec(TypedDict):
     """Empty for no log."""
     log_limits: NotRequired[list[int]]
     """[bytes per file, files], or empty."""
+    log_exact: NotRequired[bool]
+    """Keep a carriage return at the end of a line."""
     hooks: NotRequired[list[Hook]]
     cgroup: Cgroup
     process: Process

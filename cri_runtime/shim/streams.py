@@ -19,11 +19,11 @@ instead."""
 class Output:
     """One stream (``stdout``, ``stderr``) of one container."""
 
-    def __init__(self, loop: Loop, name: str, fd: int, log: "LogFile | None", keep: bool = False) -> None:
-        """``keep``: the first client to attach also gets the output before that, unless it exceeds
-        ATTACH_BACKLOG_BYTES."""
+    def __init__(self, loop: Loop, framer: Framer, fd: int, log: "LogFile | None", keep: bool = False) -> None:
+        """``keep``: the first client to attach also gets the output before that, unless that exceeds
+        ATTACH_BACKLOG_BYTES or the client is patient."""
         self._loop, self._fd, self._log = loop, fd, log
-        self._framer = Framer(name)
+        self._framer = framer
         self._missed: bytearray | None = bytearray() if keep else None
         self._attached: list = []
         self._patient: set = set()  # those of _attached that the container waits for
@@ -45,7 +45,7 @@ class Output:
             pass  # not a pipe, or above the limit for pipes: it keeps its size
         self._attached.append(fd)
         missed, self._missed = self._missed, None
-        if missed:
+        if missed and not patient:
             self._copy(fd, bytes(missed))
 
     def finish(self) -> None:

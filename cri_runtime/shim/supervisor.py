@@ -213,7 +213,8 @@ class Supervisor:
         """Kill the commands that run in containers: only the daemon that is gone knew their deadlines and awaited their
         exits."""
         for running in self._execs:
-            running.kill(signal.SIGKILL)
+            if not running.stays:
+                running.kill(signal.SIGKILL)
 
     def _send(self, message: dict, fds: tuple = ()) -> None:
         if self._channel:
@@ -339,7 +340,7 @@ class Supervisor:
             close_all(fds)
             raise
         names = [name for name in ("stdout", "stderr") if request[name]]
-        container.attach(list(zip(names, fds, strict=True)))
+        container.attach(list(zip(names, fds, strict=True)), request.get("patient", False))
         stdin = container.take_input() if request["stdin"] else -1
         return {"terminal": container.terminal >= 0}, (() if stdin < 0 else (stdin,))
 

@@ -26,13 +26,11 @@ TOP_COLUMNS = ("POD", "CONTAINER", "CPU %", "MEM", "LIMIT", "SWAP", "PIDS", "ID"
 @options.output(formats=("table", "json", "yaml"))
 async def diff(cri: Cri, container_id: str, form: str) -> None:
     """List what a container added (A), changed (C) and deleted (D) in the root that its image gave it."""
-    from ctl.container.changes import changes, mount_points, visible
+    from knarr.linux.changes import changes_in
 
     answer = await status_of(cri, container_id, verbose=True)
     upper, lowers, mounts = _layers(info_of(answer), answer.status)
-    differences = visible(
-        list(changes(Path(upper), [Path(layer) for layer in lowers])), mount_points({"mounts": mounts})
-    )
+    differences = changes_in({"upper": upper, "lower": lowers, "mounts": mounts})
     if form != "table":
         show.print_data({"changes": [{"kind": kind, "path": path} for kind, path in differences]}, form)
     else:

@@ -13,10 +13,10 @@ from control.client import Client, errors
 from ctl.command import cluster_command
 from ctl.connecting.context import Context
 from ctl.console.streams import exec_with_files
-from ctl.container.copy import copy_in
 from ctl.errors import CtlError
 from ctl.objects.pods import container_of, pod_named
 from ctl.parsing import cli
+from knarr.linux.archives import BadArchive, unpack
 from protos.k8s import core_v1_pb2 as core
 
 NOT_FOUND = (126, 127)
@@ -102,7 +102,6 @@ async def _download(files: _Container, path: str, target: Path) -> None:
     place = PurePosixPath(path)
     with tempfile.TemporaryFile() as archive, tempfile.TemporaryDirectory() as directory:
         await files.tar("cf", "-", "-C", str(place.parent), place.name or ".", sink=archive)
-        archive.seek(0)
         _unpack(archive, directory)
         downloaded = Path(directory, place.name)
         try:
@@ -116,9 +115,11 @@ async def _download(files: _Container, path: str, target: Path) -> None:
 
 def _unpack(archive: BinaryIO, directory: str) -> None:
     """Unpack an archive from a container. It is untrusted, so nothing in it may write outside ``directory``."""
-    root = os.open("/", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    root = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        copy_in(root, archive, directory)
+        unpack(root, "/", archive)
+    except (BadArchive, OSError) as err:
+        raise CtlError(str(err)) from err
     finally:
         os.close(root)
 

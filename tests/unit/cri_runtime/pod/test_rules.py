@@ -351,6 +351,8 @@ def test_an_exec_accepts_options_beyond_cri() -> None:
     text = '{"user": "a:b", "cwd": "/x", "env": ["A=1"]}'
     assert extensions.exec_options([("other", "x"), (extensions.EXEC, text)]) == ExecOptions("a:b", "/x", ("A=1",))
     assert extensions.exec_options([]) == ExecOptions()
+    switches = [(extensions.EXEC, '{"privileged": true, "stays": true}')]
+    assert extensions.exec_options(switches) == ExecOptions(privileged=True, stays=True)
 
 
 @pytest.mark.parametrize(

@@ -38,6 +38,7 @@ def test_lines_and_their_rest() -> None:
 
 def test_a_carriage_return_before_the_newline_goes() -> None:
     assert Framer("stdout").feed(b"dos\r\n", STAMP) == STAMP + b" stdout F dos\n"
+    assert Framer("stdout", exact=True).feed(b"dos\r\n", STAMP) == STAMP + b" stdout F dos\r\n"
 
 
 @given(st.lists(st.binary(max_size=3 * CONTENT_MAX).map(lambda b: b.replace(b"\r", b"")), max_size=6))

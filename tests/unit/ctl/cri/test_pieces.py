@@ -11,11 +11,11 @@ import pytest
 
 from cri_runtime.service.streaming import StreamingServer
 from ctl.cri import config, log_format, show
-from ctl.cri.logs import LogReader
 from ctl.cri.stream_client import StreamTLS, exit_code_of, forward_connection
 from ctl.cri.streams import parse_port
 from ctl.errors import CtlError
 from knarr.crilog import tail_offset
+from knarr.logreader import LogReader
 
 
 @pytest.mark.parametrize(
