@@ -116,7 +116,7 @@ def _is(err: BaseException, module: str, name: str) -> bool:
 
 def explain(err: BaseException) -> str | None:
     """The text for ``err``; None when it is not a failure that a user can act on."""
-    if isinstance(err, CtlError):
+    if isinstance(err, CtlError) or _is(err, "cri_runtime.build.errors", "BuildError"):
         return f"error: {err}"
     for rule in (_from_import, _from_server, _from_grpc, _from_system, _from_old_code):
         if (text := rule(err)) is not None:

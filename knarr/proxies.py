@@ -1,4 +1,4 @@
-"""Choose the proxy for a URL from the variables ``HTTP_PROXY``, ``HTTPS_PROXY`` and ``NO_PROXY``. Pure.
+"""Choose the proxy for a URL from the variables ``HTTP_PROXY``, ``HTTPS_PROXY`` and ``NO_PROXY``.
 
 ``NO_PROXY`` is a list of hosts, domains with or without a leading dot, addresses, and networks in CIDR form, each with
 an optional port, or ``*``. Letter case and blanks do not matter. A lower-case variable has precedence, as in curl and
@@ -8,9 +8,16 @@ Source: Go's httpproxy package, which docker and most cluster tools use.
 """
 
 import ipaddress
+import os
 import re
 from collections.abc import Mapping
 from urllib.parse import urlsplit
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from http.client import HTTPResponse
+    from typing import Any
+    from urllib.request import Request
 
 _PORTS = {"http": 80, "https": 443}
 _SEPARATORS = re.compile(r"[\s,;]+")
@@ -35,6 +42,21 @@ def proxy_of(url: str, environment: Mapping[str, str]) -> str:
     if is_exempt(parts.hostname or "", parts.port or _PORTS.get(scheme, 0), _variable(environment, "no_proxy")):
         return ""
     return proxy if "://" in proxy else f"http://{proxy}"
+
+
+def open_url(request: "Request | str", timeout_s: float) -> "HTTPResponse":
+    """Like ``urlopen``, which knows no networks in ``NO_PROXY`` and asks a proxy even for this machine."""
+    from urllib.request import HTTPSHandler, ProxyHandler, build_opener
+
+    from knarr.rpc.tls import default_context
+
+    class Proxies(ProxyHandler):
+        def proxy_open(self, req: "Request", proxy: str, type: str) -> "Any":
+            return super().proxy_open(req, proxy, type) if proxy_of(req.full_url, os.environ) else None
+
+    opener = build_opener(Proxies(), HTTPSHandler(context=default_context()))
+    answer: HTTPResponse = opener.open(request, timeout=timeout_s)
+    return answer
 
 
 def _variable(environment: Mapping[str, str], name: str) -> str:

@@ -10,7 +10,7 @@ import os
 import secrets
 from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -76,24 +76,34 @@ class BuildCache:
             replace_file(path, dump(dict(parts)), shared=True)
         return before if isinstance(before, dict) else {}
 
+    def touch(self, key: str) -> None:
+        """Note that a build has used a record."""
+        with suppress(FileNotFoundError):
+            os.utime(self._root / key)
+
+    def records(self) -> Iterator[tuple[str, Record, int]]:
+        """Each key, its record, and when a build used it last, in seconds since the epoch."""
+        for path in self._root.glob("[0-9a-f]*"):
+            with suppress(FileNotFoundError):
+                if (record := self.get(path.name)) is not None:
+                    yield path.name, record, int(path.stat().st_mtime)
+
     def digests(self) -> Iterator[Digest]:
         """Blobs and chain ids that records refer to."""
-        for path in self._root.glob("[0-9a-f]*"):
-            record = self.get(path.name)
-            if record is not None and record.layer is not None and record.chain_id is not None:
+        for _, record, _ in self.records():
+            if record.layer is not None and record.chain_id is not None:
                 yield from (record.layer.digest, record.chain_id)
 
     def forget_unused(self, kept: Collection[Digest]) -> None:
         """Remove the records whose chain id is not in ``kept``, so that the next sweep can remove their layers."""
-        for path in self._root.glob("[0-9a-f]*"):
-            record = self.get(path.name)
-            if record is not None and record.chain_id is not None and record.chain_id not in kept:
-                path.unlink(missing_ok=True)
+        for key, record, _ in self.records():
+            if record.chain_id is not None and record.chain_id not in kept:
+                (self._root / key).unlink(missing_ok=True)
 
-    def clear(self) -> None:
-        """Remove all records."""
+    def clear(self, among: Collection[str] = ()) -> None:
+        """Remove the records with these keys; without any, all."""
         for path in [*self._root.iterdir(), *self._notes.iterdir()]:
-            if path.is_file():
+            if path.is_file() and (not among or path.name in among):
                 path.unlink(missing_ok=True)
 
 
@@ -132,13 +142,18 @@ class CacheMounts:
             path.mkdir()
             os.chown(path, mount.uid, mount.gid)
             path.chmod(mount.mode)
+        os.utime(path)
         return path
 
-    def clear(self) -> int:
-        """Remove the directories that no build uses, and return the bytes freed. Blocks."""
+    def sizes(self) -> list[tuple[str, int, int]]:
+        """The name of each directory, its bytes, and when a build used it last, in seconds since the epoch. Blocks."""
+        return [(path.name, disk_usage(path)[0], int(path.stat().st_mtime)) for path in self._root.iterdir()]
+
+    def clear(self, among: Collection[str] = ()) -> int:
+        """Remove the directories that no build uses, or those of them in ``among``. Return the bytes freed. Blocks."""
         freed = 0
         for path in [*self._root.iterdir()]:
-            if not self._used[path.name]:
+            if not self._used[path.name] and (not among or path.name in among):
                 gone = path.rename(self._root / f"gone-{secrets.token_hex(8)}")  # a build may create it again meanwhile
                 freed += disk_usage(gone)[0]
                 remove_tree(gone)

@@ -1,6 +1,7 @@
 """Run a whole build: unpack the context, read the Dockerfile, plan the stages, and build them."""
 
 import asyncio
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -10,6 +11,7 @@ from pathlib import Path
 from cri_runtime.build import parser, plan
 from cri_runtime.build.archives import decompressed
 from cri_runtime.build.cache import BuildCache, CacheMounts
+from cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
 from cri_runtime.build.download import download
 from cri_runtime.build.errors import BuildError
 from cri_runtime.build.instructions import read
@@ -48,7 +50,7 @@ class Builder:
         self.cache_mounts = CacheMounts(store.root / "build-mounts")
         store.root_sources.append(self.cache.digests)
 
-    async def build(self, request: BuildRequest, report: Report = lambda step, status, text: None) -> Image:
+    async def build(self, request: BuildRequest, report: Report = lambda *step, **more: None) -> Image:
         """Build an image and add it under its tags. Raises BuildError with its line, other ImageErrors, OSError.
 
         A failure leaves the names in the store unchanged. The layers of completed steps stay in the cache.
@@ -57,6 +59,8 @@ class Builder:
         platforms = [Platform.parse(text.strip()) for text in request.platform.split(",") if text.strip()]
         async with self._store.holding() as hold, self._opened(request) as context:
             dockerfile = parser.parse(_dockerfile_text(request, context))
+            if request.hide_ignored:
+                _hide_ignored(request.dockerfile_path, context)
             if len(platforms) < 2:
                 platform = platforms[0] if platforms else Platform.host()
                 built = await self._built(request, dockerfile, context, hold, report, platform)
@@ -173,20 +177,36 @@ def _unpack_context(tar: Path | None, scratch: Path) -> None:
 def _dockerfile_text(request: BuildRequest, context: Tree) -> bytes:
     if request.dockerfile is not None:
         return request.dockerfile
-    stack = Stack([context])
     folder, slash, name = request.dockerfile_path.rpartition("/")
     for path in (request.dockerfile_path, folder + slash + name.lower() if name == "Dockerfile" else ""):
-        place = stack.resolve(split(path), follow_last=True)
-        entry = stack.lookup(place) if path else None
-        if entry is not None and not entry.is_dir:
-            with open(entry.tree.open(place), "rb") as file:  # noqa: PTH123 (a descriptor)
-                return file.read(parser.BYTES_MAX + 1)
+        if (text := _maybe_text(context, path)) is not None:
+            return text
     raise BuildError(0, f'there is no "{request.dockerfile_path}" in the build context; name it with -f')
 
 
-def _report_for_platform(platform: Platform, report: Report, step: str, status: str, text: str) -> None:
+def _maybe_text(context: Tree, path: str) -> bytes | None:
+    stack = Stack([context])
+    place = stack.resolve(split(path), follow_last=True)
+    entry = stack.lookup(place) if path else None
+    if entry is None or entry.is_dir:
+        return None
+    with open(entry.tree.open(place), "rb") as file:  # noqa: PTH123 (a descriptor)
+        return file.read(parser.BYTES_MAX + 1)
+
+
+def _hide_ignored(dockerfile_path: str, context: Tree) -> None:
+    """Remove the Dockerfile and .dockerignore from the context, each if .dockerignore excludes it."""
+    ignore = Ignore.read(_maybe_text(context, DOCKERIGNORE) or b"")
+    for path in (dockerfile_path, DOCKERIGNORE):
+        place = Stack([context]).resolve(split(path))
+        if ignore.excludes("/".join(place)) and context.lstat(place):
+            with context.directory(place[:-1]) as folder:
+                os.unlink(place[-1], dir_fd=folder)
+
+
+def _report_for_platform(platform: Platform, report: Report, step: str, *news: str, **more: object) -> None:
     """Report a step of a build for one of several platforms."""
-    report(f"{platform} {step}" if step else "", status, text)
+    report(f"{platform} {step}" if step else "", *news, **more)
 
 
 __all__ = ["BuildRequest", "Builder", "Fetch"]

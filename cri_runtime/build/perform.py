@@ -53,7 +53,7 @@ class Step(Protocol):
     def place(self) -> str:
         """Identifies the step's place in the Dockerfile. It is the same in the next build."""
 
-    def say(self, status: str, text: str) -> None:
+    def say(self, status: str, text: str, **more: object) -> None:
         """Report a status of this step."""
 
 
@@ -146,7 +146,8 @@ class Performer:
             record = self._cached(step, key, {BELOW: "".join(chain[-1:]), TEXT: step.text, **what})
             if record is None:
                 environment = {**action.proxies, **action.environment, **variables}
-                action = replace(action, network=network, environment=environment)
+                hosts, shm_bytes = tuple(self._request.hosts), self._request.shm_bytes
+                action = replace(action, network=network, environment=environment, hosts=hosts, shm_bytes=shm_bytes)
                 record = await self._run_anew(step, action, chain, diff_ids, mounts)
                 self._tools.cache.put(key, record)
             return record
@@ -265,9 +266,9 @@ class Performer:
             raise StepFailed(action.line, _FOREIGN.format(Platform.host(), action.architecture))
         last: list[str] = []
 
-        def output(line: str) -> None:
+        def output(line: str, is_stderr: bool) -> None:
             last[:] = [*last[-_LAST_LINES + 1 :], line]
-            step.say("output", line)
+            step.say("output", line, is_stderr=is_stderr)
 
         if action.network == "default" and (missing := resolver.read_for_pods().missing):
             step.say("warning", missing)
@@ -309,6 +310,7 @@ class Performer:
         if record is None or (record.layer is not None and record.layer.digest not in self._store.blobs):
             step.say("missed", why(before, _shortened(parts), self._request.use_cache))
             return None
+        self._tools.cache.touch(key)
         step.say("cached", "")
         return record
 

@@ -218,7 +218,8 @@ class _Run:
 
     def _write_files(self, ips: Sequence[str]) -> None:
         (self._shared / "hostname").write_text(f"{_HOSTNAME}\n")
-        (self._shared / "hosts").write_text(files.hosts(ips, _HOSTNAME))
+        more = "".join(f"{address}\t{name}\n" for name, address in self._command.hosts)
+        (self._shared / "hosts").write_text(files.hosts(ips, _HOSTNAME) + more)
         (self._shared / "resolv.conf").write_text(files.node_resolv_conf(self._command.network == "host"))
 
     def _pod(self) -> dict[str, Any]:
@@ -231,7 +232,7 @@ class _Run:
             "pid": "container",
             "hostname": "" if self._command.network == "host" else _HOSTNAME,
             "sysctls": {},
-            "shm_bytes": SHM_BYTES,
+            "shm_bytes": self._command.shm_bytes or SHM_BYTES,
         }
 
     def _config(self, argv: Sequence[str]) -> cri.ContainerConfig:
@@ -331,7 +332,7 @@ async def _lines(output: Output) -> AsyncIterator[list[int]]:
     """
     loop = asyncio.get_running_loop()
     pipes = [os.pipe2(os.O_CLOEXEC) for _ in range(2)]
-    readers = [_LineReader(read, output) for read, _ in pipes]
+    readers = [_LineReader(read, output, is_stderr=at == 1) for at, (read, _) in enumerate(pipes)]
     ends = [write for _, write in pipes]
     try:
         for reader in readers:
@@ -352,11 +353,12 @@ async def _lines(output: Output) -> AsyncIterator[list[int]]:
 class _LineReader:
     """Reads a pipe, and reports its content as lines of text."""
 
-    def __init__(self, fd: int, output: Output) -> None:
+    def __init__(self, fd: int, output: Output, is_stderr: bool) -> None:
         self.fd = fd
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """Done when the end of the pipe was read."""
         self._output = output
+        self._is_stderr = is_stderr
         self._rest = b""
 
     def read(self) -> None:
@@ -369,7 +371,7 @@ class _LineReader:
         if self._rest and (not data or len(self._rest) > _LINE_BYTES_MAX):  # the last line may have no newline
             lines, self._rest = [*lines, self._rest], b""
         for line in lines:
-            self._output(line.removesuffix(b"\r").decode("utf-8", "replace"))
+            self._output(line.removesuffix(b"\r").decode("utf-8", "replace"), self._is_stderr)
         if not data and not self.ended.done():
             asyncio.get_running_loop().remove_reader(self.fd)
             self.ended.set_result(None)

@@ -15,9 +15,10 @@ from cri_runtime.images.store import ImageStore
 OnError = Callable[[OpenShell], Awaitable[None]]
 """Called with a function that opens a shell in the container of a failed command, which is removed on return."""
 
-Report = Callable[[str, str, str], None]
+Report = Callable[..., None]
 """Called with a step ("2/3"), a status and a text for users. The status is running (the text is the instruction),
-cached, missed (the reason), output, failed, ended (the seconds it took), or warning."""
+cached, missed (the reason), output, failed, ended (the seconds it took), or warning. The keyword ``stage`` comes with
+running, and ``is_stderr`` with output."""
 
 
 @dataclass(frozen=True)
@@ -49,6 +50,14 @@ class BuildRequest:
     """For base images, by registry (``quay.io``) or a part of its repositories (``quay.io/team``)."""
     contexts: Mapping[str, str] = field(default_factory=dict)
     """Named contexts: images by lower-case name. In the Dockerfile these names override stages and images."""
+    hosts: Sequence[tuple[str, str]] = ()
+    """More names and their addresses for /etc/hosts of RUN."""
+    shm_bytes: int = 0
+    """The size of /dev/shm of RUN; 0: that of a pod."""
+    no_cache_stages: Sequence[str] = ()
+    """The stages, by lower-case name, for which ``use_cache`` is false."""
+    hide_ignored: bool = False
+    """Remove the Dockerfile and .dockerignore from the context if .dockerignore excludes them."""
 
 
 @dataclass(frozen=True)

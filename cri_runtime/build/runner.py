@@ -10,8 +10,8 @@ from cri_runtime.build.mounts import Bound
 from cri_runtime.build.state import RunCommand
 from cri_runtime.session import Session
 
-Output = Callable[[str], None]
-"""Called with each line that the command writes."""
+Output = Callable[[str, bool], None]
+"""Called with each line that the command writes, and whether it went to stderr."""
 
 
 class Shell(Session, Protocol):

@@ -45,9 +45,9 @@ class _Step:
     """``2/7``, numbered in the order in which steps begin."""
     report: Report
 
-    def say(self, status: str, text: str) -> None:
+    def say(self, status: str, text: str, **more: object) -> None:
         """Report a status of this step."""
-        self.report(self.number, status, text)
+        self.report(self.number, status, text, **more)
 
 
 @dataclass
@@ -132,11 +132,14 @@ class Stages:
         async def source(name: str, line: int) -> Sequence[Digest]:
             return await self._source(stage, name, line)
 
-        performer = Performer(self._tools, self._request, self._context, self._now, self._epoch, source)
+        request = self._request
+        if stage.name in request.no_cache_stages:
+            request = replace(request, use_cache=False)
+        performer = Performer(self._tools, request, self._context, self._now, self._epoch, source)
         for position, instruction in enumerate(instructions):
             names = (*self._request.tags[:1], self._request.target, stage.title, str(position))
             place = " ".join(names if self._platform == Platform.host() else (*names, str(self._platform)))
-            step, began = self._announce(instruction.text, place), time.monotonic()
+            step, began = self._announce(stage, instruction.text, place), time.monotonic()
             await self._instruction(built, instruction, performer, step)
             step.say("ended", f"{time.monotonic() - began:.1f}")
         return built
@@ -151,7 +154,7 @@ class Stages:
         return [layer.chain_id for layer in image.layers]
 
     async def _begin(self, stage: plan.Stage) -> _Built:
-        self._announce(f"FROM {self._title(stage.base)}" + (f" AS {stage.name}" if stage.name else ""))
+        self._announce(stage, f"FROM {self._title(stage.base)}" + (f" AS {stage.name}" if stage.name else ""))
         if isinstance(stage.base, int):
             base = await self._built[stage.base]
             state = self._state(base.state.config, base.state.variables)
@@ -192,10 +195,10 @@ class Stages:
         self._steps += len(triggered)
         return triggered
 
-    def _announce(self, text: str, place: str = "") -> _Step:
+    def _announce(self, stage: plan.Stage, text: str, place: str = "") -> _Step:
         self._begun += 1
         step = _Step(text, place, f"{self._begun}/{self._steps}", self._report)
-        step.say("running", text)
+        step.say("running", text, stage=stage.title)
         return step
 
     async def _instruction(self, built: _Built, instruction: Instruction, performer: Performer, step: _Step) -> None:

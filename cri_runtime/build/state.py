@@ -106,6 +106,9 @@ class RunCommand:
     """Proxy variables. The cache ignores them, since the proxy does not change the result."""
     architecture: str = ""
     """The architecture of the image's programs; empty if unknown."""
+    hosts: tuple[tuple[str, str], ...] = ()
+    """More names and their addresses for /etc/hosts. The cache ignores them, and ``shm_bytes``."""
+    shm_bytes: int = 0
 
 
 Action = CopyFiles | MakeDirectory | RunCommand

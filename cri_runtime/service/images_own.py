@@ -2,8 +2,10 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
+from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
+from ipaddress import ip_address
 from pathlib import Path
 
 import grpc
@@ -100,13 +102,30 @@ class Images(images_pb2_grpc.ImagesServicer):
     @answers
     async def Prune(self, request: pb.PruneRequest, context: grpc.aio.ServicerContext) -> pb.PruneResponse:
         """Remove nameless or unused images, the build cache, and unreferenced content."""
-        mounts = 0
-        if not request.images:
-            await asyncio.to_thread(self._builder.cache.clear)
-            mounts = await asyncio.to_thread(self._builder.cache_mounts.clear)
+        mounts, entries = 0, frozenset(request.cache_entries)
+        if entries or not request.images:
+            await asyncio.to_thread(self._builder.cache.clear, entries)
+            mounts = await asyncio.to_thread(self._builder.cache_mounts.clear, entries)
+        if entries:
+            return pb.PruneResponse(freed_bytes=await self._store.sweep() + mounts)
         removal = await self._store.prune(request.all, frozenset(request.images))
         freed = removal.freed_bytes + mounts
         return pb.PruneResponse(deleted=[*removal.untagged, *removal.deleted], freed_bytes=freed)
+
+    @answers
+    async def ListBuildCache(
+        self, request: pb.ListBuildCacheRequest, context: grpc.aio.ServicerContext
+    ) -> pb.ListBuildCacheResponse:
+        """List the records of the build cache, and the cache mounts."""
+        shared = {None, *(layer.chain_id for image in self._store.images() for layer in image.layers)}
+        answer = pb.ListBuildCacheResponse()
+        for key, record, used_s in await asyncio.to_thread(lambda: list(self._builder.cache.records())):
+            snapshot = self._store.snapshots.get(record.chain_id) if record.chain_id else None
+            size = snapshot.size_bytes if snapshot else 0
+            answer.entries.add(id=key, is_shared=record.chain_id in shared, size_bytes=size, used_s=used_s)
+        for name, size, used_s in await asyncio.to_thread(self._builder.cache_mounts.sizes):
+            answer.entries.add(id=name, is_mount=True, size_bytes=size, used_s=used_s)
+        return answer
 
     @answers
     async def Pull(self, request: pb.PullRequest, context: grpc.aio.ServicerContext) -> None:
@@ -168,7 +187,7 @@ class Images(images_pb2_grpc.ImagesServicer):
             async def operation(offer: Offer) -> str:
                 image = await self._builder.build(
                     self._with_shell(request, offer) if first.start.shell_on_error else request,
-                    lambda step, status, text: offer(pb.Progress(id=step, status=status, text=text)),
+                    lambda step, status, text, **more: offer(pb.Progress(id=step, status=status, text=text, **more)),
                 )
                 return image.id
 
@@ -346,7 +365,19 @@ def _build_request(start: pb.BuildStart, context: Path) -> BuildRequest:
         network=_network(start.network),
         logins={host: _login(auth) for host, auth in start.logins.items()},
         contexts=dict(start.contexts),
+        hosts=[_host(text) for text in start.hosts],
+        shm_bytes=max(start.shm_bytes, 0),
+        no_cache_stages=[name.lower() for name in start.no_cache_stages],
+        hide_ignored=start.hide_ignored,
     )
+
+
+def _host(text: str) -> tuple[str, str]:
+    name, _, address = text.partition("=" if "=" in text else ":")
+    with suppress(ValueError):
+        if name.split() == [name]:
+            return name, str(ip_address(address.removeprefix("[").removesuffix("]")))
+    raise ImageInputError(f'invalid host "{text}": write NAME=ADDRESS, such as db=10.0.0.5')
 
 
 def _network(text: str) -> str:

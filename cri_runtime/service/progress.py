@@ -21,8 +21,9 @@ class _Latest:
 
     def offer(self, progress: pb.Progress) -> None:
         """Add a message."""
-        self._lines += bool(progress.text)
-        self._waiting[progress.id, self._lines if progress.text else 0] = progress
+        is_line = bool(progress.text) or progress.status == "output"
+        self._lines += is_line
+        self._waiting[progress.id, self._lines if is_line else 0] = progress
         self._changed.set()
 
     def close(self) -> None:

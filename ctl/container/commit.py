@@ -60,8 +60,8 @@ async def commit(
 
     A Dockerfile tells how an image is made, where this cannot: 'ctl image build'.
     """
-    from ctl.image.context import joined, tar_directory
-    from ctl.image.ignore import Ignore
+    from cri_runtime.build.context.ignore import Ignore
+    from cri_runtime.build.context.packing import joined, tar_directory
 
     reference = _full_name(reference) if reference else ""
     container = await node.find(name)

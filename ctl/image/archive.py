@@ -6,11 +6,11 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from cri_runtime.build.context.ignore import Ignore
+from cri_runtime.build.context.packing import CHUNK_BYTES, joined, tar_directory
 from ctl.errors import CtlError
-from ctl.image.context import CHUNK_BYTES, joined, tar_directory
 from ctl.image.contract import pb
 from ctl.image.group import familiar, image_command
-from ctl.image.ignore import Ignore
 from ctl.image.output import write_layout, write_stream
 from ctl.parsing import cli
 

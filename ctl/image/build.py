@@ -8,15 +8,16 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 
+from cri_runtime.build.context import remote
+from cri_runtime.build.context.ignore import Ignore
+from cri_runtime.build.context.packing import CHUNK_BYTES, HEAD_BYTES, is_archive, joined, tar_directory
 from ctl.connecting.access import has_more_servers
 from ctl.errors import CtlError
-from ctl.image import elsewhere
-from ctl.image.context import CHUNK_BYTES, DOCKERFILE, joined, read_dockerfile, read_ignore, tar_directory
+from ctl.image.context import DOCKERFILE, read_dockerfile, read_ignore
 from ctl.image.contexts import named_contexts
 from ctl.image.contract import pb
 from ctl.image.credentials import all_logins, find_login
 from ctl.image.group import familiar, image_command
-from ctl.image.ignore import Ignore
 from ctl.image.output import parse_output, write_output
 from ctl.image.progress import Steps, Transfer, steps_on
 from ctl.parsing import cli
@@ -28,8 +29,6 @@ if TYPE_CHECKING:
     from protos.knarr.images_pb2_grpc import ImagesStub
 
 _EPOCH_ARG = "SOURCE_DATE_EPOCH"
-TAR_MAGIC_AT = 257
-COMPRESSED = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"BZh", b"\xfd7zXZ\0")
 _PROXY_KEYS = ("httpProxy", "httpsProxy", "ftpProxy", "noProxy", "allProxy")
 
 
@@ -63,6 +62,7 @@ _PROXY_KEYS = ("httpProxy", "httpsProxy", "ftpProxy", "noProxy", "allProxy")
     default="default",
     help="Network of RUN [a pod's own]; host also allows RUN --network=host.",
 )
+@cli.option("--add-host", "hosts", multiple=True, metavar="NAME=ADDRESS", help="Add to /etc/hosts of RUN; repeatable.")
 @cli.option(
     "-o",
     "--output",
@@ -323,12 +323,12 @@ def _open_context(context: str, dockerfile: str | None, start: "BuildStart", ope
         if dockerfile == "-":
             raise CtlError("stdin cannot be both the Dockerfile and the context")
         return _from_stream(sys.stdin.buffer, dockerfile, start)
-    if elsewhere.is_url(context):
+    if remote.is_url(context):
         if dockerfile == "-":
             start.dockerfile = sys.stdin.buffer.read()
-        return _from_stream(elsewhere.download(context, opened), dockerfile, start)
-    if elsewhere.is_repository(context) and not Path(context).exists():
-        return _from_repository(elsewhere.clone(context, opened), dockerfile, start)
+        return _from_stream(remote.download(context, opened), dockerfile, start)
+    if remote.is_repository(context) and not Path(context).exists():
+        return _from_repository(remote.clone(context, opened), dockerfile, start)
     path = Path(context)
     if path.is_file():
         return _from_stream(path.open("rb"), dockerfile, start)
@@ -351,8 +351,8 @@ def _from_repository(path: Path, dockerfile: str | None, start: "BuildStart") ->
 
 
 def _from_stream(file: IO[bytes], dockerfile: str | None, start: "BuildStart") -> Iterator[bytes]:
-    head = file.read(TAR_MAGIC_AT + 5)
-    if not (head[TAR_MAGIC_AT:] == b"ustar" or head.startswith(COMPRESSED)):
+    head = file.read(HEAD_BYTES)
+    if not is_archive(head):
         start.dockerfile = head + file.read()
         return iter(())
     if start.dockerfile:

@@ -1,17 +1,10 @@
-"""Sends the build context: a directory as a tar stream, without the files that .dockerignore excludes."""
+"""Finds the Dockerfile and the .dockerignore of a directory."""
 
-import os
-import stat
-import tarfile
-from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from cri_runtime.images.tarheader import header_bytes
+from cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
 from ctl.errors import CtlError
-from ctl.image.ignore import Ignore, IgnoreError
-from knarr.text import decode_text
 
-CHUNK_BYTES = 1 << 18
 DOCKERFILE = "Dockerfile"
 
 
@@ -37,92 +30,13 @@ def read_dockerfile(context: Path, name: str | None) -> bytes:
 
 
 def read_ignore(context: Path, dockerfile: str | None) -> Ignore:
-    """The rules of ``<Dockerfile>.dockerignore``, else of ``.dockerignore``, else none. Raises CtlError."""
+    """The rules of ``<Dockerfile>.dockerignore``, else of ``.dockerignore``, else none. Raises CtlError, BuildError."""
     named = find_dockerfile(context, dockerfile)
-    for path in (named.with_name(f"{named.name}.dockerignore"), context / ".dockerignore"):
+    for path in (named.with_name(named.name + DOCKERIGNORE), context / DOCKERIGNORE):
         try:
-            return Ignore(decode_text(path.read_bytes()).split("\n"))
+            return Ignore.read(path.read_bytes(), path)
         except (FileNotFoundError, NotADirectoryError):
             continue
-        except (OSError, UnicodeDecodeError, IgnoreError) as err:
+        except OSError as err:
             raise CtlError(f"{path}: {err}") from None
     return Ignore()
-
-
-def tar_directory(context: Path, ignore: Ignore) -> Iterator[bytes]:
-    """The directory as a tar stream in pieces: sorted, owned by root, of any depth. Raises CtlError, which names an
-    unreadable file."""
-    folders = [""]
-    links: dict[tuple[int, int], str] = {}
-    try:
-        while folders:
-            prefix = folders.pop()
-            with os.scandir(f"{context}/{prefix}") as listing:
-                entries = sorted(listing, key=lambda entry: entry.name)
-            inner = [entry for entry in entries if entry.is_dir(follow_symlinks=False)]
-            for entry in entries:
-                if not entry.is_dir(follow_symlinks=False) and not ignore.excludes(prefix + entry.name):
-                    yield from _entry(entry, prefix + entry.name, links)
-            inner = [entry for entry in inner if not ignore.prunes(prefix + entry.name)]
-            for entry in inner:
-                if not ignore.excludes(prefix + entry.name):
-                    yield from _entry(entry, prefix + entry.name, links)
-            folders += [f"{prefix}{entry.name}/" for entry in reversed(inner)]
-    except OSError as err:
-        raise CtlError(f"cannot send the build context: {err}") from err
-    yield b"\0" * tarfile.BLOCKSIZE * 2
-
-
-def joined(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Join small pieces, so that each message has a reasonable size."""
-    data = bytearray()
-    for chunk in chunks:
-        data += chunk
-        if len(data) >= CHUNK_BYTES:
-            yield bytes(data)
-            data.clear()
-    if data:
-        yield bytes(data)
-
-
-def _entry(dir_entry: "os.DirEntry[str]", name: str, links: dict[tuple[int, int], str]) -> Iterator[bytes]:
-    """The tar entry of a file, directory or symbolic link. ``links`` maps each file with several hard links to the name
-    under which it was sent first."""
-    st = dir_entry.stat(follow_symlinks=False)
-    entry = tarfile.TarInfo(name)
-    entry.mode, entry.mtime = stat.S_IMODE(st.st_mode), int(st.st_mtime)
-    if stat.S_ISREG(st.st_mode):
-        first = links.setdefault((st.st_dev, st.st_ino), name) if st.st_nlink > 1 else name
-        if first == name:
-            yield from _file(dir_entry.path, entry)
-            return
-        entry.type, entry.linkname = tarfile.LNKTYPE, first
-        yield header_bytes(entry)
-        return
-    if stat.S_ISDIR(st.st_mode):
-        entry.type = tarfile.DIRTYPE
-    elif stat.S_ISLNK(st.st_mode):
-        entry.type, entry.linkname = tarfile.SYMTYPE, str(Path(dir_entry.path).readlink())
-    else:
-        return  # skip sockets, fifos and devices
-    yield header_bytes(entry)
-
-
-def _file(path: str, entry: tarfile.TarInfo) -> Iterator[bytes]:
-    """A file, with exactly the size in its header even if it changes meanwhile. A small file is one piece."""
-    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        left = entry.size = os.fstat(fd).st_size
-        piece = header_bytes(entry)
-        while left:
-            chunk = os.read(fd, min(left, CHUNK_BYTES))
-            if not chunk:
-                raise OSError(f"{path} became shorter while it was read")
-            left -= len(chunk)
-            piece += chunk
-            if left:
-                yield piece
-                piece = b""
-    finally:
-        os.close(fd)
-    yield piece + bytes(-entry.size % tarfile.BLOCKSIZE)

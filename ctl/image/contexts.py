@@ -6,11 +6,12 @@ from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from cri_runtime.build.context import remote
+from cri_runtime.build.context.ignore import Ignore
+from cri_runtime.build.context.packing import CHUNK_BYTES, joined, tar_directory
 from ctl.errors import CtlError
-from ctl.image import elsewhere
-from ctl.image.context import CHUNK_BYTES, joined, read_ignore, tar_directory
+from ctl.image.context import read_ignore
 from ctl.image.contract import pb
-from ctl.image.ignore import Ignore
 from knarr.rpc.calls import CallFailed
 
 if TYPE_CHECKING:
@@ -53,7 +54,7 @@ def is_image(place: str) -> bool:
     """Whether a place is the name of an image. Raises CtlError for a directory that does not exist."""
     if place.startswith(IMAGE):
         return True
-    if Path(place).exists() or elsewhere.is_url(place) or elsewhere.is_repository(place):
+    if Path(place).exists() or remote.is_url(place) or remote.is_repository(place):
         return False
     if place.startswith((".", "/", "~")) or "://" in place:
         raise CtlError(f"--build-context: there is no directory {place}")
@@ -65,9 +66,9 @@ def _open(place: str, opened: ExitStack) -> Iterator[bytes]:
     path = Path(place)
     if path.is_dir():
         return tar_directory(path, read_ignore(path, None))
-    if not path.exists() and elsewhere.is_repository(place):
-        return tar_directory(elsewhere.clone(place, opened), Ignore())
-    file = opened.enter_context(path.open("rb")) if path.exists() else elsewhere.download(place, opened)
+    if not path.exists() and remote.is_repository(place):
+        return tar_directory(remote.clone(place, opened), Ignore())
+    file = opened.enter_context(path.open("rb")) if path.exists() else remote.download(place, opened)
     return iter(lambda: file.read(CHUNK_BYTES), b"")
 
 

@@ -5,8 +5,8 @@ from contextlib import ExitStack
 from itertools import chain
 from typing import IO, TYPE_CHECKING
 
+from cri_runtime.build.context import remote
 from ctl.errors import CtlError
-from ctl.image import elsewhere
 from ctl.image.changes import changes_option
 from ctl.image.contract import pb
 from ctl.image.group import image_command
@@ -43,8 +43,8 @@ async def import_(
 
 def _open(source: str, opened: ExitStack) -> IO[bytes]:
     """The archive as a file. Raises CtlError."""
-    if elsewhere.is_url(source):
-        return elsewhere.download(source, opened)
+    if remote.is_url(source):
+        return remote.download(source, opened)
     if source != "-":
         try:
             return opened.enter_context(open(source, "rb"))  # noqa: PTH123

@@ -72,7 +72,7 @@ def _send(endpoint: str, response: pb.TraceResponse) -> None:
     from urllib.error import URLError
     from urllib.request import Request
 
-    from ctl.console.reading import open_url
+    from knarr.proxies import open_url
 
     if not endpoint.startswith(("http://", "https://")):
         raise CtlError(f"${ENDPOINT} is {endpoint!r}, and no URL such as http://localhost:4318")

@@ -15,9 +15,10 @@ from typing import Any
 
 import pytest
 
+from cri_runtime.build.context.packing import tar_directory
 from cri_runtime.build.execute import BuildRequest
 from cri_runtime.images.export import export
-from ctl.image.context import read_ignore, tar_directory
+from ctl.image.context import read_ignore
 
 pytestmark = pytest.mark.root
 

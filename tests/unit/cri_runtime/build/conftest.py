@@ -90,7 +90,7 @@ def build(store: ImageStore, builder: Builder, tmp_path: Path) -> Build:
         write_tar(context, files or {})
         steps: list[tuple[str, str, str]] = []
         request = BuildRequest(dockerfile.encode(), context, **fields)
-        image = await builder.build(request, lambda *step: steps.append(step))
+        image = await builder.build(request, lambda *step, **more: steps.append(step))
         return Result(store, image, steps)
 
     return run

@@ -13,10 +13,9 @@ from typing import Any
 import pytest
 from claims import free_port
 
-from cri_runtime.build.errors import DockerfileError, StepFailed
+from cri_runtime.build.context import remote
+from cri_runtime.build.errors import BuildError, DockerfileError, StepFailed
 from cri_runtime.build.git import Repository, parse_repository
-from ctl.errors import CtlError
-from ctl.image import elsewhere
 
 COMMIT_TIME_S = 1_000_000_000
 
@@ -91,10 +90,10 @@ def _connects(port: int) -> bool:
 
 def test_a_repository_may_be_the_context(repository: str) -> None:
     with ExitStack() as opened:
-        folder = elsewhere.clone(f"{repository}#v1:docs", opened)
+        folder = remote.clone(f"{repository}#v1:docs", opened)
         assert [(path.name, path.read_text()) for path in folder.iterdir()] == [("a", "first")]
-        with pytest.raises(CtlError, match='no directory "nosuch"'):
-            elsewhere.clone(f"{repository}#main:nosuch", opened)
+        with pytest.raises(BuildError, match='no directory "nosuch"'):
+            remote.clone(f"{repository}#main:nosuch", opened)
     assert not folder.exists()
 
 

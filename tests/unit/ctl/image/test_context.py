@@ -8,11 +8,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from cri_runtime.build.context.ignore import Ignore
+from cri_runtime.build.context.packing import tar_directory
 from ctl.errors import CtlError
 from ctl.image.build import _build_arg, _build_args
-from ctl.image.context import read_dockerfile, read_ignore, tar_directory
+from ctl.image.context import read_dockerfile, read_ignore
 from ctl.image.group import familiar
-from ctl.image.ignore import Ignore
 from ctl.image.progress import Transfer
 from knarr.linux.trees import remove_tree
 

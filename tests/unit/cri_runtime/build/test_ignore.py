@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ctl.image.ignore import Ignore, IgnoreError
+from cri_runtime.build.context.ignore import Ignore, IgnoreError
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,7 @@ def test_a_pruned_directory_has_nothing_to_send(rules: list[tuple[str, list[str]
 
 
 def test_a_context_is_the_same_whoever_owns_it(tmp_path: Path) -> None:
-    from ctl.image.context import tar_directory
+    from cri_runtime.build.context.packing import tar_directory
 
     (tmp_path / "d").mkdir()
     (tmp_path / "d/f").write_text("x" * 1000)

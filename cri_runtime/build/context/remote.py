@@ -1,6 +1,6 @@
-"""Fetches remote build contexts: a git repository, or the URL of an archive or Dockerfile.
+"""Fetch remote build contexts: a git repository, or the URL of an archive or Dockerfile. Blocks.
 
-This command fetches them, not the runtime, because it has the user's ssh agent, keys and proxy settings.
+The runtime's client fetches them, because ``ctl`` has the user's keys and proxy settings.
 """
 
 import re
@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import IO, cast
 
-from ctl.errors import CtlError
+from cri_runtime.build.errors import BuildError
 
 _GIT = re.compile(r"(?:git|ssh)://|[\w.-]+@[\w.-]+:|github\.com/|https?://[^#?]+\.git(?:[#?]|\Z)")
 _TIMEOUT_S = 60
@@ -28,49 +28,42 @@ def is_url(context: str) -> bool:
 
 def clone(context: str, opened: ExitStack) -> Path:
     """Clone a repository; returns the directory that the context names, valid until ``opened`` closes. Raises
-    CtlError."""
+    BuildError."""
     import asyncio
 
-    from cri_runtime.build.errors import BuildError
     from cri_runtime.build.git import clone as fetch
     from cri_runtime.build.git import parse_repository
-    from knarr.redaction import redacted
 
     if context.startswith("github.com/"):
         address, mark, rest = f"https://{context}".partition("#")
         context = f"{address.removesuffix('/').removesuffix('.git')}.git{mark}{rest}"
     folder = Path(opened.enter_context(tempfile.TemporaryDirectory(prefix="knarr-context-")))
-    try:
-        repository = parse_repository(context)
-        if repository is None:
-            raise CtlError(f"{redacted(context)} is no address of a git repository")
-        asyncio.run(fetch(repository, folder))
-    except BuildError as err:
-        raise CtlError(str(err)) from err
+    repository = parse_repository(context)
+    if repository is None:
+        raise BuildError(0, f"{context} is no address of a git repository")
+    asyncio.run(fetch(repository, folder))
     return inside(folder, repository.folder)
 
 
 def inside(folder: Path, name: str) -> Path:
-    """A directory below ``folder``. The files are untrusted, so refuse links that lead out of it. Raises CtlError."""
+    """A directory below ``folder``. The files are untrusted, so refuse links that leave it. Raises BuildError."""
     path = (folder / name).resolve()
     if not path.is_dir() or not path.is_relative_to(folder.resolve()):
-        raise CtlError(f'the repository has no directory "{name}"')
+        raise BuildError(0, f'the repository has no directory "{name}"')
     return path
 
 
 def download(url: str, opened: ExitStack) -> IO[bytes]:
-    """Download a URL; the file is valid until ``opened`` closes. Raises CtlError."""
+    """Download a URL; the file is valid until ``opened`` closes. Raises BuildError."""
     import gzip
     import http.client
     import urllib.error
     import urllib.request
 
     from cri_runtime.build.git import without_login
-    from ctl.console.reading import open_url
-    from knarr.redaction import redacted
+    from knarr.proxies import open_url
 
     url, login = without_login(url)
-    shown = redacted(url)  # URLs may have signatures in them
     request = urllib.request.Request(url, headers={"Accept-Encoding": "identity", "User-Agent": "knarr"})
     if login:
         request.add_unredirected_header(*login.split(": ", 1))  # not sent to other servers after a redirect
@@ -80,8 +73,10 @@ def download(url: str, opened: ExitStack) -> IO[bytes]:
             packed = answer.headers.get("Content-Encoding", "") in ("gzip", "x-gzip")  # some servers compress anyway
             shutil.copyfileobj(gzip.GzipFile(fileobj=answer) if packed else answer, spool)
     except urllib.error.HTTPError as err:
-        raise CtlError(f"cannot fetch the build context {shown}: the server answers {err.code} {err.reason}") from err
+        raise BuildError(
+            0, f"cannot fetch the build context {url}: the server answers {err.code} {err.reason}"
+        ) from err
     except (OSError, ValueError, http.client.HTTPException, EOFError) as err:
-        raise CtlError(f"cannot fetch the build context {shown}: {getattr(err, 'reason', err)}") from err
+        raise BuildError(0, f"cannot fetch the build context {url}: {getattr(err, 'reason', err)}") from err
     spool.seek(0)
     return cast(IO[bytes], spool)

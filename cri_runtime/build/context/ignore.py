@@ -10,6 +10,10 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
+from cri_runtime.build.errors import BuildError
+from knarr.text import decode_text
+
+DOCKERIGNORE = ".dockerignore"
 _CHAR = r"(?:\\.|[^\\\]-])"
 _PART = re.compile(rf"\*\*/?|\[\^?+(?:{_CHAR}(?:-{_CHAR})?)++\]|\\.|.", re.DOTALL)
 """One part of a pattern: ``**``, a class of characters, an escaped character, or any other."""
@@ -32,6 +36,19 @@ class Ignore:
     def __init__(self, lines: Iterable[str] = ()) -> None:
         """Read the file's lines. Raises IgnoreError."""
         self._rules = [rule for number, line in enumerate(lines, 1) if (rule := _rule(number, line))]
+
+    @classmethod
+    def read(cls, content: bytes, name: object = DOCKERIGNORE) -> "Ignore":
+        """Read the file's content. Raises BuildError, which begins with ``name``."""
+        try:
+            return cls(decode_text(content).split("\n"))
+        except (UnicodeDecodeError, IgnoreError) as err:
+            raise BuildError(0, f"{name}: {err}") from None
+
+    @property
+    def patterns(self) -> list[str]:
+        """The patterns without comments, blanks and needless parts of paths, as a BuildKit client takes them."""
+        return ["!" * rule.keeps + "/".join(rule.names) for rule in self._rules if rule.names != ("",)]
 
     def excludes(self, path: str) -> bool:
         """Whether the file or directory ``path`` (relative, with ``/``) is left out."""

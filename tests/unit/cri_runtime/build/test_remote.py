@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from ctl.errors import CtlError
+from cri_runtime.build.context.remote import download, inside, is_repository, is_url
+from cri_runtime.build.errors import BuildError
 from ctl.image.build import _open_context
 from ctl.image.contract import pb
-from ctl.image.elsewhere import download, inside, is_repository, is_url
 
 
 @pytest.mark.parametrize(
@@ -73,13 +73,13 @@ def test_a_url_may_be_a_dockerfile(site: str, path: str) -> None:
 def test_a_url_may_have_a_login_which_no_error_shows(site: str) -> None:
     with ExitStack() as opened:
         assert download(f"{site}/locked".replace("//", "//me:hunter2@"), opened).read() == b"FROM x"
-        with pytest.raises(CtlError, match="the server answers 401") as failure:
+        with pytest.raises(BuildError, match="the server answers 401") as failure:
             download(f"{site}/locked".replace("//", "//me:hunter3@"), opened)
     assert "hunter3" not in str(failure.value)
 
 
 def test_a_failed_download_is_reported(site: str) -> None:
-    with ExitStack() as opened, pytest.raises(CtlError, match="/none: the server answers 404"):
+    with ExitStack() as opened, pytest.raises(BuildError, match="/none: the server answers 404"):
         download(f"{site}/none", opened)
 
 
@@ -87,5 +87,5 @@ def test_no_link_leads_out_of_a_repository(tmp_path: Path) -> None:
     (tmp_path / "r/in").mkdir(parents=True)
     (tmp_path / "r/out").symlink_to(tmp_path)
     assert inside(tmp_path / "r", "in") == (tmp_path / "r/in").resolve()
-    with pytest.raises(CtlError, match='no directory "out"'):
+    with pytest.raises(BuildError, match='no directory "out"'):
         inside(tmp_path / "r", "out")

@@ -1,0 +1,100 @@
+"""Pack a directory as a tar stream, without the files that .dockerignore excludes."""
+
+import os
+import stat
+import tarfile
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from cri_runtime.build.context.ignore import Ignore
+from cri_runtime.build.errors import BuildError
+from cri_runtime.images.tarheader import header_bytes
+
+CHUNK_BYTES = 1 << 18
+_TAR_MAGIC_AT = 257
+_COMPRESSED = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"BZh", b"\xfd7zXZ\0")
+HEAD_BYTES = _TAR_MAGIC_AT + 5
+
+
+def is_archive(head: bytes) -> bool:
+    """Whether a file that begins with these ``HEAD_BYTES`` is a tar archive, plain or compressed."""
+    return head[_TAR_MAGIC_AT:HEAD_BYTES] == b"ustar" or head.startswith(_COMPRESSED)
+
+
+def tar_directory(context: Path, ignore: Ignore) -> Iterator[bytes]:
+    """The directory as a tar stream in pieces: sorted, owned by root, of any depth. Raises BuildError, which names
+    an unreadable file."""
+    folders = [""]
+    links: dict[tuple[int, int], str] = {}
+    try:
+        while folders:
+            prefix = folders.pop()
+            with os.scandir(f"{context}/{prefix}") as listing:
+                entries = sorted(listing, key=lambda entry: entry.name)
+            inner = [entry for entry in entries if entry.is_dir(follow_symlinks=False)]
+            for entry in entries:
+                if not entry.is_dir(follow_symlinks=False) and not ignore.excludes(prefix + entry.name):
+                    yield from _entry(entry, prefix + entry.name, links)
+            inner = [entry for entry in inner if not ignore.prunes(prefix + entry.name)]
+            for entry in inner:
+                if not ignore.excludes(prefix + entry.name):
+                    yield from _entry(entry, prefix + entry.name, links)
+            folders += [f"{prefix}{entry.name}/" for entry in reversed(inner)]
+    except OSError as err:
+        raise BuildError(0, f"cannot send the build context: {err}") from err
+    yield b"\0" * tarfile.BLOCKSIZE * 2
+
+
+def joined(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Join small pieces, so that each message has a reasonable size."""
+    data = bytearray()
+    for chunk in chunks:
+        data += chunk
+        if len(data) >= CHUNK_BYTES:
+            yield bytes(data)
+            data.clear()
+    if data:
+        yield bytes(data)
+
+
+def _entry(dir_entry: "os.DirEntry[str]", name: str, links: dict[tuple[int, int], str]) -> Iterator[bytes]:
+    """The tar entry of a file, directory or symbolic link. ``links`` maps each file with several hard links to the name
+    under which it was sent first."""
+    st = dir_entry.stat(follow_symlinks=False)
+    entry = tarfile.TarInfo(name)
+    entry.mode, entry.mtime = stat.S_IMODE(st.st_mode), int(st.st_mtime)
+    if stat.S_ISREG(st.st_mode):
+        first = links.setdefault((st.st_dev, st.st_ino), name) if st.st_nlink > 1 else name
+        if first == name:
+            yield from _file(dir_entry.path, entry)
+            return
+        entry.type, entry.linkname = tarfile.LNKTYPE, first
+        yield header_bytes(entry)
+        return
+    if stat.S_ISDIR(st.st_mode):
+        entry.type = tarfile.DIRTYPE
+    elif stat.S_ISLNK(st.st_mode):
+        entry.type, entry.linkname = tarfile.SYMTYPE, str(Path(dir_entry.path).readlink())
+    else:
+        return  # skip sockets, fifos and devices
+    yield header_bytes(entry)
+
+
+def _file(path: str, entry: tarfile.TarInfo) -> Iterator[bytes]:
+    """A file, with exactly the size in its header even if it changes meanwhile. A small file is one piece."""
+    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        left = entry.size = os.fstat(fd).st_size
+        piece = header_bytes(entry)
+        while left:
+            chunk = os.read(fd, min(left, CHUNK_BYTES))
+            if not chunk:
+                raise OSError(f"{path} became shorter while it was read")
+            left -= len(chunk)
+            piece += chunk
+            if left:
+                yield piece
+                piece = b""
+    finally:
+        os.close(fd)
+    yield piece + bytes(-entry.size % tarfile.BLOCKSIZE)
