@@ -1,7 +1,7 @@
 """``python -m cri_runtime --teardown``: removes everything that the daemon and its pods keep in the kernel.
 
 Use it to give up a node, when the daemon is stopped or was killed. It first ends the remaining pods, with the same
-recovery as at any start. Then it removes cgroups, bridge, packet filter table, forwarding settings and mounts. Images
+recovery as at any start. Then it removes cgroups, bridges, packet filter tables, forwarding settings and mounts. Images
 stay on disk, and so do the files of containers that their user may start again (``ctl container``).
 """
 
@@ -16,6 +16,7 @@ from cri_runtime.build.pod_runner import PodRunner
 from cri_runtime.cgroups import detect
 from cri_runtime.daemon import Config, make_network, prepare, sole_owner
 from cri_runtime.images.errors import ImageNotFound
+from cri_runtime.network.node import USER_BRIDGES, remove_user_bridges
 from cri_runtime.network.types import Network
 from cri_runtime.pod.client import Zygote
 from cri_runtime.pod.containers import Containers
@@ -58,6 +59,7 @@ async def teardown(config: Config) -> None:
             await end_pods(config, network)
             for point in mounts_below(config.state, config.root):
                 umount2(str(point), MNT_DETACH)
+            remove_user_bridges(config.state / USER_BRIDGES)
             await network.teardown()
         finally:
             await network.aclose()

@@ -10,6 +10,7 @@ from pathlib import Path
 from grpc_health.v1 import health_pb2
 
 from control.client import Client
+from knarr.dns.upstream import Upstream
 from knarr.rpc.measured import measured_server
 from knarr.rpc.serving import TLS
 from knarr.rpc.serving import running as running_server
@@ -18,7 +19,6 @@ from proxy import dataplane, manifests
 from proxy.dataplane import DataPlane
 from proxy.dns.server import Resolver
 from proxy.dns.server import serve as serve_dns
-from proxy.dns.upstream import Upstream
 from proxy.executors import Executors
 from proxy.filters import ServiceFilter, table_of
 from proxy.kerneltable import KernelTable

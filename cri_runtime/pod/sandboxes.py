@@ -6,7 +6,7 @@ import logging
 import secrets
 import socket
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -134,6 +134,26 @@ class Sandboxes:
         if ahead is not None:
             await ahead.request("settle", **_settled(record, hostname))
         await durable
+
+    async def set_network(self, name: str, is_attached: bool, mappings: Iterable[cri.PortMapping]) -> tuple[str, ...]:
+        """Connect a ready sandbox to the pod network with these host ports, or disconnect it. Returns its addresses.
+        Raises NotFound, WrongState, InvalidConfig, NetworkError."""
+        sandbox = self._world.sandbox(name)
+        async with sandbox.lock:
+            before = sandbox.record
+            lifecycle.require_ready(before)
+            if before.host_network or extensions.wanted_network(before.message) not in ("", "none"):
+                raise InvalidConfig("pod_sandbox_id", "needs a pod with a network of its own")
+            if not is_attached:
+                await self._detach(before)
+                sandbox.record = replace(before, ips=())
+            elif not before.ips:
+                await self._attach(sandbox)
+            if sandbox.record != before:
+                await self._world.records.save(sandbox.record)
+            if is_attached:
+                await self._world.network.publish(before.id, mappings)
+            return sandbox.record.ips
 
     async def _attach(self, sandbox: Sandbox) -> None:
         record = sandbox.record
@@ -340,7 +360,8 @@ def _hostname(record: SandboxRecord, config: cri.PodSandboxConfig) -> str:
 
 
 def _has_own_address(record: SandboxRecord) -> bool:
-    return not record.host_network and not extensions.wanted_network(record.message)
+    wanted = extensions.wanted_network(record.message)
+    return not record.host_network and (not wanted or (wanted == "none" and bool(record.ips)))
 
 
 def _shim_pod(record: SandboxRecord, state: Path, joined_netns: str) -> dict[str, Any]:

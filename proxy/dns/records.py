@@ -5,11 +5,11 @@ Source: Kubernetes DNS-Based Service Discovery, specification 1.1.0. Pods and re
 
 import ipaddress
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from typing import Protocol
 
 from dnslib import AAAA, CNAME, NS, PTR, QTYPE, RR, SOA, SRV, TXT, A
 
+from knarr.dns.server import NO_DATA, NO_NAME, Answer
 from protos.k8s.core_v1_pb2 import Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from proxy.services import service_of
@@ -39,19 +39,6 @@ class Directory(Protocol):
 
     def slices_at(self, address: str) -> Sequence[EndpointSlice]:
         """The slices that have an endpoint with this address."""
-
-
-@dataclass(frozen=True)
-class Answer:
-    """``exists`` is False if there is no such name. ``alias``: the external name that the records point to."""
-
-    records: tuple[RR, ...] = ()
-    additional: tuple[RR, ...] = ()
-    exists: bool = True
-    alias: str = ""
-
-
-NO_DATA, NO_NAME = Answer(), Answer(exists=False)
 
 
 def resolve(name: str, kind: int, zone: str, directory: Directory) -> Answer | None:

@@ -1,181 +1,30 @@
-"""The DNS server, over UDP and TCP. ``records.py`` resolves the cluster's names."""
+"""The cluster's DNS server. ``records.py`` resolves the cluster's names."""
 
 import asyncio
 import logging
-import random
-import struct
-from bisect import bisect_right
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any
 
-from dnslib import EDNS0, OPCODE, QTYPE, RCODE, DNSError, DNSHeader, DNSQuestion, DNSRecord
-
-from proxy.dns.records import NO_NAME, Answer, Directory, authority, resolve
-from proxy.dns.upstream import NoAnswer, Upstream
+from knarr.dns import server
+from knarr.dns.upstream import PORT, Upstream
+from proxy.dns.records import Directory, authority, resolve
 from proxy.sockets import let_in
 
 log = logging.getLogger(__name__)
 
-PORT = 53
-UDP_BYTES = 512
-"""The largest response over UDP if the client does not allow more (RFC 1035)."""
-UDP_BYTES_MAX = 1232
-"""The largest response over UDP, whatever the client allows: no network fragments it (DNS flag day 2020)."""
-TCP_BYTES = 65535
-RECORD_BYTES_MIN = 12
-IDLE_S = 10.0
 RETRY_S = 5.0
-PENDING_MAX = 1000
-"""How many queries may wait for other servers; more are refused."""
 
 
-class Resolver:
+class Resolver(server.Resolver):
     """Answers queries: for the cluster's names by itself, for all others with ``upstream``."""
 
     def __init__(self, zone: str, directory: Directory, upstream: Upstream) -> None:
-        self.zone, self.directory, self.upstream = zone, directory, upstream
-        self._pending = 0
+        super().__init__(upstream, (authority(zone),))
+        self.zone, self.directory = zone, directory
 
-    def answer(self, message: bytes, tcp: bool = False) -> bytes | None:
-        """Return the response if it is available at once; empty if there must be none. None: call ``ask`` for it."""
-        try:
-            query = DNSRecord.parse(message)
-        except (DNSError, ValueError, IndexError):
-            return _malformed(message)
-        if query.header.qr:
-            return b""  # a response: responding to it could go on for ever
-        if query.header.opcode != OPCODE.QUERY or len(query.questions) != 1:
-            return _failed(query, RCODE.NOTIMP if query.header.opcode != OPCODE.QUERY else RCODE.FORMERR)
-        answer = self._find(query)
-        if answer is None or (answer.alias and query.q.qtype != QTYPE.CNAME):
-            return None
-        return _packed(self._reply(query, answer), query, tcp)
-
-    async def ask(self, message: bytes, tcp: bool = False) -> bytes:
-        """Return the response, with the help of other servers."""
-        query = DNSRecord.parse(message)
-        if self._pending >= PENDING_MAX:
-            return _failed(query, RCODE.REFUSED)
-        self._pending += 1
-        try:
-            answer = self._find(query)
-            if answer is None:
-                return await self.upstream.ask(message, tcp)
-            return _packed(await self._follow(query, answer), query, tcp)
-        except (NoAnswer, DNSError):
-            return _failed(query, RCODE.SERVFAIL)
-        finally:
-            self._pending -= 1
-
-    def _find(self, query: DNSRecord) -> Answer | None:
-        name = str(query.q.qname).rstrip(".").lower()
-        try:
-            return resolve(name, query.q.qtype, self.zone, self.directory)
-        except UnicodeError:  # bytes that no name of ours has
-            return NO_NAME
-
-    def _reply(self, query: DNSRecord, answer: Answer) -> DNSRecord:
-        reply = query.reply(ra=1, aa=1)
-        records = list(answer.records)
-        random.shuffle(records)  # clients use the first
-        reply.add_answer(*records)
-        reply.add_ar(*answer.additional)
-        if not records:
-            reply.add_auth(authority(self.zone))
-        reply.header.rcode = RCODE.NOERROR if answer.exists else RCODE.NXDOMAIN
-        return reply
-
-    async def _follow(self, query: DNSRecord, local: Answer) -> DNSRecord:
-        """Return the alias of an ExternalName service, with the records of the name that it points to."""
-        reply = self._reply(query, local)
-        further = DNSRecord(DNSHeader(id=random.getrandbits(16), rd=1), q=DNSQuestion(local.alias, query.q.qtype))
-        inside = self.answer(further.pack(), tcp=True)
-        answer = DNSRecord.parse(inside or await self.upstream.ask(further.pack()))
-        if answer.header.tc:
-            answer = DNSRecord.parse(await self.upstream.ask(further.pack(), tcp=True))
-        reply.add_answer(*answer.rr)
-        return reply
-
-
-def _packed(reply: DNSRecord, query: DNSRecord, tcp: bool) -> bytes:
-    """Encode a response. If it is too long for the client, keep the question and the answers that fit (RFC 2181, 9).
-
-    The flag TC then tells the client to ask again over TCP. Additional records are left out without it.
-    """
-    offer = next((record for record in query.ar if record.rtype == QTYPE.OPT), None)
-    room = TCP_BYTES if tcp else max(UDP_BYTES, min(offer.edns_len if offer else 0, UDP_BYTES_MAX))
-    options = [EDNS0(udp_len=UDP_BYTES_MAX)] if offer else []  # RFC 6891, 6.1.1
-    reply.add_ar(*options)
-    message: bytes = reply.pack()
-    if len(message) <= room:
-        return message
-    answers, reply.ar = reply.rr, options
-
-    def size(count: int) -> int:
-        reply.rr = answers[:count]
-        return len(reply.pack())
-
-    most = min(len(answers), room // RECORD_BYTES_MIN)
-    reply.rr = answers[: bisect_right(range(1, most + 1), room, key=size)]
-    reply.header.tc = int(len(reply.rr) < len(answers) and not tcp)
-    return bytes(reply.pack())
-
-
-def _failed(query: DNSRecord, code: int) -> bytes:
-    reply = query.reply(ra=1, aa=0)
-    reply.header.rcode = code
-    return _packed(reply, query, tcp=False)
-
-
-def _malformed(message: bytes) -> bytes:
-    """Return FORMERR with the id of the query; nothing if the message has no id or is a response."""
-    if len(message) < 12 or message[2] & 0x80:
-        return b""
-    reply: bytes = DNSRecord(DNSHeader(id=struct.unpack("!H", message[:2])[0], qr=1, rcode=RCODE.FORMERR)).pack()
-    return reply
-
-
-class _Datagrams(asyncio.DatagramProtocol):
-    def __init__(self, resolver: Resolver) -> None:
-        self.resolver = resolver
-        self.tasks: set[asyncio.Task[None]] = set()
-
-    def connection_made(self, transport: Any) -> None:
-        self.transport = transport
-
-    def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
-        answer = self.resolver.answer(data)
-        if answer is None:
-            task = asyncio.create_task(self._ask(data, addr))
-            self.tasks.add(task)
-            task.add_done_callback(self.tasks.discard)
-        elif answer:
-            self.transport.sendto(answer, addr)
-
-    async def _ask(self, data: bytes, addr: tuple[str, int]) -> None:
-        self.transport.sendto(await self.resolver.ask(data), addr)
-
-
-async def _serve_stream(resolver: Resolver, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Serve one connection, one query after the other (RFC 7766)."""
-    try:
-        while True:
-            async with asyncio.timeout(IDLE_S):
-                (length,) = struct.unpack("!H", await reader.readexactly(2))
-                query = await reader.readexactly(length)
-            answer = resolver.answer(query, tcp=True)
-            if answer is None:
-                answer = await resolver.ask(query, tcp=True)
-            if not answer:
-                return
-            writer.write(struct.pack("!H", len(answer)) + answer)
-            async with asyncio.timeout(IDLE_S):
-                await writer.drain()
-    except (EOFError, OSError, TimeoutError):
-        return
-    finally:
-        writer.close()
+    def find(self, name: str, kind: int) -> server.Answer | None:
+        """See :func:`resolve`."""
+        return resolve(name, kind, self.zone, self.directory)
 
 
 async def serve(resolver: Resolver, address: str) -> None:
@@ -193,20 +42,8 @@ async def serve(resolver: Resolver, address: str) -> None:
 @asynccontextmanager
 async def serving(resolver: Resolver, address: str, port: int = PORT) -> AsyncIterator[int]:
     """Serve UDP and TCP for the length of the block; yields the port. Raises OSError if it is in use."""
-    loop = asyncio.get_running_loop()
-    streams = await asyncio.start_server(lambda r, w: _serve_stream(resolver, r, w), address, port)
-    bound: int = streams.sockets[0].getsockname()[1]
-    let_in(streams.sockets[0])
-    try:
-        transport, datagrams = await loop.create_datagram_endpoint(
-            lambda: _Datagrams(resolver), local_addr=(address, bound)
-        )
-        let_in(transport.get_extra_info("socket"))
-        try:
-            yield bound
-        finally:
-            transport.close()
-            for task in list(datagrams.tasks):
-                task.cancel()
-    finally:
-        streams.close()
+    tcp, udp = server.bound(address, port)
+    let_in(tcp)
+    let_in(udp)
+    async with server.serving(resolver, tcp, udp):
+        yield tcp.getsockname()[1]

@@ -14,13 +14,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from control.api.codec import from_json
+from knarr.dns import upstream
+from knarr.dns.server import UDP_BYTES
+from knarr.dns.upstream import Upstream
 from protos.k8s.core_v1_pb2 import Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
-from proxy.dns import upstream
 from proxy.dns.records import addresses_of_name, resolve
-from proxy.dns.server import UDP_BYTES, Resolver, serving
+from proxy.dns.server import Resolver, serving
 from proxy.dns.turn import Turn
-from proxy.dns.upstream import Upstream
 
 ZONE = "cluster.local"
 

@@ -1,6 +1,7 @@
-"""Forward queries for names outside the cluster, unchanged, to the node's own name servers."""
+"""Forward queries unchanged to other name servers, by default the node's own."""
 
 import asyncio
+import socket
 import struct
 from collections.abc import Sequence
 from pathlib import Path
@@ -53,11 +54,26 @@ class Upstream:
                 continue
         raise NoAnswer("no name server answers")
 
+    def open_socket(self, family: int, kind: int) -> socket.socket:
+        """A socket that reaches the servers."""
+        return socket.socket(family, kind)
+
+    async def _connect(self, server: str, kind: int) -> socket.socket:
+        family, _, _, _, address = socket.getaddrinfo(server, self._port, type=kind, flags=socket.AI_NUMERICHOST)[0]
+        sock = self.open_socket(family, kind)
+        try:
+            sock.setblocking(False)
+            await asyncio.get_running_loop().sock_connect(sock, address)
+        except BaseException:
+            sock.close()
+            raise
+        return sock
+
     async def _by_udp(self, server: str, query: bytes) -> bytes:
         """Use a new connected socket for each query: only that server can respond, and nobody can guess the port."""
         loop = asyncio.get_running_loop()
         transport, exchange = await loop.create_datagram_endpoint(
-            lambda: _Exchange(query, loop.create_future()), remote_addr=(server, self._port)
+            lambda: _Exchange(query, loop.create_future()), sock=await self._connect(server, socket.SOCK_DGRAM)
         )
         try:
             return await exchange.answer
@@ -65,7 +81,7 @@ class Upstream:
             transport.close()
 
     async def _by_tcp(self, server: str, query: bytes) -> bytes:
-        reader, writer = await asyncio.open_connection(server, self._port)
+        reader, writer = await asyncio.open_connection(sock=await self._connect(server, socket.SOCK_STREAM))
         try:
             writer.write(struct.pack("!H", len(query)) + query)
             (length,) = struct.unpack("!H", await reader.readexactly(2))
