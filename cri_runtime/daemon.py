@@ -19,6 +19,7 @@ from typing import Any
 
 from cri_runtime.build.pod_runner import PodRunner
 from cri_runtime.cgroups import detect
+from cri_runtime.cgroups.watched import Watched
 from cri_runtime.network import BridgeNetwork, CNINetwork
 from cri_runtime.network.assigned import AssignedNetwork
 from cri_runtime.network.bridge import CLUSTER_CIDRS
@@ -119,6 +120,8 @@ async def serve(config: Config) -> None:
             )
         log.info("serving", extra={"listen": config.listen, "cgroups": world.cgroups.version})
         world.tasks.create_task(Aftercare(world).serve(), name="aftercare")
+        if isinstance(world.cgroups, Watched):
+            world.tasks.create_task(world.cgroups.watch(), name="memory")
         await asyncio.Event().wait()
 
 

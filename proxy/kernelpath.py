@@ -65,6 +65,7 @@ from typing import Any
 
 from knarr.linux import nft
 from knarr.linux.netlink import Request
+from knarr.linux.rights import RIGHTS
 from proxy.balancer import Backend, Policy
 from proxy.lan import machine_for
 from proxy.policy import ranges
@@ -257,6 +258,8 @@ def _chains_for_pods(table: str, clients: Sequence[str], sees_bridges: bool) -> 
     to_client = [nft.load_ipv4("destination", first), _is_in(CLIENTS, first)]
     from_client = [nft.load_ipv4("source", first), _is_in(CLIENTS, first), nft.load_source_port(nft.R1)]
     refused = nft.remember(REFUSED, NUMBERS[REFUSED], first, REFUSED_S)
+    # In a user namespace no rule may change a packet. Without the refusal, the client tries again after a second.
+    spoil = [DROP] if RIGHTS.is_confined else nft.spoil_acknowledgement()
     invalid = [*nft.match_invalid(), *nft.match_ipv4()]
     return [
         *_base_chain(
@@ -264,7 +267,7 @@ def _chains_for_pods(table: str, clients: Sequence[str], sees_bridges: bool) -> 
             "forward",
             ("filter", nft.FORWARD, 0),
             [*invalid, *to_client, DROP],
-            [*nft.match_refusal(), *is_ours, *to_client, nft.load_port(nft.R1), refused, *nft.spoil_acknowledgement()],
+            [*nft.match_refusal(), *is_ours, *to_client, nft.load_port(nft.R1), refused, *spoil],
             [
                 *nft.match_flags(nft.TCP_SYN | nft.TCP_ACK, nft.TCP_SYN | nft.TCP_ACK),
                 *(nft.load_ipv4("source", first), _is_in(FRESH, first), *nft.match_dnatted(), log),

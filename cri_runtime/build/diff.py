@@ -27,8 +27,9 @@ from cri_runtime.images.layer import (
 from cri_runtime.images.tree import Rel, Stack, Tree, is_whiteout, split
 from cri_runtime.images.upper import OPAQUE_MARKER
 from cri_runtime.images.xattrs import kept_xattrs
+from knarr.linux.rights import RIGHTS
 
-_REDIRECT_XATTR = "trusted.overlay.redirect"
+_REDIRECT_XATTR = f"{RIGHTS.overlay_marks}redirect"
 MOUNT_POINTS: frozenset[Rel] = frozenset(
     {("dev",), ("proc",), ("sys",), ("etc", "hostname"), ("etc", "hosts"), ("etc", "resolv.conf")}
 )

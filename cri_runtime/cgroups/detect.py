@@ -5,13 +5,19 @@ from pathlib import Path
 from cri_runtime.cgroups.base import CgroupError, Cgroups
 from cri_runtime.cgroups.v1 import V1
 from cri_runtime.cgroups.v2 import V2
+from cri_runtime.cgroups.watched import Watched
 
 V1_CONTROLLERS = ("cpu", "cpuacct", "cpuset", "memory", "devices", "pids", "hugetlb", "freezer")
+NO_CGROUPS = "knarr-no-cgroups"
+"""The name of the tmpfs that a cluster without root has on /sys/fs/cgroup, if its user has no cgroup."""
 
 
 def detect(mountinfo: Path = Path("/proc/self/mountinfo")) -> Cgroups:
     """The host's cgroups, by what is mounted. Raises CgroupError when there are none."""
-    tops, unified = parse(mountinfo.read_text(errors="surrogateescape"))
+    mounts = mountinfo.read_text(errors="surrogateescape")
+    if f" - tmpfs {NO_CGROUPS} " in mounts:
+        return Watched(Path("/sys/fs/cgroup"))
+    tops, unified = parse(mounts)
     if "memory" in tops:
         return V1(tops, unified)
     if unified:

@@ -18,6 +18,7 @@ from cri_runtime.cgroups.files import (
     write_all,
 )
 from cri_runtime.cgroups.limits import Limits, v2_writes
+from knarr.linux.rights import RIGHTS
 
 CONTROLLERS = ("cpu", "memory", "pids", "cpuset", "hugetlb", "io")
 TOP_LEAF = "init"
@@ -54,8 +55,8 @@ class V2:
         if limits.memory_bytes > 0:
             _refuse_less_than_used(directory, limits.memory_bytes)
         writes = [(directory / name, value) for _, name, value in v2_writes(limits)]
-        write_all([(file, value) for file, value in writes if not absent_swap(file)])
-        if limits.devices is not None:
+        write_all([(file, value) for file, value in writes if not absent_swap(file) and _is_wanted(file, value)])
+        if limits.devices is not None and not RIGHTS.is_confined:  # there the kernel refuses to make device files
             restrict(directory, limits.devices)
 
     def join(self, path: str) -> Join:
@@ -155,6 +156,18 @@ class V2:
                 raise
             _move_processes(directory, directory / TOP_LEAF)
             write(directory / "cgroup.subtree_control", controllers)
+
+
+def _is_wanted(file: Path, value: str) -> bool:
+    """Whether to write a limit. A user's cgroup may lack the controller: a share or "no limit" is left out then, and
+    any other limit raises CgroupError."""
+    if not RIGHTS.is_confined or file.exists():
+        return True
+    if file.name == "cpu.weight" or value.split()[:1] == ["max"] or (file.name.startswith("hugetlb.") and value == "0"):
+        return False
+    controller = file.name.partition(".")[0]
+    text = f"your cgroup lacks the controller {controller}: drop the limit, or add it to user@.service's Delegate"
+    raise CgroupError(errno.ENOTSUP, text, str(file))
 
 
 def _move_processes(source: Path, target: Path) -> None:

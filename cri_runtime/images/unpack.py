@@ -30,6 +30,7 @@ from cri_runtime.images.tree import Rel, StackEntry, check_depth, is_whiteout, r
 from cri_runtime.images.upper import Below, Upper
 from cri_runtime.images.xattrs import set_xattr, xattr_allowed
 from knarr.files import write_all
+from knarr.linux.rights import RIGHTS
 
 _CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
 
@@ -215,7 +216,7 @@ class _Unpacker:
         parent = self._upper.at(rel[:-1])
         os.symlink(target_of(entry.name, entry.linkname), rel[-1], dir_fd=parent)
         if (entry.uid, entry.gid) != self._upper.owner:
-            os.chown(rel[-1], entry.uid, entry.gid, dir_fd=parent, follow_symlinks=False)
+            os.chown(rel[-1], *RIGHTS.owner(entry.uid, entry.gid), dir_fd=parent, follow_symlinks=False)
         os.utime(rel[-1], ns=(entry.mtime_ns, entry.mtime_ns), dir_fd=parent, follow_symlinks=False)
 
     def _node(self, tar: tarfile.TarFile, entry: Header, rel: Rel) -> None:
@@ -226,8 +227,10 @@ class _Unpacker:
             raise UnsafeLayer(f'"{entry.name}": no device {major}:{minor}')
         if entry.type == tarfile.CHRTYPE and (major, minor) == (0, 0):
             raise UnsafeLayer(f'"{entry.name}": a device that hides files of other layers')
-        os.mknod(name, _NODES[entry.type] | 0o600, os.makedev(major, minor), dir_fd=parent)
-        os.chown(name, entry.uid, entry.gid, dir_fd=parent, follow_symlinks=False)
+        # In a user namespace the kernel makes no devices, so an empty file stands in.
+        kind = stat.S_IFREG if RIGHTS.is_confined and entry.type != tarfile.FIFOTYPE else _NODES[entry.type]
+        os.mknod(name, kind | 0o600, os.makedev(major, minor), dir_fd=parent)
+        os.chown(name, *RIGHTS.owner(entry.uid, entry.gid), dir_fd=parent, follow_symlinks=False)
         os.chmod(name, entry.mode & 0o7777, dir_fd=parent)
         os.utime(name, ns=(entry.mtime_ns, entry.mtime_ns), dir_fd=parent, follow_symlinks=False)
 
@@ -275,8 +278,11 @@ class _Unpacker:
     def _set_attributes(self, fd: int, entry: Header) -> None:
         """Set owner, mode and extended attributes, in this order: a later call does not reset an earlier one."""
         check_owner(entry.name, entry.uid, entry.gid)
-        os.fchown(fd, entry.uid, entry.gid)
-        os.fchmod(fd, entry.mode & 0o7777)
+        uid, gid = RIGHTS.owner(entry.uid, entry.gid)
+        os.fchown(fd, uid, gid)
+        # A program of a user who does not exist here must not run as root instead.
+        lost = (stat.S_ISUID if uid != entry.uid else 0) | (stat.S_ISGID if gid != entry.gid else 0)
+        os.fchmod(fd, entry.mode & 0o7777 & ~lost)
         for key, value in entry.xattrs.items():
             if xattr_allowed(key):
                 set_xattr(fd, key, value)

@@ -2,10 +2,12 @@
 
 import errno
 import os
+import signal
 import socket
 import time
 
 from cri_runtime.linux import apparmor
+from cri_runtime.linux.members import signal_all
 from cri_runtime.shim import hooks, init, report, user
 from cri_runtime.shim.birth import (
     STOPPED,
@@ -125,8 +127,11 @@ class Container:
         """SIGKILL every process of the container. Raises OSError, but not when the cgroup is gone."""
         if self.pid > 0:
             kill(self.pid)
+        cgroup = self.spec["cgroup"]
+        if not cgroup["directory"] and not cgroup["tasks"] and self.spec["pid"] != "container":
+            signal_all(self.spec["container"], signal.SIGKILL)  # no cgroup, and no process namespace that ends with it
         try:
-            _kill_all(self.spec["cgroup"])
+            _kill_all(cgroup)
         except OSError as err:
             if err.errno not in (errno.ENOENT, errno.ENODEV):  # these mean that the cgroup was removed, so it was empty
                 raise

@@ -27,6 +27,7 @@ from cri_runtime.shim.stages import Failure, Steps
 from knarr.linux import constants as linux
 from knarr.linux.libc import syscall
 from knarr.linux.paths import Held, ensure, openat2
+from knarr.linux.rights import RIGHTS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -57,6 +58,7 @@ def run(spec: "Spec", given: Given, step: Steps) -> None:
     """Become the container ``spec``, and execute its program. Raises OSError; ``step`` then names what failed."""
     process, is_exec = spec["process"], given.container >= 0
     _leave_the_supervisor(given)
+    myself = os.open("/proc/self", os.O_PATH) if RIGHTS.has_one_id else -1
 
     # 1. The cgroup limits processor time, memory and devices. On cgroup v2 the fork has begun there already.
     step("join the cgroup")
@@ -94,6 +96,9 @@ def run(spec: "Spec", given: Given, step: Steps) -> None:
         step("enter the user namespace")
         setns(given.users, linux.CLONE_NEWUSER)
         _set_user(0, 0, [])
+    elif RIGHTS.has_one_id and (process["uid"] or process["gid"]):
+        step("give the only user the container's ids")
+        _rename_user(myself, process["uid"], process["gid"])
 
     # 5. Nothing of the node stays open, since any descriptor may lead out of the container.
     step("close inherited descriptors")
@@ -200,9 +205,24 @@ def _set_oom_score(adjustment: "int | None") -> list:
 
 
 def _set_user(uid: int, gid: int, groups: list) -> None:
-    os.setgroups(groups)
-    os.setresgid(gid, gid, gid)
-    os.setresuid(uid, uid, uid)
+    try:
+        if RIGHTS.may_set_groups:
+            os.setgroups(groups)
+        os.setresgid(gid, gid, gid)
+        os.setresuid(uid, uid, uid)
+    except OSError as err:
+        if err.errno != errno.EINVAL or not RIGHTS.is_confined:
+            raise
+        text = f"without root, this node has only {RIGHTS.uids} ids: /etc/subuid and /etc/subgid can grant more"
+        raise OSError(errno.EINVAL, text, f"user {uid}, groups {[gid, *groups]}") from None
+
+
+def _rename_user(myself: int, uid: int, gid: int) -> None:
+    """Enter a new user namespace, in which the only user and group have these ids. ``myself``: /proc/self."""
+    unshare(linux.CLONE_NEWUSER)
+    for name, number in (("uid_map", uid), ("gid_map", gid)):
+        with Held(os.open(name, os.O_WRONLY, dir_fd=myself)) as file:
+            os.write(file, b"%d 0 1" % number)
 
 
 def _enter_directory(path: str, make: bool) -> None:

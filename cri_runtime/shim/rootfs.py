@@ -31,6 +31,7 @@ from knarr.linux.constants import (
 from knarr.linux.mount import make_readonly, mount, move_mount, open_tree, pivot_root, umount2
 from knarr.linux.overlay import mount_overlay
 from knarr.linux.paths import Held, ensure, openat2
+from knarr.linux.rights import RIGHTS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -61,7 +62,10 @@ def make(spec: "Spec", user_namespace: int, step: Steps) -> int:
             # The /proc of a process namespace that exists already comes as a volume.
             if not taken(f"/{name}") and (name != "proc" or spec["pid"] not in ("pod", "target")):
                 step(f"mount {fstype} on /{name}", f"/{name}")
-                mount(fstype, _here(place), fstype, flags)
+                if name == "proc" and spec["pid"] == "host" and RIGHTS.is_confined:  # only its owner may mount it anew
+                    mount("/proc", _here(place), "", MS_BIND | MS_REC)
+                else:
+                    mount(fstype, _here(place), fstype, flags)
     if not taken("/sys/fs/cgroup"):
         step("mount cgroups on /sys/fs/cgroup", "/sys/fs/cgroup")
         _mount_cgroups(root, spec["cgroup_mounts"], kernels)
@@ -142,10 +146,24 @@ def _make_node(dev: int, node: "Device") -> None:
     name, kind, major, minor, mode, uid, gid = node
     if "/" in name:
         os.close(ensure(dev, os.path.dirname(name)))
+    if RIGHTS.is_confined:
+        return _bind_node(dev, name, kind, os.makedev(major, minor))
     with suppress(FileExistsError):
         os.mknod(name, mode | (stat.S_IFBLK if kind == "b" else stat.S_IFCHR), os.makedev(major, minor), dir_fd=dev)
     if uid or gid:
         os.chown(name, uid, gid, dir_fd=dev, follow_symlinks=False)
+
+
+def _bind_node(dev: int, name: str, kind: str, number: int) -> None:
+    """Mount the node's own file of a device, with its owner and mode. In a user namespace the kernel makes no other."""
+    source = f"/dev/{name}"
+    if not os.path.exists(source) or os.stat(source).st_rdev != number:
+        about = f"/sys/dev/{'block' if kind == 'b' else 'char'}/{os.major(number)}:{os.minor(number)}/uevent"
+        with open(about, "rb") as file:
+            source = "/dev/" + os.fsdecode(file.read().partition(b"DEVNAME=")[2].partition(b"\n")[0])
+    with suppress(FileExistsError):
+        os.mknod(name, stat.S_IFREG, dir_fd=dev)
+        mount(source, f"{_here(dev)}/{name}", "", MS_BIND)
 
 
 def seal(root: int, spec: "Spec", step: Steps) -> None:

@@ -30,6 +30,7 @@ from knarr.linux.constants import (
     PR_SET_CHILD_SUBREAPER,
 )
 from knarr.linux.mount import mount, umount2
+from knarr.linux.rights import RIGHTS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -43,7 +44,10 @@ SHARED = "shared"
 SHM = "shm"
 SPARE = "knarr-spare"
 """The process name of a supervisor that has no pod yet."""
-USERS_MAY = (("net.ipv4.ip_unprivileged_port_start", "0"), ("net.ipv4.ping_group_range", "0 2147483647"))
+USERS_MAY = (
+    ("net.ipv4.ip_unprivileged_port_start", "0"),
+    ("net.ipv4.ping_group_range", f"0 {min(RIGHTS.gids - 1, 2147483647)}"),
+)
 """Sysctls for a pod's own network: unprivileged users may open any port, and ping. docker and containerd set the
 same."""
 

@@ -39,6 +39,7 @@ from knarr.linux.mount import (
 )
 from knarr.linux.overlay import mount_layers
 from knarr.linux.paths import Held, ensure, open_plain, openat2
+from knarr.linux.rights import RIGHTS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -57,8 +58,8 @@ def taken_by(mounts: list):  # type: ignore[no-untyped-def]
 
 def terminals(spec: "Spec") -> dict:
     """The options of a container's own devpts."""
-    first = spec["userns"]["gid"] if spec["userns"] else 0
-    return {"ptmxmode": "0666", "mode": "0620", "gid": str(5 + first)}
+    _, tty = RIGHTS.owner(0, 5 + (spec["userns"]["gid"] if spec["userns"] else 0))
+    return {"ptmxmode": "0666", "mode": "0620", "gid": str(tty)}
 
 
 def refuse_proc(root: int, target: int, source: str) -> None:

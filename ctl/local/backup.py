@@ -22,7 +22,8 @@ from control.api.times import format_seconds
 from ctl.connecting.context import Context
 from ctl.local.etcd import flags as etcd
 from ctl.local.machines.parcel import CAS, read_files
-from ctl.local.state.errors import LabError, NotRoot, NotWritable
+from ctl.local.rootless.entry import as_root
+from ctl.local.state.errors import LabError, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.options import BACKUPS
@@ -38,6 +39,7 @@ ABOUT, KEYS, STORE = "backup.json", "pki/", "store"
 
 @cli.command()
 @cli.argument("file", type=cli.PATH, required=False)
+@as_root("ctl backup create")
 def create(context: Context, file: Path | None) -> None:
     """Write all objects, keys and settings of the running cluster to FILE. Keep it safe: it contains every secret.
 
@@ -45,8 +47,6 @@ def create(context: Context, file: Path | None) -> None:
     does this by itself twice a day.
     """
     layout = context.layout
-    if os.geteuid() != 0:
-        raise NotRoot("ctl backup create")
     settings = read_settings(layout)
     if settings.joined:
         raise LabError("this machine has no copy of the store: run 'ctl backup create' on a control plane")
@@ -104,6 +104,7 @@ def _pack(file: Path, layout: Layout, settings: Settings, snapshot: Path) -> Non
 @flag("node_ip", help="Address of this machine; default that of its default route.")
 @flag("port_offset", default=0, help="Add N to every port.")
 @etcd.options
+@as_root("ctl backup restore", begins=True)
 def restore(
     context: Context, file: Path, node_ip: str | None, port_offset: int, store: str | None, **asked: Any
 ) -> None:
@@ -114,8 +115,6 @@ def restore(
     """
     files = etcd.taken_out(asked)
     layout = context.layout
-    if os.geteuid() != 0:
-        raise NotRoot("ctl backup restore")
     with exclusive(layout):
         if layout.settings.exists():
             raise LabError(

@@ -1,7 +1,6 @@
 """``ctl down``: stop the cluster of the state directory and leave nothing of it but that directory."""
 
 import asyncio
-import os
 import shutil
 from contextlib import suppress
 from dataclasses import dataclass
@@ -10,11 +9,12 @@ from typing import Any
 from ctl.connecting.context import Context
 from ctl.container.spec import is_ours
 from ctl.local import kubectl
+from ctl.local.rootless.entry import as_root
 from ctl.local.running import boot, filters, processes, supervision, sweep
 from ctl.local.running.converge import STOP_GRACE_S, Say, converge
 from ctl.local.running.ports import TEARDOWN_DEADLINE_S, check_network
 from ctl.local.state.components import Component, components, runtime
-from ctl.local.state.errors import LabError, Leftovers, NotRoot
+from ctl.local.state.errors import LabError, Leftovers
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import nodes
@@ -31,6 +31,7 @@ FORGET_HOLLOW_S = 120.0
 
 @cli.command()
 @cli.option("--purge", is_flag=True, help="Also remove the state directory: objects, images, certificates, logs.")
+@as_root("ctl down")
 def down(context: Context, purge: bool) -> None:
     """Stop the cluster and remove what it left in the kernel: pods, network, mounts, cgroups, sockets.
 
@@ -43,8 +44,6 @@ def down(context: Context, purge: bool) -> None:
     context.note_other_state_dir()
     stopped = False
     if layout.settings.exists():
-        if os.geteuid() != 0:
-            raise NotRoot("ctl down")
         if purge:
             _check_purge(layout)
         supervision.interrupt(layout)
@@ -225,7 +224,7 @@ def purge_state(layout: Layout) -> None:
     """Remove the state directory. Raises LabError if it never had a cluster, and Leftovers if something is still
     mounted there. Nothing is removed then."""
     inside = set(layout.state_dir.iterdir())
-    if layout.settings not in inside and inside - {layout.lock}:
+    if layout.settings not in inside and inside - {layout.lock, layout.rootless}:
         raise LabError(
             f"no cluster was ever up in {layout.state_dir}, but there is something in it: nothing was removed; "
             "is this the right --state-dir (or KNARR_STATE_DIR)?"
@@ -236,7 +235,7 @@ def purge_state(layout: Layout) -> None:
         sweep.remove_pod_logs(node.files(layout))  # the directory has the uids of these pods
     boot.remove(layout)
     # Remove the settings last, so that a failed removal can be repeated.
-    for path in (layout.run, *(inside - {layout.settings}), layout.state_dir):
+    for path in (layout.run, *(inside - {layout.settings, layout.rootless}), layout.state_dir):
         if path.exists():
             remove_tree(path)
     release(layout.settings)

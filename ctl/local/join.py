@@ -15,13 +15,14 @@ from ctl.local.down import bring_down, purge_state
 from ctl.local.machines import controlplane, discovery, kubeadm
 from ctl.local.machines.discovery import Discovered, Refused
 from ctl.local.machines.invitation import SETTINGS, SETTINGS_NAMESPACE, read_shared
+from ctl.local.rootless.entry import as_root
 from ctl.local.running import foreign, supervision
 from ctl.local.running.filters import warned_of
 from ctl.local.running.ports import check_room
 from ctl.local.running.servers import peer_of
 from ctl.local.state.addresses import card_of, reachable, source_for
 from ctl.local.state.components import SERVING, components
-from ctl.local.state.errors import LabError, NotRoot, NotWritable
+from ctl.local.state.errors import LabError, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import nodes
@@ -52,6 +53,7 @@ from knarr.rpc.tls import default_context
 )
 @cli.option("--again", is_flag=True, help="This machine was in the cluster before: keep its volumes and images.")
 @kubectl.options
+@as_root("ctl join", begins=True)
 def join(
     context: Context,
     address: str,
@@ -76,8 +78,6 @@ def join(
     If it fails, nothing is left of it. 'ctl leave' undoes it, 'ctl up' starts the node again after 'ctl down'.
     """
     began, layout = time.monotonic(), context.layout
-    if os.geteuid() != 0:
-        raise NotRoot("ctl join")
     before: Settings | None = None
     if layout.settings.exists():
         before = read_settings(layout)

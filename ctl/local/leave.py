@@ -1,7 +1,6 @@
 """``ctl leave``: take this machine out of its cluster, and remove its files."""
 
 import asyncio
-import os
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -14,11 +13,12 @@ from ctl.connecting.context import Context
 from ctl.local import kubectl
 from ctl.local.down import bring_down, purge_state
 from ctl.local.machines import controlplane
+from ctl.local.rootless.entry import as_root
 from ctl.local.running import processes, supervision
 from ctl.local.running.converge import STOP_GRACE_S
 from ctl.local.running.patience import waiting_for
 from ctl.local.state.components import kubelet
-from ctl.local.state.errors import LabError, NotRoot
+from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import Node, nodes
@@ -38,14 +38,13 @@ NAMES_S = 10.0
 @cli.command()
 @cli.option("--force", is_flag=True, help="Also leave if the cluster does not answer, or cannot go on.")
 @cli.option("--delete-volumes", is_flag=True, help="Also leave if this machine has volumes. Their data is lost.")
+@as_root("ctl leave")
 def leave(context: Context, force: bool, delete_volumes: bool = False) -> None:
     """Take this machine out of its cluster: its pods go elsewhere, its files are removed.
 
     A control plane also takes its copy of the store out, unless the others could not go on then.
     """
     layout = context.layout
-    if os.geteuid() != 0:
-        raise NotRoot("ctl leave")
     settings = read_settings(layout)
     if not settings.joined and not settings.members:
         raise LabError("this machine has joined no cluster: 'ctl down' stops its own, and --purge removes all its data")

@@ -1,7 +1,6 @@
 """``ctl recover``: this machine goes on as the only control plane, with its volumes and images."""
 
 import asyncio
-import os
 import tempfile
 from contextlib import suppress
 from dataclasses import replace
@@ -15,9 +14,10 @@ from ctl.local.backup import begin_store
 from ctl.local.down import bring_down
 from ctl.local.machines import controlplane, members
 from ctl.local.machines.parcel import CAS
+from ctl.local.rootless.entry import as_root
 from ctl.local.running import supervision
 from ctl.local.running.servers import client_of
-from ctl.local.state.errors import LabError, NotRoot, NotWritable
+from ctl.local.state.errors import LabError, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import nodes
@@ -37,6 +37,7 @@ from raftstore.snapshot import salvage
     is_flag=True,
     help="Also replace the CAs and the key of tokens: all certificates, kubeconfigs and tokens so far stop working.",
 )
+@as_root("ctl recover")
 def recover(context: Context, new_keys: bool) -> None:
     """Go on with this machine as the only control plane, after the others were lost, or after keys have leaked.
 
@@ -46,8 +47,6 @@ def recover(context: Context, new_keys: bool) -> None:
     Make sure first that the lost machines are off. If they are only cut off, there are two clusters afterwards.
     """
     layout = context.layout
-    if os.geteuid() != 0:
-        raise NotRoot("ctl recover")
     if read_settings(layout).joined:
         raise LabError("this machine has no copy of the store: run 'ctl recover' on a control plane")
     supervision.interrupt(layout)

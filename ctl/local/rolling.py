@@ -1,7 +1,6 @@
 """``ctl upgrade``: this machine's part of a rolling upgrade. It restarts the components with the installed version."""
 
 import asyncio
-import os
 import time
 from collections.abc import Sequence
 
@@ -10,11 +9,12 @@ from ctl.connecting.context import Context
 from ctl.local.machines.clusterlock import alone
 from ctl.local.machines.order import obstacles
 from ctl.local.machines.overview import Machine
+from ctl.local.rootless.entry import as_root
 from ctl.local.running import processes, supervision
 from ctl.local.running.filters import warned_of
 from ctl.local.running.upgrade import superseded
 from ctl.local.state.components import Component, components
-from ctl.local.state.errors import LabError, NotRoot
+from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import nodes
@@ -33,6 +33,7 @@ TRIES = 5
 @cli.option(
     "--force", is_flag=True, help="Also if other machines should come first, are being upgraded, or do not answer."
 )
+@as_root("ctl upgrade")
 def upgrade(context: Context, force: bool) -> None:
     """Restart this machine's components with the installed version of knarr. Pods and containers continue.
 
@@ -43,8 +44,6 @@ def upgrade(context: Context, force: bool) -> None:
     it again goes on.
     """
     began, layout = time.monotonic(), context.layout
-    if os.geteuid() != 0:
-        raise NotRoot("ctl upgrade")
     if stale := ours.stale():
         raise LabError(stale)
     read_settings(layout)  # reports that there is no cluster

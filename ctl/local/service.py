@@ -1,5 +1,4 @@
-"""The program that systemd and the supervisor run: ``python -m ctl.local.service start|stop|follow
-DIR``.
+"""The program that systemd and the supervisor run: ``python -m ctl.local.service ACTION DIR``.
 
 systemd passes the pid of the unit's main process, the supervisor, in MAINPID.
 """
@@ -10,9 +9,11 @@ from pathlib import Path
 
 from ctl.errors import report
 from ctl.local.down import bring_down
+from ctl.local.rootless.entry import inside
 from ctl.local.running import gateway, supervision
 from ctl.local.running.boot import read_environment
 from ctl.local.running.processes import identify
+from ctl.local.running.runtime import WHAT, ensure_runtime
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.settings import settle
@@ -47,6 +48,12 @@ def follow(layout: Layout) -> None:
             bring_up(layout, settle(layout), print)
 
 
+def runtime(layout: Layout) -> None:
+    """Start the node runtime of a cluster without root."""
+    with inside(layout, WHAT):
+        ensure_runtime(layout)
+
+
 def _is_supervisor_there() -> bool:
     pid = os.environ.get("MAINPID", "")
     return pid.isdigit() and identify(int(pid)) is not None
@@ -56,7 +63,7 @@ def main() -> None:
     """Run one of the commands."""
     action, state_dir = sys.argv[1:]
     try:
-        {"start": start, "stop": stop, "follow": follow}[action](Layout(Path(state_dir)))
+        {"start": start, "stop": stop, "follow": follow, "runtime": runtime}[action](Layout(Path(state_dir)))
     except BaseException as err:  # the edge: every failure becomes one line and an exit code
         sys.exit(report(err))
 

@@ -3,7 +3,7 @@
 import asyncio
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
@@ -13,6 +13,7 @@ from control.api.times import human_duration
 from ctl.connecting.context import Context
 from ctl.errors import Failure
 from ctl.local.machines import overview
+from ctl.local.rootless.entry import inside
 from ctl.local.running import processes, supervision
 from ctl.local.running.filters import warned_of
 from ctl.local.running.health import disk_trouble, is_healthy
@@ -45,7 +46,7 @@ def status(context: Context) -> None:
     if not layout.settings.exists():
         cli.echo(f"nothing is running ({layout.state_dir}); 'ctl up' starts a cluster")
         raise Failure(1)
-    with warned_of(layout):
+    with inside(layout, "ctl status") if layout.rootless.exists() else nullcontext(), warned_of(layout):
         settings = read_settings(layout)
         rows = asyncio.run(_rows(layout, components(layout, settings)))
         if any(row[1] != "Stopped" for row in rows):

@@ -25,6 +25,7 @@ from ctl.local.etcd.planes import enter
 from ctl.local.machines import kubeadm, members
 from ctl.local.machines.clusterlock import alone
 from ctl.local.machines.room import check_ranges
+from ctl.local.rootless.entry import as_root, tell_differences
 from ctl.local.running import boot, foreign, gateway, supervision
 from ctl.local.running.converge import HEALTH_DEADLINE_S, Say, converge, missing, prepare
 from ctl.local.running.filters import warned_of
@@ -36,7 +37,7 @@ from ctl.local.running.upgrade import outdated, renew
 from ctl.local.state import wireguard
 from ctl.local.state.components import Component, apiserver, components, kubelet, runtime, store
 from ctl.local.state.encryption import write_encryption
-from ctl.local.state.errors import LabError, NotRoot, NotWritable
+from ctl.local.state.errors import LabError, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import Node, nodes
@@ -69,6 +70,7 @@ if TYPE_CHECKING:
     default=None,
     help="Also start the cluster when this machine boots, by systemd (default not).",
 )
+@as_root("ctl up", begins=True)
 def up(
     context: Context, at_boot: bool | None, kubeconfig: bool | None, keep_context: bool | None, **asked: Any
 ) -> None:
@@ -78,8 +80,6 @@ def up(
     """
     began = time.monotonic()
     layout = context.layout
-    if os.geteuid() != 0:
-        raise NotRoot("ctl up")
     files = etcd.taken_out(asked)
     control_plane_ip = asked.pop("control_plane_ip")
     asked["runtime"] = foreign.chosen(layout, context.runtime_flag)
@@ -167,6 +167,8 @@ def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Compone
         check_network(runtime(layout, settings, nodes(settings)[0]))
     if absent:
         warn(layout, settings)
+    if not layout.config.exists():
+        tell_differences(layout)
     if settings.joined and absent and not settings.is_guest:
         moving.check_place(layout, settings, say)
     try:

@@ -4,6 +4,7 @@ import os
 from collections.abc import Sequence
 
 from knarr.linux.mount import mount
+from knarr.linux.rights import RIGHTS
 
 OPTIONS_MAX = 4000
 """mount(2) takes one page of options."""
@@ -17,6 +18,7 @@ def mount_overlay(lower: Sequence[str], upper: str, work: str, target: str) -> N
 
 def mount_layers(lower: Sequence[str], more: str, target: str) -> None:
     """Mount an overlay of ``lower``, topmost first, with ``more`` options. Raises OSError."""
+    more += ",userxattr" if RIGHTS.is_confined else ""
     options = options_of(lower, more)
     fds = []
     if len(options) > OPTIONS_MAX:
@@ -39,9 +41,10 @@ def writable(upper: str, work: str) -> str:
     time, so nothing needs to be synced at its end.
 
     redirect_dir and metacopy are off, whatever the kernel's defaults: otherwise a file in an image could name another
-    place, or stand for the data of another file.
+    place, or stand for the data of another file. ``userxattr`` turns them off by itself.
     """
-    return f",upperdir={_escape(upper)},workdir={_escape(work)},volatile,redirect_dir=off,metacopy=off"
+    safe = "" if RIGHTS.is_confined else ",redirect_dir=off,metacopy=off"
+    return f",upperdir={_escape(upper)},workdir={_escape(work)},volatile{safe}"
 
 
 def _escape(path: str) -> str:

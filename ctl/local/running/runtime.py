@@ -2,19 +2,24 @@
 
 import asyncio
 import os
+import subprocess
 import sys
 
+from ctl.errors import Failure
+from ctl.local.rootless.entry import inside
 from ctl.local.running import processes, supervision
 from ctl.local.running.converge import converge, prepare
 from ctl.local.running.health import is_healthy
 from ctl.local.running.ports import check_network
 from ctl.local.state import components
 from ctl.local.state.components import Component
-from ctl.local.state.errors import LabError, NotRoot
+from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import nodes
 from ctl.local.state.settings import Settings, settle
+
+WHAT = "using the node runtime"
 
 
 def ensure_runtime(layout: Layout) -> str:
@@ -26,8 +31,8 @@ def ensure_runtime(layout: Layout) -> str:
     if layout.runtime_socket.exists() and asyncio.run(is_healthy(runtime, layout)):
         return layout.runtime_endpoint
     if os.geteuid() != 0:
-        raise NotRoot("using the node runtime")
-    with exclusive(layout):
+        return _from_outside(layout)
+    with inside(layout, WHAT), exclusive(layout):
         settings = settle(layout)
         runtime = _runtime(layout, settings)
         check_network(runtime)  # before creating anything
@@ -38,6 +43,13 @@ def ensure_runtime(layout: Layout) -> str:
                 everyone = components.components(layout, settings)
                 supervision.keep(layout, settings, [each for each in everyone if processes.find(each, layout)])
     print(f"started the node runtime of {layout.state_dir} ('ctl down' stops it)", file=sys.stderr)
+    return layout.runtime_endpoint
+
+
+def _from_outside(layout: Layout) -> str:
+    """Let a child enter the cluster's namespaces and start the runtime. This command keeps the user's network."""
+    if code := subprocess.call([sys.executable, "-P", "-m", "ctl.local.service", "runtime", layout.state_dir]):
+        raise Failure(code)
     return layout.runtime_endpoint
 
 

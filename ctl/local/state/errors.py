@@ -1,7 +1,7 @@
 """Errors of the local cluster. Each message names the remedy.
 
 LabError
-  NotRoot            namespaces, mounts and cgroups need root
+  NotRoot            the cluster belongs to root
   NotWritable        the state directory cannot be written
   AddressTaken       another process listens on the address of a component
   NetworkTaken       another cluster has this one's network
@@ -27,7 +27,7 @@ class NotRoot(LabError):
 
     def __init__(self, what: str) -> None:
         words = sys.argv[1:] if what.startswith("ctl ") else ["..."]  # other programs may have passwords in their flags
-        needs = f"{what} needs root (namespaces, mounts, cgroups, network devices)"
+        needs = f"{what} needs root, because root has started this cluster"
         super().__init__(f"{needs}: run it with sudo, as {with_sudo(words)}")
 
 

@@ -1,0 +1,45 @@
+"""Finds the processes of containers without cgroups.
+
+Each container has a mount namespace of its own. The root of that is an overlay, whose upper directory has the
+container's id in its path.
+"""
+
+import os
+
+
+def members() -> dict:
+    """The pids of each container that has processes, by the container's id."""
+    spaces: dict = {}
+    for name in os.listdir("/proc"):
+        try:
+            if name.isdigit():
+                spaces.setdefault(os.readlink(f"/proc/{name}/ns/mnt"), []).append(int(name))
+        except OSError:  # the process has ended, or is outside our user namespace
+            continue
+    containers: dict = {}
+    for pids in spaces.values():
+        if container := next(filter(None, map(_container_of, pids)), ""):
+            containers.setdefault(container, []).extend(pids)
+    return containers
+
+
+def _container_of(pid: int) -> str:
+    try:
+        with open(f"/proc/{pid}/mountinfo", "rb") as lines:
+            root = next((line for line in lines if line.split(b" ", 5)[4] == b"/"), b"")
+    except OSError:
+        return ""
+    home, is_overlay, _ = root.partition(b"/upper,workdir=")
+    return os.fsdecode(home.rpartition(b"/")[2]) if is_overlay else ""
+
+
+def signal_all(container: str, number: int) -> None:
+    """Send a signal to all processes of a container, also to those that they fork meanwhile."""
+    done: set = set()
+    while pids := set(members().get(container, ())) - done:
+        done |= pids
+        for pid in pids:
+            try:
+                os.kill(pid, number)
+            except ProcessLookupError:
+                pass

@@ -1,0 +1,224 @@
+"""The one way into the namespaces of a cluster without root. Code that runs behind it is root, and does not ask.
+
+A holder process keeps the namespaces. The first command starts it, and the last one ends it once the cluster is down.
+There is no namespace for processes, so a pid means the same inside and outside.
+"""
+
+import asyncio
+import errno
+import fcntl
+import functools
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Any
+
+from cri_runtime.cgroups.detect import NO_CGROUPS
+from cri_runtime.linux.namespace import loopback_up, setns
+from ctl.connecting.context import Context
+from ctl.defaults import USER_VARIABLE, rootless_user
+from ctl.local.rootless import ids, limits
+from ctl.local.running import boot, processes
+from ctl.local.running.processes import Process
+from ctl.local.state.errors import LabError, NotRoot, NotWritable
+from ctl.local.state.layout import Layout
+from ctl.outside import start as outside
+from ctl.parsing import cli
+from knarr.linux import constants as linux
+from knarr.linux.mount import mount
+from knarr.linux.paths import Held
+from knarr.stored import from_stored
+
+HOLDER = Path(__file__).with_name("holder.py")
+NAMESPACES = (
+    linux.CLONE_NEWUSER
+    | linux.CLONE_NEWNET
+    | linux.CLONE_NEWNS
+    | linux.CLONE_NEWUTS
+    | linux.CLONE_NEWIPC
+    | linux.CLONE_NEWCGROUP
+)
+
+
+@dataclass(frozen=True)
+class Record:
+    """The content of X/rootless.json. It outlasts the holder, and marks the cluster as one without root."""
+
+    pid: int = 0
+    started_ticks: int = 0
+    has_cgroup: bool = False
+    ranges: dict[str, ids.Ranges] = field(default_factory=dict)
+
+    @property
+    def holder(self) -> Process:
+        """The process that keeps the namespaces."""
+        return Process(self.pid, self.started_ticks)
+
+
+def as_root(what: str, begins: bool = False) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    """A decorator that runs the command ``what`` :func:`inside` its cluster.
+
+    ``begins``: the command may create the cluster. Any other runs as it is if there is none.
+    """
+
+    def decorate(command: Callable[..., Any]) -> Callable[..., Any]:
+        @functools.wraps(command)
+        def run(context: Context, *arguments: Any, **values: Any) -> Any:
+            if not begins and not context.layout.settings.exists():
+                return command(context, *arguments, **values)
+            with inside(context.layout, what):
+                return command(context, *arguments, **values)
+
+        return run
+
+    return decorate
+
+
+@contextmanager
+def inside(layout: Layout, what: str) -> Iterator[None]:
+    """Run the block as root: the machine's, or else that of the cluster's namespaces. Raises LabError.
+
+    The process must have one thread, and it stays in the namespaces afterwards.
+    """
+    if os.geteuid() == 0:
+        if not rootless_user() and layout.rootless.exists():
+            raise LabError(f"the cluster in {layout.state_dir} runs without root: use it as its user, without sudo")
+        yield
+        return
+    if layout.settings.exists() and not layout.rootless.exists():
+        raise NotRoot(what)
+    is_new = not layout.state_dir.exists()
+    try:
+        layout.state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        file = os.open(layout.rootless, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    except OSError as err:
+        raise NotWritable(layout.state_dir, err) from err
+    record = Record()
+    with Held(file), Held(os.open(layout.state_dir, os.O_RDONLY | os.O_CLOEXEC)) as directory:
+        try:
+            fcntl.flock(directory, fcntl.LOCK_EX)  # one command at a time starts or ends the holder
+            fcntl.flock(file, fcntl.LOCK_SH)  # all commands inside have this lock
+            record = before = read_record(layout)
+            member = 0 if record.holder.alive() else _member(layout)
+            is_fresh = not member and not record.holder.alive()
+            if not record.holder.alive():
+                record = _hold(layout, before, member)
+            layout.logs.mkdir(mode=0o755, exist_ok=True)
+            outside.ensure(record.pid, layout.logs, layout.log("outside"))
+            _enter(record, is_fresh)
+            if record != before:
+                os.ftruncate(file, os.pwrite(file, json.dumps(asdict(record)).encode(), 0))
+            fcntl.flock(directory, fcntl.LOCK_UN)
+            yield
+        finally:
+            fcntl.flock(directory, fcntl.LOCK_EX)
+            with suppress(BlockingIOError):
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                _leave(layout, record, is_new)
+
+
+def read_record(layout: Layout) -> Record:
+    """The record of the cluster's last namespaces; an empty one if it had none."""
+    try:
+        return from_stored(Record, json.loads(layout.rootless.read_text()))
+    except (OSError, ValueError, TypeError):
+        return Record()
+
+
+def _member(layout: Layout) -> int:
+    """The pid of a component that has outlived the holder, and so still has the namespaces; 0 if there is none."""
+    return next((each.pid for file in layout.run.glob("*.pid") if (each := processes.recorded(file))), 0)
+
+
+def _hold(layout: Layout, before: Record, member: int) -> Record:
+    """Start a holder of new namespaces, or of those of the process ``member``. Raises LabError."""
+    ranges = before.ranges if member else ids.granted()
+    if before.ranges and not ranges:
+        raise LabError(f"files in {layout.state_dir} belong to further ids, which you have lost: {ids.REMEDY}")
+    scope = [] if member else limits.scope_command(boot.unit_name(layout))
+    argv = [*scope, sys.executable, "-I", "-S", str(HOLDER), str(layout.state_dir), str(NAMESPACES), str(member)]
+    quiet = subprocess.DEVNULL
+    child = subprocess.Popen(argv, stdin=quiet, stdout=subprocess.PIPE, stderr=quiet, cwd="/", start_new_session=True)
+    assert child.stdout is not None
+    try:
+        with child.stdout:
+            if code := int(child.stdout.readline() or errno.ESRCH):
+                raise OSError(code, os.strerror(code))
+        if not member:
+            ids.write_maps(child.pid, ranges)
+        elif before.has_cgroup:
+            limits.join(member, child.pid)
+    except BaseException as err:
+        child.kill()
+        child.wait()
+        raise _refusal(err) if isinstance(err, OSError) else err from None
+    holder = processes.identify(child.pid) or Process(0, 0)
+    return Record(holder.pid, holder.started_ticks, before.has_cgroup if member else bool(scope), ranges)
+
+
+def _refusal(cause: OSError) -> LabError:
+    return LabError(
+        f"this machine refuses the user namespace that a cluster without root needs ({cause.strerror}): "
+        "'ctl doctor' names the remedy"
+    )
+
+
+def _enter(record: Record, is_fresh: bool) -> None:
+    """Join the holder's namespaces, and set them up if they are fresh. Raises LabError."""
+    user, home = os.geteuid(), Path.home()
+    if record.has_cgroup:
+        limits.join(record.pid, os.getpid())
+    try:
+        here = Path.cwd()
+        with Held(os.pidfd_open(record.pid)) as holder:
+            setns(holder, NAMESPACES)
+        if is_fresh:
+            _furnish(record.has_cgroup)
+    except OSError as err:
+        raise _refusal(err) from err
+    with suppress(PermissionError):
+        os.chdir(here)  # setns(2) goes to the root directory
+    os.environ.update({USER_VARIABLE: str(user), "HOME": str(home)})
+    os.environ.pop("SUDO_UID", None)  # after 'sudo -u', it names a user who does not exist here
+
+
+def _furnish(has_cgroup: bool) -> None:
+    """Give new namespaces what a machine has after its boot. Raises OSError."""
+    inert = linux.MS_NOSUID | linux.MS_NODEV | linux.MS_NOEXEC
+    loopback_up()
+    mount("sysfs", "/sys", "sysfs", inert)  # the machine's shows the machine's network cards
+    if has_cgroup:
+        mount("cgroup2", str(limits.TOP), "cgroup2", inert)
+    else:
+        mount(NO_CGROUPS, str(limits.TOP), "tmpfs", inert, "mode=755")
+    mount("", "/", "", linux.MS_REC | linux.MS_SHARED)  # for volumes with mount propagation
+
+
+def _leave(layout: Layout, record: Record, is_new: bool) -> None:
+    """End the holder of a cluster that is down. If no cluster came to be, remove what :func:`inside` has made."""
+    if record.pid and not (layout.settings.exists() and layout.run.exists()):
+        asyncio.run(processes.stop(record.holder, 0))
+    if not layout.settings.exists():
+        for file in (layout.rootless, layout.log("outside"), layout.logs / outside.REPORT):
+            file.unlink(missing_ok=True)
+        for directory in (layout.logs, *([layout.state_dir] if is_new else [])):
+            with suppress(OSError):  # it has files of the user's
+                directory.rmdir()
+
+
+def tell_differences(layout: Layout) -> None:
+    """Print what is different in a cluster without root, and how to get it. Print nothing for any other."""
+    if not layout.rootless.exists():
+        return
+    record = read_record(layout)
+    lines = ["This cluster runs without root, in a network of its own (docs/rootless.md)."]
+    if not record.ranges:
+        lines.append(f"All containers and files have one user id. For more, {ids.REMEDY}.")
+    if not record.has_cgroup:
+        lines.append(f"Limits are best effort: memory is watched, CPU is not limited. For cgroups, {limits.REMEDY}.")
+    cli.echo("\n".join(f"note: {line}" for line in lines), err=True)

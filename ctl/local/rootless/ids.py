@@ -1,0 +1,64 @@
+"""The user and group ids of a cluster without root. Source: user_namespaces(7), subuid(5), newuidmap(1).
+
+The user's own id becomes 0. The ranges that an administrator has granted in /etc/subuid and /etc/subgid follow from 1.
+"""
+
+import os
+import pwd
+import shutil
+import subprocess
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+
+from ctl.local.state.errors import LabError
+
+Ranges = list[tuple[int, int]]
+"""The first id on the machine and the number of ids, for each range."""
+REMEDY = "an administrator installs newuidmap (package uidmap or shadow-utils) and adds you to /etc/subuid and subgid"
+
+
+def ranges_in(text: str, names: Collection[str]) -> Ranges:
+    """The ranges that a file such as /etc/subuid grants to a user with these names, without overlaps. Pure."""
+    ranges: Ranges = []
+    for fields in (line.strip().split(":") for line in text.splitlines()):
+        if len(fields) == 3 and fields[0] in names and fields[1].isdecimal() and fields[2].isdecimal():
+            first, count = int(fields[1]), int(fields[2])
+            if count and not any(first < other + length and other < first + count for other, length in ranges):
+                ranges.append((first, count))
+    return ranges
+
+
+def mapping(own: int, ranges: Ranges) -> list[int]:
+    """The arguments of newuidmap: the first id inside, the first id outside and the count of each range. Pure."""
+    numbers, inside = [0, own, 1], 1
+    for first, count in ranges:
+        numbers += [inside, first, count]
+        inside += count
+    return numbers
+
+
+def granted() -> dict[str, Ranges]:
+    """The user's further ids, for "uid" and "gid". Empty unless both kinds and both programs for them are there."""
+    names = {str(os.geteuid())}
+    with suppress(KeyError):
+        names.add(pwd.getpwuid(os.geteuid()).pw_name)
+    try:
+        ranges = {kind: ranges_in(Path(f"/etc/sub{kind}").read_text(), names) for kind in ("uid", "gid")}
+    except OSError:
+        return {}
+    return ranges if all(ranges[kind] and shutil.which(f"new{kind}map") for kind in ranges) else {}
+
+
+def write_maps(pid: int, ranges: dict[str, Ranges]) -> None:
+    """Give the new user namespace of ``pid`` its ids. Raises LabError, OSError."""
+    if not ranges:
+        Path(f"/proc/{pid}/setgroups").write_text("deny")  # the kernel's condition for a map without newgidmap
+    for kind, own in (("uid", os.geteuid()), ("gid", os.getegid())):
+        numbers = [str(number) for number in mapping(own, ranges.get(kind, []))]
+        if not ranges:
+            Path(f"/proc/{pid}/{kind}_map").write_text(" ".join(numbers))
+            continue
+        done = subprocess.run([f"new{kind}map", str(pid), *numbers], capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise LabError(f"new{kind}map refuses your ids in /etc/sub{kind}: {done.stderr.strip()}")

@@ -1,0 +1,53 @@
+"""The cgroup of a cluster without root, which the user's systemd delegates. Source: systemd's CGROUP_DELEGATION.md.
+
+Inside the cluster's namespaces this cgroup is /sys/fs/cgroup, as in a container. Without one, that is a tmpfs.
+"""
+
+import shutil
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+from cri_runtime.cgroups.v2 import TOP_LEAF
+from ctl.local.state.errors import LabError
+
+TOP = Path("/sys/fs/cgroup")
+NEEDED = "memory"
+"""A cgroup without this controller is not used. The runtime could neither limit nor measure memory in it."""
+REMEDY = "the machine needs cgroup v2, and you a login with systemd's user service ('systemctl --user status')"
+
+
+def scope_command(unit: str) -> list[str]:
+    """The words that run a program in a delegated cgroup; empty if the user's systemd cannot provide one.
+
+    ``unit``: the service that starts the cluster at boot. At shutdown it stops the cluster before the scope ends.
+    """
+    if not (TOP / "cgroup.controllers").exists() or not shutil.which("systemd-run"):
+        return []
+    scope = ["systemd-run", "--user", "--scope", "--quiet", "--collect", "--description=knarr cluster"]
+    scope += ["--property=Delegate=yes", "--property=TasksMax=infinity", f"--property=Before={unit}"]
+    probe = f'cat "{TOP}$(sed -n s/^0:://p /proc/self/cgroup)/cgroup.controllers"'
+    done = subprocess.run([*scope, "sh", "-c", probe], capture_output=True, text=True, check=False)
+    return scope if NEEDED in done.stdout.split() else []
+
+
+def scope_of(pid: int) -> Path:
+    """The directory of the scope in which a process of the cluster runs."""
+    lines = Path(f"/proc/{pid}/cgroup").read_text().splitlines()
+    directory = TOP / next(line for line in lines if line.startswith("0::")).removeprefix("0::/")
+    return directory.parent if directory.name == TOP_LEAF else directory
+
+
+def join(member: int, pid: int) -> None:
+    """Move ``pid`` to the scope of ``member``. Only processes there may start containers. Raises LabError."""
+    scope = scope_of(member)
+    leaf = scope / TOP_LEAF
+    leaf.mkdir(exist_ok=True)
+    with suppress(PermissionError):  # the cgroup of a login belongs to root, so only systemd can move a process out
+        (leaf / "cgroup.procs").write_text(str(pid))
+        return
+    manager = ["org.freedesktop.systemd1", "/org/freedesktop/systemd1", "org.freedesktop.systemd1.Manager"]
+    call = ["AttachProcessesToUnit", "ssau", scope.name, f"/{TOP_LEAF}", "1", str(pid)]
+    done = subprocess.run(["busctl", "--user", "call", *manager, *call], capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise LabError(f"systemd does not move this command to the cluster's {scope.name}: {done.stderr.strip()}")
