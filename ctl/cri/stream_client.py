@@ -10,6 +10,7 @@ from typing import Any
 from ctl.console.terminal import raw_terminal, read_input, window_sizes, write_all
 from ctl.errors import CtlError
 from knarr.rpc.tls import default_context
+from knarr.streams import status as statuses
 from knarr.streams.channels import CLOSE, ERROR, RESIZE, STDERR, STDIN, STDOUT, V4, V5
 from knarr.streams.websocket.connection import Broken, WebSocket
 from knarr.streams.websocket.opening import Refused, connect
@@ -96,14 +97,10 @@ async def _receive(ws: WebSocket) -> int:
 
 def exit_code_of(status: dict[str, Any] | None) -> int:
     """The exit code in the error channel's Status. Raises CtlError for any other error in it."""
-    if status is None:
-        raise CtlError("the stream ended before the command did")
-    if status.get("status") == "Success":
-        return 0
-    for cause in (status.get("details") or {}).get("causes", ()):
-        if status.get("reason") == "NonZeroExitCode" and cause.get("reason") == "ExitCode":
-            return int(cause["message"])
-    raise CtlError(status.get("message") or json.dumps(status))
+    try:
+        return statuses.exit_code_of(status)
+    except ValueError as err:
+        raise CtlError(str(err)) from None
 
 
 async def forward_connection(

@@ -27,6 +27,18 @@ def failed(message: str) -> dict[str, Any]:
     return {"metadata": {}, "status": "Failure", "message": message, "reason": "InternalError", "code": 500}
 
 
+def exit_code_of(status: dict[str, Any] | None) -> int:
+    """The exit code in a status; None stands for a stream without one. Raises ValueError for any other outcome."""
+    if status is None:
+        raise ValueError("the stream ended before the command did")
+    if status.get("status") == "Success":
+        return 0
+    for cause in (status.get("details") or {}).get("causes", ()):
+        if status.get("reason") == "NonZeroExitCode" and cause.get("reason") == "ExitCode":
+            return int(cause["message"])
+    raise ValueError(status.get("message") or json.dumps(status))
+
+
 def encode(status: dict[str, Any], protocol_version: int) -> bytes:
     """Encode the status for the error channel: JSON since v4; before, text on failure and nothing on success."""
     if protocol_version >= 4:
