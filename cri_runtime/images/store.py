@@ -114,9 +114,12 @@ class ImageStore:
         """The manifests that a name refers to: the index, if there is one, and the image or artifact itself."""
         artifact = self.maybe_artifact(reference)
         manifest = artifact.manifest if artifact else self.get(reference).manifest
+        return [*dict.fromkeys((self.top(reference, manifest).digest, manifest.digest))]
+
+    def top(self, reference: str, manifest: Descriptor) -> Descriptor:
+        """The manifest or index behind ``reference`` if that is a name; else ``manifest``."""
         name = find_name(self._table, reference)
-        target = self._table.names[name].target if name else manifest
-        return [*dict.fromkeys((target.digest, manifest.digest))]
+        return self._table.names[name].target if name else manifest
 
     def target(self, name: Reference) -> Descriptor | None:
         """The manifest or index, as the registry sent it, behind a full name; None if the name is unknown."""
@@ -255,9 +258,7 @@ class ImageStore:
             await self.name(artifact, {str(name): self._table.artifacts[artifact].manifest})
             return
         image_id = find_image(self._table, source)
-        known = find_name(self._table, source)
-        meaning = self._table.names[known].target if known else self._table.images[image_id].manifest
-        await self.name(image_id, {str(name): meaning})
+        await self.name(image_id, {str(name): self.top(source, self._table.images[image_id].manifest)})
 
     async def name(self, image_id: Digest, names: Mapping[str, Descriptor]) -> None:
         """Add full names to an image or artifact of the store. Raises ImageNotFound if it was removed meanwhile."""

@@ -71,7 +71,14 @@ class Images(images_pb2_grpc.ImagesServicer):
             return pb.InspectResponse(image=artifact_message(artifact), manifest=body)
         image = self._store.get(request.image)
         config, manifest = self._store.blobs.read(image.id), self._store.blobs.read(image.manifest.digest)
-        return pb.InspectResponse(image=self._message(image), config=config, manifest=manifest)
+        top = self._store.top(request.image, image.manifest)
+        return pb.InspectResponse(
+            image=self._message(image),
+            config=config,
+            manifest=manifest,
+            target_digest=top.digest,
+            target_size_bytes=top.size,
+        )
 
     @answers
     async def History(self, request: pb.HistoryRequest, context: grpc.aio.ServicerContext) -> pb.HistoryResponse:
