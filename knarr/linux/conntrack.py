@@ -62,6 +62,17 @@ def connections(kernel: Netlink) -> list[Connection]:
     return [_parse(message) for message in kernel.request(_request(GET, NLM_F_DUMP, b"", "list connections"))]
 
 
+def asked_by(kernel: Netlink, protocol: int, client: tuple[str, int], server: tuple[str, int]) -> tuple[str, int]:
+    """Return the address and port that the client of ``server`` has asked for, before address translation. Raises
+    NetlinkError."""
+    addresses = attr(CTA_IP_V4_SRC, socket.inet_aton(server[0])) + attr(CTA_IP_V4_DST, socket.inet_aton(client[0]))
+    ports = attr(CTA_PROTO_SRC_PORT, server[1].to_bytes(2)) + attr(CTA_PROTO_DST_PORT, client[1].to_bytes(2))
+    transport = nested(CTA_TUPLE_PROTO, attr(CTA_PROTO_NUM, bytes([protocol])), ports)
+    reply = nested(CTA_TUPLE_REPLY, nested(CTA_TUPLE_IP, addresses), transport)
+    connection = _parse(kernel.request(_request(GET, 0, reply, "find a connection"))[0])
+    return str(IPv4Address(connection.asked)), connection.asked_port
+
+
 def forget(kernel: Netlink, stale: Iterable[Connection]) -> None:
     """Delete connections; ignore those that no longer exist. Raises NetlinkError."""
     for connection in stale:

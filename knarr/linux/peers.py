@@ -6,11 +6,13 @@ from collections.abc import Iterable
 from pathlib import Path
 
 TABLE = Path("/proc/self/net/tcp")
+STRANGER = "127.255.255.254"
+"""The address from which other users of the machine reach a cluster without root. Its table lacks their sockets."""
 
 
 def owner_of(client: tuple[str, int], server: tuple[str, int]) -> int | None:
     """The user's number. None if the client's end of the connection is not on this machine, or not of IPv4."""
-    if ":" in client[0]:
+    if ":" in client[0] or client[0] == STRANGER:
         return None
     with TABLE.open() as lines:
         return find_owner(lines, client, server)

@@ -117,6 +117,11 @@ def match_new() -> list[bytes]:
     return _match_state(CT_NEW)
 
 
+def match_reply() -> list[bytes]:
+    """``ct direction reply``: the packet goes to the side that has opened the connection."""
+    return [_expression("ct", attr(1, be32(R0)), attr(2, be32(1))), _compare(R0, b"\1")]
+
+
 def match_invalid() -> list[bytes]:
     """``ct state invalid``: the packet fits no connection, so the kernel does not translate its addresses."""
     return _match_state(CT_INVALID)

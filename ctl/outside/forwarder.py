@@ -1,0 +1,129 @@
+"""The forwarder: looks at the ports of the machine and of the cluster, and keeps a relay for each on the other side."""
+
+import asyncio
+import json
+import logging
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from socket import IPPROTO_TCP
+
+from cri_runtime.linux.namespace import setns
+from ctl.local.state.addresses import cards, source_for
+from ctl.outside import gateway, sockets
+from ctl.outside.gateway import Gateway
+from ctl.outside.plan import ANY, Port, is_loopback, plan_inward, plan_outward
+from ctl.outside.relay import Choose, End, Hop, Relay
+from ctl.outside.sockets import NETLINK_SOCK_DIAG, Side
+from knarr.files import replace_file
+from knarr.linux import resolver
+from knarr.linux.constants import CLONE_NEWNET
+from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
+from knarr.linux.peers import STRANGER, owner_of
+
+log = logging.getLogger(__name__)
+
+LOOK_S = 0.2
+"""How often to list the ports. The kernel does not report that a socket begins to listen."""
+WITHOUT_NETWORK = "192.0.0.8"
+"""The cluster's address if the machine has no default route: the dummy address of RFC 7600."""
+LOWEST_PORT = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
+
+
+async def serve(namespace: int, holder: int, report: Path, on_ready: Callable[[], None]) -> None:
+    """Connect the network ``namespace`` until the process of the pidfd ``holder`` ends. Raises OSError."""
+    asyncio.get_running_loop().add_reader(holder, os._exit, 0)  # the kernel closes all that this process has made
+    async with asyncio.TaskGroup() as tasks:
+        forwarder = Forwarder(namespace, report, tasks)
+        forwarder.look()
+        on_ready()
+        while True:
+            await asyncio.sleep(LOOK_S)
+            try:
+                forwarder.look()
+            except OSError as err:
+                log.warning("cannot list the ports", extra={"cause": str(err)})
+
+
+class Relays:
+    """The relays on one side. ``plan`` has the port to which each leads, ``refused`` why some are not open."""
+
+    def __init__(self, side: Side, choose: Choose, tasks: asyncio.TaskGroup) -> None:
+        self._side, self._choose, self._tasks = side, choose, tasks
+        self._diag = side.call(Netlink, NETLINK_SOCK_DIAG)
+        self._open: dict[Port, Relay] = {}
+        self.plan: dict[Port, Port] = {}
+        self.refused: dict[Port, str] = {}
+
+    def others(self) -> set[Port]:
+        """Return the ports on which other programs listen on this side. Raises OSError."""
+        return set(sockets.listening(self._diag, {relay.inode for relay in self._open.values()}))
+
+    def follow(self, plan: dict[Port, Port]) -> None:
+        """Close the relays that ``plan`` does not have, and try to open those that are missing."""
+        self.plan, self.refused = plan, {}
+        for port in self._open.keys() - plan.keys():
+            self._open.pop(port).close()
+        for port in plan:
+            try:
+                if port not in self._open:
+                    self._open[port] = Relay(self._side, port, self._choose, self._tasks)
+                self._open[port].tend()
+            except OSError as err:
+                self.refused[port] = err.strerror or str(err)
+
+
+class Forwarder:
+    """The three network namespaces, and the relays between them."""
+
+    def __init__(self, namespace: int, report: Path, tasks: asyncio.TaskGroup) -> None:
+        """Give the cluster the machine's addresses and a default route. Raises OSError."""
+        first = source_for("192.0.2.1")  # TEST-NET-1, which only a default route leads to
+        addresses = [WITHOUT_NETWORK if is_loopback(first) else first, *(str(each.ip) for each in cards())]
+        self._shared = list(dict.fromkeys(addresses))
+        self._machine, self._cluster = Side(), Side(lambda: setns(namespace, CLONE_NEWNET))
+        self._gateway = Gateway(self._cluster, namespace, self._shared)
+        self._tables = self._cluster.call(Netlink, NETLINK_NETFILTER)
+        self._inward = Relays(self._machine, self._into_cluster, tasks)
+        self._outward = Relays(self._cluster, lambda port, client, local: Hop(self._machine, local), tasks)
+        self._outgoing = Relays(self._gateway, self._into_world, tasks)
+        self._report = report
+        self._reported: dict[str, object] = {}
+        tasks.create_task(self._gateway.serve_uplink(), name="uplink")
+
+    def look(self) -> None:
+        """Bring the relays and the report up to date. Raises OSError."""
+        # A container engine answers on 127.0.0.11:53 without a socket there.
+        names = [Port(each, server, 53) for server in resolver.servers(resolver.read()) for each in sockets.STATES]
+        self._outward.follow(plan_outward([*self._inward.others(), *names], self._shared))
+        inside = [*self._outward.others(), *sockets.published(self._tables)]
+        shared = [each for each in self._shared if each != WITHOUT_NETWORK]
+        self._inward.follow(plan_inward(inside, shared, int(LOWEST_PORT.read_text())))
+        self._outgoing.follow({port: port for port in gateway.RELAYS})
+        ports = [
+            {"machine": str(port), "cluster": str(target), "problem": self._inward.refused.get(port, "")}
+            for port, target in self._inward.plan.items()
+        ]
+        report: dict[str, object] = {"program": self._gateway.program, "ports": ports}
+        if report != self._reported:
+            with suppress(OSError):  # the disk is full, or 'ctl down --purge' has removed the directory
+                replace_file(self._report, json.dumps(report, indent=2) + "\n")
+                self._reported = report
+
+    def _into_cluster(self, port: Port, client: End, local: End) -> Hop:
+        """The cluster sees a client of another machine with its own address, and another user as ``STRANGER``."""
+        if (target := self._inward.plan.get(port)) is None:
+            raise ConnectionRefusedError
+        is_known = local[0] in self._shared or is_loopback(local[0])
+        address = target.address if target.address != ANY else local[0] if is_known else self._shared[0]
+        if not (is_loopback(client[0]) or client[0] in self._shared):
+            return Hop(self._gateway, (address, target.number), client[0])
+        is_stranger = port.protocol == IPPROTO_TCP and is_loopback(target.address) and owner_of(client, local) != 0
+        return Hop(self._cluster, (address, target.number), STRANGER if is_stranger else "")
+
+    def _into_world(self, port: Port, client: End, local: End) -> Hop:
+        server = self._gateway.asked(port, client)
+        if server[0] in (ANY, gateway.ADDRESS) or is_loopback(server[0]):
+            raise ConnectionRefusedError
+        return Hop(self._machine, server)

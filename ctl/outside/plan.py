@@ -1,0 +1,74 @@
+"""Decides which ports of the cluster appear on the machine, and which of the machine in the cluster. Pure.
+
+Both have the same addresses, so a port keeps its address and number. There are two exceptions: the machine lacks the
+addresses of load balancers, and a user may not listen on low ports.
+"""
+
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
+
+ANY, LOCALHOST = "0.0.0.0", "127.0.0.1"
+LOAD_BALANCERS = "10.98."
+"""How the addresses of all load balancers begin. On the machine they begin with ``127.98.``."""
+SHIFT = 20_000
+"""The number that is added to a port on which the user may not listen."""
+
+
+class Port(NamedTuple):
+    """An IPv4 address and port. ``protocol`` is ``socket.IPPROTO_TCP`` or ``socket.IPPROTO_UDP``."""
+
+    protocol: int
+    address: str
+    number: int
+
+    def __str__(self) -> str:
+        return f"{self.address}:{self.number}{'' if self.protocol == 6 else '/udp'}"
+
+
+def is_loopback(address: str) -> bool:
+    """Whether an IPv4 address is in 127.0.0.0/8."""
+    return address.startswith("127.")
+
+
+def plan_inward(listening: Iterable[Port], shared: Collection[str], lowest: int) -> dict[Port, Port]:
+    """Return the ports to open on the machine, each with the cluster's port to which it leads.
+
+    Args:
+        listening: the cluster's ports.
+        shared: the addresses that both have, besides loopback.
+        lowest: the first port on which the user may listen.
+    """
+    plan: dict[Port, Port] = {}
+    # Where two ports want the same place, one that keeps its number wins, then one that keeps its address.
+    for port in sorted(listening, key=lambda each: (each.number < lowest, _is_balanced(each), _order(each))):
+        if _is_balanced(port):
+            addresses = [f"127{port.address.removeprefix('10')}", LOCALHOST]
+        else:
+            addresses = [port.address] if port.address in (ANY, *shared) or is_loopback(port.address) else []
+        number = port.number + (SHIFT if port.number < lowest else 0)
+        for address in addresses:
+            if Port(port.protocol, ANY, number) not in plan:
+                plan.setdefault(Port(port.protocol, address, number), port)
+    return plan
+
+
+def plan_outward(listening: Iterable[Port], shared: Collection[str]) -> dict[Port, Port]:
+    """Return the ports to open in the cluster for the machine's ``listening`` ports. Each leads to itself.
+
+    A port on all addresses is opened only on those of the machine. That leaves it free on the addresses of services.
+    """
+    ports = [
+        port._replace(address=address)
+        for port in listening
+        for address in ((LOCALHOST, *shared) if port.address == ANY else (port.address,))
+        if address in shared or is_loopback(address)
+    ]
+    return {port: port for port in ports}
+
+
+def _is_balanced(port: Port) -> bool:
+    return port.address.startswith(LOAD_BALANCERS)
+
+
+def _order(port: Port) -> list[int]:
+    return [*map(int, port.address.split(".")), port.number]

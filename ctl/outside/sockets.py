@@ -1,0 +1,78 @@
+"""Opens sockets in several network namespaces, and lists the ports on which each of them listens.
+
+Source: sock_diag(7). /proc/net/tcp has the same facts, but reading it visits every connection of the machine.
+"""
+
+import socket
+import struct
+from collections.abc import Callable, Container, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from socket import IPPROTO_TCP, IPPROTO_UDP
+from typing import Any, TypeVar
+
+from cri_runtime.network.ruleset import HOSTPORTS, HOSTPORTS_AT, table_of
+from ctl.outside.plan import ANY, Port
+from knarr.linux import nft
+from knarr.linux.firewall.ruleset import tables
+from knarr.linux.netlink import NLM_F_DUMP, Netlink, NetlinkError, Request, parse_attrs
+
+NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, INET_DIAG_SKV6ONLY = 4, 20, 11
+STATES = {IPPROTO_TCP: 1 << 10, IPPROTO_UDP: 1 << 7}
+"""The state of a TCP socket that listens, and of a UDP socket that is not connected."""
+FIRST_EPHEMERAL = 32768
+"""UDP sockets from this port on count as clients."""
+MAPPED = bytes(10) + b"\xff\xff"
+
+T = TypeVar("T")
+
+
+class Side:
+    """A network namespace. A thread lives in it and opens the sockets, which any thread can then use."""
+
+    def __init__(self, enter: Callable[[], None] | None = None) -> None:
+        """``enter`` moves the calling thread into the namespace; without it the side is this process's own."""
+        self._thread = ThreadPoolExecutor(1) if enter else None
+        if enter:
+            self.call(enter)
+
+    def call(self, function: Callable[..., T], *args: Any) -> T:
+        """Run a short function in the namespace."""
+        return self._thread.submit(function, *args).result() if self._thread else function(*args)
+
+    def open(self, protocol: int) -> socket.socket:
+        """Return a new non-blocking IPv4 socket. Raises OSError."""
+        kind = socket.SOCK_STREAM if protocol == IPPROTO_TCP else socket.SOCK_DGRAM
+        return self.call(socket.socket, socket.AF_INET, kind | socket.SOCK_NONBLOCK, protocol)
+
+
+def listening(kernel: Netlink, but: Container[int]) -> Iterator[Port]:
+    """Yield the ports that IPv4 clients can reach, except those of the sockets with the inodes ``but``."""
+    for protocol, states in STATES.items():
+        for family in (socket.AF_INET, socket.AF_INET6):
+            body = struct.pack("=BBxxI48x", family, protocol, states)
+            for answer in kernel.request(Request(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, body, "list the sockets")):
+                number, (inode,) = int.from_bytes(answer.payload[4:6]), struct.unpack_from("=I", answer.payload, 68)
+                is_server = inode not in but and (protocol == IPPROTO_TCP or number < FIRST_EPHEMERAL)
+                if is_server and (address := _ipv4_of(answer.payload)):
+                    yield Port(protocol, address, number)
+
+
+def _ipv4_of(message: bytes) -> str:
+    """The IPv4 address on which the socket of an ``inet_diag_msg`` listens; empty if it has none."""
+    address = message[8:24]
+    if message[0] == socket.AF_INET:
+        return socket.inet_ntoa(address[:4])
+    if address.startswith(MAPPED):
+        return socket.inet_ntoa(address[12:])
+    return "" if any(address) or parse_attrs(message[72:]).get(INET_DIAG_SKV6ONLY) == b"\1" else ANY
+
+
+def published(kernel: Netlink) -> Iterator[Port]:
+    """Yield the host ports of pods and containers. They have no sockets: they are entries of the runtime's maps."""
+    for table in tables(kernel.request(nft.dump(nft.GETTABLE))):
+        for name in (HOSTPORTS, HOSTPORTS_AT) if table.name.startswith(table_of("")) else ():
+            with suppress(NetlinkError):  # the table has no such map
+                for key, _ in nft.counted(kernel.request(nft.dump_elements(table.name, name))):
+                    if key[-8] in STATES:
+                        yield Port(key[-8], socket.inet_ntoa(key[:-8] or bytes(4)), int.from_bytes(key[-4:-2]))

@@ -1,0 +1,238 @@
+"""The forwarder of a cluster without root, as an ordinary user's process between real network namespaces."""
+
+import json
+import os
+import random
+import shutil
+import signal
+import socket
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from socket import IPPROTO_TCP as TCP
+from socket import IPPROTO_UDP as UDP
+
+import pytest
+from machines import wait_for
+from ordinary import ADDRESS, FAR, ROUTER, USER, Computer
+
+from cri_runtime.linux.namespace import setns
+from ctl.outside.sockets import Side
+from knarr.linux.peers import STRANGER
+
+pytestmark = [pytest.mark.root, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
+
+ENSURE = (
+    "import sys, pathlib, ctl.outside.start as s; h = pathlib.Path.home(); s.ensure(int(sys.argv[1]), h, h / 'log')"
+)
+BOTH = pytest.mark.parametrize("protocol", [TCP, UDP], ids=["tcp", "udp"])
+
+
+class Network:
+    """A computer whose user has a network namespace with a forwarder."""
+
+    def __init__(self, computer: Computer, stack: ExitStack) -> None:
+        self.computer, self.stack = computer, stack
+        self.holder = computer.hold([*computer.as_user, "unshare", "--map-root-user", "--net"])
+        self.ensure()
+        self.machine, self.cluster, self.world = map(self._side, (computer.pid, self.holder, computer.world))
+
+    def _side(self, pid: int) -> Side:
+        with Path(f"/proc/{pid}/ns/net").open() as namespace:
+            return Side(lambda: setns(namespace.fileno()))
+
+    def ensure(self) -> None:
+        self.computer.run(sys.executable, "-c", ENSURE, str(self.holder))
+
+    def report(self) -> dict:
+        return json.loads((self.computer.home / "outside.json").read_text())
+
+    def inside(self, script: str) -> None:
+        self.computer.run("nsenter", "-t", str(self.holder), "-U", "-n", "--preserve-credentials", "sh", "-ec", script)
+
+    def forwarders(self) -> list[int]:
+        mark = f"ctl.outside\0{self.holder}\0".encode()
+        return [int(each.name) for each in Path("/proc").glob("[0-9]*") if mark in read(each / "cmdline")]
+
+    def listen(self, side: Side, protocol: int, address: str, port: int) -> socket.socket:
+        server = self.stack.enter_context(side.open(protocol))
+        server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, protocol == TCP)
+        server.bind((address, port))
+        if protocol == TCP:
+            server.listen()
+        server.settimeout(30)
+        return server
+
+    def connect(self, side: Side, protocol: int, address: str, port: int, user: int = USER) -> socket.socket:
+        """Return a client of the port, once that is open."""
+        table = Path(f"/proc/thread-self/net/{'tcp' if protocol == TCP else 'udp'}")
+        if address not in (FAR, ROUTER):
+            watched = self.machine if side is self.world else side
+            wait_for(lambda: f":{port:04X} 00000000:0000" in watched.call(table.read_text))
+        client = self.stack.enter_context(side.open(protocol))
+        os.fchown(client.fileno(), user, user)
+        client.settimeout(30)
+        client.connect((address, port))
+        return client
+
+
+def read(path: Path) -> bytes:
+    with suppress(OSError):
+        return path.read_bytes()
+    return b""
+
+
+def talk(client: socket.socket, server: socket.socket) -> str:
+    """Send a question and an answer, and return the client's address as the server sees it."""
+    client.send(b"question")
+    if server.proto == UDP:
+        question, peer = server.recvfrom(99)
+        server.sendto(b"answer", peer)
+    else:
+        connection, peer = server.accept()
+        with connection:
+            question = connection.recv(99)
+            connection.send(b"answer")
+    assert (question, client.recv(99)) == (b"question", b"answer")
+    return peer[0]
+
+
+def network_with(*programs: str) -> Iterator[Network]:
+    with Computer(programs) as computer, ExitStack() as stack:
+        network = Network(computer, stack)
+        yield network
+    wait_for(lambda: not network.forwarders())  # it ends with the holder
+
+
+@pytest.fixture(scope="module")
+def plain() -> Iterator[Network]:
+    yield from network_with()
+
+
+@pytest.fixture(scope="module", params=["", "pasta", "slirp4netns"])
+def each(request: pytest.FixtureRequest) -> Iterator[Network]:
+    if request.param and not (shutil.which(request.param) and Path("/dev/net").exists()):
+        pytest.skip(f"needs {request.param}")
+    for network in network_with(*filter(None, [request.param])):
+        wait_for(lambda: network.report()["program"] == request.param)  # noqa: B023
+        yield network
+
+
+@BOTH
+def test_the_cluster_reaches_the_world_with_the_machines_address(each: Network, protocol: int) -> None:
+    server = each.listen(each.world, protocol, FAR, 443)
+    assert talk(each.connect(each.cluster, protocol, FAR, 443), server) == ADDRESS
+
+
+@BOTH
+def test_another_machine_reaches_a_node_port_with_its_own_address(each: Network, protocol: int) -> None:
+    server = each.listen(each.cluster, protocol, "0.0.0.0", 30080)
+    assert talk(each.connect(each.world, protocol, ADDRESS, 30080), server) == ROUTER
+    assert talk(each.connect(each.machine, protocol, "127.0.0.1", 30080), server) == "127.0.0.1"
+
+
+def test_one_udp_socket_gets_each_answer_from_the_server_that_it_has_asked(each: Network) -> None:
+    servers = [each.listen(each.world, UDP, address, 123) for address in (FAR, ROUTER)]
+    with each.cluster.open(UDP) as client:
+        client.settimeout(30)
+        for server in servers * 2:
+            client.sendto(b"time?", server.getsockname())
+            server.sendto(b"noon", server.recvfrom(99)[1])
+            assert client.recvfrom(99) == (b"noon", server.getsockname())
+
+
+def test_the_relays_take_over_when_the_program_ends() -> None:
+    if not (shutil.which("slirp4netns") and Path("/dev/net").exists()):
+        pytest.skip("needs slirp4netns")
+    for network in network_with("slirp4netns"):
+        wait_for(lambda: network.report()["program"])  # noqa: B023
+        (forwarder,) = network.forwarders()
+        os.kill(int(Path(f"/proc/{forwarder}/task/{forwarder}/children").read_text()), signal.SIGKILL)
+        wait_for(lambda: not network.report()["program"])  # noqa: B023
+        server = network.listen(network.world, TCP, FAR, 443)
+        assert talk(network.connect(network.cluster, TCP, FAR, 443), server) == ADDRESS
+
+
+@BOTH
+@pytest.mark.parametrize(
+    ("bound", "asked", "port"),
+    [("127.0.0.1", "127.0.0.1", 5001), ("0.0.0.0", ADDRESS, 5432), ("127.0.0.53", "127.0.0.53", 53)],
+)
+def test_the_cluster_reaches_the_machines_servers(
+    plain: Network, protocol: int, bound: str, asked: str, port: int
+) -> None:
+    server = plain.listen(plain.machine, protocol, bound, port)
+    assert talk(plain.connect(plain.cluster, protocol, asked, port), server)
+
+
+def test_a_server_for_ipv6_and_ipv4_is_forwarded(plain: Network) -> None:
+    with plain.cluster.call(
+        lambda: socket.create_server(("", 8001), family=socket.AF_INET6, dualstack_ipv6=True)
+    ) as server:
+        assert talk(plain.connect(plain.machine, TCP, "127.0.0.1", 8001), server) == "::ffff:127.0.0.1"
+
+
+def test_a_server_on_loopback_tells_its_user_from_others_and_stays_closed_to_the_world(plain: Network) -> None:
+    server = plain.listen(plain.cluster, TCP, "127.0.0.1", 5000)
+    assert talk(plain.connect(plain.machine, TCP, "127.0.0.1", 5000), server) == "127.0.0.1"
+    assert talk(plain.connect(plain.machine, TCP, "127.0.0.1", 5000, user=USER + 1), server) == STRANGER
+    with pytest.raises(ConnectionRefusedError):
+        plain.connect(plain.world, TCP, ADDRESS, 5000)
+
+
+def test_a_load_balancer_answers_on_localhost_and_a_low_port_moves(plain: Network) -> None:
+    plain.inside("ip route add local 10.98.0.0/24 dev lo")
+    server = plain.listen(plain.cluster, TCP, "10.98.0.7", 80)
+    for address in ("127.0.0.1", "127.98.0.7"):
+        wait_for(lambda: f"{address}:20080" in str(plain.report()))  # noqa: B023
+        assert talk(plain.connect(plain.machine, TCP, address, 20080), server)
+
+
+def test_a_published_port_opens_and_closes_with_its_entry(plain: Network) -> None:
+    server = plain.listen(plain.cluster, TCP, "127.0.0.1", 8003)
+    elements = "elements = { tcp . 8002 : 127.0.0.1 . 8003 }"
+    maps = f"map hostports {{ type inet_proto . inet_service : ipv4_addr . inet_service; {elements}; }}"
+    chain = "chain output { type nat hook output priority -100; dnat ip to meta l4proto . th dport map @hostports; }"
+    plain.inside(f"nft 'table inet knarr_test {{ {maps}; {chain}; }}'")
+    assert talk(plain.connect(plain.machine, TCP, "127.0.0.1", 8002), server)
+    plain.inside("nft delete table inet knarr_test")
+    wait_for(lambda: ":8002" not in str(plain.report()))
+    plain.listen(plain.machine, TCP, "0.0.0.0", 8002)
+
+
+def test_a_port_that_the_machine_uses_is_reported_and_opens_when_it_is_free(plain: Network) -> None:
+    with plain.machine.open(TCP) as other:
+        other.bind(("127.0.0.1", 8004))
+        server = plain.listen(plain.cluster, TCP, "127.0.0.1", 8004)
+        taken = {"machine": "127.0.0.1:8004", "cluster": "127.0.0.1:8004", "problem": "Address already in use"}
+        wait_for(lambda: taken in plain.report()["ports"])
+    assert talk(plain.connect(plain.machine, TCP, "127.0.0.1", 8004), server)
+
+
+def test_much_data_arrives_whole_and_the_answer_follows_a_half_close(plain: Network) -> None:
+    data, server = random.randbytes(8 << 20), plain.listen(plain.world, TCP, FAR, 8005)
+    client = plain.connect(plain.cluster, TCP, FAR, 8005)
+    sender = threading.Thread(target=lambda: (client.sendall(data), client.shutdown(socket.SHUT_WR)))
+    sender.start()
+    with server.accept()[0] as connection, connection.makefile("rb") as stream:
+        assert stream.read() == data
+        connection.send(b"thanks")
+    sender.join()
+    assert (client.recv(99), client.recv(99)) == (b"thanks", b"")
+
+
+def test_a_refusal_of_the_world_becomes_a_reset(plain: Network) -> None:
+    with pytest.raises(ConnectionResetError):
+        plain.connect(plain.cluster, TCP, FAR, 8006).recv(1)
+
+
+def test_only_one_forwarder_runs_and_a_new_one_replaces_one_that_was_killed(plain: Network) -> None:
+    (first,) = plain.forwarders()
+    plain.ensure()
+    assert plain.forwarders() == [first]
+    os.kill(first, signal.SIGKILL)
+    wait_for(lambda: plain.ensure() or plain.forwarders() not in ([], [first]))
+    server = plain.listen(plain.world, TCP, FAR, 8007)
+    assert talk(plain.connect(plain.cluster, TCP, FAR, 8007), server) == ADDRESS

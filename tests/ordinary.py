@@ -1,0 +1,104 @@
+"""A computer with an ordinary user, for tests of clusters without root: ``with Computer() as c: c.ctl("up")``.
+
+The computer is a mount and a network namespace. Its default route leads to ``world``, a further network namespace.
+"""
+
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, Self
+
+USER = 4321
+ADDRESS, ROUTER, FAR = "198.51.100.2", "198.51.100.1", "203.0.113.7"
+"""The computer's address, and two addresses of the world."""
+PROJECT = Path(__file__).parents[1]
+
+
+class Computer:
+    """``programs``: those of pasta and slirp4netns that the user may use. ``has_ids``: /etc/subuid grants some."""
+
+    def __init__(self, programs: tuple[str, ...] = (), has_ids: bool = True) -> None:
+        self._programs, self._has_ids, self._stack = programs, has_ids, ExitStack()
+
+    def __enter__(self) -> Self:
+        with ExitStack() as stack:
+            self._stack = stack
+            self.directory = Path(tempfile.mkdtemp(prefix="knarr-user-"))
+            stack.callback(shutil.rmtree, self.directory)
+            self.directory.chmod(0o755)
+            self.home = self.directory / "home"
+            self.home.mkdir()
+            os.chown(self.home, USER, USER)
+            self.world = self.hold(["unshare", "--net"], "ip link set lo up")
+            self.pid = self.hold(["unshare", "--net", "--mount"], self._setup())
+            far = f"ip address add {ROUTER}/24 dev lan; ip address add {FAR} dev lo; ip link set lan up"
+            subprocess.run(["nsenter", "-t", str(self.world), "-n", "sh", "-ec", far], check=True)
+            self._stack = stack.pop_all()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stack.close()
+
+    def hold(self, prefix: list[str], script: str = "true") -> int:
+        """Run a script behind ``prefix``, and return the pid of a process that then keeps its namespaces."""
+        argv = [*prefix, "sh", "-ec", f"{script}\necho; exec cat"]
+        holder = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        self._stack.enter_context(holder)
+        assert holder.stdout.readline(), script
+        return holder.pid
+
+    def _setup(self) -> str:
+        etc = self.directory / "etc"
+        etc.mkdir()
+        ids = "ada:300000:262144\n" if self._has_ids else ""
+        files = {"subuid": ids, "subgid": ids, "resolv.conf": "nameserver 127.0.0.53\n"}
+        files["passwd"] = f"root:x:0:0::/root:/bin/sh\nada:x:{USER}:{USER}::{self.home}:/bin/sh\n"
+        for name, text in files.items():
+            (etc / name).write_text(text)
+        hidden = [shutil.which(name) for name in ("pasta", "slirp4netns") if name not in self._programs]
+        return "\n".join(
+            [
+                f"ip link set lo up; ip link add eth0 type veth peer lan netns {self.world}; ip link set eth0 up",
+                f"ip address add {ADDRESS}/24 dev eth0; ip route add default via {ROUTER}",
+                f"mount -t overlay -o lowerdir={etc}:/etc etc /etc",
+                "mount -t tmpfs run /run",
+                "mount -t tmpfs dev /dev/net; mknod -m 666 /dev/net/tun c 10 200" if self._programs else "",
+                *(f"mount --bind /etc/subuid {path}" for path in hidden if path),  # it is not executable
+                *self._passages(),
+            ]
+        )
+
+    def _passages(self) -> list[str]:
+        """The commands that let the user reach Python and the project, which may be in root's home."""
+        needed = {Path(each).resolve() for each in (sys.base_prefix, sys.prefix, PROJECT)}
+        commands = []
+        for closed in {each for path in needed for each in path.parents if not each.stat().st_mode & 0o001}:
+            aside = shlex.quote(tempfile.mkdtemp(dir=self.directory))
+            commands.append(f"mount -t tmpfs -o mode=755 open {aside}")
+            for path in sorted(each for each in needed if closed in each.parents):
+                place = f"{aside}/{shlex.quote(str(path.relative_to(closed)))}"
+                commands.append(f"mkdir -p {place}; mount --bind {shlex.quote(str(path))} {place}")
+            commands.append(f"mount --move {aside} {shlex.quote(str(closed))}")
+        return commands
+
+    @property
+    def as_user(self) -> list[str]:
+        """The words that run a program as the user."""
+        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        ids = ["setpriv", f"--reuid={USER}", f"--regid={USER}", "--clear-groups"]
+        return ["nsenter", "-t", str(self.pid), "-n", "-m", *ids, "env", "-i", f"HOME={self.home}", f"PATH={path}"]
+
+    def run(self, *command: str, check: bool = True, **more: Any) -> "subprocess.CompletedProcess[str]":
+        """Run a command as the user."""
+        done = subprocess.run([*self.as_user, *command], capture_output=True, text=True, check=False, **more)
+        assert done.returncode == 0 or not check, f"{shlex.join(command)}\n{done.stdout}{done.stderr}"
+        return done
+
+    def ctl(self, *words: str) -> str:
+        """The output of a ``ctl`` command. It must succeed."""
+        return self.run("ctl", *words).stdout

@@ -1,0 +1,42 @@
+"""Which ports of a cluster without root appear on the machine, and the reverse."""
+
+from ctl.outside.plan import Port, plan_inward, plan_outward
+
+OWN = ["192.0.2.5"]
+
+
+def ports(*texts: str) -> list[Port]:
+    return [Port(6, text.partition(":")[0], int(text.partition(":")[2])) for text in texts]
+
+
+def inward(*texts: str, lowest: int = 1024) -> dict[str, str]:
+    return {str(port): str(target) for port, target in plan_inward(ports(*texts), OWN, lowest).items()}
+
+
+def test_ports_keep_their_address_and_those_of_pods_and_cluster_ips_stay_inside() -> None:
+    kept = ["127.0.0.1:6443", "0.0.0.0:30080", "192.0.2.5:10250"]
+    assert inward(*kept, "10.96.0.1:443", "10.244.0.1:6443") == {each: each for each in kept}
+
+
+def test_the_lowest_load_balancer_gets_localhost_and_each_gets_an_address() -> None:
+    assert inward("10.98.0.10:8080", "10.98.0.2:8080") == {
+        "127.0.0.1:8080": "10.98.0.2:8080",
+        "127.98.0.2:8080": "10.98.0.2:8080",
+        "127.98.0.10:8080": "10.98.0.10:8080",
+    }
+
+
+def test_a_load_balancer_does_not_take_the_port_of_a_component_or_a_published_one() -> None:
+    assert inward("10.98.0.1:6443", "127.0.0.1:6443")["127.0.0.1:6443"] == "127.0.0.1:6443"
+    assert inward("10.98.0.1:8080", "0.0.0.0:8080") == {"0.0.0.0:8080": "0.0.0.0:8080"}
+
+
+def test_a_low_port_moves_unless_the_user_may_have_it_or_its_new_number_is_taken() -> None:
+    assert inward("0.0.0.0:80") == {"0.0.0.0:20080": "0.0.0.0:80"}
+    assert inward("0.0.0.0:80", lowest=80) == {"0.0.0.0:80": "0.0.0.0:80"}
+    assert inward("0.0.0.0:80", "0.0.0.0:20080") == {"0.0.0.0:20080": "0.0.0.0:20080"}
+
+
+def test_a_port_on_all_addresses_of_the_machine_leaves_those_of_services_free() -> None:
+    plan = plan_outward(ports("0.0.0.0:53", "127.0.0.53:53", "198.51.100.1:53"), OWN)
+    assert sorted(map(str, plan)) == ["127.0.0.1:53", "127.0.0.53:53", "192.0.2.5:53"]
