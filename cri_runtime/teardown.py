@@ -16,7 +16,7 @@ from cri_runtime.build.pod_runner import PodRunner
 from cri_runtime.cgroups import detect
 from cri_runtime.daemon import Config, make_network, prepare, sole_owner
 from cri_runtime.images.errors import ImageNotFound
-from cri_runtime.network.node import USER_BRIDGES, remove_user_bridges
+from cri_runtime.network.node import USER_BRIDGES, remove_user_bridge
 from cri_runtime.network.types import Network
 from cri_runtime.pod.client import Zygote
 from cri_runtime.pod.containers import Containers
@@ -59,7 +59,8 @@ async def teardown(config: Config) -> None:
             await end_pods(config, network)
             for point in mounts_below(config.state, config.root):
                 umount2(str(point), MNT_DETACH)
-            remove_user_bridges(config.state / USER_BRIDGES)
+            for folder in list((config.state / USER_BRIDGES).glob("*")):
+                remove_user_bridge(folder)
             await network.teardown()
         finally:
             await network.aclose()

@@ -80,12 +80,11 @@ def remove_bridge(bridge: str, routes: Netlink, tables: Netlink) -> None:
         stop_forwarding(tables)
 
 
-def remove_user_bridges(directory: Path) -> None:
-    """Remove the bridges of the container engine, each of which has a folder of its name in ``directory``."""
-    for folder in directory.glob("*"):
-        with Netlink() as routes, Netlink(NETLINK_NETFILTER) as tables:
-            remove_bridge(folder.name, routes, tables)
-        remove_tree(folder)
+def remove_user_bridge(folder: Path) -> None:
+    """Remove a bridge of the container engine, by its folder in USER_BRIDGES, which has its name. Raises OSError."""
+    with Netlink() as routes, Netlink(NETLINK_NETFILTER) as tables:
+        remove_bridge(folder.name, routes, tables)
+    remove_tree(folder)
 
 
 def firewall_of(bridge: str, tables: Netlink) -> Firewall:
