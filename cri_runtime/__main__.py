@@ -56,6 +56,12 @@ def parser() -> argparse.ArgumentParser:
         metavar="CIDR,...",
         help="ranges of all pods and services, which are reached without masquerading (%(default)s)",
     )
+    flags.add_argument(
+        "--cluster-dns",
+        default=Config.cluster_dns,
+        metavar="IP",
+        help="address of the cluster's DNS, for containers in the network knarr (%(default)s)",
+    )
     flags.add_argument("--bridge", default="knarr0", metavar="NAME", help="name of the pods' bridge (knarr0)")
     flags.add_argument(
         "--stream-listen",

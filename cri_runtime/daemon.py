@@ -40,12 +40,13 @@ from cri_runtime.pod.stats import Stats
 from cri_runtime.pod.world import World
 from cri_runtime.service.images import IMAGE_SERVICES, add_image_services, open_images
 from cri_runtime.service.measures import Measures
-from cri_runtime.service.runtime import Parts, RuntimeService
+from cri_runtime.service.runtime import Parts, PodsService, RuntimeService
 from cri_runtime.service.streaming import StreamingServer
 from knarr.linux.trees import make_top
 from knarr.rpc.measured import measured_server
 from knarr.rpc.serving import running
 from protos.cri import runtime_pb2_grpc
+from protos.knarr import pods_pb2_grpc
 
 log = logging.getLogger(__name__)
 
@@ -64,6 +65,7 @@ class Config:
     cni_bin_dir: Path = Path("/opt/cni/bin")
     pod_cidr: str = "10.244.0.0/24"
     cluster_cidr: str = ",".join(CLUSTER_CIDRS)
+    cluster_dns: str = "10.96.0.10"
     bridge: str = "knarr0"
     stream_listen: str = "127.0.0.1:0"
     nri_socket: Path | None = None
@@ -113,6 +115,7 @@ async def serve(config: Config) -> None:
         server = measured_server(lambda text: measures.describe(text, server))
         parts = Parts(world, sandboxes, containers, execs, Stats(world, layers), layers, streaming, config.describe())
         runtime_pb2_grpc.add_RuntimeServiceServicer_to_server(measures.timed(RuntimeService(parts)), server)
+        pods_pb2_grpc.add_PodsServicer_to_server(PodsService(sandboxes), server)
         add_image_services(server, images, streaming)
         with _private_files():
             await stack.enter_async_context(

@@ -213,6 +213,7 @@ def runtime(layout: Layout, settings: Settings, node: Node) -> Component:
         f"--registries={layout.registries}",
         f"--pod-cidr={pod_cidr}",
         f"--cluster-cidr={','.join(settings.ranges)}",
+        f"--cluster-dns={settings.cluster_dns}",
         f"--bridge={node.bridge}",
     ]
     return Component(node.runtime, argv, files.runtime_endpoint, Probe.GRPC)
