@@ -1,7 +1,7 @@
 """The pytest plugin: ``knarr_cluster`` is a real cluster for the tests of a session.
 
 ``knarr_nodes = 3`` in pytest's ini file sets its number of nodes. With ``knarr_machines = 3`` each node is a machine of
-its own, which tests can cut off, kill and pause. Needs root, as ``ctl up`` does.
+its own, which tests can cut off, kill and pause. Machines need root, or pytest run by ``ctl enter``.
 """
 
 from __future__ import annotations

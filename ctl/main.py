@@ -31,6 +31,7 @@ SECTIONS = {
         "recover": ("ctl.local.recover:recover", "Go on as the only control plane, after a loss or with new keys"),
         "backup": ("ctl.local.backup:backup", "Save the whole cluster in a file, or begin a new one from it"),
         "metrics": ("ctl.metrics.command:metrics", "Print the metrics of all components, or set up Prometheus"),
+        "enter": ("ctl.local.rootless.enter:enter", "Run a command in the network of a cluster without root"),
         "doctor": ("ctl.doctor.command:doctor", "Find problems that prevent a cluster on this machine"),
         "env": ("ctl.verbs.env:env", "Print the endpoints as environment variables for other tools"),
         "example": ("ctl.verbs.example:example", "Print the directory of the example that comes with ctl"),
@@ -110,7 +111,7 @@ FLAGS = (
         "--state-dir",
         envvar="KNARR_STATE_DIR",
         metavar="DIR",
-        help="Directory of the cluster of 'ctl up' [$KNARR_STATE_DIR, else /var/lib/knarr].",
+        help="Directory of the cluster of 'ctl up' [$KNARR_STATE_DIR, else /var/lib/knarr or ~/.local/share/knarr].",
     ),
     option(
         "--runtime-endpoint",

@@ -11,6 +11,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 from cri_runtime.images.gather import gather
+from knarr.linux.rights import RIGHTS
 
 NAME = "agent"
 _CHUNK_BYTES = 64 << 10
@@ -42,7 +43,7 @@ async def forwarded(agent: Path, folder: Path, mode: int, owner: tuple[int, int]
     finally:
         os.close(fd)
     try:
-        os.chown(folder / NAME, *owner)
+        os.chown(folder / NAME, *RIGHTS.owner(*owner))
         (folder / NAME).chmod(mode)
         yield folder / NAME
     finally:

@@ -21,6 +21,7 @@ from cri_runtime.images.errors import ImageError
 from cri_runtime.images.locks import KeyedLocks
 from cri_runtime.images.manifest import Descriptor, dump, parse_descriptor
 from knarr.files import replace_file
+from knarr.linux.rights import RIGHTS
 from knarr.linux.trees import disk_usage, remove_tree
 
 
@@ -140,7 +141,7 @@ class CacheMounts:
         path = self._root / name
         if not path.exists():
             path.mkdir()
-            os.chown(path, mount.uid, mount.gid)
+            os.chown(path, *RIGHTS.owner(mount.uid, mount.gid))
             path.chmod(mount.mode)
         os.utime(path)
         return path

@@ -17,12 +17,14 @@ from cri_runtime.pod.errors import InvalidConfig, NameTaken
 from cri_runtime.pod.events import Kind
 from cri_runtime.pod.extensions import LATE
 from cri_runtime.pod.records import ContainerRecord
+from cri_runtime.pod.shifting import shifted
 from cri_runtime.pod.users import User, Wanted, read_from_layers, resolve
-from cri_runtime.pod.validate import has_user_namespace, validate_container, validate_user_namespace_of
+from cri_runtime.pod.validate import validate_container, validate_user_namespace_of
 from cri_runtime.pod.world import Container, ImageLike, Sandbox, World
 from cri_runtime.shim.report import take_room
 from cri_runtime.shim.spec import Hook
 from cri_runtime.shim.supervisor import SHARED
+from knarr.linux.rights import RIGHTS
 from knarr.linux.trees import remove_tree
 from protos.cri import runtime_pb2 as cri
 
@@ -89,9 +91,11 @@ async def _make(
     for name in ("upper", "work"):
         (home / name).mkdir()
     options = pod.linux.security_context.namespace_options
-    if has_user_namespace(options):
+    if ids := spec.user_namespace(options):
         for name in ("upper", "work"):
-            os.chown(home / name, options.userns_options.uids[0].host_id, options.userns_options.gids[0].host_id)
+            os.chown(home / name, ids["uid"], ids["gid"])
+        if RIGHTS.is_confined:
+            lower = await asyncio.to_thread(shifted, lower, home / "shifted", ids)
     (home / "upper").chmod(lower[0].stat().st_mode & 0o7777)  # the mode of "/" in the container
     places = spec.Places(
         container=home,

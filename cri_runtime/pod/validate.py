@@ -7,6 +7,7 @@ from typing import Any
 
 from cri_runtime.pod.errors import InvalidConfig
 from cri_runtime.pod.users import ID_MAX
+from knarr.linux.rights import RIGHTS
 from protos.cri import runtime_pb2 as cri
 
 _NAMESPACED_SYSCTLS = ("kernel.shm", "kernel.msg", "fs.mqueue.")
@@ -71,6 +72,8 @@ def _validate_user_namespace(options: cri.NamespaceOption, field: str) -> None:
             )
         if row.host_id + row.length > 1 << 32:
             raise InvalidConfig(f"{field}.{name}", "reaches beyond the last id")
+        if RIGHTS.is_confined and row.host_id + row.length > (have := getattr(RIGHTS, name)):
+            raise InvalidConfig(f"{field}.{name}", f"reaches beyond the {have} ids that this node has without root")
     if cri.NODE in (options.network, options.pid, options.ipc):
         raise InvalidConfig(field, "a pod with a user namespace must not share namespaces with the node")
 

@@ -205,7 +205,7 @@ class Bind(Tree):
         Raises OSError: ELOOP when the source has become a link, EINVAL when its file system cannot map ids."""
         with Held(open_plain(self.source)) as source:
             self.tree = open_tree(source)
-        if self.idmap:
+        if self.idmap and not RIGHTS.is_confined:
             mount_setattr(self.tree, MOUNT_ATTR_IDMAP, recursive=True, userns=user_namespace, subject=self.source)
 
     def execute(self, root: int) -> None:
@@ -297,6 +297,8 @@ class Volume(Tree):
 def map_ids(lower: list, scratch: str, user_namespace: int) -> list:
     """Mount the layers again, with the node's ids mapped to the container's, in this mount namespace only; the new
     paths. Raises OSError."""
+    if RIGHTS.is_confined:  # the kernel refuses it; the daemon has copied the layers of the root instead
+        return lower
     os.makedirs(scratch, 0o700, exist_ok=True)
     places = []
     for number, layer in enumerate(lower):

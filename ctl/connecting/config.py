@@ -91,4 +91,4 @@ def _nothing_there(context: "GlobalFlags", path: Path) -> str:
     if context.config is not None:
         return f"the config file {path} does not exist"
     flag = "" if context.layout.is_default else f" --state-dir {context.state_dir}"
-    return f"no cluster is up: {path} does not exist; start one with 'ctl{flag} up' as root, or name one with --config"
+    return f"no cluster is up: {path} does not exist; start one with 'ctl{flag} up', or name one with --config"

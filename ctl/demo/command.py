@@ -1,23 +1,23 @@
 """The command: chooses a directory and ports for the demo's cluster, runs the steps, and always cleans up."""
 
-import os
 import subprocess
 import sys
 import time
 from pathlib import Path
 
 from ctl.connecting.context import Context
+from ctl.defaults import STATE_DIR
 from ctl.demo import traces
 from ctl.demo.stage import Stage, StepFailed
 from ctl.demo.steps import Step, story
 from ctl.errors import CtlError, Failure
 from ctl.lab.offset import free_offset
+from ctl.local.rootless.entry import inside
 from ctl.local.running.ports import SHIFTS
-from ctl.local.state.errors import NotRoot
 from ctl.local.state.layout import Layout
 from ctl.parsing import cli
 
-DEMO_STATE_DIR = Path("/var/lib/knarr-demo")
+DEMO_STATE_DIR = Path(f"{STATE_DIR}-demo")
 
 
 @cli.command()
@@ -27,11 +27,10 @@ DEMO_STATE_DIR = Path("/var/lib/knarr-demo")
 def demo(context: Context, port_offset: int | None, strict: bool, keep: bool) -> None:
     """Tell the whole story, from a Dockerfile to a load-balanced, self-healing service, and check each step.
 
-    The demo has a cluster of its own, in a state directory of its own (/var/lib/knarr-demo, or --state-dir), which it
-    removes at the end. A cluster that is up already is left alone. Exit code 1 names the step that failed.
+    The demo has a cluster of its own, in a state directory of its own (knarr-demo beside the default one, or
+    --state-dir), which it removes at the end. A cluster that is up already is left alone. Exit code 1 names the step
+    that failed.
     """
-    if os.geteuid() != 0:
-        raise NotRoot("ctl demo")
     state_dir = DEMO_STATE_DIR if context.layout.is_default else context.layout.state_dir.absolute()
     stage = Stage(state_dir, free_offset(Layout(state_dir), SHIFTS) if port_offset is None else port_offset, strict)
     _make_room(stage)
@@ -41,10 +40,11 @@ def demo(context: Context, port_offset: int | None, strict: bool, keep: bool) ->
             f"# Another cluster, or somebody else, has the usual ports: the demo's are shifted by {stage.port_offset}."
         )
     cli.echo(f"$ export KNARR_STATE_DIR={state_dir}")
-    try:
-        _tell(stage)
-    finally:
-        _clean_up(stage, keep)
+    with inside(stage.layout, "ctl demo"):  # the steps connect to the addresses of pods
+        try:
+            _tell(stage)
+        finally:
+            _clean_up(stage, keep)
 
 
 def _make_room(stage: Stage) -> None:

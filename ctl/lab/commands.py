@@ -1,10 +1,12 @@
 """``ctl lab``: machines on this computer, to try out what a cluster does when links and machines fail."""
 
 import asyncio
+import functools
 import os
 from collections.abc import Callable, Sequence
 from datetime import datetime
 from pathlib import Path
+from typing import Any
 from urllib.parse import urlsplit
 
 from control.insight.words import count
@@ -13,16 +15,26 @@ from ctl.lab import forming, timeline
 from ctl.lab.forwarding import forward
 from ctl.lab.lab import Lab
 from ctl.lab.machine import Machine
+from ctl.local.rootless.entry import inside
 from ctl.local.state.errors import LabError, NotRoot
+from ctl.local.state.layout import Layout
 from ctl.parsing import cli
 from ctl.printing.table import render
 
 
-def lab_of(context: Context) -> Lab:
-    """The lab beside the state directory. Raises NotRoot."""
-    if os.geteuid() != 0:
-        raise NotRoot("ctl lab")
-    return Lab(Path(f"{context.layout.state_dir.absolute()}-lab"))
+def with_lab(command: Callable[..., None]) -> Callable[..., None]:
+    """Call a command with the lab beside the state directory. Without root, the lab has namespaces of its own."""
+
+    @functools.wraps(command)
+    def call(context: Context, **values: Any) -> None:
+        lab = Lab(Path(f"{context.layout.state_dir.absolute()}-lab"))
+        own = Layout(Path(f"{lab.directory}-namespaces"))
+        if os.geteuid() != 0 and lab.exists and not own.rootless.exists():
+            raise NotRoot("ctl lab")
+        with inside(own, "ctl lab", is_used=lambda: lab.exists):
+            command(lab, **values)
+
+    return call
 
 
 @cli.command()
@@ -34,13 +46,13 @@ def lab_of(context: Context) -> Lab:
     metavar="N",
     help="How many of them are control planes; default 3, or 1 if there are fewer machines. 0: no cluster.",
 )
-def up(context: Context, machines: int, planes: int | None) -> None:
+@with_lab
+def up(lab: Lab, machines: int, planes: int | None) -> None:
     """Start machines named a, b, c and so on, and make one cluster of them.
 
     They are on one link, each with its own network, processes and state directory. Running it again starts what is off,
     and adds machines. With '--control-planes 0' they are empty: try 'ctl up' and 'ctl join' there yourself.
     """
-    lab = lab_of(context)
     if planes is None:
         planes = forming.planes_of(machines)
     if planes > machines:
@@ -59,9 +71,9 @@ def up(context: Context, machines: int, planes: int | None) -> None:
 
 
 @cli.command()
-def down(context: Context) -> None:
+@with_lab
+def down(lab: Lab) -> None:
     """Remove all machines, with everything on them."""
-    lab = lab_of(context)
     if not lab.exists:
         return cli.echo("there is no lab")
     machines = count(len(lab.machines()), "machine")
@@ -70,9 +82,9 @@ def down(context: Context) -> None:
 
 
 @cli.command("list")
-def list_(context: Context) -> None:
+@with_lab
+def list_(lab: Lab) -> None:
     """List the machines, with their addresses and what each cannot reach."""
-    lab = lab_of(context)
     cuts = sorted(lab.cuts())
     rows = [
         (name, machine.address, lab.status(name), ",".join(receiver for sender, receiver in cuts if sender == name))
@@ -84,12 +96,13 @@ def list_(context: Context) -> None:
 @cli.command(options_first=True)
 @cli.argument("name", metavar="MACHINE")
 @cli.argument("words", nargs=-1, metavar="[-- COMMAND [ARG...]]")
-def run(context: Context, name: str, words: Sequence[str]) -> None:
+@with_lab
+def run(lab: Lab, name: str, words: Sequence[str]) -> None:
     """Run a command on a machine, or a shell: 'ctl lab run b -- ctl status', 'ctl lab run b'.
 
     Exit code: the command's. 'ctl' and 'kubectl' there use that machine's cluster. Files are those of this computer.
     """
-    machine = lab_of(context).machine(name)
+    machine = lab.machine(name)
     command = [*(words[1:] if words[:1] == ["--"] or words[:1] == ("--",) else words)]
     line = machine.words(*(command or [os.environ.get("SHELL") or "sh"]))
     os.execvpe(line[0], line, dict(machine.environment()))
@@ -99,24 +112,26 @@ def run(context: Context, name: str, words: Sequence[str]) -> None:
 @cli.argument("name", metavar="MACHINE")
 @cli.argument("others", nargs=-1, metavar="[OTHER...]")
 @cli.option("--one-way", is_flag=True, help="Lose only what the first machine sends, not the answers to it.")
-def cut(context: Context, name: str, others: Sequence[str], one_way: bool) -> None:
+@with_lab
+def cut(lab: Lab, name: str, others: Sequence[str], one_way: bool) -> None:
     """Cut the link between a machine and others, by default all others. Packets are lost, and nobody is told."""
-    cli.echo(lab_of(context).cut(name, *others, one_way=one_way))
+    cli.echo(lab.cut(name, *others, one_way=one_way))
 
 
 @cli.command()
 @cli.argument("names", nargs=-1, metavar="[MACHINE [OTHER...]]")
-def heal(context: Context, names: Sequence[str]) -> None:
+@with_lab
+def heal(lab: Lab, names: Sequence[str]) -> None:
     """Mend all cuts, those of one machine, or those between it and others."""
-    cli.echo(lab_of(context).heal(*names))
+    cli.echo(lab.heal(*names))
 
 
 def _each(name: str, text: str, act: Callable[[Lab, str], str]) -> cli.Command:
     """A command that does the same to each machine that is named."""
 
     @cli.argument("names", nargs=-1, required=True, metavar="MACHINE...")
-    def command(context: Context, names: Sequence[str]) -> None:
-        lab = lab_of(context)
+    @with_lab
+    def command(lab: Lab, names: Sequence[str]) -> None:
         for each in names:
             lab.status_of(each)  # a wrong name changes nothing
         for each in names:
@@ -139,9 +154,9 @@ start = _each("start", "Start machines that were killed, and what they had of th
 
 
 @cli.command()
-def events(context: Context) -> None:
+@with_lab
+def events(lab: Lab) -> None:
     """Show what was done to the machines, and when. 'ctl get events' has the same, with what followed from it."""
-    lab = lab_of(context)
     if not lab.exists:
         raise LabError("there is no lab: 'ctl lab up' starts one")
     rows = [
@@ -153,9 +168,9 @@ def events(context: Context) -> None:
 
 @cli.command()
 @cli.argument("name", default="", metavar="[MACHINE]")
-def ui(context: Context, name: str) -> None:
+@with_lab
+def ui(lab: Lab, name: str) -> None:
     """Let this computer's browser open the page of the cluster, until Ctrl-C. Default: the first control plane."""
-    lab = lab_of(context)
     planes = [lab.machine(name)] if name else lab.planes()
     if not planes:
         raise LabError("no control plane is on: 'ctl lab list' shows the machines, 'ctl lab up' starts a cluster")

@@ -25,7 +25,7 @@ from ctl.lab.switch import Cut
 from ctl.lab.timeline import Entry
 from ctl.local.running import sweep
 from ctl.local.running.processes import Process
-from ctl.local.state.errors import LabError, Leftovers, NotRoot, NotWritable
+from ctl.local.state.errors import LabError, Leftovers, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import claim
 from ctl.local.state.settings import read_settings
@@ -122,7 +122,7 @@ class Lab:
         Raises LabError, and leaves no lab that was not there before.
         """
         if os.geteuid() != 0:
-            raise NotRoot("a lab")
+            raise LabError("machines need root: run this program with sudo, or as 'ctl enter PROGRAM'")
         if not 1 <= count <= MACHINES_MAX:
             raise LabError(f"a lab has 1 to {MACHINES_MAX} machines, not {count}")
         if missing := [program for program in ("unshare", "nsenter") if which(program) is None]:

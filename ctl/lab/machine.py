@@ -22,17 +22,18 @@ from ctl.local.running.processes import Process, identify
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import nodes
+from ctl.local.state.reservations import TABLE
 from ctl.local.state.settings import read_settings
 from knarr.linux.constants import CLONE_NEWNET
 
 BOOT = """
-echo "$1" >/proc/sys/kernel/hostname
+"$3" -I -S -c 'import _socket, sys; _socket.sethostname(sys.argv[1])' "$1"
 mount --make-rprivate /
-mkdir -p "$2/cgroup" /run/knarr-networks
+mkdir -p "$2/cgroup" "$4"
 mount --rbind /sys/fs/cgroup "$2/cgroup"
 mount -t sysfs sysfs /sys
 mount --rbind "$2/cgroup" /sys/fs/cgroup
-mount -t tmpfs tmpfs /run/knarr-networks
+mount -t tmpfs tmpfs "$4"
 echo started
 exec </dev/null >/dev/null 2>&1
 while :; do sleep 1000000 & wait; done
@@ -151,7 +152,7 @@ def boot(name: str, address: str, directory: Path) -> Machine:
     """Start a machine. Raises LabError."""
     directory.mkdir(parents=True, exist_ok=True)
     namespaces = ("--net", "--mount", "--uts", "--pid", "--fork", "--mount-proc", "--kill-child")
-    first = ["unshare", *namespaces, "sh", "-euc", BOOT, "machine", name, str(directory)]
+    first = ["unshare", *namespaces, "sh", "-euc", BOOT, "machine", name, str(directory), sys.executable, str(TABLE)]
     log = directory / "boot.log"
     with log.open("wb") as errors:
         launcher = subprocess.Popen(

@@ -224,7 +224,8 @@ def purge_state(layout: Layout) -> None:
     """Remove the state directory. Raises LabError if it never had a cluster, and Leftovers if something is still
     mounted there. Nothing is removed then."""
     inside = set(layout.state_dir.iterdir())
-    if layout.settings not in inside and inside - {layout.lock, layout.rootless}:
+    of_entry = {layout.rootless, layout.logs} if layout.rootless in inside else set()
+    if layout.settings not in inside and inside - {layout.lock, *of_entry}:
         raise LabError(
             f"no cluster was ever up in {layout.state_dir}, but there is something in it: nothing was removed; "
             "is this the right --state-dir (or KNARR_STATE_DIR)?"

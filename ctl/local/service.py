@@ -1,6 +1,7 @@
 """The program that systemd and the supervisor run: ``python -m ctl.local.service ACTION DIR``.
 
-systemd passes the pid of the unit's main process, the supervisor, in MAINPID.
+systemd passes the pid of the unit's main process, the supervisor, in MAINPID. A user's unit has no such process.
+The action ``runtime`` starts the node runtime of a cluster without root, for a command that stays outside.
 """
 
 import os
@@ -11,7 +12,7 @@ from ctl.errors import report
 from ctl.local.down import bring_down
 from ctl.local.rootless.entry import inside
 from ctl.local.running import gateway, supervision
-from ctl.local.running.boot import read_environment
+from ctl.local.running.boot import IS_USERS, read_environment
 from ctl.local.running.processes import identify
 from ctl.local.running.runtime import WHAT, ensure_runtime
 from ctl.local.state.layout import Layout
@@ -29,14 +30,14 @@ def start(layout: Layout) -> None:
     for name, value in read_environment(layout).items():
         os.environ.setdefault(name, value)
     with exclusive(layout):
-        if _is_supervisor_there() and not supervision.history(layout):
+        if IS_USERS or (_is_supervisor_there() and not supervision.history(layout)):
             bring_up(layout, gateway.decide(layout, settle(layout), None)[0], print)
 
 
 def stop(layout: Layout) -> None:
     """Stop the cluster if the unit is stopped. systemd also runs this when only the supervisor has ended; then do
     nothing."""
-    if _is_supervisor_there():
+    if IS_USERS or _is_supervisor_there():
         with exclusive(layout):
             bring_down(layout, print)
 
@@ -48,12 +49,6 @@ def follow(layout: Layout) -> None:
             bring_up(layout, settle(layout), print)
 
 
-def runtime(layout: Layout) -> None:
-    """Start the node runtime of a cluster without root."""
-    with inside(layout, WHAT):
-        ensure_runtime(layout)
-
-
 def _is_supervisor_there() -> bool:
     pid = os.environ.get("MAINPID", "")
     return pid.isdigit() and identify(int(pid)) is not None
@@ -63,7 +58,8 @@ def main() -> None:
     """Run one of the commands."""
     action, state_dir = sys.argv[1:]
     try:
-        {"start": start, "stop": stop, "follow": follow, "runtime": runtime}[action](Layout(Path(state_dir)))
+        with inside(layout := Layout(Path(state_dir)), WHAT):
+            {"start": start, "stop": stop, "follow": follow, "runtime": ensure_runtime}[action](layout)
     except BaseException as err:  # the edge: every failure becomes one line and an exit code
         sys.exit(report(err))
 

@@ -137,6 +137,8 @@ def boot_settled(layout: Layout, asked: bool | None) -> Iterator[None]:
         boot.install(layout, program)
         if asked:
             boot.write_environment(layout, os.environ)
+        if asked and boot.IS_USERS:
+            cli.echo("note: the cluster starts when you log in; after 'loginctl enable-linger', at boot", err=True)
     elif asked is False and was_installed:
         supervision.stop(layout)  # a supervisor without systemd replaces it
         boot.remove(layout)

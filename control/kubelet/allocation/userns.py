@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from knarr.linux.rights import RIGHTS
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 
@@ -17,6 +18,8 @@ RECORD = "userns"
 LENGTH = 65536
 FIRSTS = range(10_000 * LENGTH, 15_000 * LENGTH, LENGTH)
 """The first id of each range. They lie above the ranges that useradd gives to users in /etc/subuid."""
+if RIGHTS.is_confined:  # these are the only ids that a node without root has
+    FIRSTS = range(1, min(RIGHTS.uids, RIGHTS.gids) - LENGTH + 1, LENGTH)
 
 
 def is_wanted(pod: core.Pod) -> bool:
@@ -38,11 +41,17 @@ def free_range(uid: str, taken: Collection[int]) -> int:
     """The first id of a free range. Pure. Raises OSError.
 
     The search starts at a place that the pod's uid decides. So the kubelets of one machine rarely try the same range.
+    Without root it starts at the first range, so that a pod likely owns the files that its predecessor has written.
     """
-    start = zlib.crc32(uid.encode()) % len(FIRSTS)
+    start = 0 if RIGHTS.is_confined else zlib.crc32(uid.encode()) % len(FIRSTS)
     for first in (*FIRSTS[start:], *FIRSTS[:start]):
         if first not in taken:
             return first
+    if RIGHTS.is_confined:
+        raise OSError(
+            f"without root, this node has user ids for no {'further ' if FIRSTS else ''}pod with hostUsers: false: "
+            f"each needs {LENGTH} of yours in /etc/subuid and /etc/subgid"
+        )
     raise OSError(f"all {len(FIRSTS)} ranges of user ids are in use: delete finished pods with hostUsers: false")
 
 
@@ -64,6 +73,11 @@ def namespace_of(pod_dir: Path) -> cri.UserNamespace | None:
         return None
     ids = [cri.IDMapping(host_id=first, container_id=0, length=LENGTH)]
     return cri.UserNamespace(mode=cri.POD, uids=ids, gids=ids)
+
+
+def shift_of(pod_dir: Path) -> int:
+    """What to add to the ids of the files in a pod's volumes. It is 0 unless the kernel refuses to map them."""
+    return _read(pod_dir / RECORD) if RIGHTS.is_confined else 0
 
 
 def _read(record: Path) -> int:

@@ -8,6 +8,7 @@ import stat
 from pathlib import Path
 
 from control.kubelet.csi.requests import Wanted
+from knarr.linux.rights import RIGHTS
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.storage_v1_pb2 import CSIDriver
 
@@ -46,7 +47,7 @@ def give(top: Path, group: int, only_if_needed: bool = False) -> None:
     for _, _, files, folder in os.fwalk(top, topdown=False):
         for name in files:
             _give_file(name, folder, group)
-        os.fchown(folder, -1, group)
+        os.fchown(folder, *RIGHTS.owner(-1, group))
         os.fchmod(folder, stat.S_IMODE(os.fstat(folder).st_mode) | FOLDER)
 
 
@@ -57,7 +58,7 @@ def _give_file(name: str, folder: int, group: int) -> None:
     try:
         mode = os.fstat(file).st_mode
         if not stat.S_ISLNK(mode):  # nobody needs to own a link
-            os.chown(f"/proc/self/fd/{file}", -1, group)
+            os.chown(f"/proc/self/fd/{file}", *RIGHTS.owner(-1, group))
             Path(f"/proc/self/fd/{file}").chmod(stat.S_IMODE(mode) | FILE)
     finally:
         os.close(file)

@@ -17,12 +17,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from control.api import quantity
+from control.kubelet.allocation.userns import shift_of
 from control.kubelet.csi.ownership import group_of
 from control.kubelet.decisions import hugepages, qos
 from control.kubelet.decisions.config import full_name_of
 from control.kubelet.decisions.env import ConfigError, Sources, field_value, resource_value
 from control.kubelet.storage.mounts import mount_hugepages, mount_points_in, mount_tmpfs, unmount
 from control.kubelet.storage.subpaths import bind_subpath, release_subpaths
+from knarr.linux.rights import RIGHTS
 from protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
@@ -211,12 +213,13 @@ class Volumes:
             return _claimed(source.persistentVolumeClaim.claimName, sources)
         path = self.pod_dir(pod.metadata.uid) / "volumes" / volume.name
         files = files_of(pod, volume, sources)
+        shift = shift_of(self.pod_dir(pod.metadata.uid))
         if files is not None:
             with self._writing:
-                write_files(path, files, group_of(pod))
+                write_files(path, files, group_of(pod), shift)
         elif source.HasField("emptyDir") or not source.ListFields():
             with self._writing:
-                _make_empty_dir(path, pod, source.emptyDir, sources)
+                _make_empty_dir(path, pod, source.emptyDir, sources, shift)
         else:
             kind = source.ListFields()[0][0].name
             raise ConfigError(f"volume {volume.name}: {kind} is not supported by this kubelet")
@@ -288,7 +291,16 @@ def memory_size(pod: core.Pod, source: core.EmptyDirVolumeSource, sources: Sourc
     return min((limit for limit in limits if limit > 0), default=0)
 
 
-def _make_empty_dir(path: Path, pod: core.Pod, source: core.EmptyDirVolumeSource, sources: Sources) -> None:
+def _give(path: Path, user: int, group: int | None, shift: int) -> None:
+    """Set the owner of a file. A user of -1 and a group of None change nothing; see ``shift_of`` for ``shift``."""
+    group = -1 if group is None else group
+    if shift:
+        user, group = max(user, 0) + shift, max(group, 0) + shift
+    if (user, group) != (-1, -1):
+        os.chown(path, *RIGHTS.owner(user, group))
+
+
+def _make_empty_dir(path: Path, pod: core.Pod, source: core.EmptyDirVolumeSource, sources: Sources, shift: int) -> None:
     """Make an emptyDir on disk, in memory or in huge pages. Raises ConfigError, OSError."""
     is_huge = source.medium.startswith(hugepages.MEDIUM)
     try:
@@ -300,8 +312,8 @@ def _make_empty_dir(path: Path, pod: core.Pod, source: core.EmptyDirVolumeSource
         (mount_hugepages if is_huge else mount_tmpfs)(path, size)
     # As in Kubernetes, only a tmpfs is sticky: on disk, containers of different users may replace each other's files.
     mode = 0o1777 if source.medium == "Memory" else 0o777
-    if (group := group_of(pod)) is not None:
-        os.chown(path, -1, group)
+    _give(path, -1, group_of(pod), shift)
+    if group_of(pod) is not None:
         mode |= stat.S_ISGID
     path.chmod(mode)
 
@@ -343,7 +355,7 @@ def _claimed(name: str, sources: Sources) -> Path:
     return Path(source.local.path)
 
 
-def write_files(path: Path, files: Iterable[File], group: int | None = None) -> None:
+def write_files(path: Path, files: Iterable[File], group: int | None = None, shift: int = 0) -> None:
     """Replace the files of a volume atomically; do nothing if they are the same already.
 
     ``group``, if given, owns the files and may read them whatever their mode is.
@@ -358,8 +370,7 @@ def write_files(path: Path, files: Iterable[File], group: int | None = None) -> 
         target = fresh / file.path
         target.parent.mkdir(parents=True, exist_ok=True)
         target.write_bytes(file.content)
-        if group is not None or file.owner >= 0:
-            os.chown(target, file.owner, -1 if group is None else group)
+        _give(target, file.owner, group, shift)
         target.chmod(file.mode if group is None else file.mode | 0o440)
     fresh.mkdir(exist_ok=True)
     old = path / data.readlink() if data.is_symlink() else None

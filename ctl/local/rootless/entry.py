@@ -69,7 +69,7 @@ def as_root(what: str, begins: bool = False) -> Callable[[Callable[..., Any]], C
     def decorate(command: Callable[..., Any]) -> Callable[..., Any]:
         @functools.wraps(command)
         def run(context: Context, *arguments: Any, **values: Any) -> Any:
-            if not begins and not context.layout.settings.exists():
+            if not begins and not (context.layout.settings.exists() or context.layout.rootless.exists()):
                 return command(context, *arguments, **values)
             with inside(context.layout, what):
                 return command(context, *arguments, **values)
@@ -80,10 +80,11 @@ def as_root(what: str, begins: bool = False) -> Callable[[Callable[..., Any]], C
 
 
 @contextmanager
-def inside(layout: Layout, what: str) -> Iterator[None]:
+def inside(layout: Layout, what: str, is_used: Callable[[], bool] | None = None) -> Iterator[None]:
     """Run the block as root: the machine's, or else that of the cluster's namespaces. Raises LabError.
 
-    The process must have one thread, and it stays in the namespaces afterwards.
+    The process must have one thread, and it stays in the namespaces afterwards. ``is_used`` says whether they must
+    outlast the block; by default they do while the cluster is up.
     """
     if os.geteuid() == 0:
         if not rootless_user() and layout.rootless.exists():
@@ -119,7 +120,8 @@ def inside(layout: Layout, what: str) -> Iterator[None]:
             fcntl.flock(directory, fcntl.LOCK_EX)
             with suppress(BlockingIOError):
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                _leave(layout, record, is_new)
+                if not (is_used() if is_used else layout.settings.exists() and layout.run.exists()):
+                    _leave(layout, record, is_new or is_used is not None)
 
 
 def read_record(layout: Layout) -> Record:
@@ -199,14 +201,14 @@ def _furnish(has_cgroup: bool) -> None:
     mount("", "/", "", linux.MS_REC | linux.MS_SHARED)  # for volumes with mount propagation
 
 
-def _leave(layout: Layout, record: Record, is_new: bool) -> None:
-    """End the holder of a cluster that is down. If no cluster came to be, remove what :func:`inside` has made."""
-    if record.pid and not (layout.settings.exists() and layout.run.exists()):
+def _leave(layout: Layout, record: Record, owns_directory: bool) -> None:
+    """End the holder. If no cluster came to be, remove what :func:`inside` has made."""
+    if record.pid:
         asyncio.run(processes.stop(record.holder, 0))
     if not layout.settings.exists():
         for file in (layout.rootless, layout.log("outside"), layout.logs / outside.REPORT):
             file.unlink(missing_ok=True)
-        for directory in (layout.logs, *([layout.state_dir] if is_new else [])):
+        for directory in (layout.logs, *([layout.state_dir] if owns_directory else [])):
             with suppress(OSError):  # it has files of the user's
                 directory.rmdir()
 

@@ -2,6 +2,8 @@
 
 The main process of the unit is the supervisor. ``ctl.local.service`` does all other work, in the unit's start and stop
 commands. So systemd restarts the supervisor, and the supervisor restarts the components.
+
+A cluster without root has a unit of the user's systemd instead, which only runs these two commands.
 """
 
 import json
@@ -11,11 +13,14 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from ctl.defaults import rootless_user
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from knarr.files import replace_file
 
-UNITS = Path("/etc/systemd/system")
+IS_USERS = bool(rootless_user())
+CONFIG = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))  # noqa: PTH111 - Path may raise
+UNITS = CONFIG / "systemd/user" if IS_USERS else Path("/etc/systemd/system")
 RUNNING = Path("/run/systemd/system")
 """Exists while systemd is this machine's process 1 (sd_booted(3))."""
 
@@ -49,6 +54,22 @@ TasksMax=infinity
 [Install]
 WantedBy=multi-user.target
 """
+USERS_UNIT = """\
+[Unit]
+Description=knarr cluster in {description}
+ConditionPathExists={settings}
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+{environment}ExecStart={start}
+ExecStop={stop}
+TimeoutStartSec=10min
+TimeoutStopSec=3min
+
+[Install]
+WantedBy=default.target
+"""
 
 
 def unit_name(layout: Layout) -> str:
@@ -70,13 +91,15 @@ def unit_text(layout: Layout, supervisor: Sequence[str], python_path: str = "") 
     """The unit of a cluster. Pure."""
     state_dir = str(layout.state_dir.absolute())
     service = [sys.executable, "-P", "-m", "ctl.local.service"]
-    environment = f"PYTHONPATH={python_path}"
-    return UNIT.format(
+    variables = [f"PYTHONPATH={python_path}"] if python_path else []
+    if IS_USERS and layout.is_default:  # the user's systemd may lack a variable of the user's shell
+        variables.append(f"XDG_DATA_HOME={layout.state_dir.parent}")
+    return (USERS_UNIT if IS_USERS else UNIT).format(
         description=state_dir.replace("%", "%%"),
         mounts=_quoted(state_dir),
         # The value is the rest of the line, so it needs no quotes.
         settings=str(layout.settings.absolute()).replace("%", "%%"),
-        environment=f"Environment={_quoted(environment)}\n" if python_path else "",
+        environment="".join(f"Environment={_quoted(each)}\n" for each in variables),
         supervisor=_command(supervisor),
         start=_command([*service, "start", state_dir]),
         stop=_command([*service, "stop", state_dir]),
@@ -100,12 +123,13 @@ def is_installed(layout: Layout) -> bool:
 
 def is_current(layout: Layout, supervisor: Sequence[str]) -> bool:
     """Whether the installed unit starts this program. The path changes when ctl is installed elsewhere."""
-    return f"\nExecStart={_command(supervisor)}\n" in (UNITS / unit_name(layout)).read_text()
+    start = next(line for line in unit_text(layout, supervisor).splitlines() if line.startswith("ExecStart="))
+    return f"\n{start}\n" in (UNITS / unit_name(layout)).read_text()
 
 
 def is_usable(layout: Layout) -> bool:
     """Whether systemd can start the supervisor now."""
-    return RUNNING.is_dir() and is_installed(layout)
+    return not IS_USERS and RUNNING.is_dir() and is_installed(layout)
 
 
 def install(layout: Layout, supervisor: Sequence[str]) -> None:
@@ -116,6 +140,7 @@ def install(layout: Layout, supervisor: Sequence[str]) -> None:
     text = unit_text(layout, supervisor, os.environ.get("PYTHONPATH", ""))
     file = UNITS / name
     if not file.exists() or file.read_text() != text:
+        UNITS.mkdir(parents=True, exist_ok=True)
         replace_file(file, text)
         _systemctl("daemon-reload")
     _systemctl("enable", "--quiet", name)
@@ -126,7 +151,7 @@ def remove(layout: Layout) -> bool:
     if not is_installed(layout):
         return False
     name = unit_name(layout)
-    if RUNNING.is_dir():
+    if is_usable(layout):
         _systemctl("stop", name)
     _systemctl("disable", "--quiet", name)
     (UNITS / name).unlink()
@@ -150,6 +175,7 @@ def has(layout: Layout, pid: int) -> bool:
 
 
 def _systemctl(*words: str) -> None:
+    words = ("--user", *words) if IS_USERS else words
     try:
         done = subprocess.run(["systemctl", *words], capture_output=True, text=True, check=False)
     except FileNotFoundError as err:

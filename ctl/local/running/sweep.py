@@ -14,6 +14,7 @@ from typing import Any
 from pyroute2 import IPRoute
 from pyroute2.netlink.exceptions import NetlinkError
 
+from cri_runtime.cgroups.detect import NO_CGROUPS
 from ctl.local.running.ports import network_holder
 from ctl.local.state.components import POD_LOGS, runtime
 from ctl.local.state.layout import Layout
@@ -76,7 +77,9 @@ def remove_pod_logs(layout: Layout) -> None:
 
 def _hierarchies() -> list[Path]:
     """Mount points of cgroup hierarchies, v1 and v2."""
-    fields = map(str.split, Path("/proc/self/mounts").read_text(errors="surrogateescape").splitlines())
+    fields = [*map(str.split, Path("/proc/self/mounts").read_text(errors="surrogateescape").splitlines())]
+    if any(each[0] == NO_CGROUPS for each in fields):  # it covers the machine's, and ends with the namespaces
+        return []
     return [Path(each[1]) for each in fields if each[2] in ("cgroup", "cgroup2")]
 
 

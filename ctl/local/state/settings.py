@@ -312,7 +312,7 @@ def read_settings(layout: Layout) -> Settings:
         saved = dict(json.loads(layout.settings.read_text()))
         return Settings(**{each.name: saved[each.name] for each in fields(Settings) if each.name in saved})
     except FileNotFoundError:
-        raise LabError(f"no cluster was ever up in {layout.state_dir}: start one with 'ctl up' as root") from None
+        raise LabError(f"no cluster was ever up in {layout.state_dir}: start one with 'ctl up'") from None
     except (ValueError, TypeError) as err:
         raise LabError(
             f"{layout.settings} is damaged ({err}): correct it by hand. If the cluster has no other machines, you can "
