@@ -91,6 +91,7 @@ SECTIONS = {
     "Node, store and settings": {
         "cri": ("ctl.cri.commands:cri", "Inspect and control the container runtime, with crictl's commands"),
         "container": ("ctl.container:container", "Run containers on this node, with docker's commands"),
+        "compose": ("ctl.compose.group:compose", "Run the services of a compose.yaml on this node, or convert them"),
         "image": ("ctl.image:image", "Build, pull, push and inspect images"),
         "store": ("ctl.verbs.store:store", "Read and write the etcd store"),
         "version": ("ctl.verbs.version:version", "Print the versions of ctl and of the server"),

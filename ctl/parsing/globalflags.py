@@ -48,6 +48,8 @@ class GlobalFlags:
     act_as_groups: Sequence[str] = ()
     of_cri: Mapping[str, Any] = {}
     """The options of ``ctl cri``, which are crictl's."""
+    of_compose: Mapping[str, Any] = {}
+    """The options of ``ctl compose``."""
 
     def __init__(self, **flags: Any) -> None:
         self.__dict__.update(flags)

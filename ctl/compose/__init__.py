@@ -1,0 +1,1 @@
+"""``ctl compose``: projects of Compose files, on the Docker Engine API."""

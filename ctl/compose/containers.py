@@ -1,0 +1,99 @@
+"""Finds a project's containers by their labels, and stops and removes them. None of this needs the project's files."""
+
+import sys
+from collections.abc import Callable, Collection, Iterable, Mapping
+from concurrent.futures import Future, ThreadPoolExecutor
+from graphlib import TopologicalSorter
+from typing import Any
+
+from ctl.compose.bodies import HASH, NUMBER, ONE_OFF, PROJECT, SERVICE, project_of, variables_of
+from ctl.compose.fields import Data
+from ctl.compose.project import Project
+from ctl.container.attached import execute
+from ctl.container.engine import Client
+from ctl.errors import fail
+from ctl.printable import printable
+
+UP = ("running", "paused", "restarting")
+
+
+class Container:
+    """An item of ``GET /containers/json``."""
+
+    def __init__(self, summary: Data) -> None:
+        self.summary, self.labels = summary, summary["Labels"]
+        self.id, self.path = summary["Id"], f"/containers/{summary['Id']}"
+        self.name: str = min(summary["Names"], key=lambda name: name.count("/"))[1:]  # the others are links
+        self.service: str = self.labels.get(SERVICE, "")
+        self.number = int(self.labels.get(NUMBER) or 0)
+        self.is_up = summary["State"] in UP
+        self.is_one_off = self.labels.get(ONE_OFF) == "True"
+
+
+def containers_of(client: Client, project: str, service: str = "") -> list[Container]:
+    """The containers of a project by service and number, or the replicas of one service. Without a name: those of all
+    projects."""
+    labels = [HASH, f"{PROJECT}={project}" if project else PROJECT]
+    labels += [f"{SERVICE}={service}", f"{ONE_OFF}=False"] if service else []
+    containers = map(Container, client.get("/containers/json", all=True, filters={"label": labels}))
+    return sorted(containers, key=lambda each: (each.service, each.number, each.name))
+
+
+def say(text: str) -> None:
+    """Report progress on stderr. One write keeps the lines of threads apart."""
+    sys.stderr.write(f"{printable(text)}\n")
+    sys.stderr.flush()
+
+
+def in_order(graph: Mapping[str, Iterable[str]], work: Callable[[str], object]) -> None:
+    """Call ``work`` for each key of ``graph`` in a thread, as soon as it has succeeded for the key's predecessors.
+
+    Raises the first error, after all threads have ended. An interrupt does not wait for them.
+    """
+    earlier = {name: [other for other in others if other in graph] for name, others in graph.items()}
+    futures: dict[str, Future[Any]] = {}
+
+    def follow(name: str) -> None:
+        for other in earlier[name]:
+            futures[other].result()
+        work(name)
+
+    pool = ThreadPoolExecutor(len(graph) or 1)
+    for name in TopologicalSorter(earlier).static_order():
+        futures[name] = pool.submit(follow, name)
+    pool.shutdown(wait=False)
+    for error in [future.exception() for future in futures.values()]:
+        if error:
+            raise error
+
+
+def in_reverse(containers: Collection[Container], work: Callable[[Container], object]) -> None:
+    """Call ``work`` for each container, after it has ended for the containers that depend on it."""
+    by_id = {each.id: each for each in containers}
+    services = project_of([each.labels for each in containers]).services if containers else {}
+    graph = {a.id: [b.id for b in containers if a.service in services[b.service]["depends_on"]] for a in containers}
+    in_order(graph, lambda key: work(by_id[key]))
+
+
+def stop_container(client: Client, container: Container, timeout: int | None, project: Project | None) -> None:
+    """Stop a container, after the ``pre_stop`` hooks of its service."""
+    if project and container.summary["State"] == "running":
+        run_hooks(client, container, project.services.get(container.service, {}), "pre_stop")
+    if container.is_up:
+        client.post(f"{container.path}/stop", t=timeout)
+        say(f"Container {container.name} Stopped")
+
+
+def remove_container(client: Client, container: Container, volumes: bool = False) -> None:
+    """Remove a container, and with ``volumes`` its anonymous volumes."""
+    client.delete(container.path, force=True, v=volumes)
+    say(f"Container {container.name} Removed")
+
+
+def run_hooks(client: Client, container: Container, service: Data, kind: str) -> None:
+    """Run the ``post_start`` or ``pre_stop`` commands of a service. Raises CtlError if one fails."""
+    for hook in service.get(kind, ()):
+        config = {"Cmd": hook.get("command"), "Env": variables_of(hook), "Privileged": hook.get("privileged", False)}
+        config |= {"User": hook.get("user", ""), "WorkingDir": hook.get("working_dir", "")}
+        if code := execute(client, container.id, config):
+            fail(f"the {kind} hook of {container.name} exited with code {code}")

@@ -1,0 +1,257 @@
+"""Translates a project into manifests for a cluster. Pure, but for the files that become ConfigMaps and Secrets."""
+
+import re
+from base64 import b64encode
+from math import ceil
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from control.answers.yamltext import is_plain
+from ctl.compose.fields import Data
+from ctl.compose.project import Project, replicas_of
+from ctl.errors import fail
+from knarr.units import duration_s
+
+FILE_BYTES_MAX = 512 << 10
+"""A mounted file up to this size becomes a ConfigMap."""
+CLAIM_SIZE = "1Gi"
+_TRANSLATED = (
+    "image build command entrypoint environment working_dir tty stdin_open ports expose healthcheck volumes tmpfs "
+    "shm_size secrets configs user group_add cap_add cap_drop privileged read_only cpus mem_limit mem_reservation "
+    "deploy scale restart hostname extra_hosts stop_grace_period sysctls networks container_name links labels "
+    "annotations depends_on profiles pull_policy attach develop"
+)
+
+
+class _Dumper(yaml.SafeDumper):
+    """Keeps the order of keys, writes no anchors, and writes text of several lines as a block."""
+
+    def ignore_aliases(self, data: Any) -> bool:
+        return True
+
+    def represent_text(self, text: str) -> yaml.Node:
+        style = "|" if "\n" in text else None if is_plain(text) else '"'
+        return self.represent_scalar("tag:yaml.org,2002:str", text, style)
+
+
+_Dumper.add_representer(str, _Dumper.represent_text)
+
+
+class Conversion:
+    """The manifests of a project. Raises CtlError."""
+
+    def __init__(self, project: Project) -> None:
+        self._project = project
+        self.objects: dict[tuple[str, str], Data] = {}
+        """By kind and name."""
+        self.notes: list[str] = []
+        """What works differently in the cluster."""
+        if len({frozenset(each.get("networks", ())) for each in project.services.values()} - {frozenset()}) > 1:
+            self.notes.append("all pods reach each other: NetworkPolicies can separate them as the networks did")
+        for name, service in project.services.items():
+            self._workload(name, service)
+            self._services(name, service)
+
+    def text(self) -> str:
+        """The manifests as YAML, after the notes as comments."""
+        documents = yaml.dump_all(self.objects.values(), Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=120)
+        return "".join(f"# {note}\n" for note in self.notes) + documents
+
+    def _add(self, api_version: str, kind: str, key: str, **fields: Any) -> str:
+        """Add an object, and return its name."""
+        metadata = {"name": (name := _name(key)), "labels": {"app.kubernetes.io/part-of": _name(self._project.name)}}
+        manifest = {"apiVersion": api_version, "kind": kind, "metadata": metadata, **fields}
+        if self.objects.setdefault((kind, name), manifest) != manifest:
+            fail(f"two objects of the kind {kind} would have the name {name}: rename {key}")
+        return name
+
+    def _workload(self, name: str, service: Data) -> None:
+        if left_out := sorted(key for key in service if key not in _TRANSLATED.split() and not key.startswith("x-")):
+            self.notes.append(f"{name}: left out: {', '.join(left_out)}")
+        if "build" in service:
+            self.notes.append(f"{name}: 'ctl compose build' makes the image {self._project.image_of(name)}")
+        if dependencies := service.get("depends_on"):
+            self.notes.append(f"{name}: it does not wait for {', '.join(dependencies)}, and is restarted if it fails")
+        volumes, mounts = self._volumes(name, service)
+        hosts = [text.split("=", 1) for text in service.get("extra_hosts", ())]
+        if any(address == "host-gateway" for _, address in hosts):
+            self.notes.append(f"{name}: left out: the extra host with the address host-gateway")
+        groups = [int(group) for group in service.get("group_add", ()) if group.isdecimal()]
+        sysctls = [{"name": key, "value": value} for key, value in service.get("sysctls", {}).items()]
+        pod = _set(
+            containers=[self._container(name, service) | _set(volumeMounts=mounts)],
+            volumes=volumes,
+            hostname=service.get("hostname") and _name(service["hostname"]),
+            hostAliases=[{"ip": address, "hostnames": [host]} for host, address in hosts if address != "host-gateway"],
+            securityContext=_set(supplementalGroups=groups, sysctls=sysctls),
+            terminationGracePeriodSeconds=_seconds(service.get("stop_grace_period", "0")),
+        )
+        pod["enableServiceLinks"] = False  # variables such as REDIS_PORT=tcp://... mislead programs
+        selector = {"app": _name(name)}
+        annotations = service.get("labels", {}) | service.get("annotations", {})
+        template = {"metadata": _set(labels=selector, annotations=annotations), "spec": pod}
+        if self._project.is_job(name):
+            pod["restartPolicy"] = "OnFailure"
+            self._add("batch/v1", "Job", name, spec={"template": template})
+            return
+        has_claim = any("persistentVolumeClaim" in volume for volume in volumes)
+        spec = {"replicas": replicas_of(service), **_set(strategy=has_claim and {"type": "Recreate"})}
+        self._add(
+            "apps/v1", "Deployment", name, spec=spec | {"selector": {"matchLabels": selector}, "template": template}
+        )
+
+    def _container(self, name: str, service: Data) -> Data:
+        command, arguments = ([*map(_literal, service.get(key) or ())] for key in ("entrypoint", "command"))
+        if service.get("entrypoint") == []:
+            command, arguments = arguments, []
+        variables = service.get("environment", {}).items()
+        user, _, group = re.sub(r"\broot\b", "0", service.get("user", "")).partition(":")
+        if not re.fullmatch(r"\d*", user + group):
+            self.notes.append(f"{name}: left out: user {service['user']}; a cluster needs its number as runAsUser")
+        numbers = {key: int(id_) for key, id_ in (("runAsUser", user), ("runAsGroup", group)) if id_.isdecimal()}
+        capabilities = {
+            key: [c.upper().removeprefix("CAP_") for c in service.get(f"cap_{key}", ())] for key in ("add", "drop")
+        }
+        flags = _set(privileged=service.get("privileged"), readOnlyRootFilesystem=service.get("read_only"))
+        resources = service.get("deploy", {}).get("resources", {})
+        limits = {"cpus": service.get("cpus"), "memory": service.get("mem_limit"), **resources.get("limits", {})}
+        requests = {"memory": service.get("mem_reservation"), **resources.get("reservations", {})}
+        return _set(
+            name=_name(name),
+            image=self._project.image_of(name),
+            imagePullPolicy={"always": "Always", "never": "Never"}.get(service.get("pull_policy", ""), "IfNotPresent"),
+            command=command,
+            args=arguments,
+            workingDir=service.get("working_dir"),
+            env=[{"name": key, "value": _literal(value)} for key, value in variables if value is not None],
+            stdin=service.get("stdin_open"),
+            tty=service.get("tty"),
+            readinessProbe=_probe(service.get("healthcheck", {})),
+            resources=_set(limits=_resources(limits), requests=_resources(requests)),
+            securityContext=numbers | flags | _set(capabilities=_set(**capabilities)),
+        )
+
+    def _volumes(self, name: str, service: Data) -> tuple[list[Data], list[Data]]:
+        """The volumes of the pod, and the mounts of its container."""
+        volumes: Data = {}
+        mounts = []
+
+        def mount(key: str, target: str, source: Data, **options: Any) -> None:
+            key = _name(key)
+            while volumes.setdefault(key, source) != source:
+                key = f"{key[:55]}-{len(volumes)}"
+            mounts.append({"name": key, "mountPath": target, **_set(**options)})
+
+        for each in service.get("volumes", ()):
+            source, target, path = each.get("source"), each["target"], Path(each.get("source", ""))
+            if each["type"] == "volume" and source:
+                options = {"readOnly": each.get("read_only"), "subPath": each.get("volume", {}).get("subpath")}
+                mount(source, target, {"persistentVolumeClaim": {"claimName": self._claim(source)}}, **options)
+            elif each["type"] != "bind":
+                mount(target, target, {"emptyDir": {"medium": "Memory"} if each["type"] == "tmpfs" else {}})
+            elif (
+                path.is_relative_to(self._project.directory)
+                and path.is_file()
+                and path.stat().st_size <= FILE_BYTES_MAX
+            ):
+                key = f"{name}-{path.relative_to(self._project.directory)}"
+                mode = {"defaultMode": 0o755} if path.stat().st_mode & 0o100 else {}
+                source = {"configMap": {"name": self._file("ConfigMap", key, path.read_bytes()), **mode}}
+                mount(path.name, target, source, subPath="content")
+            else:
+                self.notes.append(f"{name}: {source} is mounted from the node that runs the pod")
+                mount(target, target, {"hostPath": {"path": source}}, readOnly=each.get("read_only"))
+        for target in (*service.get("tmpfs", ()), *(["/dev/shm"] if "shm_size" in service else ())):
+            mount(target.partition(":")[0], target.partition(":")[0], {"emptyDir": {"medium": "Memory"}})
+        for target, use, resource in self._project.files_of(service):
+            is_secret = any(use is secret for secret in service.get("secrets", ()))
+            kind, field, reference = (
+                ("Secret", "secret", "secretName") if is_secret else ("ConfigMap", "configMap", "name")
+            )
+            if resource.get("external"):
+                key = _name(resource["name"])
+                self.notes.append(f"{name}: create the {kind} {key} with the key 'content'")
+            else:
+                key = self._file(kind, use["source"], self._project.content_of(resource))
+            source = {reference: key, **_set(defaultMode=int(use.get("mode", "0"), 8))}
+            mount(key, target, {field: source}, subPath="content")
+        return [{"name": key, **source} for key, source in volumes.items()], mounts
+
+    def _claim(self, key: str) -> str:
+        if (volume := self._project.model["volumes"][key]).get("external"):
+            self.notes.append(f"create the PersistentVolumeClaim {_name(volume['name'])}")
+            return _name(volume["name"])
+        spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": CLAIM_SIZE}}}
+        return self._add("v1", "PersistentVolumeClaim", key, spec=spec)
+
+    def _file(self, kind: str, key: str, content: bytes) -> str:
+        """Add a ConfigMap or Secret with one file, and return its name."""
+        text_field, binary_field = ("stringData", "data") if kind == "Secret" else ("data", "binaryData")
+        try:
+            return self._add("v1", kind, key, **{text_field: {"content": content.decode()}})
+        except UnicodeDecodeError:
+            return self._add("v1", kind, key, **{binary_field: {"content": b64encode(content).decode()}})
+
+    def _services(self, name: str, service: Data) -> None:
+        """A Service without an address of its own gives the pods' addresses, so all their ports work, as in Compose."""
+        selector = {"app": _name(name)}
+        aliases = [alias for network in service.get("networks", {}).values() for alias in network.get("aliases", ())]
+        links = [link.partition(":") for other in self._project.services.values() for link in other.get("links", ())]
+        aliases += [service.get("container_name"), *(alias for key, _, alias in links if key == name)]
+        for alias in dict.fromkeys(filter(None, (name, *aliases))) if not self._project.is_job(name) else ():
+            if self._add("v1", "Service", alias, spec={"clusterIP": "None", "selector": selector}) != alias.lower():
+                self.notes.append(f"{name}: other pods must call it {_name(alias)} instead of {alias}")
+        ports = {}
+        for port in service.get("ports", ()):
+            number, protocol = int(port.get("published", "").partition("-")[0] or 0) or port["target"], port["protocol"]
+            if port.get("host_ip", "") in ("", "0.0.0.0", "::"):
+                ports[f"{protocol}-{number}"] = {
+                    "port": number,
+                    "targetPort": port["target"],
+                    "protocol": protocol.upper(),
+                }
+            else:
+                self.notes.append(f"{name}: port {number} was for {port['host_ip']} only: use 'ctl port-forward'")
+        if ports:
+            spec = {"type": "LoadBalancer", "selector": selector, "ports": [{"name": k, **v} for k, v in ports.items()]}
+            self._add("v1", "Service", f"{name[:50]}-published", spec=spec)
+
+
+def _set(**fields: Any) -> Data:
+    """The fields that have a value."""
+    return {name: value for name, value in fields.items() if value}
+
+
+def _name(text: str) -> str:
+    """A name that objects of every kind may have."""
+    return re.sub(r"^(?=\d)", "n", re.sub(r"[^a-z0-9]+", "-", text.lower()).strip("-"))[:63].rstrip("-")
+
+
+def _literal(text: str) -> str:
+    """Escape the dollar signs that the kubelet would expand."""
+    return re.sub(r"\$(?=[$(])", "$$", text)
+
+
+def _seconds(duration: str) -> int:
+    return ceil(duration_s(duration))
+
+
+def _resources(amounts: Data) -> Data:
+    size = int(amounts.get("memory") or 0)
+    memory = f"{size >> 20}Mi" if not size % (1 << 20) else str(size)
+    return _set(cpu=amounts.get("cpus") and f"{round(amounts['cpus'] * 1000)}m", memory=size > 0 and memory)
+
+
+def _probe(health: Data) -> Data:
+    """A health check decides readiness only, because Docker does not restart an unhealthy container either."""
+    kind, *words = health.get("test") or ["NONE"]
+    if kind == "NONE" or health.get("disable"):
+        return {}
+    return _set(
+        exec={"command": ["/bin/sh", "-c", " ".join(words)] if kind == "CMD-SHELL" else words},
+        periodSeconds=_seconds(health.get("interval", "0")),
+        timeoutSeconds=_seconds(health.get("timeout", "30s")),
+        failureThreshold=health.get("retries"),
+    )

@@ -1,0 +1,104 @@
+"""The ``compose`` group, and what its commands share: the project that its flags select, and the engine."""
+
+import os
+from collections.abc import Callable, Sequence
+from functools import cache, cached_property
+from pathlib import Path
+from typing import Any
+
+from ctl.compose.containers import Container, containers_of, say
+from ctl.compose.project import Project
+from ctl.container.engine import Client, connect
+from ctl.errors import fail
+from ctl.parsing import cli
+
+FLAGS = (
+    cli.option("-f", "--file", "files", multiple=True, metavar="FILE", help="A Compose file; repeatable; - is stdin."),
+    cli.option("-p", "--project-name", default="", metavar="NAME", help="The project's name [its directory's]."),
+    cli.option("--project-directory", default="", metavar="DIR", help="Where paths begin [at the first file]."),
+    cli.option("--env-file", "env_files", multiple=True, metavar="FILE", help="Variables [.env]; repeatable."),
+    cli.option("--profile", "profiles", multiple=True, metavar="NAME", help="Activate a profile; repeatable."),
+    *(cli.option(name, hidden=True) for name in ("--ansi", "--progress", "--parallel")),
+)
+SERVICES = cli.argument("names", nargs=-1, metavar="[SERVICE...]")
+INDEX = cli.option("--index", type=cli.at_least(1), default=0, metavar="N", help="The container's number [the first].")
+TIMEOUT = cli.option("-t", "--timeout", type=int, metavar="SECONDS", help="How long a container may take to stop.")
+
+
+def _begin(context: Any, ansi: str, progress: str, parallel: str, **flags: Any) -> None:
+    context.of_compose = flags
+
+
+compose = cli.Group(
+    """Run the services of a compose.yaml on this node, with docker compose's commands.
+
+    The flags below stand before the command. docs/compose.md has the details.
+    """,
+    {
+        **{
+            name: f"ctl.compose.starting:{name}"
+            for name in ("up", "create", "start", "restart", "run", "build", "pull")
+        },
+        **{name: f"ctl.compose.stopping:{name}" for name in ("down", "stop", "kill", "rm")},
+        **{name: f"ctl.compose.inspecting:{name}" for name in ("ps", "ls", "logs", "port", "config", "convert")},
+        "exec": "ctl.compose.starting:exec_",
+    },
+    parameters=FLAGS,
+    begin=_begin,
+)
+
+
+class Session:
+    """What one command works on."""
+
+    def __init__(self, context: Any) -> None:
+        self.context = context
+        self._warn = cache(lambda text: say(f"Warning: {text}"))
+
+    @cached_property
+    def client(self) -> Client:
+        """The engine, which is started if it does not run."""
+        return connect(self.context)
+
+    def project(self, names: Sequence[str] = ()) -> Project:
+        """The project of the files, with all active services and those of ``names``. Raises CtlError."""
+        from ctl.compose.loader import Options, load
+
+        return load(Options(**self.context.of_compose), Path.cwd(), os.environ, self._warn, names)
+
+    def existing(self, names: Sequence[str] = ()) -> tuple[str, Project | None, list[Container]]:
+        """The project's name, its files' content, and the containers of ``names`` or of all services.
+
+        As in docker compose, ``-p`` without ``-f`` reads no files and goes by the labels alone.
+        """
+        flags = self.context.of_compose
+        project = self.project(names) if flags["files"] or not flags["project_name"] else None
+        name = project.name if project else flags["project_name"]
+        containers = containers_of(self.client, name)
+        for service in names if not project else ():
+            if all(each.service != service for each in containers):
+                fail(f"no such service: {service}; 'ctl compose -p {name} ps -a' lists the containers")
+        return name, project, [each for each in containers if not names or each.service in names]
+
+    def replicas(self, names: Sequence[str] = ()) -> tuple[Project | None, list[Container]]:
+        """Like ``existing``, without orphans, inactive services and the containers of ``run``."""
+        _, project, containers = self.existing(names)
+        return project, [c for c in containers if not c.is_one_off and (not project or c.service in project.services)]
+
+    def running(self, service: str, index: int) -> Container:
+        """The running container of a service with the number ``index``, or its first one. Raises CtlError."""
+        for container in self.replicas([service])[1]:
+            if container.is_up and index in (0, container.number):
+                return container
+        fail(f'service "{service}" is not running' + (f" container #{index}" if index else ""))
+
+
+def compose_command(name: str, **attributes: Any) -> Callable[[Callable[..., int | None]], cli.Command]:
+    """Make ``def f(session, ...)`` a command, whose result is the exit code."""
+
+    def decorate(function: Callable[..., int | None]) -> cli.Command:
+        return cli.Command(
+            function, name, lambda context, /, **values: function(Session(context), **values), **attributes
+        )
+
+    return decorate

@@ -1,0 +1,97 @@
+"""Gets the images of a project: builds them with ``ctl image build``, or has the engine pull them."""
+
+import tempfile
+from collections.abc import Sequence
+from graphlib import TopologicalSorter
+from pathlib import Path
+from typing import Any
+
+from ctl.compose.bodies import PROJECT, SERVICE
+from ctl.compose.containers import say
+from ctl.compose.project import Project
+from ctl.container.engine import Client
+from ctl.container.errors import DaemonError
+from ctl.container.pulling import pull
+from ctl.errors import fail
+from ctl.image.group import image
+from ctl.parsing.words import read
+
+
+def find(client: Client, path: str) -> Any:
+    """The document at ``path``; None if the engine has none."""
+    try:
+        return client.get(path)
+    except DaemonError as err:
+        if err.status != 404:
+            raise
+        return None
+
+
+def provide(context: Any, client: Client, project: Project, builds: bool | None, policy: str | None) -> None:
+    """Pull or build the images that are missing, and those that a pull policy asks for.
+
+    ``builds`` is True to build all that can be built, and False to build none. ``policy`` replaces ``pull_policy``.
+    """
+    unbuilt = []
+    built = {project.image_of(name) for name, service in project.services.items() if "build" in service}
+    for name, service in project.services.items():
+        wanted, can_build = policy or service.get("pull_policy"), "build" in service and builds is not False
+        reference = project.image_of(name)
+        is_missing = not find(client, f"/images/{reference}/json")
+        if can_build and (builds or wanted == "build" or (is_missing and wanted != "always")):
+            unbuilt.append(name)
+        elif "image" in service and (
+            wanted == "always" or (is_missing and wanted != "never" and reference not in built)
+        ):
+            say(f"Image {reference} Pulling")
+            pull(client, reference, service.get("platform", ""))
+    build(context, project, unbuilt)
+
+
+def build(context: Any, project: Project, names: Sequence[str], flags: Sequence[str] = ()) -> None:
+    """Build the images of the services ``names``, after those that they have as ``service:`` contexts."""
+    services = project.services | project.inactive
+    graph, names = {}, list(names)
+    for name in names:  # the list grows meanwhile
+        contexts = services[name]["build"].get("additional_contexts", {}).values()
+        graph[name] = [place.removeprefix("service:") for place in contexts if place.startswith("service:")]
+        for other in graph[name]:
+            if "build" not in services.get(other, {}) or name in graph.get(other, ()):
+                fail(f'service "{name}" is built on "{other}", which must be another service with a build of its own')
+            names += [other] if other not in names else []
+    for name in TopologicalSorter(graph).static_order():
+        say(f"Image {project.image_of(name)} Building")
+        for key in services[name]["build"].keys() & {"extra_hosts", "shm_size", "ulimits", "privileged"}:
+            say(f"Warning: the builder ignores build.{key}")
+        with tempfile.TemporaryDirectory() as scratch:
+            words = ["build", *_words(project, name, services[name], Path(scratch)), *flags]
+            command, _, values = read(image, words, lambda: context)
+            command.run(context, **values)
+
+
+def _words(project: Project, name: str, service: Any, scratch: Path) -> list[str]:
+    """The arguments of ``ctl image build``. The files that they name are written to ``scratch``."""
+    build = service["build"]
+    dockerfile = build.get("dockerfile")
+    if "dockerfile_inline" in build:
+        (dockerfile := scratch / "Dockerfile").write_text(build["dockerfile_inline"])
+    elif Path(build["context"]).is_absolute():
+        dockerfile = Path(build["context"], dockerfile)
+    words = [build["context"], f"--file={dockerfile}"]
+    words += [f"--tag={tag}" for tag in (project.image_of(name), *build.get("tags", ()))]
+    words += [f"--build-arg={key}={value}" for key, value in build.get("args", {}).items()]
+    labels = build.get("labels", {}) | {PROJECT: project.name, SERVICE: name}
+    words += [f"--label={key}={value}" for key, value in labels.items()]
+    words += [f"--{key}={build[key]}" for key in ("target", "network") if build.get(key)]
+    words += [f"--{key.replace('_', '-')}" for key in ("no_cache", "pull") if build.get(key)]
+    words += [f"--ssh={agent}" for agent in build.get("ssh", ())]
+    words += [f"--platform={service.get('platform') or ','.join(build.get('platforms', ()))}"]
+    for key, place in build.get("additional_contexts", {}).items():
+        other = place.removeprefix("service:")
+        words.append(
+            f"--build-context={key}={place if other == place else f'docker-image://{project.image_of(other)}'}"
+        )
+    for index, use in enumerate(build.get("secrets", ())):
+        (scratch / str(index)).write_bytes(project.content_of(project.model["secrets"][use["source"]]))
+        words.append(f"--secret=id={use.get('target', use['source'])},src={scratch / str(index)}")
+    return words

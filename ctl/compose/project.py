@@ -1,0 +1,169 @@
+"""A project in its long form: the defaults of its fields, its checks, and the choice of its services.
+
+Pure, but for the files of secrets and configs.
+"""
+
+import os
+import re
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, replace
+from graphlib import CycleError, TopologicalSorter
+from pathlib import Path
+
+from ctl.compose.fields import Data
+from ctl.errors import fail
+
+RESOURCES = ("networks", "volumes", "secrets", "configs")
+
+
+@dataclass(frozen=True)
+class Project:
+    """What the Compose files of one project say. ``services`` and the resources are mappings by key."""
+
+    name: str
+    directory: Path
+    files: list[Path]
+    variables: Mapping[str, str]
+    """The environment, and what the env files add to it."""
+    model: Data
+    inactive: Data
+    """The services that are not chosen. Their containers are no orphans."""
+
+    @property
+    def services(self) -> Data:
+        """The chosen services."""
+        return dict(self.model["services"])
+
+    def image_of(self, name: str) -> str:
+        """The name of the image that a service runs."""
+        return str((self.services | self.inactive)[name].get("image") or f"{self.name}-{name}".lower())
+
+    def is_job(self, name: str) -> bool:
+        """Whether another service waits for the end of this one."""
+        dependencies = (service.get("depends_on", {}).get(name, {}) for service in self.services.values())
+        return any(each.get("condition") == "service_completed_successfully" for each in dependencies)
+
+    def restarted_with(self, names: Collection[str]) -> list[str]:
+        """The services that depend on one of ``names`` with ``restart: true``."""
+        dependencies = {name: service.get("depends_on", {}) for name, service in self.services.items()}
+        return [name for name, each in dependencies.items() if any(each.get(n, {}).get("restart") for n in names)]
+
+    def references(self, name: str) -> list[tuple[str, str]]:
+        """Kind and key of each resource that a service uses."""
+        service = self.services[name]
+        volumes = [mount.get("source") for mount in service.get("volumes", ()) if mount["type"] == "volume"]
+        return [
+            *(("networks", key) for key in sorted(service.get("networks", ()))),
+            *(("volumes", key) for key in volumes if key),
+            *(("secrets", use.get("source")) for use in service.get("build", {}).get("secrets", ())),
+            *((kind, use.get("source")) for kind in ("secrets", "configs") for use in service.get(kind, ())),
+        ]
+
+    def used(self, kind: str) -> Data:
+        """The resources of a kind that the chosen services use."""
+        references = {reference for name in self.services for reference in self.references(name)}
+        return {key: resource for key, resource in self.model[kind].items() if (kind, key) in references}
+
+    def files_of(self, service: Data) -> Iterator[tuple[str, Data, Data]]:
+        """The secrets and configs of a service: the path in the container, the service's entry and the resource."""
+        for kind, folder in (("secrets", "/run/secrets"), ("configs", "/")):
+            for use in service.get(kind, ()):
+                yield str(Path(folder, use.get("target", use["source"]))), use, self.model[kind][use["source"]]
+
+    def content_of(self, resource: Data) -> bytes:
+        """The content of a secret or config. Raises CtlError, and OSError for a file that is missing."""
+        if "file" in resource:
+            return Path(resource["file"]).read_bytes()
+        if "content" not in resource and resource.get("environment") not in self.variables:
+            fail(f"{resource['name']} needs the variable {resource.get('environment')}: set it, or add it to .env")
+        return os.fsencode(resource["content"] if "content" in resource else self.variables[resource["environment"]])
+
+    def choose(self, names: Collection[str], with_dependencies: bool = True) -> "Project":
+        """The project with only the services ``names``; all active ones if there are no names. Raises CtlError."""
+        everything = self.services | self.inactive
+        for name in names:
+            if name not in everything:
+                fail(f"no such service: {name}; the project has {', '.join(sorted(everything))}")
+        profiles = {profile for name in names for profile in everything[name].get("profiles", ())}
+        active = {
+            *self.services,
+            *(name for name, each in everything.items() if profiles & {*each.get("profiles", ())}),
+        }
+        chosen = list(names or self.services)
+        for name in chosen if with_dependencies else ():  # the list grows meanwhile
+            for other, dependency in everything[name].get("depends_on", {}).items():
+                if other not in active and dependency["required"]:
+                    remedy = ": activate its profile with --profile" if other in everything else ""
+                    fail(f'service "{name}" depends on undefined service "{other}"{remedy}')
+                if other in active and other not in chosen:
+                    chosen.append(other)
+        services = {name: each for name, each in everything.items() if name in chosen}
+        inactive = {name: each for name, each in everything.items() if name not in chosen}
+        return replace(self, model={**self.model, "services": services}, inactive=inactive)
+
+
+def replicas_of(service: Data) -> int:
+    """How many containers a service has."""
+    return int(service.get("scale", service.get("deploy", {}).get("replicas", 1)))
+
+
+def complete(model: Data, name: str) -> None:
+    """Add the defaults to the merged files of the project ``name``, and check them. Raises CtlError."""
+    for kind in ("services", *RESOURCES):
+        for key in model.setdefault(kind, {}):
+            if not re.fullmatch(r"[a-zA-Z0-9._-]+", key):
+                fail(f"{kind}.{key}: a name has only letters, digits, '.', '_' and '-'")
+    for service in model["services"].values():
+        _complete_service(service)
+        if "default" in service.get("networks", ()):
+            model["networks"].setdefault("default", {})
+    for kind in RESOURCES:
+        for key, resource in model[kind].items():
+            if isinstance(external := resource.get("external"), dict):  # the form of version 2
+                resource.update(external=True, name=external.get("name", resource.get("name", key)))
+            resource.setdefault("name", key if resource.get("external") else f"{name}_{key}")
+            if kind in ("secrets", "configs") and not resource.keys() & {"file", "environment", "content", "external"}:
+                fail(f"{kind}.{key} has no source: give it a file or an environment variable")
+    try:
+        TopologicalSorter({key: each.get("depends_on", ()) for key, each in model["services"].items()}).prepare()
+    except CycleError as err:
+        fail(f"dependency cycle detected: {' -> '.join(reversed(err.args[1]))}")
+
+
+def _complete_service(service: Data) -> None:
+    if not service.get("network_mode") and not service.get("networks"):
+        service["networks"] = {"default": {}}
+    if "build" in service and "dockerfile_inline" not in service["build"]:
+        service["build"].setdefault("dockerfile", "Dockerfile")
+    for secret in service.get("secrets", ()):
+        secret.setdefault("target", f"/run/secrets/{secret.get('source')}")
+    for mount in service.get("volumes", ()):
+        mount["target"] = os.path.normpath(mount["target"])
+    implied: Data = {link.partition(":")[0]: {"restart": True} for link in service.get("links", ())}
+    for key in ("network_mode", "ipc", "pid", "uts", "cgroup"):
+        if service.get(key, "").startswith("service:"):
+            implied[service[key].removeprefix("service:")] = {"restart": True}
+    for source in service.get("volumes_from", ()):
+        if not source.startswith("container:"):
+            implied.setdefault(source.partition(":")[0], {})
+    if dependencies := implied | service.get("depends_on", {}):
+        defaults = {"condition": "service_started", "required": True}
+        service["depends_on"] = {name: defaults | each for name, each in dependencies.items()}
+
+
+def check(project: Project) -> None:
+    """Raise CtlError if a chosen service contradicts itself or uses what the project does not define."""
+    for name, service in project.services.items():
+        if not service.keys() & {"image", "build", "provider"}:
+            fail(f'service "{name}" has neither an image nor a build context specified')
+        if service.get("network_mode") and service.get("networks"):
+            fail(f'service "{name}" has both network_mode and networks: keep one of them')
+        if service.get("container_name") and replicas_of(service) > 1:
+            fail(f'service "{name}" cannot have several containers with one container_name: remove the name')
+        if service.get("healthcheck", {}).get("test", [])[:1] not in ([], ["CMD"], ["CMD-SHELL"], ["NONE"]):
+            fail(f'service "{name}": healthcheck.test must start with "CMD", "CMD-SHELL" or "NONE"')
+        if not all("target" in port for port in service.get("ports", ())):
+            fail(f'service "{name}" has a port without a target')
+        for kind, key in project.references(name):
+            if key not in project.model[kind]:
+                fail(f'service "{name}" refers to undefined {kind[:-1]} {key}: add it to the top-level {kind}')

@@ -1,0 +1,231 @@
+"""Brings the engine's networks, volumes and containers to the state that a project describes."""
+
+import io
+import re
+import tarfile
+import threading
+import time
+from collections.abc import Callable
+
+from ctl.compose import bodies
+from ctl.compose.containers import Container, containers_of, in_order, remove_container, run_hooks, say, stop_container
+from ctl.compose.fields import Data
+from ctl.compose.images import find
+from ctl.compose.project import Project, replicas_of
+from ctl.console.reading import read_text
+from ctl.container.engine import Client
+from ctl.errors import CtlError, fail
+
+POLL_S = 0.1
+RUNNING_OR_HEALTHY = "running_or_healthy"
+"""The condition of ``--wait``."""
+
+
+class Up:
+    """The steps of ``up`` for the chosen services of a project. Each raises CtlError."""
+
+    def __init__(self, client: Client, project: Project, timeout: int | None = None) -> None:
+        self._client, self._project, self._timeout = client, project, timeout
+        self._graph = {name: service.get("depends_on", {}) for name, service in project.services.items()}
+        self._replaced: set[str] = set()
+        """The services that have got new containers in the place of old ones."""
+        self.cancelled = threading.Event()
+        """Ends all waiting, and keeps further containers from starting."""
+
+    def create_resources(self) -> None:
+        """Create the networks and volumes that are missing."""
+        for kind, body_of in (("network", bodies.network_body), ("volume", bodies.volume_body)):
+            for key, resource in self._project.used(f"{kind}s").items():
+                name, body = resource["name"], body_of(self._project, key)
+                existing = find(self._client, f"/{kind}s/{name}")
+                if existing and existing["Name"] == name:  # a network is also found by the beginning of its id
+                    if not resource.get("external") and _differs(body, existing):
+                        say(f"Warning: {kind} {name} exists with other settings, and keeps them until it is removed")
+                elif resource.get("external"):
+                    fail(f"external {kind} {name} not found: make it with 'ctl container {kind} create {name}'")
+                else:
+                    self._client.post(f"/{kind}s/create", body)
+                    say(f"{kind.title()} {name} Created")
+
+    def create(self, recreates: Callable[[str], bool | None] = lambda name: None, renews_volumes: bool = False) -> None:
+        """Give each service its number of containers, and replace those whose settings or image have changed.
+
+        ``recreates`` says of a service that its containers are replaced always (True) or never (False).
+        """
+        in_order(self._graph, lambda name: self._converge(name, recreates(name), renews_volumes))
+
+    def _converge(self, name: str, recreates: bool | None, renews_volumes: bool) -> None:
+        service = self._project.services[name]
+        existing, wanted = self._containers(name), replicas_of(service)
+        for surplus in existing[wanted:]:
+            stop_container(self._client, surplus, self._timeout, self._project)
+            remove_container(self._client, surplus)
+        last = max((each.number for each in existing), default=0)
+        numbers = [each.number for each in existing] + [*range(last + 1, last + 1 + wanted)]
+        for index, number in enumerate(numbers[:wanted]):
+            own = service.get("container_name") or f"{self._project.name}-{name}-{number}"
+            body = self.body_of(name, service, [own, name])
+            body["Labels"][bodies.NUMBER] = str(number)
+            if index >= len(existing):
+                self.create_container(own, service, body)
+                say(f"Container {own} Created")
+                continue
+            old = existing[index]
+            has_changed = any(old.labels.get(label) != body["Labels"][label] for label in (bodies.HASH, bodies.IMAGE))
+            if has_changed if recreates is None else recreates:
+                if not renews_volumes:
+                    body["HostConfig"]["Mounts"] = _with_volumes_of(old, body)
+                self._replace(old, own, service, body)
+
+    def _replace(self, old: Container, name: str, service: Data, body: Data) -> None:
+        """The new container is created first, so the old one goes on if the engine refuses the new settings."""
+        new = self.create_container(f"{old.id[:12]}_{name}", service, body)
+        try:
+            stop_container(self._client, old, self._timeout, self._project)
+            self._client.delete(old.path, force=True)
+        except CtlError:
+            self._client.delete(f"/containers/{new}")
+            raise
+        self._client.post(f"/containers/{new}/rename", name=name)
+        self._replaced.add(old.service)
+        say(f"Container {name} Recreated")
+
+    def body_of(self, name: str, service: Data, aliases: list[str]) -> Data:
+        """The body that creates a container, with the containers of the other services that ``service`` names."""
+        service = dict(service)
+        for key in ("network_mode", "ipc", "pid"):
+            if service.get(key, "").startswith("service:"):
+                service[key] = f"container:{self._first(service[key].removeprefix('service:'))}"
+        sources = [text.partition(":") for text in service.get("volumes_from", ())]
+        service["volumes_from"] = [b if a == "container" else self._first(a) + colon + b for a, colon, b in sources]
+        links = [text.partition(":") for text in service.get("links", ())]
+        service["links"] = [f"{each.name}:{alias or key}" for key, _, alias in links for each in self._containers(key)]
+        service["links"] += service.get("external_links", ())
+        service["security_opt"] = [self._with_profile(option) for option in service.get("security_opt", ())]
+        body = bodies.container_body(self._project, name, service, aliases)
+        body["Labels"][bodies.IMAGE] = self._client.get(f"/images/{body['Image']}/json")["Id"]
+        return body
+
+    def _with_profile(self, option: str) -> str:
+        """The engine takes the text of a seccomp profile in the place of its path."""
+        match = re.fullmatch(r"seccomp[=:](?!unconfined$|builtin$)(.+)", option)
+        return f"seccomp={read_text(self._project.directory / match[1])}" if match else option
+
+    def create_container(self, name: str, service: Data, body: Data) -> str:
+        """Create a container with the secrets and configs that have no file to mount. Returns its id."""
+        archive = io.BytesIO()
+        with tarfile.open(fileobj=archive, mode="w") as tar:
+            for target, use, resource in self._project.files_of(service):
+                if "file" not in resource:
+                    content = self._project.content_of(resource)
+                    member = tarfile.TarInfo(target.lstrip("/"))
+                    member.size, member.mode, member.mtime = (
+                        len(content),
+                        int(use.get("mode", "444"), 8),
+                        int(time.time()),
+                    )
+                    member.uid, member.gid = int(use.get("uid", 0)), int(use.get("gid", 0))
+                    tar.addfile(member, io.BytesIO(content))
+            has_files = bool(tar.getmembers())
+        created = self._client.post("/containers/create", body, name=name, platform=service.get("platform"))
+        for warning in created.get("Warnings") or ():
+            say(f"Warning: {warning}")
+        try:
+            if has_files:
+                self._client.open("PUT", f"/containers/{created['Id']}/archive", [archive.getvalue()], path="/").read()
+        except CtlError:
+            self._client.delete(f"/containers/{created['Id']}", v=True)
+            raise
+        return str(created["Id"])
+
+    def start(self, follow: Callable[[Container, float], None] = lambda container, since: None) -> None:
+        """Start each service when its dependencies are ready. ``follow`` gets each container and when it started."""
+
+        def start_service(name: str) -> None:
+            service = self._project.services[name]
+            self.wait_for_dependencies(service)
+            restarts = name in self._project.restarted_with(self._replaced)
+            for container in self._containers(name) if not self.cancelled.is_set() else ():
+                since = time.time()
+                if restarts or not container.is_up:
+                    self._client.post(f"{container.path}/{'restart' if container.is_up else 'start'}")
+                    say(f"Container {container.name} Started")
+                    run_hooks(self._client, container, service, "post_start")
+                else:
+                    say(f"Container {container.name} Running")
+                follow(container, since)
+
+        in_order(self._graph, start_service)
+
+    def wait_for_dependencies(self, service: Data) -> None:
+        """Wait until the chosen services that ``service`` depends on meet their conditions."""
+        for other, dependency in service.get("depends_on", {}).items():
+            try:
+                if other in self._graph and dependency["condition"] != "service_started":
+                    self._wait(other, dependency["condition"])
+            except CtlError as err:
+                if dependency["required"]:
+                    fail(f"dependency failed to start: {err}")
+                say(f"Warning: the optional dependency {other} failed to start: {err}")
+
+    def wait(self) -> None:
+        """Wait until all services run and are healthy, or have completed if another one depends on that."""
+        for name in self._graph:
+            is_job = self._project.is_job(name)
+            self._wait(name, "service_completed_successfully" if is_job else RUNNING_OR_HEALTHY)
+
+    def _wait(self, name: str, condition: str) -> None:
+        for container in self._containers(name):
+            while not _meets(container.name, self._client.get(f"{container.path}/json")["State"], condition):
+                if self.cancelled.wait(POLL_S):
+                    fail(f"container {container.name} is not ready in time: see 'ctl compose logs {name}'")
+
+    def _containers(self, name: str) -> list[Container]:
+        return containers_of(self._client, self._project.name, name)
+
+    def _first(self, name: str) -> str:
+        """The id of a service's first container."""
+        containers = self._containers(name) or fail(f'service "{name}" has no container to share with: start it first')
+        return str(containers[0].id)
+
+
+def _meets(name: str, state: Data, condition: str) -> bool:
+    """Pure: whether a container's state meets a condition. Raises CtlError if it never will."""
+    health = (state.get("Health") or {}).get("Status")
+    if state["Status"] in ("exited", "dead"):
+        if condition == "service_completed_successfully" and not state["ExitCode"]:
+            return True
+        fail(f"container {name} exited ({state['ExitCode']})")
+    if condition == "service_completed_successfully":
+        return False
+    if not health and condition != RUNNING_OR_HEALTHY:
+        fail(f"container {name} has no healthcheck configured")
+    if health == "unhealthy":
+        output = "".join(check["Output"] for check in (state["Health"].get("Log") or [])[-1:]).strip()
+        fail(f"container {name} is unhealthy" + (f": {output}" if output else ""))
+    return health == "healthy" if health else state["Status"] == "running"
+
+
+def _differs(wanted: Data, existing: Data) -> bool:
+    """Pure: whether a network or volume lacks a setting of the request that would create it."""
+    subnets = [{pool.get("Subnet") for pool in each.get("IPAM", {}).get("Config") or ()} for each in (wanted, existing)]
+    options = wanted.get("Options", wanted.get("DriverOpts", {}))
+    return (
+        wanted.get("Internal", False) != existing.get("Internal", False)
+        or not subnets[0] <= subnets[1]
+        or not options.items() <= (existing.get("Options") or {}).items()
+    )
+
+
+def _with_volumes_of(old: Container, body: Data) -> list[Data]:
+    """Pure: the mounts of ``body``, with the anonymous volumes of ``old`` wherever nothing else is mounted."""
+    host = body["HostConfig"]
+    mounts = {mount["Target"]: mount for mount in host["Mounts"]}
+    taken = {*host["Tmpfs"], *(bind.split(":")[-2] for bind in host["Binds"])}
+    for earlier in old.summary["Mounts"]:
+        target = earlier["Destination"]
+        mount = mounts.get(target, {"Type": "volume", "Target": target})
+        is_free = target not in taken and mount["Type"] == "volume" and not mount.get("Source")
+        if is_free and re.fullmatch(r"[0-9a-f]{64}", earlier.get("Name", "")):
+            mounts[target] = {**mount, "Source": earlier["Name"]}
+    return list(mounts.values())

@@ -1,0 +1,97 @@
+"""Variables of Compose files: ``${NAME:-default}`` in values, and the env files that set them. Pure."""
+
+import re
+from collections import ChainMap
+from collections.abc import Callable, Mapping
+
+Warn = Callable[[str], None]
+
+_REFERENCE = re.compile(r"\$(?:(\$)|([A-Za-z_]\w*)|\{)", re.ASCII)
+_BRACED = re.compile(r"([A-Za-z_]\w*)(?:(:?)([-+?])(.*))?", re.ASCII | re.DOTALL)
+_NOTHING = re.compile(r"(?:\s+|#.*)*")
+_NAME = re.compile(r"(?:export[ \t]+)?([\w.\[\]-]+)[^\S\n]*(?:([=:])[^\S\n]*|$)", re.MULTILINE)
+_VALUE = re.compile(r"""'((?:\\.|[^\\'])*)'|"((?:\\.|[^\\"])*)"|(?!['"])([^\n]*)""", re.DOTALL)
+_ESCAPES = dict(zip('abfnrtv\\"', '\a\b\f\n\r\t\v\\"', strict=True)) | {"$": "$$"}
+
+
+def interpolate(text: str, variables: Mapping[str, str], warn: Warn) -> str:
+    """Replace ``$NAME`` and ``${NAME}`` as a shell does, and ``$$`` by ``$``. Raises ValueError."""
+    result, at = "", 0
+    while match := _REFERENCE.search(text, at):
+        result += text[at : match.start()]
+        at = match.end()
+        if match[1]:
+            result += "$"
+        elif match[2]:
+            result += _value(match[2], variables, warn)
+        else:
+            end = _closing_brace(text, at)
+            result += _value(text[at:end], variables, warn)
+            at = end + 1
+    return result + text[at:]
+
+
+def _closing_brace(text: str, start: int) -> int:
+    depth = 1
+    for at in range(start, len(text)):
+        depth += {"{": 1, "}": -1}.get(text[at], 0)
+        if not depth:
+            return at
+    raise ValueError("'${' has no '}': write $$ for a dollar sign")
+
+
+def _value(expression: str, variables: Mapping[str, str], warn: Warn) -> str:
+    """The value of what stands between the braces."""
+    if not (match := _BRACED.fullmatch(expression)):
+        raise ValueError(f"invalid interpolation format ${{{expression}}}: write $$ to leave it to the container")
+    name, colon, operator, word = match.groups()
+    value = variables.get(name)
+    is_set = bool(value) if colon else value is not None
+    if not operator and not is_set:
+        warn(f'The "{name}" variable is not set. Defaulting to a blank string.')
+    if operator == "?" and not is_set:
+        reason = interpolate(word, variables, warn) or "set it in the environment or in .env"
+        raise ValueError(f"required variable {name} is missing a value: {reason}")
+    if operator == ("+" if is_set else "-"):
+        return interpolate(word, variables, warn)
+    return value or ""
+
+
+def parse_env_file(text: str, variables: Mapping[str, str], warn: Warn) -> dict[str, str]:
+    """The variables that an env file sets. Its values may use ``variables``, then its own earlier lines.
+
+    Raises ValueError with the number of the line. The message has no value, because values are often secrets.
+    """
+    result: dict[str, str] = {}
+    known = ChainMap(dict(variables), result)
+    at = 0
+    while (at := _skip(text, at)) < len(text):
+        try:
+            if not (name := _NAME.match(text, at)):
+                raise ValueError("NAME=VALUE is expected, and a name has no blanks")
+            if not (value := _VALUE.match(text, name.end())):
+                raise ValueError("the quote is not closed")
+            if name[2]:
+                result[name[1]] = _unquote(value, known, warn)
+            elif name[1] in variables:
+                result[name[1]] = variables[name[1]]
+        except ValueError as err:
+            number = text.count("\n", 0, at) + 1
+            raise ValueError(f"line {number}: {err}") from None
+        at = value.end()
+    return result
+
+
+def _skip(text: str, at: int) -> int:
+    """The position after blanks and comments."""
+    match = _NOTHING.match(text, at)
+    return match.end() if match else at
+
+
+def _unquote(value: re.Match[str], variables: Mapping[str, str], warn: Warn) -> str:
+    single, double, bare = value.groups()
+    if single is not None:
+        return single.replace("\\'", "'")
+    if double is not None:
+        return interpolate(re.sub(r"\\(.)", lambda match: _ESCAPES.get(match[1], match[0]), double), variables, warn)
+    return interpolate(bare.partition(" #")[0].rstrip(), variables, warn)
