@@ -191,6 +191,9 @@ class _Reader:
                 service["build"].setdefault("context", str(self.directory))
             if self.including:
                 service.setdefault("x-variables", self.variables)
+        for options in (volume.get("driver_opts", {}) for volume in model.get("volumes", {}).values()):
+            if options.get("o") == "bind" and "device" in options:
+                options["device"] = long_form(options["device"], Path, self.directory)
         return {key: value for key, value in model.items() if key not in ("name", "version")}
 
     def parse(self, file: Path, document: Any) -> tuple[Data, list[Place]]:

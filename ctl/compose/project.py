@@ -154,7 +154,7 @@ def _complete_service(service: Data) -> None:
 def check(project: Project) -> None:
     """Raise CtlError if a chosen service contradicts itself or uses what the project does not define."""
     for name, service in project.services.items():
-        if not service.keys() & {"image", "build", "provider"}:
+        if not any(map(service.get, ("image", "build", "provider"))):
             fail(f'service "{name}" has neither an image nor a build context specified')
         if service.get("network_mode") and service.get("networks"):
             fail(f'service "{name}" has both network_mode and networks: keep one of them')
