@@ -275,6 +275,7 @@ class Performer:
         try:
             async with self._tools.runner.run(action, lower, output, mounts) as ran:
                 if ran.exit_code:
+                    step.say("exited", "", command=action.argv, exit_code=ran.exit_code)
                     failure = StepFailed(action.line, _exit_text(action, ran.exit_code, last))
                     await self._look_around(step, ran, failure)
                     raise failure

@@ -17,8 +17,8 @@ OnError = Callable[[OpenShell], Awaitable[None]]
 
 Report = Callable[..., None]
 """Called with a step ("2/3"), a status and a text for users. The status is running (the text is the instruction),
-cached, missed (the reason), output, failed, ended (the seconds it took), or warning. The keyword ``stage`` comes with
-running, and ``is_stderr`` with output."""
+cached, missed (the reason), output, exited, failed, ended (the seconds it took), or warning. Keywords are
+the further fields of Progress in images.proto."""
 
 
 @dataclass(frozen=True)

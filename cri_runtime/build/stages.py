@@ -139,7 +139,7 @@ class Stages:
         for position, instruction in enumerate(instructions):
             names = (*self._request.tags[:1], self._request.target, stage.title, str(position))
             place = " ".join(names if self._platform == Platform.host() else (*names, str(self._platform)))
-            step, began = self._announce(stage, instruction.text, place), time.monotonic()
+            step, began = self._announce(stage, instruction.line, instruction.text, place), time.monotonic()
             await self._instruction(built, instruction, performer, step)
             step.say("ended", f"{time.monotonic() - began:.1f}")
         return built
@@ -154,7 +154,9 @@ class Stages:
         return [layer.chain_id for layer in image.layers]
 
     async def _begin(self, stage: plan.Stage) -> _Built:
-        self._announce(stage, f"FROM {self._title(stage.base)}" + (f" AS {stage.name}" if stage.name else ""))
+        self._announce(
+            stage, stage.line, f"FROM {self._title(stage.base)}" + (f" AS {stage.name}" if stage.name else "")
+        )
         if isinstance(stage.base, int):
             base = await self._built[stage.base]
             state = self._state(base.state.config, base.state.variables)
@@ -195,10 +197,10 @@ class Stages:
         self._steps += len(triggered)
         return triggered
 
-    def _announce(self, stage: plan.Stage, text: str, place: str = "") -> _Step:
+    def _announce(self, stage: plan.Stage, line: int, text: str, place: str = "") -> _Step:
         self._begun += 1
         step = _Step(text, place, f"{self._begun}/{self._steps}", self._report)
-        step.say("running", text, stage=stage.title)
+        step.say("running", text, stage=stage.title, line=line)
         return step
 
     async def _instruction(self, built: _Built, instruction: Instruction, performer: Performer, step: _Step) -> None:

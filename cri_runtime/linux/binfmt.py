@@ -23,6 +23,11 @@ _ELF = {  # class, byte order, machine
 }
 
 
+def architectures() -> list[str]:
+    """The architectures whose programs a container can run."""
+    return list(filter(can_run, _ELF))
+
+
 def can_run(architecture: str) -> bool:
     """Whether a container can run programs of an architecture, by its name in images."""
     machine = platform.machine()
