@@ -77,6 +77,18 @@ def parser() -> argparse.ArgumentParser:
         help="directories with specs of devices (CDI), the last has priority (%(default)s)",
     )
     flags.add_argument(
+        "--engine-dir",
+        type=Path,
+        metavar="DIR",
+        help="serve Docker's API on docker.sock beside the CRI socket, and keep its volumes and logs here (no API)",
+    )
+    flags.add_argument(
+        "--engine-tcp",
+        default="",
+        metavar="HOST:PORT",
+        help="serve Docker's API there, too, with the certificates in pki/docker of --engine-dir",
+    )
+    flags.add_argument(
         "--teardown",
         action="store_true",
         help="remove all pods, cgroups, the bridge, packet filter tables and mounts, and exit",

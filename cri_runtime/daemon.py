@@ -11,15 +11,18 @@ import logging
 import os
 import stat
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, contextmanager
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
+from cri_runtime import engine
 from cri_runtime.build.pod_runner import PodRunner
 from cri_runtime.cgroups import detect
 from cri_runtime.cgroups.watched import Watched
+from cri_runtime.engine import sockets
 from cri_runtime.network import BridgeNetwork, CNINetwork
 from cri_runtime.network.assigned import AssignedNetwork
 from cri_runtime.network.bridge import CLUSTER_CIDRS
@@ -70,6 +73,8 @@ class Config:
     stream_listen: str = "127.0.0.1:0"
     nri_socket: Path | None = None
     cdi_spec_dirs: str = DIRECTORIES
+    engine_dir: Path | None = None
+    engine_tcp: str = ""
 
     def describe(self) -> dict[str, Any]:
         """The settings as text, for Status."""
@@ -113,7 +118,9 @@ async def serve(config: Config) -> None:
         stack.push_async_callback(sandboxes.aclose)
         measures = Measures()
         server = measured_server(lambda text: measures.describe(text, server))
-        parts = Parts(world, sandboxes, containers, execs, Stats(world, layers), layers, streaming, config.describe())
+        about = {**config.describe(), "started_at": time.time_ns()}
+        parts = Parts(world, sandboxes, containers, execs, Stats(world, layers), layers, streaming, about)
+        aftercare = _with_engine(world, config, stack)
         runtime_pb2_grpc.add_RuntimeServiceServicer_to_server(measures.timed(RuntimeService(parts)), server)
         pods_pb2_grpc.add_PodsServicer_to_server(PodsService(sandboxes), server)
         add_image_services(server, images, streaming)
@@ -122,10 +129,25 @@ async def serve(config: Config) -> None:
                 running(server, [config.listen], services=[RUNTIME_SERVICE, *IMAGE_SERVICES])
             )
         log.info("serving", extra={"listen": config.listen, "cgroups": world.cgroups.version})
-        world.tasks.create_task(Aftercare(world).serve(), name="aftercare")
+        world.tasks.create_task(aftercare.serve(), name="aftercare")
         if isinstance(world.cgroups, Watched):
             world.tasks.create_task(world.cgroups.watch(), name="memory")
         await asyncio.Event().wait()
+
+
+def _with_engine(world: World, config: Config, stack: AsyncExitStack) -> Aftercare:
+    """Open the sockets of the container engine, if the flags ask for one. Pods run without it, so a failure is only
+    logged."""
+    if config.engine_dir is None:
+        return Aftercare(world)
+    path, listeners = Path(config.listen.removeprefix("unix://")).with_name(engine.SOCKET), []
+    try:
+        listeners.append(stack.enter_context(sockets.listen(path)))
+        if config.engine_tcp:
+            listeners.append(stack.enter_context(sockets.listen_tcp(config.engine_tcp)))
+    except OSError as err:
+        log.error("cannot listen for the container engine", extra={"socket": str(path), "cause": str(err)})
+    return Aftercare(world, engine.arguments(config.listen, config.engine_dir, path), listeners)
 
 
 async def _set_up_network(network: Network) -> None:

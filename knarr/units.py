@@ -65,3 +65,20 @@ def _decimal(value: int, digits: int) -> str:
     whole, part = divmod(value, 10**digits)
     fraction = str(part).zfill(digits).rstrip("0") if part else ""
     return f"{whole}.{fraction}" if fraction else str(whole)
+
+
+def human_duration(seconds: float) -> str:
+    """A duration in one unit, coarser as it grows. Source: docker/go-units HumanDuration."""
+    if seconds < 1:
+        return "Less than a second"
+    if seconds < 60:
+        return "1 second" if int(seconds) == 1 else f"{int(seconds)} seconds"
+    minutes, hours = int(seconds // 60), int(seconds / 3600 + 0.5)
+    if minutes < 60:
+        return "About a minute" if minutes == 1 else f"{minutes} minutes"
+    if hours < 48:
+        return "About an hour" if hours == 1 else f"{hours} hours"
+    for limit, days, unit in ((14, 1, "days"), (60, 7, "weeks"), (730, 30, "months")):
+        if hours < 24 * limit:
+            return f"{hours // 24 // days} {unit}"
+    return f"{int(seconds / 3600) // 24 // 365} years"

@@ -142,7 +142,7 @@ def kind_of(config: cri.PodSandboxConfig) -> cri.PodSandboxConfig | None:
     """The part of the config that a pre-created sandbox must match: the namespace options. None for pods that cannot
     use one, because they need another network than the pod network, or a user namespace."""
     options = config.linux.security_context.namespace_options
-    if extensions.wanted_network(config) or has_user_namespace(options):
+    if extensions.wanted_network(config) or extensions.UTS in config.annotations or has_user_namespace(options):
         return None
     kind = cri.PodSandboxConfig()
     kind.linux.security_context.namespace_options.CopyFrom(options)

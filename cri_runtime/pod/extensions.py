@@ -15,6 +15,8 @@ from protos.cri import runtime_pb2 as cri
 NETWORK = "dev.knarr/network"
 """Sandbox annotation: ``none`` for a network with only loopback, or the id of another sandbox, whose network, host name
 and hosts file it shares."""
+UTS = "dev.knarr/uts"
+"""Sandbox annotation: ``host`` for the node's host name, although the pod has a network of its own."""
 ULIMITS = "dev.knarr/ulimits"
 """Container annotation: resource limits, ``nofile=1024:2048,core=0:0``; -1 is no limit."""
 INIT = "dev.knarr/init"
@@ -29,7 +31,7 @@ LATE = "dev.knarr/late"
 then creates the root file system only at the start."""
 
 CONTAINER = "dev.knarr/container-spec"
-"""Sandbox annotation: the settings that the user of ``ctl container`` asked for. The user may start the container again
+"""Sandbox annotation: the settings of a container of the engine. Its user may start the container again
 and then expects its files, so a teardown only stops such a pod, while it removes others."""
 
 AFTERCARE = "knarr-aftercare"
@@ -63,6 +65,12 @@ def wanted_network(config: cri.PodSandboxConfig) -> str:
     if wanted not in ("", "none") and options.HasField("userns_options") and options.userns_options.mode == cri.POD:
         raise InvalidConfig(f'config.annotations["{NETWORK}"]', "cannot be in a user namespace of its own")
     return wanted
+
+
+def has_nodes_name(config: cri.PodSandboxConfig) -> bool:
+    """True if the pod is in the node's UTS namespace."""
+    is_asked = config.annotations.get(UTS) == "host" and KUBELETS_LABEL not in config.labels
+    return is_asked or config.linux.security_context.namespace_options.network == cri.NODE
 
 
 @dataclass(frozen=True)
@@ -112,7 +120,7 @@ def is_at_once(metadata: Iterable[tuple[str, Any]]) -> bool:
     return bool(dict(metadata).get(AT_ONCE) == "true")
 
 
-def is_started_again(config: cri.PodSandboxConfig) -> bool:
+def is_started_again(config: cri.PodSandboxConfig | cri.PodSandbox) -> bool:
     """True if a teardown must keep the files of the pod's container, since its user may start it again."""
     return CONTAINER in config.annotations and KUBELETS_LABEL not in config.labels
 

@@ -356,7 +356,7 @@ def _new_record(config: cri.PodSandboxConfig, handler: str) -> SandboxRecord:
 
 
 def _hostname(record: SandboxRecord, config: cri.PodSandboxConfig) -> str:
-    return socket.gethostname() if record.host_network else config.hostname or record.id[:12]
+    return socket.gethostname() if extensions.has_nodes_name(config) else config.hostname or record.id[:12]
 
 
 def _has_own_address(record: SandboxRecord) -> bool:
@@ -371,6 +371,7 @@ def _shim_pod(record: SandboxRecord, state: Path, joined_netns: str) -> dict[str
         "id": record.id,
         "state": str(state),
         "network": "host" if record.host_network else "pod",
+        "uts": "host" if extensions.has_nodes_name(config) else "pod",
         "join": joined_netns,
         "loopback": extensions.wanted_network(config) == "none",
         "ipc": "host" if options.ipc == cri.NODE else "pod",
@@ -382,7 +383,7 @@ def _shim_pod(record: SandboxRecord, state: Path, joined_netns: str) -> dict[str
 
 def _settled(record: SandboxRecord, hostname: str) -> dict[str, Any]:
     """The supervisor's settings for the pod besides its namespaces."""
-    own_name = "" if record.host_network else hostname
+    own_name = "" if extensions.has_nodes_name(record.message) else hostname
     return {"id": record.id, "hostname": own_name, "sysctls": dict(record.message.linux.sysctls)}
 
 

@@ -114,7 +114,9 @@ class Supervisor:
         prctl(PR_SET_CHILD_SUBREAPER, 1)
         step("make namespaces")
         own_network = kind["network"] == "pod"
-        flags = (CLONE_NEWUTS if own_network else 0) | (CLONE_NEWIPC if kind["ipc"] == "pod" else 0)
+        flags = (CLONE_NEWUTS if own_network and kind.get("uts") != "host" else 0) | (
+            CLONE_NEWIPC if kind["ipc"] == "pod" else 0
+        )
         if kind["join"]:
             step("enter the other pod's network")
             _enter_network(kind["join"])

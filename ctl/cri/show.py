@@ -9,6 +9,7 @@ from typing import Any
 from ctl.errors import CtlError
 from ctl.parsing import cli
 from ctl.printable import cell
+from knarr.units import human_duration
 
 MIN_WIDTH, PADDING = 20, 3
 ID_LENGTH = 13
@@ -32,23 +33,6 @@ def short_id(text: str) -> str:
 def ago(created_ns: int) -> str:
     """How long ago, in one unit, worded like docker and crictl."""
     return human_duration(time.time() - created_ns / 1e9) + " ago"
-
-
-def human_duration(seconds: float) -> str:
-    """A duration in one unit, coarser as it grows. Source: docker/go-units HumanDuration."""
-    if seconds < 1:
-        return "Less than a second"
-    if seconds < 60:
-        return "1 second" if int(seconds) == 1 else f"{int(seconds)} seconds"
-    minutes, hours = int(seconds // 60), int(seconds / 3600 + 0.5)
-    if minutes < 60:
-        return "About a minute" if minutes == 1 else f"{minutes} minutes"
-    if hours < 48:
-        return "About an hour" if hours == 1 else f"{hours} hours"
-    for limit, days, unit in ((14, 1, "days"), (60, 7, "weeks"), (730, 30, "months")):
-        if hours < 24 * limit:
-            return f"{hours // 24 // days} {unit}"
-    return f"{int(seconds / 3600) // 24 // 365} years"
 
 
 def human_size(size: float, precision: int = 4) -> str:

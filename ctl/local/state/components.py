@@ -215,6 +215,7 @@ def runtime(layout: Layout, settings: Settings, node: Node) -> Component:
         f"--cluster-cidr={','.join(settings.ranges)}",
         f"--cluster-dns={settings.cluster_dns}",
         f"--bridge={node.bridge}",
+        f"--engine-dir={files.state_dir}",
     ]
     return Component(node.runtime, argv, files.runtime_endpoint, Probe.GRPC)
 

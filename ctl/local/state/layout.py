@@ -165,6 +165,11 @@ class Layout:
         return self.run / "cri.sock"
 
     @property
+    def engine_socket(self) -> Path:
+        """The socket of the Docker Engine API."""
+        return self.run / "docker.sock"
+
+    @property
     def foreign_socket(self) -> Path:
         """A link to the CRI socket of the node, if its runtime is not ours."""
         return self.run / "node.sock"

@@ -1,0 +1,64 @@
+"""``python -m cri_runtime.engine``: the container engine of a node. The runtime starts it when it is needed."""
+
+import argparse
+import asyncio
+import fcntl
+import gc
+import os
+import socket
+from pathlib import Path
+
+from cri_runtime.engine import LISTEN_FDS, arguments
+from cri_runtime.engine.sockets import listen, tls_of
+from knarr.process import add_flags, configure_logging, run
+
+IDLE_S = 60.0
+
+
+def parser() -> argparse.ArgumentParser:
+    """The parser for the engine's flags."""
+    flags = argparse.ArgumentParser(
+        prog="python -m cri_runtime.engine", description="The Docker Engine API on top of a CRI runtime."
+    )
+    flags.add_argument("--runtime", required=True, metavar="ADDR", help="CRI endpoint of the node's runtime")
+    flags.add_argument(
+        "--state-dir", type=Path, required=True, metavar="DIR", help="directory for containers, volumes and networks"
+    )
+    flags.add_argument("--socket", type=Path, required=True, metavar="FILE", help="Unix socket to serve the API on")
+    flags.add_argument(
+        "--idle", type=float, default=IDLE_S, metavar="SECONDS", help="end when not needed for so long (%(default)s)"
+    )
+    add_flags(flags)
+    return flags
+
+
+async def _serve(given: argparse.Namespace) -> None:
+    given.socket.parent.mkdir(parents=True, exist_ok=True)
+    given.state_dir.mkdir(parents=True, exist_ok=True)
+    lock = os.open(given.socket.with_suffix(".lock"), os.O_RDWR | os.O_CREAT, 0o600)
+    while True:  # the engine that has the lock may be about to end
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            break
+        except BlockingIOError:
+            await asyncio.sleep(0.2)
+    inherited = [socket.socket(fileno=int(fd)) for fd in os.environ.pop(LISTEN_FDS, "").split()]
+    sockets = inherited or [listen(given.socket)]
+    from cri_runtime.engine.service import serve  # the first client can connect while this loads
+
+    gc.freeze()
+    state_dir = given.state_dir.absolute()
+    tls = tls_of(state_dir) if any(each.family != socket.AF_UNIX for each in sockets) else None
+    await serve(given.runtime, state_dir, arguments(given.runtime, state_dir, given.socket), sockets, tls, given.idle)
+
+
+def main() -> None:
+    """Parse the flags and serve."""
+    given = parser().parse_args()
+    configure_logging("engine", given.log_format, given.log_level)
+    os.umask(0o022)  # containers' users must be able to read their volumes
+    run(_serve(given))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,76 @@
+"""The HTTP application: all routes, with and without a version in the path, and errors as Docker sends them.
+
+A handler is cancelled when its client goes away. Work that must not stop half way is shielded where it is done.
+"""
+
+import logging
+from typing import Any
+
+from aiohttp import web
+
+from cri_runtime.engine.api import containers, files, streams
+from cri_runtime.engine.api.wire import ENGINE, NEWEST, OLDEST, Hijacked, answer, parse_version, version_of
+from cri_runtime.engine.engine import Engine
+from cri_runtime.engine.errors import FAILURES, BadRequest, NotModified, worded
+from knarr.redaction import redacted
+
+log = logging.getLogger(__name__)
+
+GROUPS = (containers, streams, files)
+BODY_BYTES_MAX = 16 << 20
+"""The limit of bodies that are read as a whole. Archives are streamed."""
+HEADERS = {"Api-Version": NEWEST, "Docker-Experimental": "false", "Ostype": "linux", "Server": "knarr"}
+
+
+def application(engine: Engine) -> web.Application:
+    """The API of an engine."""
+    app = web.Application(middlewares=[_guarded], client_max_size=BODY_BYTES_MAX)
+    app[ENGINE] = engine
+    routes: list[Any] = [web.get("/_ping", _ping), *(route for group in GROUPS for route in group.routes)]
+    for prefix in ("", r"/v{version:[0-9][0-9.]*}"):
+        app.add_routes(web.route(each.method, prefix + each.path, each.handler, **each.kwargs) for each in routes)
+    app.on_response_prepare.append(_add_headers)
+    return app
+
+
+async def _ping(request: web.Request) -> web.Response:
+    headers = {"Builder-Version": "2", "Swarm": "inactive", "Cache-Control": "no-cache, no-store, must-revalidate"}
+    return web.Response(text="OK", headers={**headers, "Pragma": "no-cache"})
+
+
+async def _add_headers(request: web.Request, response: web.StreamResponse) -> None:
+    response.headers.update(HEADERS)
+    request["is_answered"] = True
+
+
+@web.middleware
+async def _guarded(request: web.Request, handler: Any) -> web.StreamResponse:
+    log.debug("request", extra={"method": request.method, "path": request.path})
+    try:
+        _check_version(request)
+        return await handler(request)
+    except NotModified:
+        return web.Response(status=304)
+    except web.HTTPException as err:
+        is_unknown = err.status in (404, 405)
+        status, text = (404, "page not found") if is_unknown else (err.status, err.text or err.reason)
+    except FAILURES as err:
+        status, text = worded(err).status, str(worded(err))
+    except Exception as err:
+        log.exception("request failed", extra={"method": request.method, "path": request.path})
+        status, text = 500, f"internal error, see the runtime's log: {type(err).__name__}: {err}"
+    if request.get("is_answered") and request.transport:  # only a broken stream can still report the failure
+        request.transport.close()
+        return Hijacked()
+    return answer({"message": redacted(text)}, status)
+
+
+def _check_version(request: web.Request) -> None:
+    version, text = version_of(request), request.match_info.get("version")
+    if version > parse_version(NEWEST):
+        raise BadRequest(f"client version {text} is too new. Maximum supported API version is {NEWEST}")
+    if version < parse_version(OLDEST):
+        raise BadRequest(
+            f"client version {text} is too old. Minimum supported API version is {OLDEST}, please upgrade your client "
+            "to a newer version"
+        )

@@ -1,0 +1,186 @@
+"""``/containers``: create, list, inspect, the lifecycle, and ``/events``."""
+
+import json
+import signal
+from contextlib import aclosing, suppress
+
+from aiohttp import web
+
+from cri_runtime.engine import events
+from cri_runtime.engine.api.wire import (
+    Lines,
+    answer,
+    body_of,
+    container_of,
+    done,
+    engine_of,
+    filters_of,
+    flag,
+    number,
+)
+from cri_runtime.engine.containers import settings, views
+from cri_runtime.engine.containers.record import Container, Document
+from cri_runtime.engine.engine import Engine
+from cri_runtime.engine.errors import BadRequest, Conflict, NotFound
+from cri_runtime.engine.filters import Filters, parse_time
+from cri_runtime.engine.shapes import Map
+from knarr.rpc.calls import CallFailed
+from protos.cri import runtime_pb2 as cri
+from protos.knarr import images_pb2
+
+routes = web.RouteTableDef()
+
+CREATION = {**settings.CONFIG, "HostConfig": settings.HOST_CONFIG, "NetworkingConfig": {"EndpointsConfig": Map(object)}}
+
+
+@routes.post("/containers/create")
+async def create(request: web.Request) -> web.Response:
+    config = await body_of(request, CREATION)
+    host, endpoints = config.pop("HostConfig"), config.pop("NetworkingConfig")["EndpointsConfig"] or {}
+    name, platform = request.query.get("name", ""), request.query.get("platform", "")
+    container, warnings = await engine_of(request).containers.create(name, config, host, endpoints, platform)
+    return answer({"Id": container.id, "Warnings": warnings}, 201)
+
+
+@routes.get("/containers/json")
+async def list_containers(request: web.Request) -> web.Response:
+    engine, filters, limit = engine_of(request), filters_of(request, views.FILTERS), number(request, "limit") or 0
+    views.check_filters(filters)
+    is_all = flag(request, "all") or limit > 0 or any(name in filters for name in ("status", "before", "since"))
+    image_ids = await _descendants(engine, filters) if "ancestor" in filters else []
+    chosen = [each for each in engine.containers.all() if is_all or each.is_running or each.is_restarting]
+    rows = [(each, views.listed(each, engine.networks.settings(each))) for each in chosen]
+    rows = [pair for pair in rows if views.is_wanted(*pair, filters, engine.containers.find, image_ids)]
+    rows = rows[:limit] if limit > 0 else rows
+    return answer([row | await sizes(engine, each) if flag(request, "size") else row for each, row in rows])
+
+
+async def _descendants(engine: Engine, filters: Filters) -> list[str]:
+    """The images of containers that are, or were built on, an image of the filter ``ancestor``."""
+    layers: dict[str, list[str]] = {}
+    for name in {*filters.get("ancestor"), *(each.image_id for each in engine.containers.all())}:
+        with suppress(CallFailed):
+            image = await engine.images.Inspect(images_pb2.InspectRequest(image=name))
+            layers[name] = json.loads(image.config)["rootfs"]["diff_ids"]
+    bases = [layers[name] for name in filters.get("ancestor") if name in layers]
+    return [name for name, own in layers.items() if any(own[: len(base)] == base for base in bases)]
+
+
+async def sizes(engine: Engine, container: Container) -> Document:
+    """SizeRw, the bytes that a container has written, and SizeRootFs, those with its image."""
+    own = image = 0
+    with suppress(CallFailed):  # the container or the image is gone
+        usage = await engine.cri.ContainerStats(cri.ContainerStatsRequest(container_id=container.cri_id))
+        own = usage.stats.writable_layer.used_bytes.value
+        image = (await engine.images.Inspect(images_pb2.InspectRequest(image=container.image_id))).image.size_bytes
+    return {"SizeRw": own, "SizeRootFs": own + image}
+
+
+@routes.get("/containers/{name}/json")
+async def inspect(request: web.Request) -> web.Response:
+    engine, container, spec = engine_of(request), container_of(request), {}
+    with suppress(CallFailed):  # its attempt is being replaced
+        spec = (await engine.runtime.status(container.cri_id))[1].get("spec") or {}
+    document = views.inspected(
+        container, spec, engine.networks.settings(container), engine.streams.execs.ids_in(container)
+    )
+    return answer(document | await sizes(engine, container) if flag(request, "size") else document)
+
+
+@routes.post("/containers/{name}/start")
+async def start(request: web.Request) -> web.Response:
+    await engine_of(request).containers.start(container_of(request))
+    return done()
+
+
+@routes.post("/containers/{name}/stop")
+async def stop(request: web.Request) -> web.Response:
+    await engine_of(request).containers.stop(container_of(request), number(request, "t"), _signal_of(request))
+    return done()
+
+
+@routes.post("/containers/{name}/restart")
+async def restart(request: web.Request) -> web.Response:
+    await engine_of(request).containers.restart(container_of(request), number(request, "t"), _signal_of(request))
+    return done()
+
+
+@routes.post("/containers/{name}/kill")
+async def kill(request: web.Request) -> web.Response:
+    await engine_of(request).containers.kill(container_of(request), _signal_of(request) or signal.SIGKILL)
+    return done()
+
+
+def _signal_of(request: web.Request) -> int:
+    return settings.parse_signal(text) if (text := request.query.get("signal")) else 0
+
+
+@routes.post("/containers/{name}/{action:pause|unpause}")
+async def pause(request: web.Request) -> web.Response:
+    engine_of(request).containers.pause(container_of(request), request.match_info["action"] == "pause")
+    return done()
+
+
+@routes.post("/containers/{name}/rename")
+async def rename(request: web.Request) -> web.Response:
+    engine_of(request).containers.rename(container_of(request), request.query.get("name", ""))
+    return done()
+
+
+@routes.post("/containers/{name}/update")
+async def update(request: web.Request) -> web.Response:
+    changes = await body_of(request, {**settings.RESOURCES, "RestartPolicy": settings.RESTART_POLICY})
+    return answer({"Warnings": await engine_of(request).containers.update(container_of(request), changes) or None})
+
+
+@routes.post("/containers/{name}/wait")
+async def wait(request: web.Request) -> web.StreamResponse:
+    """The headers go out at once: they tell the client that it may start the container."""
+    container, condition = container_of(request), request.query.get("condition") or "not-running"
+    if condition not in ("not-running", "next-exit", "removed"):
+        raise BadRequest(f'invalid condition: "{condition}"')
+    met, lines = engine_of(request).containers.wait(container, condition), Lines(request)
+    try:
+        await lines.begin()
+        await met
+    finally:
+        met.cancel()
+    await lines.send({"StatusCode": container.state.exit_code, "Error": None})
+    return lines
+
+
+@routes.delete("/containers/{name}")
+async def remove(request: web.Request) -> web.Response:
+    await engine_of(request).containers.remove(container_of(request), flag(request, "force"), flag(request, "v"))
+    return done()
+
+
+@routes.post("/containers/prune")
+async def prune(request: web.Request) -> web.Response:
+    engine, filters = engine_of(request), filters_of(request, ("label", "label!", "until"))
+    removed, freed, until = [], 0, filters.until()
+    for container in engine.containers.all():
+        is_meant = container.created_ns < until and filters.has_labels(container.labels)
+        if is_meant and not container.is_running:
+            size = (await sizes(engine, container))["SizeRw"]
+            with suppress(Conflict, NotFound):  # it is restarting, or another client has been faster
+                await engine.containers.remove(container)
+                removed.append(container.id)
+                freed += size
+    engine.events.publish("container", "prune", "", {"reclaimed": str(freed)})
+    return answer({"ContainersDeleted": removed or None, "SpaceReclaimed": freed})
+
+
+@routes.get("/events")
+async def follow_events(request: web.Request) -> web.StreamResponse:
+    filters, lines = filters_of(request, events.FILTERS), Lines(request)
+    since, until = (parse_time(text) if (text := request.query.get(name)) else None for name in ("since", "until"))
+    if since and until and since > until:
+        raise BadRequest(f"`since` time ({request.query['since']}) cannot be after `until` time")
+    async with aclosing(engine_of(request).events.follow(0 if until and not since else since, until)) as stream:
+        async for event in stream:
+            if event is None:
+                await lines.begin()
+            elif events.is_wanted(event, filters):
+                await lines.send(event)
+    return lines

@@ -1,0 +1,192 @@
+"""Makes, starts and removes the attempts of containers.
+
+CRI starts a container only once. So each start is a new attempt: a pod sandbox with one CRI container in it, which
+takes over the writable layer of the attempt before.
+"""
+
+import json
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from cri_runtime.engine.containers import translate
+from cri_runtime.engine.containers.mounts import with_shm
+from cri_runtime.engine.containers.record import Attempt, Container, Mount
+from cri_runtime.engine.containers.settings import security_options
+from cri_runtime.engine.containers.translate import Wiring
+from cri_runtime.engine.errors import BadRequest, NotFound
+from cri_runtime.engine.networks.networks import Networks
+from cri_runtime.engine.runtime import Runtime
+from cri_runtime.engine.streams.roots import fill_volumes
+from cri_runtime.engine.volumes import Volumes
+from cri_runtime.pod import extensions
+from cri_runtime.pod.users import read_from_layers
+from knarr.linux.constants import MNT_DETACH, MS_NODEV, MS_NOEXEC, MS_NOSUID
+from knarr.linux.mount import mount, umount2
+from protos.cri import runtime_pb2 as cri
+
+RESTRICTIONS = {"exec": MS_NOEXEC, "suid": MS_NOSUID, "dev": MS_NODEV}
+"""The flags of a tmpfs, by the option that lifts each."""
+
+
+class Attempts:
+    """Operations on attempts. The caller holds the container's lock. All raise EngineError, CallFailed, OSError."""
+
+    def __init__(self, runtime: Runtime, volumes: Volumes, networks: Networks, program: tuple[str, ...]) -> None:
+        self._runtime, self._cri, self.volumes, self.networks = runtime, runtime.cri, volumes, networks
+        self._aftercare = [(extensions.AFTERCARE, json.dumps(program))]
+
+    async def make_first(self, container: Container) -> None:
+        """Give a new container an attempt, which holds its image and its files.
+
+        Ports, other containers and the sources of mounts need only be there at the start. The attempt of a container
+        that depends on them is a stand-in without network and mounts.
+        """
+        host = container.host
+        container.folder.mkdir(mode=0o700, parents=True)
+        if not (profile := security_options(host).get("seccomp", "/")).startswith(("/", "builtin", "unconfined")):
+            (container.folder / translate.SECCOMP_FILE).write_text(profile)
+        is_late = host["PortBindings"] or host["PublishAllPorts"] or container.joined or host["GroupAdd"]
+        if is_late or any(each.kind == "volume" for each in container.mounts):
+            await self._make(container, Wiring("host" if host["NetworkMode"] == "host" else "none"), [], [])
+        else:
+            await self._make(container, await self.networks.wiring(container), await self._sources(container), [])
+            container.is_prepared = True
+        await self._fill_volumes(container)
+
+    async def prepare(self, container: Container) -> None:
+        """Give a container that does not run an attempt that can be started, connected to its networks."""
+        if not container.is_prepared:
+            await self._renew(container)
+        container.is_prepared = False
+        await self.networks.attach(container)
+
+    async def _renew(self, container: Container) -> None:
+        """Replace all attempts by a new one. The layer moves by one rename, so it always belongs to one attempt. After
+        a crash in between, the next start completes the move."""
+        older = list(container.attempts)
+        specs = [await self._spec(attempt) for attempt in older]
+        groups = _group_ids(container, next(filter(None, specs), {}))
+        await self._cri.StopPodSandbox(cri.StopPodSandboxRequest(pod_sandbox_id=container.sandbox_id))
+        await self._make(container, await self.networks.wiring(container), await self._sources(container), groups)
+        target = (await self._spec(container.attempts[0])).get("upper")
+        uppers = [Path(spec["upper"]) for spec in specs if spec.get("upper")]
+        if target and (source := next((upper for upper in reversed(uppers) if upper.is_dir()), None)):
+            source.rename(target)  # over an empty directory
+        for attempt in older:
+            await self._remove(container, attempt)
+
+    async def _make(self, container: Container, wiring: Wiring, mounts: list[Mount], groups: list[int]) -> None:
+        number = container.attempts[0].number + 1 if container.attempts else 0
+        pod = translate.sandbox_config(container, number, wiring)
+        config = translate.container_config(container, number, wiring, mounts, groups)
+        made = await self._cri.RunPodSandbox(cri.RunPodSandboxRequest(config=pod), metadata=self._aftercare)
+        attempt = Attempt(number, made.pod_sandbox_id)
+        container.attempts.insert(0, attempt)
+        try:
+            request = cri.CreateContainerRequest(pod_sandbox_id=attempt.sandbox_id, config=config, sandbox_config=pod)
+            container.attempts[0] = replace(attempt, cri_id=(await self._cri.CreateContainer(request)).container_id)
+        except Exception:
+            await self._remove(container, attempt)
+            raise
+
+    async def _spec(self, attempt: Attempt) -> dict[str, Any]:
+        """The runtime's spec of an attempt, which names its layers; empty for another runtime."""
+        return (await self._runtime.status(attempt.cri_id))[1].get("spec") or {} if attempt.cri_id else {}
+
+    async def _sources(self, container: Container) -> list[Mount]:
+        """A container's mounts, each with a source that exists on the node. Missing directories are made."""
+        mounts = []
+        for index, each in enumerate(with_shm(container)):
+            if each.kind == "volume":
+                source = _below(Path(await self.volumes.mount(each.name, container.id)), each.subpath)
+            elif not (source := _tmpfs_place(container, index) if each.kind == "tmpfs" else Path(each.source)).exists():
+                source.mkdir(parents=True)
+            mounts.append(replace(each, source=str(source)))
+        return mounts
+
+    async def _fill_volumes(self, container: Container) -> None:
+        """Copy into empty volumes what the image has at their targets."""
+        names = {each.target: each.name for each in container.mounts if each.kind == "volume" and not each.nocopy}
+        if not names or not (spec := await self._spec(container.attempts[0])):
+            return
+        try:
+            places = [(target, await self.volumes.mount(name, container.id)) for target, name in names.items()]
+            if empty := [(target, place) for target, place in places if not any(Path(place).iterdir())]:
+                await fill_volumes(spec, empty)
+        finally:
+            await self._unmount_volumes(container)
+
+    async def start(self, container: Container) -> None:
+        """Start the prepared attempt."""
+        height, width = [*container.host["ConsoleSize"], 0, 0][:2]
+        size = [(extensions.TERMINAL_SIZE, f"{width}x{height}")] if container.config["Tty"] and width else []
+        with _tmpfs_mounted(container):
+            await self._cri.StartContainer(cri.StartContainerRequest(container_id=container.cri_id), metadata=size)
+
+    async def release(self, container: Container) -> None:
+        """Free the addresses, ports and volumes of a container that does not run. Idempotent."""
+        container.is_prepared = False
+        await self.networks.detach(container)
+        await self._cri.StopPodSandbox(cri.StopPodSandboxRequest(pod_sandbox_id=container.sandbox_id))
+        await self._unmount_volumes(container)
+
+    async def _unmount_volumes(self, container: Container) -> None:
+        for each in container.mounts:
+            if each.kind == "volume":
+                await self.volumes.unmount(each.name, container.id)
+
+    async def remove_all(self, container: Container) -> None:
+        """Remove all attempts of a container that does not run."""
+        await self.networks.detach(container)
+        for attempt in reversed(list(container.attempts)):
+            await self._remove(container, attempt)
+        await self._unmount_volumes(container)
+
+    async def _remove(self, container: Container, attempt: Attempt) -> None:
+        if not self._runtime.is_ours:  # CRI lets a runtime refuse to remove a sandbox that is ready
+            await self._cri.StopPodSandbox(cri.StopPodSandboxRequest(pod_sandbox_id=attempt.sandbox_id))
+        await self._cri.RemovePodSandbox(cri.RemovePodSandboxRequest(pod_sandbox_id=attempt.sandbox_id))
+        container.attempts.remove(attempt)
+
+
+def _group_ids(container: Container, spec: dict[str, Any]) -> list[int]:
+    """GroupAdd as numbers, since CRI has no names. ``spec`` names the image's layers. Raises BadRequest."""
+    ids = []
+    for name in container.host["GroupAdd"] or ():
+        table = "" if translate.is_id(name) else read_from_layers([*map(Path, spec.get("lower", ()))], "etc/group")
+        rows = [line.split(":") for line in table.splitlines()]
+        number = next((row[2] for row in rows if row[0] == name and len(row) > 2), name)
+        if not translate.is_id(number):
+            raise BadRequest(f"Unable to find group {name}: no matching entries in group file")
+        ids.append(int(number))
+    return ids
+
+
+def _below(volume: Path, subpath: str) -> Path:
+    """A part of a volume. Containers write its links, so they must not lead out. Raises NotFound, BadRequest."""
+    place = (volume / subpath).resolve()
+    if not place.is_relative_to(volume.resolve()):
+        raise BadRequest(f"path concatenation escapes the base directory: {subpath}")
+    if not place.exists():
+        raise NotFound(f"cannot access path {volume / subpath}: no such file or directory")
+    return place
+
+
+def _tmpfs_place(container: Container, index: int) -> Path:
+    return container.folder / f"tmpfs-{index}"
+
+
+@contextmanager
+def _tmpfs_mounted(container: Container) -> Iterator[None]:
+    """Mount each tmpfs on the node while the container starts. The container binds them, and so keeps them."""
+    with ExitStack() as stack:
+        for index, each in enumerate(with_shm(container)):
+            if each.kind == "tmpfs":
+                words, place = each.options.split(","), str(_tmpfs_place(container, index))
+                flags = sum(flag for option, flag in RESTRICTIONS.items() if option not in words)
+                mount("tmpfs", place, "tmpfs", flags, ",".join(["mode=1777", *(each for each in words if "=" in each)]))
+                stack.callback(umount2, place, MNT_DETACH)
+        yield

@@ -1,0 +1,242 @@
+"""The containers of a node: finds, creates and changes them, and keeps their records in line with the runtime."""
+
+import asyncio
+import json
+import logging
+import random
+import secrets
+import socket
+import time
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from cri_runtime.engine.containers import record, settings, takeover, translate
+from cri_runtime.engine.containers.attempts import Attempts
+from cri_runtime.engine.containers.lifecycle import Lifecycle
+from cri_runtime.engine.containers.mounts import Wanted, wanted_mounts
+from cri_runtime.engine.containers.names import check_name, random_name
+from cri_runtime.engine.containers.record import Attempt, Container, Document, Mount
+from cri_runtime.engine.containers.restarts import check_policy, has_policy
+from cri_runtime.engine.errors import BadRequest, Conflict, NotFound
+from cri_runtime.engine.events import Events
+from cri_runtime.engine.runtime import Runtime
+from cri_runtime.finishing import to_its_end
+from cri_runtime.pod.extensions import CONTAINER, is_started_again
+from knarr.rpc.calls import CallFailed
+from protos.cri import runtime_pb2 as cri
+from protos.knarr import images_pb2
+
+log = logging.getLogger(__name__)
+
+POLL_S = 0.1
+"""How often another runtime is asked whether containers have ended. Its events, if it has any, are its kubelet's."""
+
+
+class Containers(Lifecycle):
+    """All operations on containers. ``table`` has them by id, also for the other parts of the engine."""
+
+    def __init__(
+        self, runtime: Runtime, folder: Path, table: dict[str, Container], attempts: Attempts, events: Events
+    ) -> None:
+        super().__init__(runtime, table, attempts, events)
+        self._folder = folder
+
+    def all(self) -> list[Container]:
+        """All containers, newest first."""
+        made = (each for each in self._table.values() if each.attempts)
+        return sorted(made, key=lambda container: -container.created_ns)
+
+    def find(self, name: str) -> Container:
+        """The container with this id, this name, or an id that begins so. Raises NotFound, BadRequest."""
+        plain = name.removeprefix("/")
+        matches = [self._table[name]] if name in self._table else [c for c in self._table.values() if c.name == plain]
+        matches = matches or [each for each in self._table.values() if name and each.id.startswith(name)]
+        if not matches:
+            raise NotFound(f"No such container: {name}")
+        if len(matches) > 1:
+            raise BadRequest(f"multiple IDs found with provided prefix: {name}")
+        return matches[0]
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether containers need an engine. Our runtime starts one when a container ends, but a restart should not
+        wait for that."""
+        watched = (each for each in self._table.values() if has_policy(each.host) or not self._runtime.is_ours)
+        return self.has_work or any(each.is_running for each in watched)
+
+    # --- create and change
+
+    async def create(
+        self, name: str, config: Document, host: Document, endpoints: dict[str, Document], platform: str = ""
+    ) -> tuple[Container, list[str]]:
+        """Create a container; returns it, and warnings. Raises EngineError, CallFailed, OSError."""
+        host = settings.with_defaults(host)
+        settings.check_config(config)
+        warnings = settings.check_host(host)
+        if config["Hostname"] and host["UTSMode"]:
+            raise BadRequest("conflicting options: hostname and the UTS mode")
+        for feature in settings.beyond_cri(config, host):
+            self._runtime.require_ours(feature)
+        image_id, image = await self._image(config["Image"])
+        if not is_for(image, platform):
+            raise NotFound(
+                f"image with reference {config['Image']} was found but does not match the specified platform: "
+                f"wanted {platform}, actual: {image.get('os')}/{image.get('architecture')}"
+            )
+        id = secrets.token_hex(32)
+        container = Container(id, "", time.time_ns(), image_id, config, host, endpoints, [], self._folder / id)
+        warnings += self._attempts.networks.check(container)
+        if container.joined:
+            container.host["NetworkMode"] = f"container:{(other := self.find(container.joined)).id}"
+            config = {**config, "Hostname": other.config["Hostname"]}
+        if host["NetworkMode"] == "host" or host["UTSMode"]:
+            config = {**config, "Hostname": config["Hostname"] or socket.gethostname()}
+        container.config = settings.completed(config, image.get("config") or {}, id)
+        wanted = wanted_mounts(container.config, host, self.find)
+        container.name = name.removeprefix("/") or random_name(self._names(), random.SystemRandom())
+        check_name(container.name, self._names())
+        self._table[id] = container
+        await to_its_end(self._make(container, wanted))
+        return container, warnings
+
+    async def _make(self, container: Container, wanted: list[Wanted]) -> None:
+        async with container.lock:
+            try:
+                for each in wanted:
+                    container.mounts.append(await self._with_volume(each))
+                await self._attempts.make_first(container)
+            except BaseException:
+                await self.discard(container, with_volumes=True)
+                raise
+        self.announce(container, "create")
+
+    async def _with_volume(self, wanted: Wanted) -> Mount:
+        if wanted.mount.kind != "volume":
+            return wanted.mount
+        volume = self._attempts.volumes.create(wanted.mount.name, wanted.labels, wanted.options)
+        return replace(wanted.mount, name=volume.name, source=str(volume.data))
+
+    async def _image(self, name: str) -> tuple[str, dict[str, Any]]:
+        """The id and the OCI config of an image. Raises NotFound, BadRequest, CallFailed."""
+        if not name:
+            raise BadRequest("config cannot be empty in order to create a container: it needs an Image")
+        try:
+            found = await self._runtime.images.Inspect(images_pb2.InspectRequest(image=name))
+        except CallFailed as err:
+            if err.code != "NOT_FOUND":
+                raise
+            raise NotFound(f"No such image: {name if ':' in name.rpartition('/')[2] else f'{name}:latest'}") from None
+        return found.image.id, json.loads(found.config)
+
+    def _names(self) -> dict[str, str]:
+        return {container.name: container.id for container in self._table.values()}
+
+    def rename(self, container: Container, name: str) -> None:
+        """Give a container another name. Its sandbox keeps the old one until the next start."""
+        before, name = container.name, name.removeprefix("/")
+        if name == before:
+            raise BadRequest("Renaming a container with the same name as its current name")
+        check_name(name, self._names())
+        container.name = name
+        try:
+            container.save_settings()
+        except OSError:
+            container.name = before
+            raise
+        self.announce(container, "rename", oldName=f"/{before}")
+
+    async def update(self, container: Container, changes: Document) -> list[str]:
+        """Change limits and restart policy; fields that are zero stay. Returns warnings."""
+        policy = changes.pop("RestartPolicy")
+        check_policy(policy)
+        changes = {name: value for name, value in changes.items() if value or (name, value) == ("PidsLimit", 0)}
+        if "Memory" in changes and container.host["MemorySwap"] >= 0:
+            changes.setdefault("MemorySwap", 2 * changes["Memory"])
+        async with self.changing(container):
+            host = {**container.host, **changes, **({"RestartPolicy": policy} if policy["Name"] else {})}
+            if host["AutoRemove"] and has_policy(host):
+                raise Conflict("Restart policy cannot be updated because AutoRemove is enabled for the container")
+            settings.check_resources(host)
+            if changes and container.is_running:
+                limits = translate.resources(host)
+                if "PidsLimit" in changes and not limits.unified:
+                    limits.unified["pids.max"] = "max"
+                request = cri.UpdateContainerResourcesRequest(container_id=container.cri_id, linux=limits)
+                await self._runtime.cri.UpdateContainerResources(request)
+            if policy["Name"] and not container.is_running and not (container.is_restarting and has_policy(host)):
+                await self._stay_stopped(container)
+            container.host = host
+            container.save_settings()
+        self.announce(container, "update")
+        return settings.discarded(changes)
+
+    async def _stay_stopped(self, container: Container) -> None:
+        """Keep a new policy from starting a container that does not run."""
+        self._forget_restart(container)
+        state = container.state
+        state.stopped_at = state.stopped_at or time.time_ns()
+        state.status = "exited" if container.is_restarting else state.status
+        container.save_state()
+
+    # --- records and runtime
+
+    async def load(self) -> None:
+        """Read the records of all containers that the runtime has. Raises CallFailed."""
+        sandboxes = (await self._runtime.cri.ListPodSandbox(cri.ListPodSandboxRequest())).items
+        inside = (await self._runtime.cri.ListContainers(cri.ListContainersRequest())).containers
+        cri_ids = {each.pod_sandbox_id: each.id for each in inside}
+        for sandbox in sorted(filter(is_started_again, sandboxes), key=lambda each: -each.metadata.attempt):
+            id = sandbox.metadata.uid
+            try:
+                if id not in self._table:
+                    self._table[id] = await self._read(json.loads(sandbox.annotations[CONTAINER]), self._folder / id)
+            except (ValueError, KeyError, TypeError, OSError, BadRequest) as err:
+                log.warning("cannot read a container's record", extra={"sandbox": sandbox.id[:13], "cause": repr(err)})
+                continue
+            self._table[id].attempts.append(Attempt(sandbox.metadata.attempt, sandbox.id, cri_ids.get(sandbox.id, "")))
+
+    async def _read(self, row: Document, folder: Path) -> Container:
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if "config" not in row and not (folder / record.SETTINGS).exists():
+            image: Document = {}
+            with suppress(NotFound):
+                image = (await self._image(row["image_id"]))[1].get("config") or {}
+            takeover.convert(row, image, folder)
+        return record.read(row, folder)
+
+    async def converge(self) -> None:
+        """Do what became due while no engine ran."""
+        for container in list(self._table.values()):
+            if any(attempt.cri_id for attempt in container.attempts):
+                self.spawn(container, self.observe(container, is_news=True))
+            else:  # its creation was interrupted, so no client knows it
+                self.spawn(container, self.discard(container, with_volumes=True))
+        await asyncio.gather(*self._tasks)
+
+    async def watch(self) -> str:
+        """Observe each container that ends, until the runtime is gone; returns the reason."""
+        try:
+            while not self._runtime.is_ours:
+                await asyncio.sleep(POLL_S)
+                running = [each for each in self._table.values() if each.is_running]
+                await self._runtime.cri.Version(cri.VersionRequest())
+                await asyncio.gather(*map(self.observe, running))
+            async for event in self._runtime.cri.GetContainerEvents(cri.GetEventsRequest()):
+                container = self._table.get(event.pod_sandbox_status.metadata.uid)
+                is_end = event.container_event_type == cri.CONTAINER_STOPPED_EVENT
+                if container and is_end and event.container_id == container.cri_id:
+                    self.spawn(container, self.observe(container))
+                elif container and is_end and event.container_id == container.sandbox_id:
+                    container.is_prepared = False  # another client has stopped its sandbox
+        except CallFailed as err:
+            return f"the runtime is gone: {err.details}"
+        return "the runtime has stopped"
+
+
+def is_for(image: dict[str, Any], platform: str) -> bool:
+    """Pure: whether an image's config is for ``[OS/]ARCH[/VARIANT]``, or none is asked for."""
+    wanted = platform.split("/") if "/" in platform or platform == "linux" else ["linux", platform]
+    here = (image.get(name, "") for name in ("os", "architecture", "variant"))
+    return all(part in (have, "") or not have for part, have in zip(wanted, here, strict=False))

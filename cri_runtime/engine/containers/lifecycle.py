@@ -1,0 +1,400 @@
+"""The life of containers: start, signals, pause, end, restart and removal.
+
+The runtime's status is the truth about processes. :meth:`Lifecycle.observe` compares it with the record after each
+event, after each stop, and when the engine starts, so no end depends on an event that arrives.
+"""
+
+import asyncio
+import logging
+import os
+import signal
+import time
+from collections.abc import AsyncIterator, Coroutine
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+from typing import Any, Protocol
+
+from cri_runtime.cgroups import detect
+from cri_runtime.engine.containers import restarts
+from cri_runtime.engine.containers.attempts import Attempts
+from cri_runtime.engine.containers.record import Container
+from cri_runtime.engine.containers.settings import parse_signal
+from cri_runtime.engine.errors import FAILURES, BadRequest, Conflict, EngineError, NotFound, NotModified, worded
+from cri_runtime.engine.events import Events
+from cri_runtime.engine.runtime import Runtime
+from cri_runtime.finishing import to_its_end
+from knarr.linux.trees import remove_tree
+from knarr.rpc.calls import CallFailed
+from protos.cri import runtime_pb2 as cri
+
+log = logging.getLogger(__name__)
+
+STOP_TIMEOUT_S = 10
+
+
+class Observer(Protocol):
+    """A part of the engine that follows containers. The container's lock is held in each call."""
+
+    async def before_start(self, container: Container) -> None:
+        """The attempt is prepared, and is started next."""
+
+    def started(self, container: Container) -> None:
+        """The container runs: it has just started, or a new engine has found it."""
+
+    async def ended(self, container: Container) -> None:
+        """The container has ended, or could not start. Its sandbox is stopped next."""
+
+    def removed(self, container: Container) -> None:
+        """The container is gone."""
+
+
+class Lifecycle:
+    """Operations on existing containers. Each runs to its end even if its client goes away. All raise EngineError,
+    CallFailed, OSError."""
+
+    def __init__(self, runtime: Runtime, table: dict[str, Container], attempts: Attempts, events: Events) -> None:
+        self._runtime, self._table, self._attempts, self._events = runtime, table, attempts, events
+        self.observers: list[Observer] = []
+        self._waiters: dict[asyncio.Future[None], tuple[Container, str]] = {}
+        self._restarts: dict[Container, asyncio.TimerHandle] = {}
+        self._held: set[Container] = set()  # their user restarts them, so their end does not remove them
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def announce(self, container: Container, action: str, at_ns: int = 0, /, **more: str) -> None:
+        """Publish an event of a container."""
+        attributes = {**container.labels, "image": container.config["Image"], "name": container.name, **more}
+        self._events.publish("container", action, container.id, attributes, at_ns)
+
+    @asynccontextmanager
+    async def changing(self, container: Container) -> AsyncIterator[None]:
+        """Hold a container's lock. Raises NotFound if it was removed meanwhile."""
+        async with container.lock:
+            if container.id not in self._table:
+                raise NotFound(f"No such container: {container.id}")
+            yield
+
+    # --- start
+
+    async def start(self, container: Container) -> None:
+        """Start a container for its user. Raises NotModified if it runs."""
+        await to_its_end(self._start_for_user(container))
+
+    async def _start_for_user(self, container: Container) -> None:
+        async with self.changing(container):
+            if container.is_paused:
+                raise Conflict("cannot start a paused container, try unpause instead")
+            if container.is_running:
+                raise NotModified
+            if container.is_removing:
+                raise Conflict("container is marked for removal and cannot be started")
+            state = container.state
+            state.stopped_at, state.restarts, state.delay_ms = 0, 0, 0
+            try:
+                await self._start(container)
+            except EngineError:
+                state.stopped_at = restarts.NEVER
+                await self._after_end(container)
+                raise
+
+    async def _start(self, container: Container) -> None:
+        """Start a container, or record why it cannot start and raise that as an EngineError."""
+        self._forget_restart(container)
+        state = container.state
+        try:
+            await self._attempts.prepare(container)
+            for observer in self.observers:
+                await observer.before_start(container)
+            await self._attempts.start(container)
+        except FAILURES as err:
+            text, state.exit_code = start_failure(str(worded(err)), container.command[0])
+            state.error, state.finished_at = text, time.time_ns()
+            raise (BadRequest if state.exit_code < 128 else type(worded(err)))(text) from err
+        status, info = await self._runtime.status(container.cri_id)
+        self._began(container, status, info)
+        container.save_state()
+        self.announce(container, "start", status.started_at)
+        if status.state != cri.CONTAINER_RUNNING:  # a runtime without events would leave it unnoticed
+            self.spawn(container, self.observe(container))
+
+    def _began(self, container: Container, status: cri.ContainerStatus, info: dict[str, Any]) -> None:
+        state = container.state
+        state.status, state.started_at = "running", status.started_at
+        state.exit_code, state.error, state.is_oom_killed = 0, "", False
+        container.pid, container.cgroup = info.get("pid") or 0, info.get("cgroup", "")
+        for observer in self.observers:
+            observer.started(container)
+
+    # --- end
+
+    async def observe(self, container: Container, is_news: bool = False) -> None:
+        """Bring the record in line with the runtime, and do what follows an end. ``is_news``: this engine looks at the
+        container for the first time."""
+        async with container.lock:
+            if container.id not in self._table or not (is_news or container.is_running):
+                return
+            state = container.state
+            status, info = await self._status(container)
+            if status.state == cri.CONTAINER_RUNNING:
+                if is_news:
+                    self._began(container, status, info)
+                    state.status = "paused" if container.cgroup and detect().is_frozen(container.cgroup) else "running"
+            elif container.is_running or status.started_at > state.started_at:
+                self._record_end(container, status)
+                await self._after_end(container)
+            elif state.finished_at:  # the last engine may have left work, and the runtime may be a new one
+                await self._after_end(container)
+
+    async def _status(self, container: Container) -> tuple[cri.ContainerStatus, dict[str, Any]]:
+        """The runtime's status. A container that another client has removed counts as killed."""
+        try:
+            if container.cri_id:
+                return await self._runtime.status(container.cri_id)
+        except CallFailed as err:
+            if err.code != "NOT_FOUND":
+                raise
+            container.attempts[0] = replace(container.attempts[0], cri_id="")
+        return cri.ContainerStatus(state=cri.CONTAINER_EXITED, exit_code=128 + signal.SIGKILL), {}
+
+    def _record_end(self, container: Container, status: cri.ContainerStatus) -> None:
+        state, container.pid = container.state, 0
+        state.started_at, state.finished_at = (
+            status.started_at or state.started_at,
+            status.finished_at or time.time_ns(),
+        )
+        state.status, state.exit_code, state.is_oom_killed = "exited", status.exit_code, status.reason == "OOMKilled"
+        if state.is_oom_killed:
+            self.announce(container, "oom", state.finished_at)
+        seconds = str((state.finished_at - state.started_at) // 10**9)
+        self.announce(container, "die", state.finished_at, exitCode=str(state.exit_code), execDuration=seconds)
+
+    async def _after_end(self, container: Container) -> None:
+        """Release what a container has held, and restart or remove it as it asks. Idempotent."""
+        state = container.state
+        at = restarts.next_start(container.host["RestartPolicy"], state, self._runtime.started_at)
+        state.status = "restarting" if at is not None else "exited" if state.started_at else "created"
+        is_last = container.host["AutoRemove"] and container not in self._held
+        if not is_last:
+            container.save_state()
+        try:
+            for observer in self.observers:
+                await observer.ended(container)
+            if not is_last:
+                await self._attempts.release(container)
+        finally:
+            self._wake(container, "next-exit", "not-running")
+        if is_last:
+            await self._remove(container, with_volumes=True)
+        elif at is not None and container not in self._restarts:
+            later = lambda: self.spawn(container, self._restart(container))  # noqa: E731
+            self._restarts[container] = asyncio.get_running_loop().call_later((at - time.time_ns()) / 1e9, later)
+
+    async def _restart(self, container: Container) -> None:
+        async with container.lock:
+            if container.id in self._table and container.is_restarting:
+                state = container.state
+                state.stopped_at = 0
+                state.restarts, state.delay_ms = restarts.counted(state, self._runtime.started_at)
+                try:
+                    await self._start(container)
+                except EngineError:
+                    await self._after_end(container)
+                    raise
+
+    def _forget_restart(self, container: Container) -> None:
+        if timer := self._restarts.pop(container, None):
+            timer.cancel()
+
+    def spawn(self, container: Container, work: Coroutine[Any, Any, None]) -> None:
+        """Do work for a container that no client waits for."""
+
+        async def logged() -> None:
+            try:
+                await work
+            except FAILURES as err:
+                log.warning("container failed", extra={"container": container.name, "cause": str(worded(err))})
+
+        task = asyncio.create_task(logged())
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    @property
+    def has_work(self) -> bool:
+        """Whether a restart or a clean-up is under way."""
+        return bool(self._tasks or self._restarts)
+
+    # --- stop and signals
+
+    async def stop(self, container: Container, timeout_s: int | None = None, number: int = 0) -> None:
+        """Send the stop signal or ``number``, and SIGKILL after the timeout; a negative one never ends. Raises
+        NotModified if the container neither runs nor is about to."""
+        await to_its_end(self._stop(container, timeout_s, number))
+
+    async def _stop(self, container: Container, timeout_s: int | None, number: int, is_final: bool = True) -> None:
+        if not await self._keep_stopped(container, is_final):
+            raise NotModified
+        if timeout_s is None:
+            timeout_s = STOP_TIMEOUT_S if container.config["StopTimeout"] is None else container.config["StopTimeout"]
+        if container.is_running:
+            ended = self.wait(container, "next-exit")
+            await self._signal(container, number or _stop_signal(container))
+            await asyncio.wait([ended], timeout=timeout_s if timeout_s >= 0 else None)
+            ended.cancel()
+        await self._kill(container)
+        self.announce(container, "stop")
+
+    async def _keep_stopped(self, container: Container, is_final: bool = True) -> bool:
+        """Turn off automatic restarts until the user starts the container, and with ``always`` until the runtime
+        starts. Not ``is_final``: with any policy until the runtime starts. Returns whether it ran or was about to."""
+        async with self.changing(container):  # a start that is under way ends first
+            if not (container.is_running or container.is_restarting):
+                return False
+            self._forget_restart(container)
+            container.state.stopped_at = time.time_ns() if is_final else 0
+            container.state.status = "exited" if container.is_restarting else container.state.status
+            container.save_state()
+            return True
+
+    async def kill(self, container: Container, number: int = signal.SIGKILL) -> None:
+        """Signal the first process. After SIGKILL the container has ended on return."""
+        if not (container.is_running or container.is_restarting):
+            raise Conflict(f"cannot kill container: {container.name}: container {container.id} is not running")
+        if number in (signal.SIGKILL, _stop_signal(container)):
+            await self._keep_stopped(container)
+        await to_its_end(self._kill(container) if number == signal.SIGKILL else self._signal(container, number))
+
+    async def _kill(self, container: Container) -> None:
+        """End all processes, and wait for what follows the end."""
+        if container.is_running:
+            self.announce(container, "kill", signal=str(signal.SIGKILL.value))
+            self._thaw(container)
+            await self._runtime.cri.StopContainer(cri.StopContainerRequest(container_id=container.cri_id))
+        await self.observe(container)
+
+    async def _signal(self, container: Container, number: int) -> None:
+        if not container.pid:  # it has ended meanwhile
+            return
+        with suppress(ProcessLookupError):
+            fd = os.pidfd_open(pid := container.pid)
+            try:
+                if (await self._status(container))[1].get("pid") == pid:  # so the pid was not reused
+                    self.announce(container, "kill", signal=str(int(number)))
+                    signal.pidfd_send_signal(fd, number)
+            finally:
+                os.close(fd)
+        if number == _stop_signal(container):
+            self._thaw(container)
+
+    async def restart(self, container: Container, timeout_s: int | None = None, number: int = 0) -> None:
+        """Stop a container if it runs, and start it."""
+
+        async def both() -> None:
+            self._held.add(container)
+            try:
+                with suppress(NotModified):
+                    await self._stop(container, timeout_s, number)
+            finally:
+                self._held.discard(container)
+            with suppress(NotModified):
+                await self._start_for_user(container)
+            self.announce(container, "restart")
+
+        await to_its_end(both())
+
+    # --- pause
+
+    def pause(self, container: Container, frozen: bool) -> None:
+        """Freeze all processes by their cgroup, or let them go on. CRI has no such state: to it the container runs."""
+        if container.is_restarting:
+            raise Conflict(f"Container {container.id} is restarting, wait until the container is running")
+        if frozen and not container.is_running:
+            raise Conflict(f"container {container.id} is not running")
+        if container.is_paused == frozen:
+            raise (Conflict if frozen else EngineError)(
+                f"Container {container.id} is {'already' if frozen else 'not'} paused"
+            )
+        self._runtime.require_ours("pause")
+        detect().freeze(container.cgroup, frozen)
+        container.state.status = "paused" if frozen else "running"
+        self.announce(container, "pause" if frozen else "unpause")
+
+    def _thaw(self, container: Container) -> None:
+        """Let a paused container go on, so that it can end."""
+        if container.is_paused:
+            self.pause(container, False)
+
+    # --- wait and remove
+
+    def wait(self, container: Container, condition: str) -> asyncio.Future[None]:
+        """A future that is done at ``not-running``, ``next-exit`` or ``removed``. A removal meets all three."""
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._waiters[future] = container, condition
+        future.add_done_callback(self._waiters.pop)
+        if condition == "not-running" and not (container.is_running or container.is_restarting):
+            future.set_result(None)
+        return future
+
+    def _wake(self, container: Container, *conditions: str) -> None:
+        for future, (awaited, condition) in self._waiters.items():
+            if awaited is container and condition in conditions and not future.done():
+                future.set_result(None)
+
+    async def remove(self, container: Container, force: bool = False, with_volumes: bool = False) -> None:
+        """Remove a container, and with ``with_volumes`` its anonymous volumes."""
+        if container.is_removing:
+            raise Conflict(f"removal of container {container.name} is already in progress")
+        if (container.is_running or container.is_restarting) and not force:
+            advice = f"{container.state.status}: stop the container before removing or force remove"
+            advice = "paused and must be unpaused first" if container.is_paused else advice
+            raise Conflict(f'cannot remove container "{container.name}": container is {advice}')
+
+        async def killed_and_removed() -> None:
+            await self._keep_stopped(container)
+            await self._kill(container)
+            async with container.lock:
+                if container.id in self._table:  # else its end has removed it
+                    await self._remove(container, with_volumes)
+
+        container.is_removing = True
+        try:
+            await to_its_end(killed_and_removed())
+        finally:
+            container.is_removing = False
+
+    async def _remove(self, container: Container, with_volumes: bool) -> None:
+        await self.discard(container, with_volumes)
+        for observer in self.observers:
+            observer.removed(container)
+        self.announce(container, "destroy")
+        self._wake(container, "removed", "next-exit", "not-running")
+
+    async def discard(self, container: Container, with_volumes: bool) -> None:
+        """Remove attempts, files and record of a container. The caller holds its lock."""
+        await self._attempts.remove_all(container)
+        remove_tree(container.folder)
+        self._table.pop(container.id, None)
+        self._attempts.networks.forget(container)
+        for mount in container.mounts if with_volumes else ():
+            if mount.kind == "volume" and not mount.is_kept:
+                with suppress(Conflict, NotFound):  # another container has it, too
+                    await self._attempts.volumes.remove(mount.name)
+
+
+def _stop_signal(container: Container) -> int:
+    with suppress(BadRequest):  # none, or an image's that is no signal
+        return parse_signal(container.config["StopSignal"])
+    return signal.SIGTERM
+
+
+def start_failure(text: str, program: str) -> tuple[str, int]:
+    """Pure: the runtime's reason why a container did not start, with the words by which clients choose their exit
+    code, and that code."""
+    if "working directory" in text:
+        return f"{text}: permission denied or no such directory", 126
+    if "no such program" in text or "executable file not found" in text:
+        return f'{text}: exec: "{program}": executable file not found in $PATH', 127
+    if "cannot exec" in text or "exec: " in text:
+        for words, code in (("no such file or directory", 127), ("permission denied", 126), ("is a directory", 126)):
+            if words in text.lower():
+                return f'{text}: exec: "{program}": {words}', code
+        return text, 126
+    return text, 128

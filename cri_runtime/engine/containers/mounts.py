@@ -1,0 +1,129 @@
+"""A container's mounts, from the five places of a request that can name them. Pure, but for a look at bind sources."""
+
+import os
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from cri_runtime.engine.containers.record import Container, Document, Mount
+from cri_runtime.engine.containers.settings import SHM_BYTES
+from cri_runtime.engine.errors import BadRequest, NotFound, Unsupported
+
+PROPAGATIONS = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
+MODES = ("ro", "rw", "z", "Z", "nocopy", "cached", "delegated", "consistent", *PROPAGATIONS)
+TMPFS_VALUES = ("size", "mode", "uid", "gid", "nr_inodes", "nr_blocks")
+TMPFS_FLAGS = ("rw", "ro", "exec", "noexec", "suid", "nosuid", "dev", "nodev", "relatime", "noatime", "defaults")
+
+
+@dataclass(frozen=True)
+class Wanted:
+    """A mount, and how its volume is made if it does not exist. A volume without a name is anonymous."""
+
+    mount: Mount
+    labels: dict[str, str] = field(default_factory=dict)
+    options: dict[str, str] = field(default_factory=dict)
+
+
+def wanted_mounts(config: Document, host: Document, find: Callable[[str], Container]) -> list[Wanted]:
+    """The mounts of a new container. Raises BadRequest, NotFound, Unsupported."""
+    own = [Wanted(parse_bind(text)) for text in host["Binds"] or ()]
+    own += [_parse_mount(mount) for mount in host["Mounts"] or ()]
+    own += [Wanted(_tmpfs(target, options)) for target, options in (host["Tmpfs"] or {}).items()]
+    by_target: dict[str, Wanted] = {}
+    for each in own:
+        if by_target.setdefault(each.mount.target, each) is not each:
+            raise BadRequest(f"Duplicate mount point: {each.mount.target}")
+    for mount in _inherited(host["VolumesFrom"] or [], find):
+        by_target.setdefault(mount.target, Wanted(mount))
+    for target in map(_target, sorted(config["Volumes"] or ())):
+        by_target.setdefault(target, Wanted(Mount("volume", target)))
+    return list(by_target.values())
+
+
+def _inherited(texts: list[str], find: Callable[[str], Container]) -> Iterator[Mount]:
+    for text in texts:
+        name, _, mode = text.partition(":")
+        if not set(filter(None, mode.split(","))) <= {"ro", "rw", "z", "Z"}:
+            raise BadRequest(f"invalid mode: {mode}")
+        for mount in find(name).mounts:
+            if mount.kind != "tmpfs":
+                yield replace(mount, readonly=mount.readonly or "ro" in mode.split(","), nocopy=True)
+
+
+def parse_bind(text: str) -> Mount:
+    """``[SOURCE:]TARGET[:MODES]``. SOURCE is a path of the node or the name of a volume. Raises BadRequest."""
+    parts = text.split(":")
+    if len(parts) > 3 or not all(parts[:2]):
+        raise BadRequest(f"invalid volume specification: '{text}'")
+    source, target, options = ["", *parts, ""] if len(parts) == 1 else [*parts, ""][:3]
+    modes = options.split(",") if options else []
+    if not set(modes) <= set(MODES) or (source.startswith("/") and "nocopy" in modes):
+        raise BadRequest(f"invalid mode: {options}")
+    mount = Mount("volume", _target(target, f"invalid volume specification: '{text}': "), "", "ro" in modes)
+    if not source.startswith("/"):
+        return replace(mount, name=source, options=options, nocopy="nocopy" in modes, is_kept=bool(source))
+    propagation = next((mode for mode in modes if mode in PROPAGATIONS), "rprivate")
+    return replace(mount, kind="bind", source=os.path.normpath(source), options=options, propagation=propagation)
+
+
+def _parse_mount(given: Document) -> Wanted:
+    kind, source, readonly = given["Type"], given["Source"], given["ReadOnly"]
+    invalid = f'invalid mount config for type "{kind}": '
+    if kind in ("image", "cluster", "npipe"):
+        raise Unsupported(f"{invalid}use bind, volume or tmpfs")
+    if kind not in ("bind", "volume", "tmpfs"):
+        raise BadRequest(f"{invalid}mount type unknown")
+    if not given["Target"]:
+        raise BadRequest(f"{invalid}field Target must not be empty")
+    for other in {"bind", "volume", "tmpfs"} - {kind}:
+        if given[name := f"{other.title()}Options"] is not None:
+            raise BadRequest(f"{invalid}field {name} must not be specified")
+    target, options = _target(given["Target"], invalid), given[f"{kind.title()}Options"] or {}
+    if kind == "tmpfs":
+        words = ["=".join(pair or ()) for pair in options.get("Options") or ()] + ["ro"] * readonly
+        words += [f"size={options['SizeBytes']}"] if options.get("SizeBytes") else []
+        words += [f"mode={options['Mode']:o}"] if options.get("Mode") else []
+        return Wanted(_tmpfs(target, ",".join(words)))
+    if kind == "bind":
+        if (propagation := options.get("Propagation") or "rprivate") not in PROPAGATIONS:
+            raise BadRequest(f"{invalid}invalid propagation mode: {propagation}")
+        if options.get("NonRecursive"):
+            raise Unsupported(f"{invalid}mounts below a bind mount always come along: leave bind-recursive out")
+        if not source.startswith("/"):
+            raise BadRequest(f"{invalid}invalid mount path: '{source}' mount path must be absolute")
+        if not (options.get("CreateMountpoint") or Path(source).exists()):
+            raise BadRequest(f"{invalid}bind source path does not exist: {source}")
+        return Wanted(Mount(kind, target, source, readonly, propagation=propagation))
+    driver, subpath = options.get("DriverConfig") or {}, options.get("Subpath", "")
+    if driver.get("Name") not in (None, "", "local"):
+        raise NotFound(f'error looking up volume plugin {driver["Name"]}: plugin "{driver["Name"]}" not found')
+    if subpath.startswith("/") or os.path.normpath(subpath).split("/")[0] == "..":
+        raise BadRequest(f"{invalid}subpath must be a relative path within the volume")
+    nocopy = bool(options.get("NoCopy") or subpath)
+    mount = Mount(kind, target, "", readonly, source, nocopy=nocopy, subpath=subpath, is_kept=bool(source))
+    return Wanted(mount, options.get("Labels") or {}, driver.get("Options") or {})
+
+
+def _tmpfs(target: str, options: str) -> Mount:
+    words = [word for word in options.split(",") if word]
+    for word in words:
+        name, equals, _ = word.partition("=")
+        if name not in (TMPFS_VALUES if equals else TMPFS_FLAGS):
+            raise BadRequest(f'Invalid tmpfs option "{word}"')
+    return Mount("tmpfs", _target(target), readonly="ro" in words, options=options)
+
+
+def _target(path: str, context: str = "") -> str:
+    if not path.startswith("/"):
+        raise BadRequest(f"{context}invalid mount path: '{path}' mount path must be absolute")
+    if (target := os.path.normpath("/" + path.lstrip("/"))) == "/":
+        raise BadRequest(f"{context}invalid specification: destination can't be '/'")
+    return target
+
+
+def with_shm(container: Container) -> list[Mount]:
+    """A container's mounts, and a tmpfs for /dev/shm if the pod's own has not the size that it wants."""
+    host, mounts = container.host, container.mounts
+    if host["ShmSize"] == SHM_BYTES or host["IpcMode"] == "host" or any(each.target == "/dev/shm" for each in mounts):
+        return mounts
+    return [*mounts, Mount("tmpfs", "/dev/shm", options=f"size={host['ShmSize']}")]

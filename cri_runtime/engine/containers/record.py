@@ -1,0 +1,186 @@
+"""A container: its settings, its state, and the attempts by which the runtime runs it.
+
+The settings are in an annotation of each attempt's sandbox, which the runtime keeps durably. ``settings.json`` in the
+container's folder replaces them once they have changed. ``state.json`` has what the runtime does not know.
+"""
+
+import asyncio
+import json
+import logging
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Any
+
+from knarr.files import replace_file
+from knarr.stored import from_stored
+
+log = logging.getLogger(__name__)
+
+LOG_NAME, SETTINGS, STATE = "container.log", "settings.json", "state.json"
+Document = dict[str, Any]
+
+
+@dataclass(frozen=True)
+class Port:
+    """A published port. ``host_ip`` is empty for all addresses."""
+
+    container_port: int
+    host_port: int
+    host_ip: str = ""
+    protocol: str = "tcp"
+
+    @property
+    def inside(self) -> str:
+        """``8080/tcp``."""
+        return f"{self.container_port}/{self.protocol}"
+
+
+@dataclass(frozen=True)
+class Mount:
+    """A mount of the kind bind, volume or tmpfs. ``source`` is the node's path, ``name`` a volume's."""
+
+    kind: str
+    target: str
+    source: str = ""
+    readonly: bool = False
+    name: str = ""
+    propagation: str = "rprivate"
+    options: str = ""
+    """The options of a tmpfs; for the other kinds what followed the second colon."""
+    nocopy: bool = False
+    """Whether a new volume stays empty, rather than begins with what the image has there."""
+    subpath: str = ""
+    is_kept: bool = False
+    """Whether the volume outlives the container in any case, since the user has named it."""
+
+
+@dataclass(frozen=True)
+class Attempt:
+    """A pod sandbox and its CRI container, which is missing after a crash between the two."""
+
+    number: int
+    sandbox_id: str
+    cri_id: str = ""
+
+
+@dataclass
+class State:
+    """What has become of a container. Times are in nanoseconds."""
+
+    status: str = "created"
+    """created, running, paused, restarting or exited."""
+    started_at: int = 0
+    finished_at: int = 0
+    exit_code: int = 0
+    error: str = ""
+    is_oom_killed: bool = False
+    stopped_at: int = 0
+    """When its user stopped it; 0 once the user has started it again."""
+    restarts: int = 0
+    delay_ms: int = 0
+    """The delay of the last restart."""
+    ports: list[Port] = field(default_factory=list)
+    """The ports of the last start."""
+    health: Document | None = None
+
+
+@dataclass(eq=False)
+class Container:
+    """A container. ``config`` and ``host`` are Docker's Config and HostConfig, with every field of ``settings.py``."""
+
+    id: str
+    name: str
+    created_ns: int
+    image_id: str
+    config: Document
+    host: Document
+    endpoints: dict[str, Document]
+    """Docker's EndpointSettings by the name of the network."""
+    mounts: list[Mount]
+    folder: Path
+    state: State = field(default_factory=State)
+    attempts: list[Attempt] = field(default_factory=list)
+    """Newest first. There are several only while the writable layer moves on."""
+    pid: int = 0
+    cgroup: str = ""
+    is_prepared: bool = False
+    """Whether the newest attempt can be started as it is."""
+    is_removing: bool = False
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Held while an attempt is made, started, cleaned up or removed."""
+
+    @property
+    def sandbox_id(self) -> str:
+        """The newest attempt's pod sandbox."""
+        return self.attempts[0].sandbox_id if self.attempts else ""
+
+    @property
+    def cri_id(self) -> str:
+        """The newest attempt's CRI container; empty if it was never made."""
+        return self.attempts[0].cri_id if self.attempts else ""
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it has processes, paused ones too."""
+        return self.state.status in ("running", "paused")
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether its processes are frozen."""
+        return self.state.status == "paused"
+
+    @property
+    def is_restarting(self) -> bool:
+        """Whether it has ended, and its restart policy will start it again."""
+        return self.state.status == "restarting"
+
+    @property
+    def labels(self) -> dict[str, str]:
+        """Its own labels and those of its image."""
+        return self.config["Labels"] or {}
+
+    @property
+    def command(self) -> list[str]:
+        """The program and its arguments."""
+        return [*(self.config["Entrypoint"] or ()), *(self.config["Cmd"] or ())]
+
+    @property
+    def joined(self) -> str:
+        """The container whose network it shares; empty if there is none."""
+        mode: str = self.host["NetworkMode"]
+        return mode.removeprefix("container:") if mode.startswith("container:") else ""
+
+    @property
+    def log_path(self) -> Path:
+        """The log of all its starts, in CRI's format."""
+        return self.folder / LOG_NAME
+
+    def encode(self) -> str:
+        """The settings as JSON."""
+        names = ("id", "name", "created_ns", "image_id", "config", "host", "endpoints")
+        return json.dumps({**{name: getattr(self, name) for name in names}, "mounts": [*map(asdict, self.mounts)]})
+
+    def save_settings(self) -> None:
+        """Make changed settings durable. The next start makes an attempt from them. Raises OSError."""
+        self.is_prepared = False
+        replace_file(self.folder / SETTINGS, self.encode(), 0o600, durable=True)
+
+    def save_state(self) -> None:
+        """Write the state. A full disk must not keep a container from ending, so a failure is only logged."""
+        try:
+            replace_file(self.folder / STATE, json.dumps(asdict(self.state)), 0o600)
+        except OSError as err:
+            log.warning("cannot save a container's state", extra={"container": self.name, "cause": str(err)})
+
+
+def read(row: Document, folder: Path) -> Container:
+    """The container with the settings ``row`` of an annotation, and with what its folder says."""
+    with suppress(FileNotFoundError):
+        row = json.loads((folder / SETTINGS).read_text())
+    mounts = [from_stored(Mount, mount) for mount in row["mounts"]]
+    container = from_stored(Container, {**row, "mounts": mounts, "folder": folder})
+    with suppress(FileNotFoundError, ValueError):  # a power failure may leave it empty
+        state = json.loads((folder / STATE).read_text())
+        container.state = from_stored(State, {**state, "ports": [from_stored(Port, port) for port in state["ports"]]})
+    return container

@@ -1,0 +1,114 @@
+"""Takes over the containers that ``ctl container`` made before there was an engine.
+
+Their annotation has the command line's flags, and their folder has a small file for each later change.
+"""
+
+import json
+from contextlib import suppress
+from pathlib import Path
+
+from cri_runtime.engine.containers import settings
+from cri_runtime.engine.containers.record import Container, Document, Mount, Port, State
+from cri_runtime.engine.shapes import conform
+from knarr.stored import from_stored
+
+_CONFIG = {
+    "Image": "image",
+    "Cmd": "command",
+    "Env": "env",
+    "User": "user",
+    "WorkingDir": "workdir",
+    "Tty": "tty",
+    "Hostname": "hostname",
+    "Labels": "labels",
+    "OpenStdin": "stdin",
+    "StdinOnce": "stdin_once",
+    "StopTimeout": "stop_timeout_s",
+}
+_HOST = {
+    "AutoRemove": "auto_remove",
+    "NetworkMode": "network",
+    "PidMode": "pid",
+    "IpcMode": "ipc",
+    "Init": "init",
+    "Dns": "dns",
+    "DnsSearch": "dns_search",
+    "DnsOptions": "dns_options",
+    "Sysctls": "sysctls",
+    "Memory": "memory_bytes",
+    "MemorySwap": "memory_swap_bytes",
+    "NanoCpus": "nano_cpus",
+    "ShmSize": "shm_bytes",
+    "CpuShares": "cpu_shares",
+    "CpusetCpus": "cpuset_cpus",
+    "CpusetMems": "cpuset_mems",
+    "PidsLimit": "pids_limit",
+    "OomScoreAdj": "oom_score_adj",
+    "ReadonlyRootfs": "read_only",
+    "Privileged": "privileged",
+    "CapAdd": "cap_add",
+    "CapDrop": "cap_drop",
+}
+"""Docker's fields, each with the old field that has the same value."""
+
+
+def convert(old: Document, image: Document, folder: Path) -> None:
+    """Write the engine's files for an old container. ``image``: the config of its image. Raises OSError, ValueError."""
+    old = {**old, **json.loads(_text(folder / "changes") or "{}"), "name": _text(folder / "name") or old["name"]}
+    ports = [from_stored(Port, port) for port in old.get("ports", [])]
+    mounts = [from_stored(Mount, {**each, "target": each["target"].rstrip("/")}) for each in old.get("mounts", [])]
+    config = settings.completed(_config(old, ports), image, old["id"])
+    host = settings.with_defaults(_host(old, ports, mounts))
+    endpoints: Document = {} if host["NetworkMode"].startswith("container:") else {host["NetworkMode"]: {}}
+    restarts, delay_ms = map(int, (_text(folder / "restarts") or "0 0").split())
+    state = State(stopped_at=int(_text(folder / "stopped") or 0), restarts=restarts, delay_ms=delay_ms, ports=ports)
+    identity = old["id"], old["name"], old["created_ns"], old["image_id"]
+    container = Container(*identity, config, host, endpoints, mounts, folder, state)
+    container.save_state()
+    container.save_settings()  # last: with this file the container counts as taken over
+
+
+def _text(path: Path) -> str:
+    with suppress(FileNotFoundError):
+        return path.read_text()
+    return ""
+
+
+def _config(old: Document, ports: list[Port]) -> Document:
+    config = {name: old.get(field) for name, field in _CONFIG.items()}
+    config |= dict.fromkeys(("AttachStdout", "AttachStderr"), not old.get("detached"))
+    config |= {
+        "Entrypoint": [""] if old.get("entrypoint") == [] else old.get("entrypoint"),
+        "ExposedPorts": {text: {} for text in (*old.get("exposed", []), *(port.inside for port in ports))},
+        "StopSignal": old.get("stop_signal", "").replace("PLUS", "+").replace("MINUS", "-"),
+    }
+    return conform(config, settings.CONFIG)
+
+
+def _host(old: Document, ports: list[Port], mounts: list[Mount]) -> Document:
+    policy, _, retries = old.get("restart", "").partition(":")
+    bindings: Document = {}
+    for port in ports:
+        bindings.setdefault(port.inside, []).append({"HostIp": port.host_ip, "HostPort": str(port.host_port)})
+    security = ["no-new-privileges"] if old.get("no_new_privileges") else []
+    security += [f"seccomp={old['seccomp']}"] if old.get("seccomp", "default") != "default" else []
+    limits = (
+        {"max-size": str(old["log_bytes_max"]), "max-file": str(old["log_files"])} if old.get("log_bytes_max") else {}
+    )
+    paths = ("PathOnHost", "PathInContainer", "CgroupPermissions")
+    host = {
+        **{name: old.get(field) for name, field in _HOST.items()},
+        "Binds": [f"{m.name or m.source}:{m.target}{':ro' * m.readonly}" for m in mounts if m.kind != "tmpfs"],
+        "Tmpfs": {mount.target: mount.options for mount in mounts if mount.kind == "tmpfs"},
+        "PortBindings": bindings,
+        "RestartPolicy": {"Name": policy, "MaximumRetryCount": int(retries or 0)},
+        "GroupAdd": [str(group) for group in old.get("groups", [])],
+        "ExtraHosts": [f"{name}:{address}" for name, address in old.get("hosts", [])],
+        "Devices": [dict(zip(paths, device, strict=True)) for device in old.get("devices", [])],
+        "Ulimits": [
+            {"Name": name, "Soft": soft, "Hard": hard} for name, (soft, hard) in old.get("ulimits", {}).items()
+        ],
+        "SecurityOpt": security,
+        "LogConfig": {"Config": limits},
+    }
+    return conform({name: value or None for name, value in host.items()}, settings.HOST_CONFIG)

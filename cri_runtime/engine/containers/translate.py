@@ -1,0 +1,198 @@
+"""Translates a container's settings to CRI's messages. Pure."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from cri_runtime.engine.containers.record import LOG_NAME, Container, Document, Mount, Port
+from cri_runtime.engine.containers.settings import log_limits, parse_signal, security_options
+from cri_runtime.engine.errors import BadRequest
+from cri_runtime.pod import extensions, signals
+from protos.cri import runtime_pb2 as cri
+
+ID_LABEL, NAME_LABEL = "dev.knarr/container", "dev.knarr/container-name"
+NAMESPACE = "ctl-container"
+CPU_PERIOD_US = 100_000
+PROTOCOLS = ("tcp", "udp", "sctp")
+"""In the order of CRI's Protocol."""
+SECCOMP_FILE = "seccomp.json"
+PROPAGATION = {"slave": cri.PROPAGATION_HOST_TO_CONTAINER, "shared": cri.PROPAGATION_BIDIRECTIONAL}
+GPU_KINDS = {"": "nvidia.com/gpu", "nvidia": "nvidia.com/gpu", "amd": "amd.com/gpu"}
+"""The CDI devices that ``--gpus`` means, by driver."""
+
+
+@dataclass(frozen=True)
+class Wiring:
+    """The network of one attempt's sandbox."""
+
+    network: str = ""
+    """Empty for the pod network, ``host``, ``none``, or the id of the sandbox whose network it shares."""
+    ports: Sequence[Port] = ()
+    """The ports that the runtime publishes."""
+    dns: cri.DNSConfig | None = None
+    files: Mapping[str, str] = field(default_factory=dict)
+    """The node's files that take the place of the runtime's, by path in the container, such as /etc/hosts."""
+
+
+def sandbox_config(container: Container, attempt: int, wiring: Wiring) -> cri.PodSandboxConfig:
+    """The sandbox of one attempt. Its uid is the container's id, so the runtime refuses a second for the attempt."""
+    config = cri.PodSandboxConfig(
+        metadata=cri.PodSandboxMetadata(name=container.name, namespace=NAMESPACE, uid=container.id, attempt=attempt),
+        hostname=container.config["Hostname"] if wiring.network in ("", "none") else "",
+        log_directory=str(container.folder),
+        labels=_labels(container),
+        annotations={extensions.CONTAINER: container.encode()},
+        dns_config=wiring.dns,
+    )
+    for port in wiring.ports:
+        protocol: Any = PROTOCOLS.index(port.protocol)
+        config.port_mappings.add(
+            protocol=protocol, container_port=port.container_port, host_port=port.host_port, host_ip=port.host_ip
+        )
+    if wiring.network not in ("", "host"):
+        config.annotations[extensions.NETWORK] = wiring.network
+    if container.host["UTSMode"] == "host":
+        config.annotations[extensions.UTS] = "host"
+    config.linux.cgroup_parent = container.host["CgroupParent"]
+    config.linux.sysctls.update(container.host["Sysctls"] or {})
+    config.linux.security_context.privileged = container.host["Privileged"]
+    config.linux.security_context.namespace_options.CopyFrom(_namespaces(container.host, wiring))
+    return config
+
+
+def container_config(
+    container: Container, attempt: int, wiring: Wiring, mounts: Sequence[Mount], groups: Sequence[int]
+) -> cri.ContainerConfig:
+    """The container of one attempt. Each of ``mounts`` has its source on the node. Raises BadRequest."""
+    settings, host = container.config, container.host
+    pairs = (entry.partition("=") for entry in settings["Env"] or ())
+    stop_signal: Any = signals.to_cri(parse_signal(settings["StopSignal"])) if settings["StopSignal"] else 0
+    config = cri.ContainerConfig(
+        metadata=cri.ContainerMetadata(name=container.name, attempt=attempt),
+        image=cri.ImageSpec(image=container.image_id, user_specified_image=settings["Image"]),
+        command=container.command,
+        working_dir=settings["WorkingDir"],
+        envs=[cri.KeyValue(key=name, value=value.encode()) for name, equals, value in pairs if equals],
+        CDI_devices=[cri.CDIDevice(name=name) for each in host["DeviceRequests"] or () for name in cdi_names(each)],
+        labels=_labels(container),
+        annotations=_annotations(host),
+        log_path="" if host["LogConfig"]["Type"] == "none" else LOG_NAME,
+        stdin=settings["OpenStdin"],
+        stdin_once=settings["StdinOnce"],
+        tty=settings["Tty"],
+        stop_signal=stop_signal,
+    )
+    for target in wiring.files.keys() - {mount.target for mount in mounts}:
+        config.mounts.add(container_path=target, host_path=wiring.files[target], readonly=host["ReadonlyRootfs"])
+    for mount in sorted(mounts, key=lambda mount: mount.target.count("/")):
+        propagation = PROPAGATION.get(mount.propagation.removeprefix("r"), cri.PROPAGATION_PRIVATE)
+        config.mounts.add(
+            container_path=mount.target, host_path=mount.source, readonly=mount.readonly, propagation=propagation
+        )
+    for device in host["Devices"] or ():
+        paths = {"host_path": device["PathOnHost"], "container_path": device["PathInContainer"]}
+        config.devices.add(**paths, permissions=device["CgroupPermissions"] or "rwm")
+    config.linux.resources.CopyFrom(resources(host))
+    config.linux.resources.oom_score_adj = host["OomScoreAdj"]
+    config.linux.security_context.CopyFrom(_security(container, wiring, groups))
+    return config
+
+
+def _labels(container: Container) -> dict[str, str]:
+    labels = {name: value for name, value in container.labels.items() if name != extensions.KUBELETS_LABEL}
+    return {**labels, ID_LABEL: container.id, NAME_LABEL: container.name}
+
+
+def _namespaces(host: Document, wiring: Wiring) -> cri.NamespaceOption:
+    return cri.NamespaceOption(
+        network=cri.NODE if wiring.network == "host" else cri.POD,
+        pid=cri.NODE if host["PidMode"] == "host" else cri.CONTAINER,
+        ipc=cri.NODE if host["IpcMode"] == "host" else cri.POD,
+    )
+
+
+def _annotations(host: Document) -> dict[str, str]:
+    size, files = log_limits(host)
+    annotations = {
+        **(host["Annotations"] or {}),
+        extensions.ULIMITS: ",".join(f"{each['Name']}={each['Soft']}:{each['Hard']}" for each in host["Ulimits"] or ()),
+        extensions.INIT: "true" if host["Init"] else "",
+        extensions.LATE: "true",  # the last attempt's layer, a tmpfs and copied files arrive before the start
+        extensions.EXACT_LOG: "true",
+        extensions.LOG_LIMITS: f"{size}:{files}" if size else "",
+    }
+    return {key: value for key, value in annotations.items() if value}
+
+
+def cdi_names(request: Document) -> list[str]:
+    """The CDI devices of a DeviceRequest. Raises BadRequest."""
+    driver, ids, count = request["Driver"], request["DeviceIDs"] or [], request["Count"]
+    if driver == "cdi":
+        return ids
+    if driver not in GPU_KINDS or count > 1024:
+        raise BadRequest(f'could not select device driver "{driver}" with capabilities: {request["Capabilities"]}')
+    return [f"{GPU_KINDS[driver]}={name}" for name in ids or (["all"] if count < 0 else range(count))]
+
+
+def resources(host: Document) -> cri.LinuxContainerResources:
+    """CRI's limits for the resources of a HostConfig."""
+    pids = host["PidsLimit"]
+    return cri.LinuxContainerResources(
+        memory_limit_in_bytes=host["Memory"],
+        memory_swap_limit_in_bytes=host["MemorySwap"],
+        cpu_period=CPU_PERIOD_US if host["NanoCpus"] else host["CpuPeriod"],
+        cpu_quota=host["NanoCpus"] * CPU_PERIOD_US // 10**9 or host["CpuQuota"],
+        cpu_shares=host["CpuShares"],
+        cpuset_cpus=host["CpusetCpus"],
+        cpuset_mems=host["CpusetMems"],
+        unified={"pids.max": str(pids)} if pids and pids > 0 else {},
+    )
+
+
+def is_id(text: str) -> bool:
+    """Whether a user or group is a number that CRI can express."""
+    return text.isascii() and text.isdecimal() and len(text) < 19
+
+
+def _security(container: Container, wiring: Wiring, groups: Sequence[int]) -> cri.LinuxContainerSecurityContext:
+    host, options = container.host, security_options(container.host)
+    user, _, group = container.config["User"].partition(":")
+    user = user or ("0" if group else "")
+    is_bare = options.get("systempaths") == "unconfined"
+    security = cri.LinuxContainerSecurityContext(
+        capabilities=cri.Capability(add_capabilities=host["CapAdd"], drop_capabilities=host["CapDrop"]),
+        privileged=host["Privileged"],
+        readonly_rootfs=host["ReadonlyRootfs"],
+        no_new_privs=options.get("no-new-privileges") in ("true", "1"),
+        supplemental_groups=groups,
+        supplemental_groups_policy=cri.Strict if group else cri.Merge,  # a group that is named is the only one
+        namespace_options=_namespaces(host, wiring),
+        masked_paths=_paths([] if is_bare else host["MaskedPaths"]),
+        readonly_paths=_paths([] if is_bare else host["ReadonlyPaths"]),
+    )
+    seccomp = options.get("seccomp", "builtin")
+    _set_profile(security.seccomp, seccomp, seccomp if seccomp[0] == "/" else str(container.folder / SECCOMP_FILE))
+    if apparmor := options.get("apparmor"):
+        _set_profile(security.apparmor, apparmor, apparmor)
+    if group and not is_id(group):
+        security.run_as_username = f"{user}:{group}"
+        return security
+    if is_id(user):
+        security.run_as_user.value = int(user)
+    elif user:
+        security.run_as_username = user
+    if group:
+        security.run_as_group.value = int(group)
+    return security
+
+
+def _paths(given: list[str] | None) -> list[str] | None:
+    """An empty list means no paths to Docker and the default ones to CRI. So it becomes a path that does not exist."""
+    return ["/proc/none"] if given == [] else given
+
+
+def _set_profile(profile: cri.SecurityProfile, name: str, reference: str) -> None:
+    kinds = {"builtin": profile.RuntimeDefault, "docker-default": profile.RuntimeDefault}
+    profile.profile_type = {**kinds, "unconfined": profile.Unconfined}.get(name, profile.Localhost)
+    if profile.profile_type == profile.Localhost:
+        profile.localhost_ref = reference

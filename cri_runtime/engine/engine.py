@@ -1,0 +1,41 @@
+"""The engine's parts, put together."""
+
+from pathlib import Path
+
+from cri_runtime.engine.containers.attempts import Attempts
+from cri_runtime.engine.containers.containers import Containers
+from cri_runtime.engine.containers.health import Health
+from cri_runtime.engine.containers.record import Container
+from cri_runtime.engine.events import Events
+from cri_runtime.engine.networks.networks import Networks
+from cri_runtime.engine.runtime import Runtime
+from cri_runtime.engine.streams.streams import Streams
+from cri_runtime.engine.volumes import Volumes
+
+
+class Engine:
+    """Everything that the API works on. ``program``: what the runtime starts when a container has ended."""
+
+    def __init__(self, runtime: Runtime, state_dir: Path, program: tuple[str, ...]) -> None:
+        self.runtime, self.cri, self.images = runtime, runtime.cri, runtime.images
+        self.state_dir = state_dir
+        table: dict[str, Container] = {}
+        self.events = Events(state_dir / "events.jsonl")
+        self.volumes = Volumes(state_dir / "volumes", table, self.events)
+        self.networks = Networks(runtime, state_dir, table, self.events)
+        attempts = Attempts(runtime, self.volumes, self.networks, program)
+        self.containers = Containers(runtime, state_dir / "containers", table, attempts, self.events)
+        self.streams = Streams(runtime, self.containers, self.volumes)
+        self._health = Health(self.containers, self.streams.execs)
+        self.containers.observers += [self._health, self.streams]
+
+    async def recover(self) -> None:
+        """Read the records, look at the runtime, and do what became due while no engine ran. Raises CallFailed."""
+        await self.containers.load()
+        await self.networks.recover()
+        await self.containers.converge()
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether the engine has work although no client is connected."""
+        return any(part.is_needed for part in (self.containers, self.networks, self._health, self.streams.execs))

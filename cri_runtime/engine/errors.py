@@ -1,0 +1,76 @@
+"""The engine's errors, each with its HTTP status. Clients compare the texts, so they are Docker's where it has one."""
+
+from knarr.rpc.calls import CallFailed
+
+
+class EngineError(Exception):
+    """A request has failed."""
+
+    status = 500
+
+
+class NotModified(EngineError):
+    """The container is in the requested state already."""
+
+    status = 304
+
+
+class BadRequest(EngineError):
+    """The request is invalid."""
+
+    status = 400
+
+
+class Unauthorized(EngineError):
+    """A registry has refused the login."""
+
+    status = 401
+
+
+class Forbidden(EngineError):
+    """The operation is not allowed for this object."""
+
+    status = 403
+
+
+class NotFound(EngineError):
+    """The object does not exist."""
+
+    status = 404
+
+
+class Conflict(EngineError):
+    """The name is taken, or the object's state does not allow the operation."""
+
+    status = 409
+
+
+class Unsupported(EngineError):
+    """Docker has the feature, and this engine or its runtime does not."""
+
+    status = 501
+
+
+class Unavailable(EngineError):
+    """A service that the request needs does not answer."""
+
+    status = 503
+
+
+_BY_CODE: dict[str, type[EngineError]] = {
+    "INVALID_ARGUMENT": BadRequest,
+    "NOT_FOUND": NotFound,
+    "ALREADY_EXISTS": Conflict,
+    "FAILED_PRECONDITION": Conflict,
+    "UNIMPLEMENTED": Unsupported,
+}
+
+FAILURES = (EngineError, CallFailed, OSError)
+"""What an operation may raise without being wrong itself."""
+
+
+def worded(err: Exception) -> EngineError:
+    """One of FAILURES as the error that a client gets."""
+    if isinstance(err, CallFailed):
+        return _BY_CODE.get(err.code, EngineError)(err.details)
+    return err if isinstance(err, EngineError) else EngineError(str(err))

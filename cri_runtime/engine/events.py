@@ -1,0 +1,124 @@
+"""What has happened to containers, images, volumes and networks. A file keeps the past while no engine runs."""
+
+import asyncio
+import json
+import logging
+import time
+from collections import deque
+from collections.abc import AsyncIterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from cri_runtime.engine.errors import Unavailable
+from cri_runtime.engine.filters import Filters
+from knarr.files import replace_file
+
+log = logging.getLogger(__name__)
+
+KEPT = 256
+"""How many past events clients can get, as in Docker."""
+UNREAD_MAX = 4096
+"""How many events may wait for a client. Beyond that its stream ends."""
+KINDS = (
+    "container",
+    "image",
+    "volume",
+    "network",
+    "builder",
+    "daemon",
+    "plugin",
+    "service",
+    "node",
+    "secret",
+    "config",
+)
+FILTERS = (*KINDS, "event", "label", "type", "scope")
+
+Event = dict[str, Any]
+
+
+class Events:
+    """Publishes events, without waiting for slow clients."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._past: deque[str] = deque(maxlen=KEPT)
+        self._lines = 0  # in the file
+        self._queues: set[asyncio.Queue[Event | None]] = set()
+        with suppress(FileNotFoundError):
+            lines = path.read_text(errors="replace").splitlines(keepends=True)
+            self._past.extend(line for line in lines if line.endswith("}\n"))
+            self._lines = len(lines)
+
+    def publish(self, kind: str, action: str, id: str, attributes: Mapping[str, str], at_ns: int = 0) -> None:
+        """Record that ``action`` has happened to the object ``id`` of a ``kind``, now or ``at_ns``."""
+        at_ns = at_ns or time.time_ns()
+        event: Event = {"status": action, "id": id} if kind in ("container", "image") else {}
+        if kind == "container":
+            event["from"] = attributes.get("image", "")
+        actor = {"ID": id, "Attributes": dict(sorted(attributes.items()))}
+        event |= {"Type": kind, "Action": action, "Actor": actor, "scope": "local"}
+        event |= {"time": at_ns // 10**9, "timeNano": at_ns}
+        self._keep(json.dumps(event) + "\n")
+        for queue in list(self._queues):
+            if queue.qsize() >= UNREAD_MAX:
+                self._queues.remove(queue)
+            queue.put_nowait(event if queue in self._queues else None)
+
+    def _keep(self, line: str) -> None:
+        self._past.append(line)
+        self._lines += 1
+        try:
+            if self._lines > 4 * KEPT:
+                replace_file(self._path, "".join(self._past), 0o600)
+                self._lines = len(self._past)
+            else:
+                self._path.touch(0o600)
+                with self._path.open("a") as file:
+                    file.write(line)
+        except OSError as err:  # a full disk must not keep containers from ending
+            log.warning("cannot write an event", extra={"cause": str(err)})
+
+    async def follow(self, since_ns: int | None, until_ns: int | None) -> AsyncIterator[Event | None]:
+        """Yield None once subscribed, then the past from ``since_ns`` on if it is given, then new events until
+        ``until_ns``. Raises Unavailable if the client does not keep up."""
+        queue: asyncio.Queue[Event | None] = asyncio.Queue()
+        past = [] if since_ns is None else list(self._past)
+        self._queues.add(queue)
+        try:
+            yield None
+            for line in past:
+                with suppress(ValueError):  # a crash has left half a line
+                    old = json.loads(line)
+                    if (since_ns or 0) <= old["timeNano"] <= (until_ns or old["timeNano"]):
+                        yield old
+            while (left_s := None if until_ns is None else (until_ns - time.time_ns()) / 1e9) is None or left_s > 0:
+                try:
+                    event = await asyncio.wait_for(queue.get(), left_s)
+                except TimeoutError:
+                    return
+                if event is None:
+                    raise Unavailable(f"more than {UNREAD_MAX} events were not read: ask again, with since")
+                yield event
+        finally:
+            self._queues.discard(queue)
+
+
+def is_wanted(event: Event, filters: Filters) -> bool:
+    """Pure: whether an event meets the filters."""
+    actor, kind = event["Actor"], event["Type"]
+    name = actor["Attributes"].get("name", "")
+    image = name if kind == "image" else actor["Attributes"].get("image", "")
+
+    def names_it(wanted: str) -> bool:
+        return wanted == name or actor["ID"].startswith(wanted)
+
+    return (
+        filters.matches("event", event["Action"], event["Action"].partition(":")[0])
+        and filters.matches("type", kind)
+        and filters.matches("scope", event["scope"])
+        and filters.has_labels(actor["Attributes"])
+        and filters.matches("image", actor["ID"], image, *(text.rpartition(":")[0] for text in (actor["ID"], image)))
+        and all(filters.passes(each, names_it) for each in KINDS if each != "image")
+    )

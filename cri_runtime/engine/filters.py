@@ -1,0 +1,92 @@
+"""The parameter ``filters`` of lists, prunes and events, and the times in parameters. Pure, but for the clock."""
+
+import json
+import re
+import time
+from collections.abc import Callable, Collection, Mapping
+from datetime import datetime
+
+from cri_runtime.engine.errors import BadRequest
+from knarr.units import parse_duration
+
+
+class Filters:
+    """The values of each filter. An object must meet every filter, and for that one of its values."""
+
+    def __init__(self, values: Mapping[str, list[str]]) -> None:
+        self._values = {name: each for name, each in values.items() if each}
+
+    @classmethod
+    def parse(cls, text: str, allowed: Collection[str]) -> "Filters":
+        """Read ``{"name": ["value"]}`` or ``{"name": {"value": true}}``. Raises BadRequest."""
+        try:
+            given = json.loads(text or "{}") or {}
+            values = {name: list(each or ()) for name, each in given.items() if not isinstance(each, str)}
+        except (ValueError, TypeError, AttributeError):
+            raise BadRequest("invalid filter") from None
+        if len(values) != len(given) or not all(isinstance(one, str) for each in values.values() for one in each):
+            raise BadRequest("invalid filter")
+        for name in values.keys() - set(allowed):
+            raise BadRequest(f"invalid filter '{name}'")
+        return cls(values)
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._values
+
+    def get(self, name: str) -> list[str]:
+        """The values of a filter; empty if it is not given."""
+        return self._values.get(name, [])
+
+    def passes(self, name: str, test: Callable[[str], object]) -> bool:
+        """Whether the filter is not given, or ``test`` is true for one of its values."""
+        return name not in self._values or any(map(test, self._values[name]))
+
+    def matches(self, name: str, *values: str) -> bool:
+        """Whether the filter is not given, or names one of ``values``."""
+        return self.passes(name, lambda wanted: wanted in values)
+
+    def finds(self, name: str, *texts: str) -> bool:
+        """Whether the filter is not given, or has a regular expression that is found in one of ``texts``."""
+        return self.passes(name, lambda pattern: any(_is_in(pattern, text) for text in texts))
+
+    def has_labels(self, labels: Mapping[str, str] | None) -> bool:
+        """Whether ``labels`` has all of the filter ``label``, and not all of ``label!``."""
+        known = {word for name, value in (labels or {}).items() for word in (name, f"{name}={value}")}
+        return known.issuperset(self.get("label")) and not ("label!" in self and known.issuperset(self.get("label!")))
+
+    def flag(self, name: str) -> bool | None:
+        """The value of a filter that is true or false; None if it is not given. Raises BadRequest."""
+        values = {{"1": "true", "0": "false"}.get(value, value.lower()) for value in self.get(name)}
+        if values not in (set(), {"true"}, {"false"}):
+            raise BadRequest(f"invalid filter '{name}=[{' '.join(self.get(name))}]'")
+        return values == {"true"} if values else None
+
+    def until(self) -> int:
+        """The time of the filter ``until`` in nanoseconds; without one, a time that never comes. Raises BadRequest."""
+        return min(map(parse_time, self.get("until")), default=1 << 63)
+
+
+def _is_in(pattern: str, text: str) -> bool:
+    if re.fullmatch(r"[\w/-]*", pattern):
+        return pattern in text
+    import re2  # its time is linear in the text, whatever the pattern
+
+    options = re2.Options()
+    options.log_errors = False
+    try:
+        return re2.search(pattern, text, options) is not None
+    except re2.error:
+        return pattern == text
+
+
+def parse_time(text: str) -> int:
+    """Nanoseconds since the epoch, from ``SECONDS[.NANOSECONDS]``, RFC 3339, or a duration before now. Raises
+    BadRequest."""
+    if match := re.fullmatch(r"(\d{1,18})(?:\.(\d{1,9})\d*)?", text):
+        return int(match[1]) * 10**9 + int((match[2] or "").ljust(9, "0"))
+    try:
+        if re.match(r"\d{4}-", text):
+            return round(datetime.fromisoformat(text).timestamp() * 10**6) * 1000
+        return time.time_ns() - parse_duration(text)
+    except ValueError:
+        raise BadRequest(f'failed to parse value as time or duration: "{text}"') from None

@@ -1,0 +1,133 @@
+"""The engine's connection to the node's runtime: CRI, and knarr's image service."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterable, AsyncIterator, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
+from google.protobuf.message_factory import GetMessageClass
+
+from cri_runtime.engine.errors import Unsupported
+from knarr.rpc.calls import CallFailed, failure_of
+from knarr.rpc.http2.channel import Channel, Stream
+from protos.cri import runtime_pb2 as cri
+from protos.knarr import images_pb2
+
+
+class Runtime:
+    """A runtime: ours, or another that speaks CRI."""
+
+    def __init__(self, endpoint: str) -> None:
+        self.endpoint = endpoint
+        self._channel = Channel(endpoint)
+        self.cri = Stub(self._channel, cri.DESCRIPTOR.services_by_name["RuntimeService"])
+        self.cri_images = Stub(self._channel, cri.DESCRIPTOR.services_by_name["ImageService"])
+        self.images = Stub(self._channel, images_pb2.DESCRIPTOR.services_by_name["Images"])
+        self.name = ""
+        self.config: dict[str, Any] = {}
+        """The flags of our runtime; empty for another."""
+
+    async def connect(self) -> None:
+        """Learn which runtime it is. Raises CallFailed."""
+        self.name = (await self.cri.Version(cri.VersionRequest())).runtime_name
+        if self.is_ours:
+            self.config = json.loads((await self.cri.Status(cri.StatusRequest(verbose=True))).info["config"])
+
+    async def aclose(self) -> None:
+        """End all calls."""
+        await self._channel.close()
+
+    @property
+    def is_ours(self) -> bool:
+        """Whether it has the extensions of ``cri_runtime/pod/extensions.py``."""
+        return self.name == "knarr"
+
+    @property
+    def started_at(self) -> int:
+        """When the runtime's daemon started, in nanoseconds; 0 if it does not say."""
+        return int(self.config.get("started_at", 0))
+
+    def require_ours(self, feature: str) -> None:
+        """Raises Unsupported for another runtime, which would ignore what CRI has no field for."""
+        if not self.is_ours:
+            raise Unsupported(f"{feature} is beyond CRI, and this runtime is {self.name}: only ours can do it")
+
+    async def status(self, cri_id: str) -> tuple[cri.ContainerStatus, dict[str, Any]]:
+        """The status of a CRI container, and its verbose info: pid, cgroup, spec. Raises CallFailed."""
+        answer = await self.cri.ContainerStatus(cri.ContainerStatusRequest(container_id=cri_id, verbose=True))
+        return answer.status, json.loads(answer.info.get("info", "{}"))
+
+
+class Stub:
+    """The rpcs of a service, as ``await stub.Method(request)``, or ``async for`` with a stream of responses.
+
+    An rpc with a stream of requests takes an async iterable. The options are ``metadata`` and ``timeout``. Every rpc
+    raises CallFailed.
+    """
+
+    def __init__(self, channel: Channel, service: ServiceDescriptor) -> None:
+        self._channel, self._service = channel, service
+
+    def __getattr__(self, name: str) -> Any:
+        method: MethodDescriptor = self._service.methods_by_name[name]
+        path = f"/{self._service.full_name}/{name}"
+        coding = GetMessageClass(method.input_type).SerializeToString, GetMessageClass(method.output_type).FromString
+
+        async def unary(request: Any, **options: Any) -> Any:
+            if method.client_streaming:
+                return [response async for response in streamed(request, **options)][0]  # noqa: RUF015
+            with _converted():
+                return await self._channel.unary_unary(path, *coding)(request, **options)
+
+        def streamed(request: Any, **options: Any) -> AsyncIterator[Any]:
+            only, many = (None, request) if method.client_streaming else (request, None)
+            return _responses(Stream(self._channel, path, *coding, only, **options), many)
+
+        call = streamed if method.server_streaming else unary
+        setattr(self, name, call)
+        return call
+
+
+async def _responses(stream: Stream, requests: AsyncIterable[Any] | None) -> AsyncIterator[Any]:
+    """Send the requests while the responses are read. An error of ``requests`` ends the call, and is raised."""
+    sending = None
+    try:
+        with _converted():
+            if requests is not None:
+                each = aiter(requests)
+                if (first := await anext(each, None)) is not None:
+                    await stream.write(first)  # begins the call before two tasks use it
+                sending = asyncio.create_task(_send(stream, each))
+            async for response in stream:
+                yield response
+    except CallFailed as err:
+        if err.code == "CANCELLED" and sending and sending.done():
+            sending.result()
+        raise
+    finally:
+        stream.cancel()
+        if sending:
+            sending.cancel()
+
+
+async def _send(stream: Stream, requests: AsyncIterator[Any]) -> None:
+    try:
+        async for request in requests:
+            await stream.write(request)
+        await stream.done_writing()
+    except Exception as err:
+        if failure_of(err) is None:  # else the call has ended, and its reader gets the reason
+            stream.cancel()
+            raise
+
+
+@contextmanager
+def _converted() -> Iterator[None]:
+    try:
+        yield
+    except Exception as err:
+        if (failure := failure_of(err)) is None or failure is err:
+            raise
+        raise failure from None

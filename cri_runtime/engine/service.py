@@ -1,0 +1,71 @@
+"""Serves the API until nobody needs the engine, or its runtime is gone.
+
+The engine may be killed at any time: containers go on, and the next one reads their records and converges.
+"""
+
+import asyncio
+import logging
+import os
+import socket
+import ssl
+import time
+from contextlib import AsyncExitStack, suppress
+from pathlib import Path
+
+from aiohttp import web
+
+from cri_runtime.engine.api.app import application
+from cri_runtime.engine.engine import Engine
+from cri_runtime.engine.runtime import Runtime
+from knarr.rpc.calls import CallFailed
+
+log = logging.getLogger(__name__)
+
+LOOK_S = 1.0
+
+
+async def serve(
+    endpoint: str,
+    state_dir: Path,
+    program: tuple[str, ...],
+    sockets: list[socket.socket],
+    tls: ssl.SSLContext | None,
+    idle_s: float,
+) -> None:
+    """Serve on ``sockets``, those of TCP with ``tls``. Raises OSError."""
+    async with AsyncExitStack() as stack:
+        runtime = Runtime(endpoint)
+        stack.push_async_callback(runtime.aclose)
+        try:
+            await runtime.connect()
+            engine = Engine(runtime, state_dir, program)
+            watching = asyncio.create_task(engine.containers.watch())  # before the look, so that no end is missed
+            stack.callback(watching.cancel)
+            await engine.recover()
+        except CallFailed as err:
+            raise OSError(f"the runtime at {endpoint} does not answer: {err.details}") from err
+        runner = web.AppRunner(application(engine), access_log=None, handler_cancellation=True, shutdown_timeout=0.1)
+        await runner.setup()
+        stack.push_async_callback(runner.cleanup)
+        server = runner.server
+        assert server is not None
+        loop = asyncio.get_running_loop()
+        for each in sockets:
+            listening = await loop.create_server(server, sock=each, ssl=None if each.family == socket.AF_UNIX else tls)
+            stack.callback(listening.close)
+        log.info("serving", extra={"runtime": endpoint, "containers": len(engine.containers.all())})
+        requests, used_at = 0, time.monotonic()
+        while not watching.done() and time.monotonic() - used_at < idle_s:
+            _drain_calls()
+            await asyncio.wait([watching], timeout=min(LOOK_S, idle_s))
+            if server.connections or server.requests_count != requests or engine.is_needed:
+                requests, used_at = server.requests_count, time.monotonic()
+        log.info("ending", extra={"cause": watching.result() if watching.done() else "nobody needs the engine"})
+
+
+def _drain_calls() -> None:
+    """Read the runtime's calls (``pod/aftercare.py``), which would start another engine after this one. The runtime's
+    events say the same."""
+    if not os.isatty(0) and not os.get_blocking(0):
+        with suppress(OSError):
+            os.read(0, 1 << 16)

@@ -1,0 +1,42 @@
+"""The engine's sockets, and who may use them. Whoever may has root's rights on the node."""
+
+import grp
+import os
+import socket
+import ssl
+from contextlib import suppress
+from pathlib import Path
+
+GROUP = "docker"
+BACKLOG = 1024
+CERTIFICATES = "pki/docker"
+"""The folder in the state directory with the files for TCP: ``ca.pem``, ``server-cert.pem`` and ``server-key.pem``."""
+
+
+def listen(path: Path) -> socket.socket:
+    """A Unix socket for its owner and, where it exists, the group docker. Raises OSError."""
+    path.unlink(missing_ok=True)
+    listener = socket.socket(socket.AF_UNIX)
+    listener.bind(str(path))
+    path.chmod(0o600)  # nobody can connect before listen()
+    with suppress(KeyError, OSError):  # there is no such group, or not in this user namespace
+        os.chown(path, -1, grp.getgrnam(GROUP).gr_gid)
+    path.chmod(0o660)
+    listener.listen(BACKLOG)
+    return listener
+
+
+def listen_tcp(address: str) -> socket.socket:
+    """A socket at ``HOST:PORT``. Raises OSError."""
+    host, _, port = address.rpartition(":")
+    family = socket.AF_INET6 if host.startswith("[") else socket.AF_INET
+    return socket.create_server((host.strip("[]"), int(port)), family=family, backlog=BACKLOG)
+
+
+def tls_of(state_dir: Path) -> ssl.SSLContext:
+    """The server's side of TLS, which admits only clients with a certificate of the engine's own CA. Raises OSError."""
+    folder = state_dir / CERTIFICATES
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=folder / "ca.pem")
+    context.load_cert_chain(folder / "server-cert.pem", folder / "server-key.pem")
+    context.verify_mode = ssl.CERT_REQUIRED
+    return context

@@ -1,0 +1,58 @@
+"""Finds the container engine of a runtime, and starts one if the runtime does not do that itself."""
+
+import hashlib
+import socket
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+from cri_runtime.engine import arguments
+from ctl.local.state.errors import LabError, NotWritable
+from ctl.local.state.layout import Layout
+
+PATIENCE_S = 60.0
+
+
+def ensure_engine(layout: Layout, endpoint: str) -> Path:
+    """The socket of the engine that keeps its files in ``layout`` and uses the runtime at ``endpoint``. Raises
+    LabError.
+
+    A runtime of ``ctl up`` holds that socket. For any other, the engine is started here and makes its own.
+    """
+    if endpoint == layout.runtime_endpoint and _answers(layout.engine_socket):
+        return layout.engine_socket
+    path = layout.state_dir.absolute() / f"{hashlib.sha256(endpoint.encode()).hexdigest()[:6]}.sock"
+    if _answers(path):
+        return path
+    try:
+        layout.state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        layout.logs.mkdir(exist_ok=True)
+        log = layout.log("engine").open("ab")
+    except OSError as err:
+        raise NotWritable(layout.state_dir, err) from err
+    with log:
+        argv = [sys.executable, "-P", *arguments(endpoint, layout.state_dir, path)]
+        child = subprocess.Popen(
+            argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", start_new_session=True
+        )
+    deadline = time.monotonic() + PATIENCE_S
+    while not _answers(path):
+        if child.poll() is not None or time.monotonic() > deadline:
+            child.kill()
+            said = layout.log("engine").read_text(errors="replace").strip().rpartition("\n")[2]
+            raise LabError(f"the container engine does not start: {said.removeprefix('error: ')}")
+        time.sleep(0.01)
+    return path
+
+
+def _answers(path: Path) -> bool:
+    """Whether an engine serves the socket. The request also keeps an idle one from ending."""
+    with socket.socket(socket.AF_UNIX) as probe:
+        try:
+            probe.settimeout(PATIENCE_S)
+            probe.connect(str(path))
+            probe.sendall(b"HEAD /_ping HTTP/1.0\r\n\r\n")
+            return bool(probe.recv(1024))
+        except OSError:
+            return False

@@ -1,0 +1,159 @@
+"""A real runtime that starts its engine on demand, and Docker's own Python client on the engine's socket."""
+
+import os
+import secrets
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import claims
+import docker
+import preloaded
+import pytest
+from leftovers import sandboxes_ahead
+
+IMAGE = "busybox"
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Everything here needs root. The tests of a file share a worker."""
+    for item in items:
+        if item.path.is_relative_to(Path(__file__).parent):
+            item.add_marker(pytest.mark.root)
+            item.add_marker(pytest.mark.xdist_group(f"engine-{item.path.stem}"))
+
+
+def eventually(condition: Callable[[], Any], seconds: float = 60) -> Any:
+    """The result of ``condition`` once it is true."""
+    deadline = time.monotonic() + seconds
+    while not (value := condition()):
+        assert time.monotonic() < deadline, "it did not happen"
+        time.sleep(0.02)
+    return value
+
+
+class Node:
+    """A runtime with an engine, and the image busybox. ``flags`` are further flags of the runtime."""
+
+    def __init__(self, *flags: str) -> None:
+        self.base = Path(tempfile.mkdtemp(prefix="ke", dir="/tmp"))
+        self.state_dir, self.log = self.base / "x", self.base / "log"
+        self.endpoint, self.socket = f"unix://{self.base}/x/run/cri.sock", self.base / "x/run/docker.sock"
+        self.host = f"unix://{self.socket}"
+        self._number = claims.NetworkNumber()
+        self.command = [
+            *(sys.executable, "-m", "cri_runtime", f"--root={self.base}/root", f"--state={self.base}/run"),
+            *(f"--listen={self.endpoint}", f"--engine-dir={self.state_dir}", f"--bridge=ke{secrets.token_hex(3)}"),
+            *(f"--pod-cidr=10.242.{self._number.value}.0/24", f"--cdi-spec-dirs={self.base}/cdi", *flags),
+        ]
+        self.start()
+        self.ctl("image", "from-host", "busybox", "--tag", IMAGE)
+
+    def start(self) -> None:
+        """Start the runtime, again after it was stopped."""
+        before = self.log.read_text().count("daemon serving") if self.log.exists() else 0
+        with self.log.open("ab") as log:
+            self.process = subprocess.Popen(self.command, stderr=log)
+        eventually(lambda: self.log.read_text().count("daemon serving") > before or self.process.poll())
+        assert self.process.poll() is None, self.log.read_text()
+
+    def stop(self, number: int = signal.SIGTERM) -> None:
+        """End the runtime; its containers go on."""
+        engines = self.engine_pids()
+        self.process.send_signal(number)
+        self.process.wait(60)
+        eventually(lambda: not any(_command_of(pid) for pid in engines))
+
+    def ctl(self, *words: str) -> str:
+        """``ctl words...`` must succeed; what it prints."""
+        done = preloaded.run(["ctl", "--runtime-endpoint", self.endpoint, "--state-dir", str(self.state_dir), *words])
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    def client(self, version: str = "auto") -> docker.DockerClient:
+        """A new client."""
+        return docker.DockerClient(self.host, version=version, timeout=90)
+
+    def engine_pids(self) -> list[int]:
+        """The engine's process, if it runs."""
+        children = Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children").read_text().split()
+        return [int(pid) for pid in children if b"cri_runtime.engine" in _command_of(int(pid))]
+
+    def kill_engine(self) -> None:
+        """Kill the engine. The next connection starts another."""
+        for pid in self.engine_pids():
+            os.kill(pid, signal.SIGKILL)
+            eventually(lambda pid=pid: not _command_of(pid))
+
+    def clear(self) -> None:
+        """Remove all containers, volumes and networks; nothing of them may be left."""
+        api = self.client().api
+        for container in api.containers(all=True):
+            try:
+                api.remove_container(container["Id"], force=True, v=True)
+            except docker.errors.APIError as err:  # it has removed itself
+                assert err.status_code in (404, 409), err
+        eventually(lambda: not api.containers(all=True))
+        for path in ("/networks/prune", '/volumes/prune?filters={"all":["true"]}'):
+            api.post(api.base_url + path)
+        api.close()
+        eventually(lambda: not self._traces())
+        said = self.log.read_text()
+        self.log.write_text("")
+        assert "Traceback" not in said, said
+
+    def _traces(self) -> list[str]:
+        ahead = sandboxes_ahead(self.base / "run")
+        mounts = [line for line in Path("/proc/self/mounts").read_text().splitlines() if str(self.base) in line]
+        folders = ("root/containers", "run/pods", "x/containers", "x/volumes")
+        paths = mounts + [str(path) for folder in folders for path in (self.base / folder).glob("*")]
+        return [trace for trace in paths if not any(waiting in trace for waiting in ahead)]
+
+    def close(self) -> None:
+        """End the runtime, and remove all that it has."""
+        self.stop()
+        subprocess.run([*self.command, "--teardown"], check=True, capture_output=True)
+        self._number.close()
+        shutil.rmtree(self.base)
+
+
+def _command_of(pid: int) -> bytes:
+    try:
+        return Path(f"/proc/{pid}/cmdline").read_bytes()
+    except OSError:
+        return b""
+
+
+@pytest.fixture(scope="session")
+def shared_node() -> Iterator[Node]:
+    if os.geteuid() != 0 or shutil.which("busybox") is None:
+        pytest.skip("needs root, and busybox to make an image of")
+    node = Node()
+    yield node
+    node.close()
+
+
+@pytest.fixture
+def node(shared_node: Node) -> Iterator[Node]:
+    """The node. After the test its containers, volumes and networks are removed."""
+    yield shared_node
+    shared_node.clear()
+
+
+@pytest.fixture
+def client(node: Node) -> Iterator[docker.DockerClient]:
+    """docker-py's client; ``client.api`` is the low-level one."""
+    client = node.client()
+    yield client
+    client.close()
+
+
+@pytest.fixture(name="eventually")
+def _eventually() -> Callable[..., Any]:
+    return eventually
