@@ -1,0 +1,70 @@
+"""A container's files: archive, changes, export."""
+
+import base64
+import json
+import tempfile
+from contextlib import aclosing
+
+from aiohttp import web
+
+from cri_runtime.engine.api.wire import answer, container_of, engine_of, flag
+from cri_runtime.engine.containers.record import Container
+from cri_runtime.engine.streams.files import cleaned, packed, stat_of
+
+routes = web.RouteTableDef()
+
+
+@routes.get("/containers/{name}/archive")
+async def get_archive(request: web.Request) -> web.StreamResponse:
+    """Send a path as an archive; for HEAD only its description."""
+    container, path = container_of(request), request.query.get("path", "")
+    async with engine_of(request).streams.files.root_of(container) as root:
+        stat = stat_of(container, root, path)
+        headers = {"X-Docker-Container-Path-Stat": base64.b64encode(json.dumps(stat).encode()).decode()}
+        if request.method == "HEAD":
+            return web.Response(headers=headers)
+        response = await _send(request, root, cleaned(path), stat["name"], headers)
+    _publish(request, container, "archive-path")
+    return response
+
+
+@routes.put("/containers/{name}/archive")
+async def put_archive(request: web.Request) -> web.Response:
+    """Unpack an archive. It is received first, so that half an archive changes nothing."""
+    container, path = container_of(request), request.query.get("path", "")
+    with tempfile.TemporaryFile(dir=container.folder) as archive:
+        async for chunk in request.content.iter_any():
+            archive.write(chunk)
+        as_user, replace = flag(request, "copyUIDGID"), not flag(request, "noOverwriteDirNonDir")
+        await engine_of(request).streams.files.put(container, path, archive, as_user, replace)
+    _publish(request, container, "extract-to-dir")
+    return web.Response()
+
+
+@routes.get("/containers/{name}/export")
+async def export(request: web.Request) -> web.StreamResponse:
+    """Send the container's files, without its mounts."""
+    container = container_of(request)
+    async with engine_of(request).streams.files.layers(container) as root:
+        response = await _send(request, root, "/", "", {})
+    _publish(request, container, "export")
+    return response
+
+
+@routes.get("/containers/{name}/changes")
+async def changes(request: web.Request) -> web.Response:
+    """List what the container has changed in its image."""
+    return answer(await engine_of(request).streams.files.changes(container_of(request)) or None)
+
+
+async def _send(request: web.Request, root: int, path: str, name: str, headers: dict[str, str]) -> web.StreamResponse:
+    response = web.StreamResponse(headers={**headers, "Content-Type": "application/x-tar"})
+    async with aclosing(packed(root, path, name)) as chunks:
+        async for chunk in chunks:
+            await response.prepare(request)
+            await response.write(chunk)
+    return response
+
+
+def _publish(request: web.Request, container: Container, action: str) -> None:
+    engine_of(request).containers.announce(container, action)

@@ -1,0 +1,167 @@
+"""The streams of containers and commands: attach, exec, resize, logs, stats, top."""
+
+from contextlib import aclosing, suppress
+from typing import Any
+
+from aiohttp import web
+
+from cri_runtime.engine.api.clients import Messages, bare, content_type, frame
+from cri_runtime.engine.api.wire import Hijacked, Lines, answer, body_of, container_of, engine_of, flag, number
+from cri_runtime.engine.containers.record import Container
+from cri_runtime.engine.errors import BadRequest
+from cri_runtime.engine.filters import parse_time
+from cri_runtime.engine.streams import execs
+from cri_runtime.engine.streams.logs import Wanted, details_of
+from cri_runtime.engine.streams.streams import Attach
+from cri_runtime.engine.streams.taps import Tap, parse_keys
+from knarr.streams.channels import STDERR, STDOUT
+
+routes = web.RouteTableDef()
+
+EXEC_START = {"Detach": bool, "Tty": bool, "ConsoleSize": [int]}
+
+
+@routes.post("/containers/{name}/attach")
+async def attach(request: web.Request) -> web.StreamResponse:
+    """Join a client to a container, which may not have started yet."""
+    container = container_of(request)
+    await request.read()
+    async with (
+        engine_of(request).streams.attached(container, _attach_of(request, default=False)) as serve,
+        bare(request, container.config["Tty"]) as client,
+    ):
+        await serve(client)
+    return Hijacked()
+
+
+@routes.get("/containers/{name}/attach/ws")
+async def attach_by_websocket(request: web.Request) -> web.StreamResponse:
+    """Like attach. A stream that the client does not name is attached."""
+    socket = web.WebSocketResponse(compress=False)
+    async with engine_of(request).streams.attached(container_of(request), _attach_of(request, default=True)) as serve:
+        await socket.prepare(request)
+        with suppress(ConnectionError):
+            await serve(Messages(socket))
+    await socket.close()
+    return socket
+
+
+def _attach_of(request: web.Request, default: bool) -> Attach:
+    keys = parse_keys(request.query.get("detachKeys", ""))
+    stdin = flag(request, "stdin", default)
+    return Attach(_outputs(request, default), stdin, keys, flag(request, "logs"), flag(request, "stream"))
+
+
+def _outputs(request: web.Request, default: bool = False) -> list[int]:
+    return [stream for stream, name in ((STDOUT, "stdout"), (STDERR, "stderr")) if flag(request, name, default)]
+
+
+@routes.post("/containers/{name}/resize")
+async def resize(request: web.Request) -> web.Response:
+    """Set the size of a container's terminal."""
+    await engine_of(request).streams.resize(container_of(request), *_size_of(request))
+    return web.Response()
+
+
+def _size_of(request: web.Request) -> tuple[int, int]:
+    width, height = number(request, "w"), number(request, "h")
+    if width is None or height is None or not (0 <= width < 1 << 16 and 0 <= height < 1 << 16):
+        raise BadRequest("invalid resize: w and h must be numbers from 0 to 65535")
+    return width, height
+
+
+@routes.post("/containers/{name}/exec")
+async def create_exec(request: web.Request) -> web.Response:
+    """Register a command."""
+    config = await body_of(request, execs.CONFIG)
+    return answer({"Id": engine_of(request).streams.execs.create(container_of(request), config).id}, 201)
+
+
+@routes.post("/exec/{id}/start")
+async def start_exec(request: web.Request) -> web.StreamResponse:
+    """Run a command, with the client attached or not."""
+    how, commands = await body_of(request, EXEC_START), engine_of(request).streams.execs
+    command = _exec_of(request)
+    command.config["ConsoleSize"] = how["ConsoleSize"] or command.config["ConsoleSize"]
+    if how["Detach"]:
+        commands.start(command, None)
+        await command.begun.wait()
+        if command.failure:
+            raise BadRequest(command.failure)
+        return web.Response()
+    commands.start(command, tap := Tap(command.streams))
+    try:
+        async with bare(request, how["Tty"]) as client:
+            await commands.serve(command, tap, client)
+    finally:
+        tap.end()
+    return Hijacked()
+
+
+@routes.post("/exec/{id}/resize")
+async def resize_exec(request: web.Request) -> web.Response:
+    """Set the size of a command's terminal."""
+    await _exec_of(request).resize(*_size_of(request))
+    return web.Response()
+
+
+@routes.get("/exec/{id}/json")
+async def inspect_exec(request: web.Request) -> web.Response:
+    """Describe a command."""
+    return answer(_exec_of(request).document())
+
+
+def _exec_of(request: web.Request) -> execs.Exec:
+    return engine_of(request).streams.execs.find(request.match_info["id"])
+
+
+@routes.get("/containers/{name}/logs")
+async def logs(request: web.Request) -> web.StreamResponse:
+    """Send a container's log."""
+    if not _outputs(request):
+        raise BadRequest("Bad parameters: you must choose at least one stream")
+    container = container_of(request)
+    tty = container.config["Tty"]
+    batches = engine_of(request).streams.log_of(container, _wanted(request, container), flag(request, "follow"))
+    response = web.StreamResponse(headers={"Content-Type": content_type(request, tty)})
+    async with aclosing(batches):
+        async for batch in batches:
+            await response.prepare(request)
+            if batch:
+                await response.write(b"".join(frame(stream, data, tty) for stream, data in batch))
+    return response
+
+
+def _wanted(request: web.Request, container: Container) -> Wanted:
+    tail, config = request.query.get("tail", ""), container.config
+    details = details_of(container.host["LogConfig"]["Config"] or {}, config["Labels"] or {}, config["Env"] or [])
+    return Wanted(
+        _outputs(request),
+        tail=int(tail) if tail.isdecimal() else -1,
+        since_ns=parse_time(request.query.get("since") or "0"),
+        until_ns=parse_time(request.query.get("until") or "0"),
+        timestamps=flag(request, "timestamps"),
+        details=details if flag(request, "details") else None,
+    )
+
+
+@routes.get("/containers/{name}/stats")
+async def stats(request: web.Request) -> web.StreamResponse:
+    """Send a container's resource usage each second, or once. Unless it is one-shot, once takes two samples."""
+    container, stream, at_once = container_of(request), flag(request, "stream", True), flag(request, "one-shot")
+    if stream and at_once:
+        raise BadRequest("cannot have stream=true and one-shot=true")
+    async with aclosing(engine_of(request).streams.stats_of(container)) as samples:
+        if not stream:
+            first: Any = await anext(samples)
+            return answer(await anext(samples, first) if container.is_running and not at_once else first)
+        lines = Lines(request)
+        async for each in samples:
+            await lines.send(each)
+    return lines
+
+
+@routes.get("/containers/{name}/top")
+async def top(request: web.Request) -> web.Response:
+    """List a container's processes, with the host's process ids."""
+    return answer(await engine_of(request).streams.top(container_of(request), request.query.get("ps_args", "")))

@@ -1,0 +1,142 @@
+"""Health checks: runs a container's test again and again, and keeps Docker's State.Health.
+
+The verdict is saved with the container's state, so the next engine goes on where this one has stopped.
+"""
+
+import asyncio
+import time
+from dataclasses import dataclass
+from typing import Self
+
+from cri_runtime.engine.containers.lifecycle import Lifecycle
+from cri_runtime.engine.containers.record import Container, Document
+from cri_runtime.engine.containers.views import timestamp
+from cri_runtime.engine.errors import Conflict
+from cri_runtime.engine.streams.execs import Execs
+from cri_runtime.engine.streams.taps import Tap
+from knarr.streams.channels import STDERR, STDOUT
+from knarr.units import format_duration
+
+RESULTS_KEPT = 5
+OUTPUT_BYTES_MAX = 4096
+SECOND = 10**9
+
+
+@dataclass(frozen=True)
+class Check:
+    """A container's health check, with Docker's defaults. Times are in nanoseconds. Pure."""
+
+    command: list[str]
+    interval: int
+    timeout: int
+    start_period: int
+    start_interval: int
+    retries: int
+
+    @classmethod
+    def of(cls, config: Document) -> Self | None:
+        """The check of a container's Config; None if it has none."""
+        given = config["Healthcheck"] or {}
+        kind, *words = given.get("Test") or ["NONE"]
+        if kind not in ("CMD", "CMD-SHELL") or not words:
+            return None
+        shell = (config["Shell"] or ["/bin/sh", "-c"]) if kind == "CMD-SHELL" else []
+        return cls(
+            [*shell, *words],
+            given["Interval"] or 30 * SECOND,
+            given["Timeout"] or 30 * SECOND,
+            given["StartPeriod"],
+            given["StartInterval"] or 5 * SECOND,
+            given["Retries"] or 3,
+        )
+
+    def pause(self, status: str, age: int) -> int:
+        """The time until the next test, ``age`` after the container's start."""
+        return self.start_interval if status == "starting" and age < self.start_period else self.interval
+
+    def judge(self, health: Document, result: Document, age: int) -> Document:
+        """State.Health after a test that began ``age`` after the container's start. Failures in the start period do
+        not count until the first success."""
+        status, streak = health["Status"], health["FailingStreak"]
+        if result["ExitCode"] == 0:
+            status, streak = "healthy", 0
+        elif status != "starting" or age >= self.start_period:
+            streak += 1
+            status = "unhealthy" if streak >= self.retries else status
+        return {"Status": status, "FailingStreak": streak, "Log": [*health["Log"], result][-RESULTS_KEPT:]}
+
+
+class Health:
+    """The checks of all running containers. It is a :class:`lifecycle.Observer`."""
+
+    def __init__(self, containers: Lifecycle, execs: Execs) -> None:
+        self._containers, self._execs = containers, execs
+        self._tasks: dict[Container, asyncio.Task[None]] = {}
+        self._fresh: set[Container] = set()
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether a container is checked."""
+        return bool(self._tasks)
+
+    async def before_start(self, container: Container) -> None:
+        """The verdict of the last run does not count for this one."""
+        self._fresh.add(container)
+
+    def started(self, container: Container) -> None:
+        """Begin to check a container."""
+        if check := Check.of(container.config):
+            state = container.state
+            if container in self._fresh or not state.health:
+                state.health = {"Status": "starting", "FailingStreak": 0, "Log": (state.health or {}).get("Log", [])}
+            self._tasks[container] = asyncio.create_task(self._watch(container, check), name="health")
+        self._fresh.discard(container)
+
+    async def ended(self, container: Container) -> None:
+        """Stop checking. As in Docker, a container that does not run is unhealthy."""
+        self._fresh.discard(container)
+        if task := self._tasks.pop(container, None):
+            task.cancel()
+        if (health := container.state.health) and health["Status"] != "unhealthy":
+            health["Status"] = "unhealthy"
+            container.save_state()
+
+    def removed(self, container: Container) -> None:
+        """Nothing is left to do after the container's end."""
+
+    async def _watch(self, container: Container, check: Check) -> None:
+        state = container.state
+        while before := state.health:
+            await asyncio.sleep(check.pause(before["Status"], time.time_ns() - state.started_at) / SECOND)
+            began = time.time_ns()
+            try:
+                code, output = await self._test(container, check)
+            except Conflict:  # it is paused
+                continue
+            if container.is_paused:
+                continue
+            result = {"Start": timestamp(began), "End": timestamp(time.time_ns()), "ExitCode": code, "Output": output}
+            state.health = check.judge(before, result, began - state.started_at)
+            container.save_state()
+            if state.health["Status"] != before["Status"]:
+                self._containers.announce(container, f"health_status: {state.health['Status']}")
+
+    async def _test(self, container: Container, check: Check) -> tuple[int, str]:
+        """Run the test once; its exit code, -1 if it has none, and its output. Raises Conflict."""
+        command = self._execs.create(container, {"Cmd": check.command, "AttachStdout": True, "AttachStderr": True})
+        output, is_late = b"", False
+        task = self._execs.start(command, tap := Tap((STDOUT, STDERR)), stays=False)
+        try:
+            await command.begun.wait()  # the timeout is the test's own, not that of a busy node
+            async with asyncio.timeout(check.timeout / SECOND):
+                async for _, data in tap:
+                    output = (output + data)[: OUTPUT_BYTES_MAX + 1]
+        except TimeoutError:
+            is_late = True
+        finally:
+            task.cancel()
+            self._execs.forget(command)
+        text = output[:OUTPUT_BYTES_MAX].decode(errors="replace") + ("..." if len(output) > OUTPUT_BYTES_MAX else "")
+        if is_late:
+            return -1, f"Health check exceeded timeout ({format_duration(check.timeout)})" + (text and f": {text}")
+        return (-1, command.failure) if command.failure or command.exit_code is None else (command.exit_code, text)

@@ -1,0 +1,253 @@
+"""Exec: further commands in running containers. Their records are in memory only, as in Docker."""
+
+import asyncio
+import json
+import os
+import time
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from cri_runtime.engine.containers.lifecycle import Lifecycle
+from cri_runtime.engine.containers.record import Container
+from cri_runtime.engine.errors import FAILURES, BadRequest, Conflict, NotFound, worded
+from cri_runtime.engine.runtime import Runtime
+from cri_runtime.engine.shapes import Words, conform
+from cri_runtime.engine.streams.links import AT_ONCE, Link, linked
+from cri_runtime.engine.streams.taps import Client, Tap, first, parse_keys, pass_input
+from knarr.streams.channels import STDERR, STDOUT
+from protos.cri import runtime_pb2 as cri
+
+CONFIG = {
+    **dict.fromkeys(("AttachStdin", "AttachStdout", "AttachStderr", "Tty", "Privileged"), bool),
+    **dict.fromkeys(("User", "WorkingDir", "DetachKeys"), str),
+    "Cmd": Words,
+    "Env": [str],
+    "ConsoleSize": [int],
+}
+"""The shape of Docker's ExecConfig."""
+KEPT_S = 300.0
+"""How long a command is remembered that has ended, or was never started."""
+RESIZE_PATIENCE_S = 10.0
+NOT_FOUND, CANNOT_INVOKE, LOST = 127, 126, 255
+
+
+@dataclass
+class Exec:
+    """One command."""
+
+    container: Container
+    config: dict[str, Any]
+    id: str = field(default_factory=lambda: os.urandom(32).hex())
+    pid: int = 0
+    exit_code: int | None = None
+    failure: str = ""
+    """Why it could not be run."""
+    task: asyncio.Task[None] | None = None
+    """Runs it. Cancelling kills a command that does not stay."""
+    link: Link | None = None
+    begun: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set when it runs, or has failed to."""
+    used_at: float = field(default_factory=time.monotonic)
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it was started, and has not ended."""
+        return self.task is not None and self.exit_code is None
+
+    @property
+    def streams(self) -> list[int]:
+        """The outputs that its client wants."""
+        return [stream for stream, name in ((STDOUT, "AttachStdout"), (STDERR, "AttachStderr")) if self.config[name]]
+
+    def document(self) -> dict[str, Any]:
+        """Docker's ExecInspect."""
+        config = self.config
+        process = {"tty": config["Tty"], "entrypoint": config["Cmd"][0], "arguments": config["Cmd"][1:]}
+        process["privileged"] = config["Privileged"]
+        user = config["User"] or self.container.config["User"]
+        return {
+            "ID": self.id,
+            "Running": self.is_running,
+            "ExitCode": self.exit_code,
+            "ProcessConfig": process | ({"user": user} if user else {}),
+            **{f"Open{name}": config[f"Attach{name}"] for name in ("Stdin", "Stderr", "Stdout")},
+            "CanRemove": False,
+            "ContainerID": self.container.id,
+            "DetachKeys": "",
+            "Pid": self.pid,
+        }
+
+    async def resize(self, width: int, height: int) -> None:
+        """Set the size of its terminal. Clients ask while it starts, so wait for that. Raises Conflict."""
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self.begun.wait(), RESIZE_PATIENCE_S)
+        if self.link is None:
+            raise Conflict(f"exec {self.id} is not running")
+        await self.link.resize(width, height)
+
+
+class Execs:
+    """The commands of all containers."""
+
+    def __init__(self, runtime: Runtime, containers: Lifecycle) -> None:
+        self._runtime, self._containers = runtime, containers
+        self._execs: dict[str, Exec] = {}
+        self._swept_at = 0.0
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether a command runs, or waits for its start."""
+        self._sweep()
+        return any(each.exit_code is None for each in self._execs.values())
+
+    def ids_in(self, container: Container) -> list[str]:
+        """The commands of a container that have not ended."""
+        return [each.id for each in self._execs.values() if each.container is container and each.exit_code is None]
+
+    def create(self, container: Container, given: dict[str, Any]) -> Exec:
+        """Register a command. ``given``: fields of CONFIG. Raises BadRequest, Conflict, Unsupported."""
+        config = conform(given, CONFIG)
+        if not config["Cmd"]:
+            raise BadRequest("No exec command specified")
+        _require_runnable(container)
+        parse_keys(config["DetachKeys"])
+        if _differences(config):
+            self._runtime.require_ours("The user, environment, working directory or privileges of an exec")
+        self._sweep()
+        command = Exec(container, config)
+        self._execs[command.id] = command
+        self.publish(command, f"exec_create: {_line(command)}")
+        return command
+
+    def find(self, id: str) -> Exec:
+        """The command with this id. Raises NotFound."""
+        if id not in self._execs:
+            raise NotFound(f"No such exec instance: {id}")
+        return self._execs[id]
+
+    def forget(self, *commands: Exec) -> None:
+        """Drop the records of commands."""
+        for command in commands:
+            self._execs.pop(command.id, None)
+
+    def forget_all_in(self, container: Container) -> None:
+        """Drop the records of a container that is removed."""
+        self.forget(*(each for each in self._execs.values() if each.container is container))
+
+    def _sweep(self) -> None:
+        if (now := time.monotonic()) - self._swept_at > KEPT_S / 10:
+            self._swept_at = now
+            self.forget(*(each for each in self._execs.values() if not each.is_running and now - each.used_at > KEPT_S))
+
+    def publish(self, command: Exec, action: str, **attributes: str) -> None:
+        """Publish an event of the command's container."""
+        self._containers.announce(command.container, action, execID=command.id, **attributes)
+
+    def start(self, command: Exec, tap: Tap | None, stays: bool = True) -> asyncio.Task[None]:
+        """Run a command, with its output going to ``tap``; None detaches it. With ``stays`` it outlives the engine.
+        Raises Conflict; a later failure is in ``command.failure``."""
+        if command.task is not None:
+            state = "is already running" if command.is_running else "has already run"
+            raise Conflict(f"exec command {command.id} {state}")
+        _require_runnable(command.container)
+        self.publish(command, f"exec_start: {_line(command)}")
+        command.task = asyncio.create_task(self._run(command, tap, stays), name="exec")
+        return command.task
+
+    async def serve(self, command: Exec, tap: Tap, client: Client) -> None:
+        """Join a client to a started command, until one of them ends or the client detaches. As in Docker, the reason
+        why a command cannot run is its output. Raises ConnectionError."""
+        try:
+            await first(tap.pour(client), self._listen(command, client))
+        finally:
+            if command.link is not None:
+                await command.link.close_input()
+        if command.failure:
+            await client.write(STDERR if STDERR in command.streams else STDOUT, f"{command.failure}\r\n".encode())
+
+    async def _listen(self, command: Exec, client: Client) -> None:
+        await command.begun.wait()
+        config = command.config
+        if (link := command.link) is not None and config["AttachStdin"]:
+            if await pass_input(client, link, parse_keys(config["DetachKeys"]) if config["Tty"] else b""):
+                return self.publish(command, "exec_detach")
+            await link.close_input()
+        return await client.gone()
+
+    async def _run(self, command: Exec, tap: Tap | None, stays: bool) -> None:
+        code = LOST
+        try:
+            code = await self._carry(command, tap, stays)
+        except FAILURES as err:
+            command.failure, code = failure_of(command.config["Cmd"][0], str(worded(err)), bool(command.pid))
+        finally:
+            command.exit_code, command.link, command.used_at = code, None, time.monotonic()
+            command.begun.set()
+            self.publish(command, "exec_die", exitCode=str(code))
+            if tap is not None:
+                tap.end()
+
+    async def _carry(self, command: Exec, tap: Tap | None, stays: bool) -> int:
+        config, tty = command.config, command.config["Tty"]
+        streams = command.streams if tap is not None else []
+        has_input = tap is not None and config["AttachStdin"]
+        request = cri.ExecRequest(container_id=command.container.cri_id, cmd=config["Cmd"], tty=tty)
+        request.stdout, request.stderr = tty or STDOUT in streams, not tty and STDERR in streams
+        request.stdin = has_input or not (request.stdout or request.stderr)  # CRI wants one stream at least
+        metadata = [AT_ONCE, ("knarr-exec", json.dumps({**_differences(config), "stays": stays}))]
+        if tty and len(size := config["ConsoleSize"] or []) == 2:
+            metadata.append(("knarr-terminal-size", f"{size[1]}x{size[0]}"))
+        url, _, pid = (await self._runtime.cri.Exec(request, metadata=metadata)).url.partition("#")
+        command.pid = int(pid or 0)
+        async with linked(url) as link:
+            command.link = link
+            command.begun.set()
+            if request.stdin and not has_input:
+                await link.close_input()
+            async for stream, data in link.output():
+                if tap is not None:
+                    await tap.put(stream, data)
+            return link.exit_code()
+
+
+def require_running(container: Container) -> None:
+    """Raises Conflict unless the container has processes."""
+    if container.is_restarting:
+        raise Conflict(f"Container {container.id} is restarting, wait until the container is running")
+    if not container.is_running:
+        raise Conflict(f"container {container.id} is not running")
+
+
+def _require_runnable(container: Container) -> None:
+    require_running(container)
+    if container.is_paused:
+        raise Conflict(f"Container {container.id} is paused, unpause the container before exec")
+
+
+def failure_of(program: str, cause: str, has_run: bool) -> tuple[str, int]:
+    """Pure: Docker's text and exit code for a command that the runtime reports as failed."""
+    if has_run:
+        return f"the runtime has lost the command: {cause}", LOST
+    if user := cause.partition('has no user "')[2].partition('"')[0]:
+        return f"unable to find user {user}: no matching entries in passwd file", CANNOT_INVOKE
+    is_missing = "no such program" in cause or "executable file not found" in cause
+    if "no such program" in cause:
+        reason = (
+            f"stat {program}: no such file or directory" if "/" in program else "executable file not found in $PATH"
+        )
+        cause = f'exec: "{program}": {reason}'
+    text = f"OCI runtime exec failed: exec failed: unable to start container process: {cause}"
+    return text, NOT_FOUND if is_missing else CANNOT_INVOKE
+
+
+def _differences(config: dict[str, Any]) -> dict[str, Any]:
+    """Pure: how a command differs from the container's first process. CRI has no fields for that."""
+    env = [each for each in config["Env"] or () if "=" in each]
+    how = {"user": config["User"], "cwd": config["WorkingDir"], "env": env, "privileged": config["Privileged"]}
+    return {name: value for name, value in how.items() if value}
+
+
+def _line(command: Exec) -> str:
+    program, *arguments = command.config["Cmd"]
+    return f"{program} {' '.join(arguments)}"

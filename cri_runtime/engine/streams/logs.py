@@ -1,0 +1,115 @@
+"""Reads a container's log. The runtime writes it in CRI's format, whichever driver the container names."""
+
+import asyncio
+import os
+import re
+import time
+from collections.abc import AsyncGenerator, Callable, Collection, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote_plus
+
+from cri_runtime.engine.filters import _is_in
+from cri_runtime.engine.streams.taps import first
+from knarr.crilog import Entry, parse
+from knarr.linux.libc import syscall
+from knarr.logreader import LogReader
+from knarr.programs import wait_readable
+from knarr.streams.channels import STDERR, STDOUT
+
+BATCH_LINES = 512
+POLL_S = 0.2
+"""The pause between reads of a followed log, if the user has no inotify instance left."""
+IN_MODIFY = 2
+
+
+def details_of(options: dict[str, str], labels: dict[str, str], env: list[str]) -> str:
+    """Pure: the labels and variables that the log's options select, as ``logs --details`` shows them."""
+    shown = {"tag": options["tag"]} if options.get("tag") else {}
+    variables = {name: value for name, _, value in (each.partition("=") for each in env)}
+    for kind, values in (("labels", labels), ("env", variables)):
+        names, pattern = options.get(kind, "").split(","), options.get(f"{kind}-regex")
+        shown |= {name: value for name, value in values.items() if name in names or (pattern and _is_in(pattern, name))}
+    return ",".join(f"{quote_plus(name)}={quote_plus(value)}" for name, value in sorted(shown.items()))
+
+
+@dataclass(frozen=True)
+class Wanted:
+    """Which entries a client wants, and in which form."""
+
+    streams: Collection[int]
+    tail: int = -1
+    since_ns: int = 0
+    until_ns: int = 0
+    timestamps: bool = False
+    details: str | None = None
+
+    def render(self, entry: Entry) -> tuple[int, bytes] | None:
+        """Pure: (stream, bytes) of an entry; None if it is not wanted."""
+        stream = STDOUT if entry.stream == "stdout" else STDERR
+        if stream not in self.streams:
+            return None
+        if self.since_ns or self.until_ns:
+            at_ns = _nanoseconds(entry.stamp)
+            if not self.since_ns <= at_ns <= (self.until_ns or at_ns):
+                return None
+        prefix = (f"{entry.stamp} " if self.timestamps else "") + ("" if self.details is None else f"{self.details} ")
+        return stream, prefix.encode() + entry.text
+
+
+def _nanoseconds(stamp: str) -> int:
+    """Pure: a time in RFC 3339 since the epoch. ``datetime`` alone would keep only microseconds."""
+    fraction = re.search(r"\.(\d{1,9})", stamp)
+    seconds = int(datetime.fromisoformat(stamp).replace(microsecond=0).timestamp())
+    return seconds * 10**9 + (int(fraction[1].ljust(9, "0")) if fraction else 0)
+
+
+async def read_log(
+    path: Path, wanted: Wanted, ended: asyncio.Event | None = None
+) -> AsyncGenerator[list[tuple[int, bytes]], None]:
+    """The entries of a log as (stream, bytes), in batches that may be empty. With ``ended`` the log is followed until
+    that is set, or until the time ``wanted.until_ns``."""
+    with ExitStack() as stack:
+        changed = stack.enter_context(_watched(path.parent)) if ended else None
+        try:
+            reader = LogReader(path)
+        except FileNotFoundError:  # the container has never run
+            return
+        stack.callback(reader.close)
+        reader.seek_tail(wanted.tail, parts=True)
+        while True:
+            left_s = (wanted.until_ns - time.time_ns()) / 1e9 if wanted.until_ns else float("inf")
+            is_last = ended is None or ended.is_set() or left_s < 0
+            batch = []
+            for count, line in enumerate(reader.lines(), 1):
+                if (entry := parse(line[:-1])) and (shown := wanted.render(entry)):
+                    batch.append(shown)
+                if count % BATCH_LINES == 0:
+                    yield batch
+                    batch = []
+                    await asyncio.sleep(0)  # a long log must not keep other requests waiting
+            yield batch
+            if is_last or not (ended and changed):
+                return
+            await first(changed(), ended.wait(), asyncio.sleep(min(left_s, 3600)))
+
+
+@contextmanager
+def _watched(directory: Path) -> Iterator[Callable[[], Any]]:
+    """A coroutine function that waits until a file in ``directory`` has been written to. Source: inotify(7)."""
+
+    async def changed() -> None:
+        await wait_readable(fd)
+        os.read(fd, 1 << 16)
+
+    with ExitStack() as stack:
+        wait: Callable[[], Any] = lambda: asyncio.sleep(POLL_S)  # noqa: E731
+        with suppress(OSError):
+            fd = syscall("inotify_init1", os.O_NONBLOCK | os.O_CLOEXEC)
+            stack.callback(os.close, fd)
+            syscall("inotify_add_watch", fd, os.fsencode(directory), IN_MODIFY)
+            wait = changed
+        yield wait

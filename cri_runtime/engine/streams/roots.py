@@ -1,0 +1,112 @@
+"""Opens a container's root file system, so that paths can be resolved inside it."""
+
+import os
+import stat
+import tempfile
+from collections.abc import AsyncIterator, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, asynccontextmanager, contextmanager
+from pathlib import Path
+from typing import Any
+
+from cri_runtime.engine.errors import Unsupported
+from cri_runtime.engine.runtime import Runtime
+from cri_runtime.linux.namespace import unshare
+from knarr.linux.archives import pack, unpack
+from knarr.linux.constants import CLONE_NEWNS, MS_PRIVATE, MS_REC
+from knarr.linux.mount import make_readonly, mount, move_mount, open_tree
+from knarr.linux.overlay import mount_layers, mount_overlay
+from knarr.linux.paths import Held, ensure, openat2
+from knarr.linux.trees import remove_tree
+
+Bind = tuple[str, str, bool]
+"""(source on the host, target in the container, read-only)."""
+_DIRECTORY = os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
+
+
+@asynccontextmanager
+async def root_of_running(runtime: Runtime, cri_id: str) -> AsyncIterator[int | None]:
+    """The root as the container's processes see it; None if it does not run. Raises CallFailed."""
+    with ExitStack() as stack:
+        root = None
+        if pid := (await runtime.status(cri_id))[1].get("pid"):
+            try:
+                root = stack.enter_context(Held(os.open(f"/proc/{pid}/root", _DIRECTORY)))
+            except (FileNotFoundError, ProcessLookupError):
+                pid = 0
+        is_same = pid and (await runtime.status(cri_id))[1].get("pid") == pid  # so the pid was not reused
+        yield root if is_same else None
+
+
+async def layers_of(runtime: Runtime, cri_id: str) -> dict[str, Any]:
+    """The runtime's spec of a container, which names its layers. Raises Unsupported, CallFailed."""
+    spec: dict[str, Any] = (await runtime.status(cri_id))[1].get("spec") or {}
+    if not spec.get("upper"):
+        raise Unsupported("this runtime does not say where a container's layers are")
+    return spec
+
+
+@contextmanager
+def merged(spec: dict[str, Any], binds: Sequence[Bind] = (), writable: bool = False) -> Iterator[int]:
+    """The layers of ``spec`` as one tree, with ``binds`` in it. Only a tree that is not ``writable`` and has no binds
+    may be opened while the container runs. Raises OSError."""
+    with ExitStack() as stack:
+        with ThreadPoolExecutor(1, "root") as thread:  # a thread of its own, since it leaves the mount namespace
+            root = thread.submit(stack.enter_context, _mounted(spec, binds, writable)).result()
+        yield root
+
+
+@contextmanager
+def _mounted(spec: dict[str, Any], binds: Sequence[Bind], writable: bool) -> Iterator[int]:
+    """Mount the tree in a new namespace of the calling thread. Nobody else sees it, and a crash leaves no mount."""
+    place = Path(tempfile.mkdtemp(prefix="view-", dir=Path(spec["upper"]).parent))  # overlayfs wants the same disk
+    try:
+        unshare(CLONE_NEWNS)
+        mount("", "/", "", MS_REC | MS_PRIVATE)
+        for name in ("work", "root"):
+            (place / name).mkdir()
+        if writable or binds:
+            mount_overlay(spec["lower"], spec["upper"], str(place / "work"), str(place / "root"))
+        else:
+            mount_layers([spec["upper"], *spec["lower"]], "", str(place / "root"))
+        with (
+            Held(os.open("/proc/thread-self/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)),
+            Held(os.open(place / "root", _DIRECTORY)) as root,
+        ):
+            for bind in sorted(binds, key=lambda bind: bind[1].count("/")):
+                _bind(root, *bind)
+            if not writable:
+                make_readonly(root)
+            yield root
+    finally:
+        remove_tree(place)
+
+
+def _bind(root: int, source: str, target: str, readonly: bool) -> None:
+    with Held(open_tree(source)) as tree:
+        is_file = not stat.S_ISDIR(os.fstat(tree).st_mode)
+        with Held(ensure(root, target, is_file=is_file)) as point:
+            move_mount(tree, point, target)
+        if readonly:
+            make_readonly(tree)
+
+
+def fill_volumes(spec: dict[str, Any], volumes: Sequence[tuple[str, str]]) -> None:
+    """Copy into new volumes what the image has at their targets: contents, owner and mode. ``volumes``: (target, the
+    host's directory). Raises OSError."""
+    with merged(spec) as root:
+        for target, source in volumes:
+            _fill(root, target, source)
+
+
+def _fill(root: int, target: str, source: str) -> None:
+    try:
+        with Held(openat2(root, target, _DIRECTORY)) as directory:
+            info = os.fstat(directory)
+    except (FileNotFoundError, NotADirectoryError):
+        return
+    with tempfile.TemporaryFile(dir=source) as archive, Held(os.open(source, _DIRECTORY)) as into:
+        archive.writelines(pack(root, f"{target}/.", ""))
+        unpack(into, "/", archive)
+    os.chown(source, info.st_uid, info.st_gid)
+    Path(source).chmod(stat.S_IMODE(info.st_mode))

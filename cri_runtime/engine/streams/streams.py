@@ -1,0 +1,148 @@
+"""The streams of all containers. It follows their lives as a :class:`lifecycle.Observer`."""
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from cri_runtime.cgroups import detect
+from cri_runtime.engine.containers.containers import Containers
+from cri_runtime.engine.containers.record import Container
+from cri_runtime.engine.errors import Conflict, Unsupported
+from cri_runtime.engine.runtime import Runtime
+from cri_runtime.engine.streams import usage
+from cri_runtime.engine.streams.consoles import Console
+from cri_runtime.engine.streams.execs import Execs, require_running
+from cri_runtime.engine.streams.files import Files
+from cri_runtime.engine.streams.logs import Wanted, read_log
+from cri_runtime.engine.streams.taps import Client, Tap, first
+from cri_runtime.engine.volumes import Volumes
+from knarr.rpc.calls import CallFailed
+
+SAMPLE_S = 1.0
+
+
+@dataclass(frozen=True)
+class Attach:
+    """What a client asks for when it attaches."""
+
+    outputs: Collection[int]
+    stdin: bool
+    keys: bytes
+    logs: bool
+    """Send the log first."""
+    stream: bool
+    """Stay until the container's end."""
+
+
+class Streams:
+    """Attach, logs and usage; with :attr:`execs` and :attr:`files`. All raise EngineError, CallFailed, OSError."""
+
+    def __init__(self, runtime: Runtime, containers: Containers, volumes: Volumes) -> None:
+        self._runtime, self._containers = runtime, containers
+        self.execs = Execs(runtime, containers)
+        self.files = Files(runtime, volumes)
+        self._consoles: dict[Container, Console] = {}
+
+    def _console(self, container: Container) -> Console:
+        if container not in self._consoles:
+            self._consoles[container] = Console(self._runtime, container)
+        return self._consoles[container]
+
+    async def before_start(self, container: Container) -> None:
+        """Open the output for the clients that wait."""
+        await self._console(container).before_start()
+
+    def started(self, container: Container) -> None:
+        """Let the clients' input in."""
+        self._console(container).started()
+
+    async def ended(self, container: Container) -> None:
+        """Take the rest of the output, before the sandbox goes."""
+        if console := self._consoles.pop(container, None):
+            await console.finish()
+
+    def removed(self, container: Container) -> None:
+        """End the streams of clients that wait for a start."""
+        self.execs.forget_all_in(container)
+        if console := self._consoles.pop(container, None):
+            console.close()
+
+    @asynccontextmanager
+    async def attached(self, container: Container, how: Attach) -> AsyncIterator[Callable[[Client], Awaitable[None]]]:
+        """Collect a container's output from now on. Yields the function that serves the client, so that the client
+        learns of the attach only when it is in effect."""
+        if container.is_paused:
+            raise Conflict(f"container {container.id} is paused, unpause the container before attach")
+        if container.is_restarting:
+            raise Conflict(f"container {container.id} is restarting, wait until the container is running")
+        console = self._console(container)
+        async with AsyncExitStack() as stack:
+            tap = await stack.enter_async_context(console.tapped(how.outputs)) if how.stream else None
+            self._containers.announce(container, "attach")
+            yield partial(self._serve, container, how, console, tap)
+
+    async def _serve(
+        self, container: Container, how: Attach, console: Console, tap: Tap | None, client: Client
+    ) -> None:
+        async def listen() -> None:
+            config = container.config
+            if how.stdin and config["OpenStdin"]:
+                if await console.take_input(client, how.keys):
+                    return self._containers.announce(container, "detach")
+                if config["Tty"] or not config["StdinOnce"]:  # the container's input stays open, so the client leaves
+                    return None
+            return await client.gone()
+
+        if how.logs:
+            async with aclosing(read_log(container.log_path, Wanted(how.outputs))) as batches:
+                async for batch in batches:
+                    for stream, data in batch:
+                        await client.write(stream, data)
+        if tap is not None:
+            await first(tap.pour(client), listen())
+
+    async def resize(self, container: Container, width: int, height: int) -> None:
+        """Set the size of a container's terminal."""
+        require_running(container)
+        await self._console(container).resize(width, height)
+        self._containers.announce(container, "resize", height=str(height), width=str(width))
+
+    def log_of(
+        self, container: Container, wanted: Wanted, follow: bool
+    ) -> AsyncGenerator[list[tuple[int, bytes]], None]:
+        """See :func:`read_log`. Following ends with the present run."""
+        if container.host["LogConfig"]["Type"] == "none":
+            raise Unsupported("configured logging driver does not support reading")
+        ended = self._console(container).ended if follow and container.is_running else None
+        return read_log(container.log_path, wanted, ended)
+
+    async def stats_of(self, container: Container) -> AsyncGenerator[dict[str, Any], None]:
+        """Docker's stats, now and then each second, until the container is removed."""
+        cgroups, has_network = detect(), container.host["NetworkMode"] != "host"
+        before = usage.sample(cgroups, {}, has_network)
+        removed = self._containers.wait(container, "removed")
+        try:
+            while not removed.done():
+                now = usage.sample(cgroups, await self._info(container), has_network)
+                names = {"name": f"/{container.name}", "id": container.id}
+                yield {**now, "preread": before["read"], "precpu_stats": before["cpu_stats"], **names}
+                before = now
+                await asyncio.wait([removed], timeout=SAMPLE_S)
+        finally:
+            removed.cancel()
+
+    async def top(self, container: Container, ps_args: str) -> dict[str, Any]:
+        """The processes in a container's cgroup. Others may share its process namespace, and do not count."""
+        require_running(container)
+        cgroup = usage.cgroup_of(await self._info(container))
+        processes = await usage.top(detect().pids(cgroup) if cgroup else [], ps_args)
+        self._containers.announce(container, "top")
+        return processes
+
+    async def _info(self, container: Container) -> dict[str, Any]:
+        with suppress(CallFailed):  # it is being removed
+            return (await self._runtime.status(container.cri_id))[1] if container.is_running else {}
+        return {}

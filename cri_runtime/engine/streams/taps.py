@@ -1,0 +1,141 @@
+"""One client of a process's streams: the output that waits for it, and the input that it sends."""
+
+import asyncio
+import re
+from collections import deque
+from collections.abc import AsyncIterator, Collection, Coroutine
+from typing import Any, Protocol
+
+from cri_runtime.engine.errors import BadRequest
+from cri_runtime.engine.streams.links import Link
+
+BACKLOG_BYTES = 256 << 10
+"""The process waits while a client lags by more than this."""
+DEFAULT_KEYS = "ctrl-p,ctrl-q"
+
+
+class Client(Protocol):
+    """The connection of a client."""
+
+    async def read(self) -> bytes:
+        """The next input; empty at its end."""
+
+    async def write(self, stream: int, data: bytes) -> None:
+        """Send output of STDOUT or STDERR, waiting while the client is slow. Raises ConnectionError."""
+
+    async def gone(self) -> None:
+        """Wait until the client has closed both halves of the connection."""
+
+
+class Tap:
+    """The output of ``streams`` that one reader has not taken yet."""
+
+    def __init__(self, streams: Collection[int]) -> None:
+        self._streams = streams
+        self._chunks: deque[tuple[int, bytes]] = deque()
+        self._size_bytes = 0
+        self._changed = asyncio.Event()
+        self._room = asyncio.Event()
+        self._is_limited = True
+        self._has_ended = False
+
+    async def put(self, stream: int, data: bytes) -> None:
+        """Add output, and wait while the reader lags."""
+        if stream in self._streams and not self._has_ended:
+            self._chunks.append((stream, data))
+            self._size_bytes += len(data)
+            self._changed.set()
+            while self._is_limited and self._size_bytes > BACKLOG_BYTES:
+                self._room.clear()
+                await self._room.wait()
+
+    def lift_limit(self) -> None:
+        """Never wait for the reader again."""
+        self._is_limited = False
+        self._room.set()
+
+    def end(self) -> None:
+        """Take no more output. The reader still gets what is there."""
+        self._has_ended = True
+        self._changed.set()
+        self.lift_limit()
+
+    async def __aiter__(self) -> AsyncIterator[tuple[int, bytes]]:
+        """(stream, bytes) until the end."""
+        while self._chunks or not self._has_ended:
+            if not self._chunks:
+                self._changed.clear()
+                await self._changed.wait()
+                continue
+            stream, data = self._chunks.popleft()
+            self._size_bytes -= len(data)
+            self._room.set()
+            yield stream, data
+
+    async def pour(self, client: Client) -> None:
+        """Send all output to a client. Raises ConnectionError."""
+        async for stream, data in self:
+            await client.write(stream, data)
+
+
+async def first(*works: Coroutine[Any, Any, Any]) -> None:
+    """Run all until one ends, and raise its error. The others are cancelled."""
+    tasks = [asyncio.create_task(work) for work in works]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        done.pop().result()
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def pass_input(client: Client, link: Link, keys: bytes) -> bool:
+    """Pass a client's input on until its end, or until it has the detach ``keys``: then the result is True."""
+    watcher = DetachKeys(keys)
+    while chunk := await client.read():
+        passed, is_detached = watcher.feed(chunk)
+        if passed:
+            await link.write(passed)
+        if is_detached:
+            return True
+    return False
+
+
+def parse_keys(text: str) -> bytes:
+    """Pure: ``ctrl-p,ctrl-q``, which is the default, as the bytes that a terminal sends. Raises BadRequest."""
+    sequence = b""
+    for key in (text or DEFAULT_KEYS).split(","):
+        if len(key) == 1:
+            sequence += key.encode()
+        elif key == "DEL":
+            sequence += b"\x7f"
+        elif match := re.fullmatch(r"ctrl-([a-z@\[\\\]^_])", key):
+            sequence += bytes([ord(match[1].upper()) & 0x1F])
+        else:
+            raise BadRequest(f"Invalid detach keys ({text}) provided")
+    return sequence
+
+
+class DetachKeys:
+    """Finds the detach keys in what is typed. It holds back what may be the beginning of them. Pure."""
+
+    def __init__(self, keys: bytes) -> None:
+        self._keys, self._matched = keys, 0
+
+    def feed(self, data: bytes) -> tuple[bytes, bool]:
+        """(what to pass on, whether the sequence is complete)."""
+        if not self._keys:
+            return data, False
+        passed = bytearray()
+        for byte in data:
+            if byte != self._keys[self._matched]:
+                passed += self._keys[: self._matched]
+                self._matched = 0
+            if byte == self._keys[self._matched]:
+                self._matched += 1
+                if self._matched == len(self._keys):
+                    return bytes(passed), True
+            else:
+                passed.append(byte)
+        return bytes(passed), False

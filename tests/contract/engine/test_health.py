@@ -1,0 +1,66 @@
+"""Health checks of flags and of images."""
+
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import docker
+
+MS = 10**6
+
+
+def health(container: Any) -> dict[str, Any]:
+    container.reload()
+    return container.attrs["State"]["Health"]
+
+
+def run(client: docker.DockerClient, image: str = "busybox", **check: Any) -> Any:
+    return client.containers.run(image, ["sleep", "600"], detach=True, network_mode="none", healthcheck=check)
+
+
+def test_the_verdict_follows_the_test_also_with_a_new_engine(
+    node: Any, client: docker.DockerClient, eventually: Callable[..., Any]
+) -> None:
+    container = run(
+        client, test="cat /ok", interval=100 * MS, retries=2, start_period=600_000 * MS, start_interval=100 * MS
+    )
+    eventually(lambda: len(health(container)["Log"]) > 2)
+    assert (health(container)["Status"], health(container)["FailingStreak"]) == ("starting", 0)
+    container.exec_run("sh -c 'echo fine > /ok'")
+    eventually(lambda: health(container)["Status"] == "healthy")
+    assert health(container)["Log"][-1]["Output"] == "fine\n"
+    node.kill_engine()
+    assert client.api.containers(filters={"health": "healthy"})[0]["Status"].endswith("(healthy)")
+    container.exec_run("rm /ok")
+    eventually(lambda: health(container)["Status"] == "unhealthy")
+    filters = {"container": container.id, "event": "health_status"}
+    events = client.events(since=1, until=f"{time.time():.6f}", filters=filters, decode=True)
+    assert [event["Action"] for event in events] == ["health_status: healthy", "health_status: unhealthy"]
+    container.restart(timeout=0)
+    assert health(container)["Status"] == "starting"
+
+
+def test_a_slow_test_is_killed(client: docker.DockerClient, eventually: Callable[..., Any]) -> None:
+    container = run(
+        client,
+        test=["CMD", "sleep", "500"],
+        interval=600_000 * MS,
+        timeout=50 * MS,
+        start_period=1000 * MS,
+        start_interval=500 * MS,
+    )
+    result = eventually(lambda: health(container)["Log"])[0]
+    assert (result["ExitCode"], result["Output"]) == (-1, "Health check exceeded timeout (50ms)")
+    eventually(lambda: len(container.top()["Processes"]) == 1)
+
+
+def test_an_images_check_is_completed_or_turned_off_by_flags(
+    node: Any, client: docker.DockerClient, tmp_path: Path, eventually: Callable[..., Any]
+) -> None:
+    (tmp_path / "Dockerfile").write_text("FROM busybox\nHEALTHCHECK --interval=1h --retries=1 CMD exit 7\n")
+    node.ctl("image", "build", "--tag", "checked", str(tmp_path))
+    checked, unchecked = run(client, "checked", interval=50 * MS), run(client, "checked", test=["NONE"])
+    eventually(lambda: health(checked)["Status"] == "unhealthy")
+    assert health(checked)["Log"][0]["ExitCode"] == 7
+    assert "Health" not in client.api.inspect_container(unchecked.id)["State"]
