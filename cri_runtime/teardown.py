@@ -27,6 +27,7 @@ from cri_runtime.pod.sandboxes import Sandboxes
 from cri_runtime.pod.world import World
 from knarr.linux.constants import MNT_DETACH
 from knarr.linux.mount import umount2
+from knarr.linux.rights import may_isolate
 
 log = logging.getLogger(__name__)
 
@@ -51,6 +52,8 @@ class NoImages:
 
 async def teardown(config: Config) -> None:
     """Remove pods, mounts and network. Idempotent. Raises OSError if a daemon still uses ``config.root``."""
+    if not may_isolate():  # the daemon has only served images
+        return
     prepare(config)
     with sole_owner(config.root):
         network = make_network(config)

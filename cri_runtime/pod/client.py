@@ -16,6 +16,7 @@ from cri_runtime.pod import files, interpreter
 from cri_runtime.pod.errors import ShimFailed, SupervisorGone
 from cri_runtime.shim import messages
 from cri_runtime.shim.supervisor import SOCKET, SPARE, name_of
+from knarr.linux.rights import NO_CONTAINERS, may_isolate
 from knarr.programs import wait_readable
 
 log = logging.getLogger(__name__)
@@ -128,7 +129,9 @@ class Zygote:
         self._socket: socket.socket | None = None
 
     def start(self) -> None:
-        """Start the process. Raises OSError."""
+        """Start the process, unless it could not make namespaces. Raises OSError."""
+        if not may_isolate():
+            return
         self._socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with theirs:
             executable, command = interpreter.command()
@@ -136,6 +139,8 @@ class Zygote:
 
     def supervisor(self, kind: Kind) -> socket.socket:
         """Fork a supervisor without a pod; returns the connection to it, which the caller closes. Raises OSError."""
+        if self._socket is None and not may_isolate():
+            raise PermissionError(NO_CONTAINERS)
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
         with theirs:
             try:

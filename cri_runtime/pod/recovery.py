@@ -20,6 +20,7 @@ from cri_runtime.pod.records import ContainerRecord, SandboxRecord
 from cri_runtime.pod.sandboxes import Sandboxes
 from cri_runtime.pod.world import Container, Sandbox, World, container_name, sandbox_name
 from cri_runtime.shim.report import read as read_report
+from knarr.linux.rights import may_isolate
 from knarr.linux.trees import remove_tree
 
 log = logging.getLogger(__name__)
@@ -42,7 +43,7 @@ async def recover(world: World, sandboxes: Sandboxes, containers: Containers) ->
     world.ancestors.sweep()
     live = {s.record.id for s in world.sandboxes.values() if s.record.ready and not s.record.host_network}
     await world.network.reconcile(live)
-    if world.tasks is not None:  # not during a teardown
+    if world.tasks is not None and may_isolate():  # a teardown has no tasks
         world.tasks.create_task(world.network.keep(), name="packet filters")
 
 

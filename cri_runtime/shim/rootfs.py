@@ -28,7 +28,7 @@ from knarr.linux.constants import (
     RESOLVE_IN_ROOT,
     RESOLVE_NO_SYMLINKS,
 )
-from knarr.linux.mount import make_readonly, mount, move_mount, open_tree, pivot_root, umount2
+from knarr.linux.mount import make_readonly, mount, mount_sysfs, move_mount, open_tree, pivot_root, umount2
 from knarr.linux.overlay import mount_overlay
 from knarr.linux.paths import Held, ensure, openat2
 from knarr.linux.rights import RIGHTS
@@ -64,6 +64,8 @@ def make(spec: "Spec", user_namespace: int, step: Steps) -> int:
                 step(f"mount {fstype} on /{name}", f"/{name}")
                 if name == "proc" and spec["pid"] == "host" and RIGHTS.is_confined:  # only its owner may mount it anew
                     mount("/proc", _here(place), "", MS_BIND | MS_REC)
+                elif name == "sys":
+                    mount_sysfs(_here(place), flags)
                 else:
                     mount(fstype, _here(place), fstype, flags)
     if not taken("/sys/fs/cgroup"):

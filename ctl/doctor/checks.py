@@ -1,9 +1,12 @@
 """The table of all checks. ``docs/doctor.md`` explains each by its name."""
 
-from ctl.doctor import cgroups, clock, cluster, disk, environment, kernel, limits, neighbours, network
+from ctl.doctor import cgroups, clock, cluster, disk, environment, kernel, limits, neighbours, network, place
 from ctl.doctor.finding import Check
 
 CHECKS = (
+    Check("place-kind", place.kind, is_quick=True),
+    Check("place-rights", place.rights),
+    Check("place-ids", place.ids),
     Check("kernel-version", kernel.version, is_quick=True),
     Check("kernel-overlay", kernel.overlay, is_quick=True),
     Check("kernel-namespaces", kernel.namespaces, is_quick=True),
@@ -26,6 +29,7 @@ CHECKS = (
     Check("network-ports", network.ports),
     Check("network-ranges", network.ranges, is_quick=True),
     Check("network-firewall", network.firewall),
+    Check("network-outside", network.outside),
     Check("network-resolver", network.name_servers, is_quick=True),
     Check("network-proxy", network.proxies, is_quick=True),
     Check("other-engines", neighbours.engines),

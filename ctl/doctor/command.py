@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 def doctor(context: Context, output_format: str) -> None:
     """Check whether this machine can run a cluster, and say what to do where it cannot.
 
-    Nothing is changed. Exit code 1 when something prevents a cluster. Without root, what only root can see is left out,
-    and named.
+    Nothing is changed. Exit code 1 when something prevents a cluster. A user other than root gets the
+    checks for a cluster without root.
     """
     from ctl.doctor import report
     from ctl.doctor.checks import CHECKS

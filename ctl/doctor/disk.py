@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from ctl.doctor.facts import Facts
+from ctl.doctor.facts.place import CONTAINER
 from ctl.doctor.finding import Finding, error, note, ok, warning
 
 NO_UPPER = {
@@ -47,7 +48,8 @@ def upper_layer(facts: Facts) -> Iterator[Finding]:
         yield error(f"{disk.path} is on a file system that is read-only", _other_place())
     elif disk.filesystem in NO_UPPER or disk.filesystem.startswith("fuse"):
         what = f"{disk.path} is on {disk.filesystem}, into which overlayfs cannot write: containers do not start"
-        yield error(what, _other_place())
+        volume = f"start the container with a volume: -v knarr:{facts.layout.state_dir}"
+        yield error(what, volume if CONTAINER in facts.places else _other_place())
     else:
         yield ok(f"overlayfs can write into {disk.filesystem}")
 

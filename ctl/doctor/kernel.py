@@ -4,11 +4,11 @@ import re
 from collections.abc import Iterator
 
 from ctl.doctor.facts import Facts
+from ctl.doctor.facts.place import CONTAINER, WSL
 from ctl.doctor.finding import Finding, error, ok, warning
 
 OLDEST = (5, 10)
 MACHINES = ("x86_64", "aarch64")
-UPGRADE = "upgrade the distribution's kernel, then run: reboot"
 NAMESPACES = ("mnt", "uts", "ipc", "net", "pid", "cgroup")
 FEATURES = {
     "VETH": ("veth", "pods' network devices"),
@@ -26,17 +26,19 @@ FEATURES = {
 def version(facts: Facts) -> Iterator[Finding]:
     """Whether the kernel is new enough for the runtime's system calls, and the architecture is supported."""
     number = tuple(map(int, re.findall(r"\d+", facts.release)[:2]))
-    if number < OLDEST:
-        yield error(f"Linux {facts.release} is older than {'.'.join(map(str, OLDEST))}", UPGRADE)
+    if facts.release.endswith("-Microsoft"):
+        yield error("WSL 1 has no Linux kernel", "in Windows, run: wsl --set-version DISTRIBUTION 2")
+    elif number < OLDEST:
+        yield error(f"Linux {facts.release} is older than {'.'.join(map(str, OLDEST))}", _upgrade(facts))
     elif facts.machine not in MACHINES:
-        yield error(f"this machine is {facts.machine}", f"use one that is {' or '.join(MACHINES)}")
+        yield error(f"this machine is {facts.machine}", f"use a 64-bit system on {' or '.join(MACHINES)}")
     else:
         yield ok(f"Linux {facts.release} on {facts.machine}")
 
 
 def overlay(facts: Facts) -> Iterator[Finding]:
     """Whether there is overlayfs, which containers' file systems need."""
-    if "overlay" in facts.filesystems or "overlay" in facts.modules_on_disk:
+    if "overlay" in facts.filesystems or "overlay" in facts.modules_on_disk or CONTAINER in facts.places:
         yield ok("overlayfs is there")
     else:
         yield error("there is no overlayfs, which containers' file systems are made of", _load("overlay", facts))
@@ -46,9 +48,11 @@ def namespaces(facts: Facts) -> Iterator[Finding]:
     """Whether all namespaces exist. Only some pods need user namespaces."""
     missing = [name for name in NAMESPACES if name not in facts.namespaces]
     if missing:
-        yield error(f"the kernel has no namespaces of the kind {', '.join(missing)}", UPGRADE)
+        yield error(f"the kernel has no namespaces of the kind {', '.join(missing)}", _upgrade(facts))
+    elif facts.user:
+        yield ok("all namespaces of containers are there")  # place-rights tries the user namespace
     elif "user" not in facts.namespaces:
-        yield warning("there are no user namespaces: pods with hostUsers: false do not start", UPGRADE)
+        yield warning("there are no user namespaces: pods with hostUsers: false do not start", _upgrade(facts))
     elif facts.user_namespaces_max == 0:
         what = "user namespaces are switched off: pods with hostUsers: false do not start"
         yield warning(what, "sysctl -w user.max_user_namespaces=15000")
@@ -61,7 +65,7 @@ def seccomp(facts: Facts) -> Iterator[Finding]:
     if facts.has_seccomp:
         yield ok("system calls can be filtered")
     else:
-        yield error("the kernel cannot filter system calls (CONFIG_SECCOMP_FILTER)", UPGRADE)
+        yield error("the kernel cannot filter system calls (CONFIG_SECCOMP_FILTER)", _upgrade(facts))
 
 
 def features(facts: Facts) -> Iterator[Finding]:
@@ -79,9 +83,10 @@ def features(facts: Facts) -> Iterator[Finding]:
 
 
 def modules(facts: Facts) -> Iterator[Finding]:
-    """Whether modules can be loaded. A kernel upgrade removes those of the running kernel, and containers do not see
-    them."""
-    if facts.has_modules and not facts.modules_on_disk:
+    """Whether modules can be loaded. A kernel upgrade removes those of the running kernel."""
+    if {CONTAINER, WSL} & {*facts.places}:
+        yield ok("the host provides the modules")
+    elif facts.has_modules and not facts.modules_on_disk:
         what = f"/lib/modules has nothing for the running kernel, {facts.release}: modules not loaded yet cannot be"
         yield warning(what, "if the kernel was upgraded since the machine started: reboot")
     else:
@@ -89,10 +94,17 @@ def modules(facts: Facts) -> Iterator[Finding]:
 
 
 def _can_load(module: str, facts: Facts) -> bool:
-    return module in facts.modules_loaded or module in facts.modules_on_disk
+    """The kernel loads modules from the host's files, which a container does not see."""
+    return module in facts.modules_loaded or module in facts.modules_on_disk or CONTAINER in facts.places
+
+
+def _upgrade(facts: Facts) -> str:
+    if WSL in facts.places:
+        return "in Windows, run: wsl --update, and then: wsl --shutdown"
+    return f"upgrade the {'host' if CONTAINER in facts.places else 'distribution'}'s kernel, then run: reboot"
 
 
 def _load(module: str, facts: Facts) -> str:
-    if facts.has_modules and not facts.modules_on_disk:
+    if facts.has_modules and not facts.modules_on_disk and not {CONTAINER, WSL} & {*facts.places}:
         return "the running kernel's modules are not on the disk, as after an upgrade. Run: reboot"
-    return f"modprobe {module}" if module in facts.modules_on_disk else UPGRADE
+    return f"modprobe {module}" if module in facts.modules_on_disk else _upgrade(facts)

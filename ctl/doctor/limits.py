@@ -15,7 +15,7 @@ def inotify(facts: Facts) -> Iterator[Finding]:
     instances, watches, used = facts.inotify_instances_max, facts.inotify_watches_max, facts.inotify_instances_used
     raise_it = f"sysctl -w fs.inotify.max_user_instances={max(instances * 4, 1024)}"
     if used >= instances * NEARLY:
-        yield warning(f"root uses {used} of its {instances} inotify instances", raise_it)
+        yield warning(f"{used} of {instances} inotify instances are used", raise_it)
     elif instances < INOTIFY_INSTANCES_FEW:
         yield note(f"{instances} inotify instances are few for many pods that watch files", raise_it)
     if watches < INOTIFY_WATCHES_FEW:

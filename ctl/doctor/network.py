@@ -52,11 +52,37 @@ def _cluster_ranges(settings: Settings) -> list[IPv4Network]:
 
 def firewall(facts: Facts) -> Iterator[Finding]:
     """Packet filters that drop the cluster's packets although it adds rules of its own."""
+    if facts.user:
+        yield ok("the machine's packet filter treats the cluster as any program of yours")
+        return
     for obstacle in facts.obstacles:
         what = f"{obstacle.consequence}: {obstacle.place} drops the packets"
         yield warning(what, obstacle.remedy.removeprefix("Run: "))
     if not facts.obstacles:
         yield ok("no packet filter is in the way")
+
+
+def outside(facts: Facts) -> Iterator[Finding]:
+    """Whether the ports of a cluster without root are open on the machine."""
+    if not facts.user or not facts.is_held:
+        yield ok("no ports need to be forwarded")
+        return
+    if facts.forwarded is None:
+        yield error("the forwarder has ended: the cluster has no network", f"{facts.ctl} up")
+        return
+    for port in facts.forwarded["ports"]:
+        wanted, number = (port[side].partition(":")[2] for side in ("cluster", "machine"))
+        if port["problem"]:
+            what = f"the cluster's {port['cluster']} is not open on {port['machine']}: {port['problem']}"
+            yield warning(what, "stop the program that has the port, or choose another port")
+        elif wanted != number:
+            remedy = "for low ports, an administrator runs: sysctl -w net.ipv4.ip_unprivileged_port_start=80"
+            yield note(f"the cluster's {port['cluster']} is open on {port['machine']}", remedy)
+    if program := facts.forwarded["program"]:
+        yield ok(f"{program} carries outgoing traffic")
+    else:
+        remedy = f"for ping, too, an administrator installs passt or slirp4netns; see {facts.logs / 'outside.log'}"
+        yield note("knarr itself carries outgoing traffic, TCP and UDP only", remedy)
 
 
 def name_servers(facts: Facts) -> Iterator[Finding]:

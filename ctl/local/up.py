@@ -45,6 +45,7 @@ from ctl.local.state.pki import ensure_key, ensure_pki, protect
 from ctl.local.state.settings import Settings, flags, settle, write_settings
 from ctl.parsing import cli
 from knarr.files import replace_file
+from knarr.linux.rights import NO_CONTAINERS
 from raftstore.errors import EtcdError
 
 if TYPE_CHECKING:
@@ -120,6 +121,9 @@ def up(
 def _tell(layout: Layout, settings: Settings, took_s: float) -> None:
     names = ", ".join(node.name for node in nodes(settings))
     ready = f"node {names} is Ready" if settings.nodes == 1 else f"nodes {names} are Ready"
+    if not settings.has_node:
+        ready = "the API is ready"
+        cli.echo(f"warning: the cluster has no node ('ctl up --hollow 1' simulates one): {NO_CONTAINERS}", err=True)
     cli.echo(f"up in {took_s:.1f} s; {ready}")
     cli.echo(f"logs   {layout.logs}/COMPONENT.log")
     cli.echo(f"config {layout.config} (ctl finds it by itself)")
@@ -167,7 +171,7 @@ def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Compone
     check_room(absent)
     if settings.runtime:
         check_network(runtime(layout, settings, nodes(settings)[0]))
-    if absent:
+    if absent and settings.has_node:
         warn(layout, settings)
     if not layout.config.exists():
         tell_differences(layout)
@@ -251,7 +255,7 @@ async def _converge(layout: Layout, settings: Settings, say: Say, old: Sequence[
 
     async def nodes_are_ready(started: Sequence[str]) -> None:
         async with asyncio.TaskGroup() as tasks:
-            for node in nodes(settings):
+            for node in nodes(settings) if settings.has_node else ():
                 since_s = began if node.kubelet in (*started, *renewed) else 0
                 tasks.create_task(wait_for_node(layout, settings, node, since_s))
 

@@ -7,6 +7,7 @@ from urllib.parse import quote, urlsplit
 from control.client import Client
 from ctl.command import all_namespaces, cluster_command, run_in_loop
 from ctl.connecting.context import Context
+from ctl.outside.start import is_forwarded
 from ctl.parsing import cli
 from knarr.process import boot_id
 
@@ -27,9 +28,11 @@ async def ui(context: Context, client: Client, text: bool, no_browser: bool, all
         return run_in_loop(context, lambda client: show(client, namespace))
     opens = not no_browser and has_desktop(os.environ, os.geteuid())
     answer = await client.open_page(os.geteuid() if opens else None)
-    is_here = answer.boot_id == boot_id()
+    is_here, place = answer.boot_id == boot_id(), urlsplit(answer.address).netloc
     if opens and not is_here:
         answer = await client.open_page()  # our number is somebody else's there
+    if is_here and context.layout.rootless.exists() and is_forwarded(context.layout.logs, place) and opens:
+        answer = await client.open_page(0)  # in a cluster without root, its user has this number
     address = answer.address + "#" + answer.secret + (f"&namespace={quote(namespace)}" if namespace else "")
     port = urlsplit(answer.address).port
     if not is_here:

@@ -31,6 +31,14 @@ def mount(source: str, target: str, fstype: str, flags: int, data: str = "") -> 
     libc("mount", *args, subject=target)
 
 
+def mount_sysfs(target: str, flags: int) -> None:
+    """Mount sysfs. In a user namespace it is read-only if the container around that has it so. Raises OSError."""
+    try:
+        mount("sysfs", target, "sysfs", flags)
+    except PermissionError:
+        mount("sysfs", target, "sysfs", flags | MS_RDONLY)
+
+
 def umount2(target: str, flags: int = 0) -> None:
     """umount2(2). Raises OSError; EINVAL when ``target`` is not a mount point."""
     libc("umount2", os.fsencode(target), flags, subject=target)

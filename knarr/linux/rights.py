@@ -45,3 +45,13 @@ def read_rights() -> Rights:
 
 
 RIGHTS = read_rights()
+
+CAP_NET_ADMIN, CAP_SYS_ADMIN = 12, 21
+NO_CONTAINERS = "no container starts here, as root lacks CAP_SYS_ADMIN or CAP_NET_ADMIN: 'ctl doctor' has the remedy"
+
+
+def may_isolate() -> bool:
+    """Whether this process may make namespaces and networks. Root of a container that is not privileged may not."""
+    with open("/proc/self/status", "rb") as file:
+        effective = int(file.read().partition(b"\nCapEff:")[2].split()[0], 16)
+    return bool(effective >> CAP_NET_ADMIN & effective >> CAP_SYS_ADMIN & 1)

@@ -9,6 +9,7 @@ from ctl.doctor.facts.kernel import LOGIND, PROC, SYS, Groups
 from ctl.doctor.facts.limits import Limits
 from ctl.doctor.facts.network import CNI, Network
 from ctl.doctor.facts.parsing import Mount, Unseen, mount_of, parse_config, parse_mounts
+from ctl.doctor.facts.place import Place
 
 __all__ = [
     "CNI",
@@ -27,5 +28,5 @@ __all__ = [
 ]
 
 
-class Facts(DiskAndClock, Limits, Network, Cluster):
+class Facts(Place, DiskAndClock, Limits, Network, Cluster):
     """The facts of this machine. A fact that cannot be read raises OSError or Unseen."""

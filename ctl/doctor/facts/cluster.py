@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ctl.doctor.facts.program import Program
+from ctl.local.state.addresses import is_local
 from ctl.local.state.components import Component, components
 
 
@@ -27,7 +28,8 @@ class Cluster(Program):
         """The state of each component, as in ``ctl status``; empty if there never was a cluster."""
         if not self.layout.settings.exists():
             return {}
-        return asyncio.run(self._states(components(self.layout, self.settings)))
+        everyone = components(self.layout, self.settings)
+        return asyncio.run(self._states([each for each in everyone if not self.user or _is_forwarded(each)]))
 
     @cached_property
     def etcd(self) -> tuple[bool, str] | None:
@@ -88,3 +90,8 @@ class Cluster(Program):
         with suppress(FileNotFoundError):
             return max((file.stat().st_mtime for file in (self.layout.state_dir / "store").iterdir()), default=0.0)
         return 0.0
+
+
+def _is_forwarded(component: Component) -> bool:
+    """Whether the machine reaches a component of a cluster without root. It does not reach further nodes' kubelets."""
+    return component.address.startswith("unix:") or is_local(component.address.rpartition(":")[0].strip("[]"))

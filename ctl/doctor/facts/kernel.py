@@ -1,7 +1,9 @@
 """Facts about the kernel, its control groups and mounts."""
 
+import os
 import platform
 import re
+import sys
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
@@ -41,8 +43,8 @@ class Kernel(Program):
 
     @cached_property
     def machine(self) -> str:
-        """The machine's architecture, as in ``uname -m``."""
-        return platform.machine()
+        """The machine's architecture, as in ``uname -m``. A 64-bit kernel may run a 32-bit system."""
+        return platform.machine() + ("" if sys.maxsize > 2**32 else " with 32-bit programs")
 
     @cached_property
     def filesystems(self) -> frozenset[str]:
@@ -109,12 +111,12 @@ class Kernel(Program):
         v2 = next((each for each in self.mounts if each.filesystem == "cgroup2"), None)
         if memory := next((each for each in v1 if "memory" in each.options), None):
             controllers = frozenset(option for each in v1 for option in each.options)
-            return Groups("v1 and v2" if v2 else "v1", controllers, memory.target, True, "ro" in memory.options)
+            return Groups("v1 and v2" if v2 else "v1", controllers, memory.target, True, _is_closed(memory))
         if v2 is None:
             return Groups("")
         top = Path(v2.target)
         controllers = frozenset((top / "cgroup.controllers").read_text().split())
-        return Groups("v2", controllers, v2.target, not (top / "cgroup.type").exists(), "ro" in v2.options)
+        return Groups("v2", controllers, v2.target, not (top / "cgroup.type").exists(), _is_closed(v2))
 
     @cached_property
     def ends_with_session(self) -> bool:
@@ -124,3 +126,8 @@ class Kernel(Program):
         files = [file for place in LOGIND for file in ([place] if place.is_file() else sorted(place.glob("*.conf")))]
         said = re.findall(r"^\s*KillUserProcesses\s*=\s*(\w+)", "\n".join(map(Path.read_text, files)), re.MULTILINE)
         return bool(said) and said[-1].lower() in ("yes", "true", "on", "1")
+
+
+def _is_closed(cgroups: Mount) -> bool:
+    """Whether root cannot write to a hierarchy. In a user namespace it may belong to the machine's root."""
+    return "ro" in cgroups.options or (os.geteuid() == 0 and not os.access(cgroups.target, os.W_OK))

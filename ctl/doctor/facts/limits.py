@@ -27,13 +27,13 @@ class Limits(Program):
 
     @cached_property
     def inotify_instances_used(self) -> int:
-        """The number of inotify instances that root uses. Raises PermissionError if the user may not see that."""
-        if os.geteuid() != 0:
+        """The number of inotify instances that the cluster's user has. Raises PermissionError if that is another."""
+        if os.geteuid() != self.user:
             raise PermissionError(errno.EPERM, "root's files", "/proc/PID/fd")
         used = 0
         for pid in self._pids:
             with suppress(OSError):
-                if pid.stat().st_uid == 0:
+                if pid.stat().st_uid == self.user:
                     used += sum(os.readlink(link) == "anon_inode:inotify" for link in os.scandir(pid / "fd"))  # noqa: PTH115
         return used
 

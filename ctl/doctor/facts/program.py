@@ -8,9 +8,10 @@ from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 
+from ctl.defaults import rootless_user
 from ctl.doctor.facts.parsing import Unseen
 from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings, settle
+from ctl.local.state.settings import Settings, read_settings, settle
 from ctl.sudo import as_typed, with_sudo
 from knarr import ours
 
@@ -22,6 +23,12 @@ class Program:
         self.layout = layout
         if settings is not None:
             self.__dict__["settings"] = settings
+
+    @cached_property
+    def user(self) -> int:
+        """The id of the user whose cluster this is or will be; 0 for root."""
+        is_roots = os.access(self.layout.settings, os.F_OK) and not os.access(self.layout.rootless, os.F_OK)
+        return 0 if is_roots else rootless_user()
 
     @cached_property
     def as_root(self) -> str:
@@ -40,7 +47,8 @@ class Program:
     @cached_property
     def settings(self) -> Settings:
         """The cluster's stored settings, or those that it would choose now. Raises LabError."""
-        return settle(self.layout)
+        is_apart = self.user and self.layout.settings.exists() and self.layout.run.exists()  # it has its own addresses
+        return read_settings(self.layout) if is_apart else settle(self.layout)
 
     @cached_property
     def logs(self) -> Path:

@@ -39,7 +39,10 @@ def mapping(own: int, ranges: Ranges) -> list[int]:
 
 
 def granted() -> dict[str, Ranges]:
-    """The user's further ids, for "uid" and "gid". Empty unless both kinds and both programs for them are there."""
+    """The user's further ids, for "uid" and "gid". Empty unless both kinds and both programs for them are there,
+    and may gain their rights."""
+    if "NoNewPrivs:\t1" in Path("/proc/self/status").read_text(errors="replace"):
+        return {}
     names = {str(os.geteuid())}
     with suppress(KeyError):
         names.add(pwd.getpwuid(os.geteuid()).pw_name)
@@ -61,4 +64,7 @@ def write_maps(pid: int, ranges: dict[str, Ranges]) -> None:
             continue
         done = subprocess.run([f"new{kind}map", str(pid), *numbers], capture_output=True, text=True, check=False)
         if done.returncode:
-            raise LabError(f"new{kind}map refuses your ids in /etc/sub{kind}: {done.stderr.strip()}")
+            raise LabError(
+                f"new{kind}map refuses your ids in /etc/sub{kind} ({done.stderr.strip()}): correct that file; in a "
+                f"container, give the program 'setcap cap_set{kind}=ep' in place of its setuid bit"
+            )

@@ -1,12 +1,13 @@
 """The settings of a cluster (names, networks, ports), chosen when it first starts and stored in X/up.json."""
 
 import json
+import os
 import re
 import socket
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Collection, Container, Mapping
 from contextlib import suppress
 from dataclasses import MISSING, asdict, dataclass, fields, replace
-from ipaddress import IPv4Network, ip_address
+from ipaddress import IPv4Address, IPv4Network, ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -19,6 +20,7 @@ from ctl.local.state.reservations import is_reserved, offsets
 from ctl.parsing import cli
 from ctl.parsing.durations import parse_duration
 from knarr.files import replace_file
+from knarr.linux.rights import NO_CONTAINERS, may_isolate
 
 if TYPE_CHECKING:
     from knarr.rpc.tls import TLS
@@ -172,6 +174,8 @@ class Settings:
     """Whether the cluster was restored from a backup. Its nodes have their addresses already."""
     runtime: str = ""
     """The CRI socket of a runtime that runs already, as a URL; empty for a runtime of our own."""
+    has_node: bool = True
+    """Whether pods can run on this machine. In a container that is not privileged, only the control plane runs."""
 
     def port(self, listener: str) -> int:
         """The port of one listener of ``PORTS``."""
@@ -239,7 +243,7 @@ class Settings:
     @property
     def ip_for_pods(self) -> str:
         """This machine's address for pods. Without a network, it is that of their bridge, if our runtime has one."""
-        has_bridge_only = ip_address(self.node_ip).is_loopback and not self.runtime
+        has_bridge_only = ip_address(self.node_ip).is_loopback and self.has_node and not self.runtime
         return self.pod_cidr.replace(".0/24", ".1") if has_bridge_only else self.node_ip
 
     @property
@@ -361,6 +365,8 @@ def settle(layout: Layout, **asked: Any) -> Settings:
     if not is_placed:
         settings = beside(settings, offsets(but=layout.settings))
     settings = replace(settings, tokens=settings.tokens or settings.rest)
+    if os.geteuid() == 0 and not (is_stored and settings.has_node and layout.run.exists()):
+        settings = replace(settings, has_node=may_isolate())
     return check(settings)
 
 
@@ -426,6 +432,8 @@ def check(settings: Settings) -> Settings:
             )
     if settings.store_prefix and not settings.store:
         raise LabError("--store-prefix is for an etcd cluster that runs already: name it with --store-endpoints")
+    if not settings.has_node and (settings.nodes > 1 or not settings.began_here):
+        raise LabError(NO_CONTAINERS)
     if settings.joined and settings.rest:
         raise LabError(f"this machine is a node of the cluster of {settings.joined}: it takes no --rest")
     if settings.members and not settings.rest:
@@ -452,7 +460,9 @@ def check(settings: Settings) -> Settings:
 
 
 def _fresh() -> Settings:
-    return Settings(node_name=node_name_of(socket.gethostname()), node_ip=node_address(), network=free_network())
+    # In a pod or a container of another cluster, the machine's own address may be in the usual ranges.
+    network = free_network(needed=[each.ip for each in cards()])
+    return Settings(node_name=node_name_of(socket.gethostname()), node_ip=node_address(), network=network)
 
 
 def node_name_of(hostname: str) -> str:
@@ -475,13 +485,18 @@ def free_network(
     exists: Callable[[str], bool] = lambda bridge: Path("/sys/class/net", bridge).exists(),
     claim: Callable[[str], bool] = _claim,
     is_reserved: Callable[[str], bool] = is_reserved,
+    needed: Collection[IPv4Address] = (),
 ) -> int:
     """The first network whose bridge no other cluster of this machine has or is about to create.
 
-    Networks of stopped clusters are taken last.
+    Networks of stopped clusters are taken last, and after them those that contain one of the addresses ``needed``.
     """
     bridges = {network: Settings("", "", network=network).bridge for network in range(NETWORKS)}
-    for network in sorted(bridges, key=lambda network: is_reserved(bridges[network])):
+
+    def hides(network: int) -> bool:
+        return any(each in IPv4Network(cidr) for cidr in Settings("", "", network=network).ranges for each in needed)
+
+    for network in sorted(bridges, key=lambda network: (hides(network), is_reserved(bridges[network]))):
         bridge = bridges[network]
         if not exists(bridge) and claim(bridge) and not exists(bridge):
             return network

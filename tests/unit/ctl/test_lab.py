@@ -7,6 +7,7 @@ import subprocess
 import sys
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from ipaddress import IPv4Address
 from pathlib import Path
 from subprocess import PIPE
 
@@ -226,6 +227,7 @@ def test_the_first_free_network_is_taken() -> None:
     there, anyone = {"knarr0", "knarr1"}.__contains__, lambda bridge: True
     assert free_network(there, anyone, lambda bridge: False) == 2
     assert free_network(there, anyone, {"knarr2", "knarr3"}.__contains__) == 4  # clusters that are down keep theirs
+    assert free_network(there, anyone, lambda bridge: False, [IPv4Address("10.246.0.9")]) == 3  # the machine's own
     assert free_network(there, anyone, lambda bridge: True) == 2  # while there are others
     with pytest.raises(LabError, match="all 10 networks are taken"):
         free_network(lambda bridge: True)

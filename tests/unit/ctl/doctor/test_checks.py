@@ -54,11 +54,11 @@ SHORT = Certificate("store", 0, 40 * 86400)
 
 
 def facts_with(**facts: Any) -> Any:
-    return SimpleNamespace(ctl="ctl", **facts)
+    return SimpleNamespace(**{"ctl": "ctl", "user": 0, "places": [], **facts})
 
 
 def disk_with(**changes: Any) -> Any:
-    return {"disk": Disk(**{**DISK, **changes}), "layout": None}
+    return {"disk": Disk(**{**DISK, **changes}), "layout": Layout(Path("/var/lib/knarr"))}
 
 
 @pytest.mark.parametrize(
@@ -112,7 +112,7 @@ def disk_with(**changes: Any) -> Any:
         (cgroups.session, {"ends_with_session": True}, WARNING, "KillUserProcesses", "ctl up --boot"),
         (limits.inotify, INOTIFY, OK, "10 of 1024", ""),
         (limits.inotify, INOTIFY | {"inotify_instances_max": 128}, NOTE, "128 inotify", "max_user_instances=1024"),
-        (limits.inotify, INOTIFY | {"inotify_instances_used": 1000}, WARNING, "1000 of its 1024", "instances=4096"),
+        (limits.inotify, INOTIFY | {"inotify_instances_used": 1000}, WARNING, "1000 of 1024", "instances=4096"),
         (limits.inotify, INOTIFY | {"inotify_watches_max": 8192}, NOTE, "8192 inotify watches", "max_user_watches"),
         (limits.open_files, FILES | {"open_files_max": 4096}, WARNING, "4096", "ulimit -n 65536"),
         (limits.open_files, FILES | {"open_files_max": 256}, ERROR, "256", "ulimit -n 65536"),

@@ -1,0 +1,140 @@
+"""Facts about the place where the cluster runs, such as a container, and about the rights of its user there."""
+
+import errno
+import json
+import os
+import subprocess
+import sys
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+from ctl.defaults import rootless_user
+from ctl.doctor.facts.kernel import PROC, Kernel, number
+from ctl.doctor.facts.parsing import Unseen
+from ctl.local.rootless import ids, limits
+from ctl.outside import start as outside
+from knarr.linux.constants import CLONE_NEWUSER
+from knarr.linux.rights import RIGHTS
+
+CONTAINER, CHROOT, USER_NAMESPACE, WSL, PI = "a container", "a chroot", "a user namespace", "WSL", "a Raspberry Pi"
+SWITCHES = {
+    "kernel.apparmor_restrict_unprivileged_userns": 1,
+    "kernel.unprivileged_userns_clone": 0,
+    "user.max_user_namespaces": 0,
+}
+"""The sysctls that can deny users their namespaces, each with the value that does."""
+
+
+class Place(Kernel):
+    """What surrounds the cluster."""
+
+    @cached_property
+    def places(self) -> list[str]:
+        """The special places that this process is in, the innermost first."""
+        is_in = {
+            USER_NAMESPACE: RIGHTS.is_confined and not rootless_user(),
+            CHROOT: self._is_chroot(),
+            CONTAINER: self._is_container(),
+            WSL: "microsoft" in self.release.lower(),
+            PI: "Raspberry Pi" in _text(Path("/sys/firmware/devicetree/base/model")),
+        }
+        return [place for place in is_in if is_in[place]]
+
+    def _is_container(self) -> bool:
+        """Whether systemd says so, or an engine has mounted /etc/hosts. /.dockerenv also gets into machines' disks."""
+        by_systemd = _text(Path("/run/systemd/container")).strip() not in ("", "wsl")
+        return by_systemd or any(mount.target == "/etc/hosts" for mount in self.mounts)
+
+    def _is_chroot(self) -> bool:
+        """Whether our root is no mount, or a mount that process 1 sees elsewhere. The fields are id and target."""
+        own, first = (
+            {line.split()[0]: line.split()[4] for line in _text(PROC / pid / "mountinfo").splitlines()}
+            for pid in ("self", "1")
+        )
+        return not any(target == "/" and first.get(mount, "/") == "/" for mount, target in own.items())
+
+    @cached_property
+    def refusal(self) -> tuple[str, str] | None:
+        """The first step of a container's start that the kernel refuses, and why; see ``trial.py``."""
+        if os.geteuid() and not self.user:
+            raise PermissionError(errno.EPERM, "the cluster is root's")
+        argv = [sys.executable, "-P", "-m", "ctl.doctor.facts.trial"]
+        done = subprocess.run(argv, capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise Unseen(f"the trial of a container has ended with code {done.returncode}")
+        step, _, why = done.stdout.strip().partition("\n")
+        return (step, why) if step else None
+
+    @cached_property
+    def closed_switches(self) -> list[str]:
+        """Those of ``SWITCHES`` that deny user namespaces."""
+        closed = []
+        for name, value in SWITCHES.items():
+            with suppress(OSError):
+                closed += [name] if number(name.replace(".", "/")) == value else []
+        return closed
+
+    @cached_property
+    def has_further_ids(self) -> bool:
+        """Whether a cluster without root has, or would get, more than one id. Raises LabError if newuidmap fails."""
+        if self.is_held:
+            return bool(self._record.ranges)
+        if ranges := ids.granted():
+            from ctl.local.rootless.entry import HOLDER
+
+            argv = [sys.executable, "-I", "-S", str(HOLDER), "doctor", str(CLONE_NEWUSER)]
+            with subprocess.Popen(argv, stdout=subprocess.PIPE) as holder:
+                try:
+                    if holder.stdout and holder.stdout.readline() == b"0\n":
+                        ids.write_maps(holder.pid, ranges)
+                finally:
+                    holder.kill()
+        return bool(ranges)
+
+    @cached_property
+    def has_cgroup(self) -> bool:
+        """Whether a cluster without root has, or would get, a cgroup from the user's systemd."""
+        from ctl.local.running.boot import unit_name
+
+        return bool(self._record.has_cgroup if self.is_held else limits.scope_command(unit_name(self.layout)))
+
+    @cached_property
+    def delegated(self) -> frozenset[str]:
+        """The controllers that the user's systemd has."""
+        service = f"user.slice/user-{self.user}.slice/user@{self.user}.service" if os.geteuid() else ""
+        return frozenset((limits.TOP / service / "cgroup.controllers").read_text().split())
+
+    @cached_property
+    def lingers(self) -> bool:
+        """Whether the user's systemd goes on after the last logout."""
+        import pwd
+
+        with suppress(KeyError):
+            return Path("/var/lib/systemd/linger", pwd.getpwuid(self.user).pw_name).exists()
+        return False
+
+    @cached_property
+    def is_held(self) -> bool:
+        """Whether the namespaces of a cluster without root exist."""
+        return bool(self._record.holder.alive())
+
+    @cached_property
+    def forwarded(self) -> dict[str, Any] | None:
+        """The forwarder's report; None if the forwarder does not run."""
+        if not outside.is_running(self._record.pid):
+            return None
+        return dict(json.loads((self.layout.logs / outside.REPORT).read_text()))
+
+    @cached_property
+    def _record(self) -> Any:
+        from ctl.local.rootless.entry import read_record
+
+        return read_record(self.layout)
+
+
+def _text(path: Path) -> str:
+    with suppress(OSError):
+        return path.read_text(errors="replace")
+    return ""
