@@ -13,7 +13,7 @@ from cri_runtime.engine.errors import Unsupported
 from knarr.rpc.calls import CallFailed, failure_of
 from knarr.rpc.http2.channel import Channel, Stream
 from protos.cri import runtime_pb2 as cri
-from protos.knarr import images_pb2
+from protos.knarr import images_pb2, pods_pb2
 
 
 class Runtime:
@@ -25,6 +25,7 @@ class Runtime:
         self.cri = Stub(self._channel, cri.DESCRIPTOR.services_by_name["RuntimeService"])
         self.cri_images = Stub(self._channel, cri.DESCRIPTOR.services_by_name["ImageService"])
         self.images = Stub(self._channel, images_pb2.DESCRIPTOR.services_by_name["Images"])
+        self.pods = Stub(self._channel, pods_pb2.DESCRIPTOR.services_by_name["Pods"])
         self.name = ""
         self.config: dict[str, Any] = {}
         """The flags of our runtime; empty for another."""

@@ -212,13 +212,14 @@ def add_network_route(index: int, address: Interface, tolerated: frozenset[int] 
     return Request(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_EXCL, body, f"add route to {address.network}", tolerated)
 
 
-def add_route(gateway: Address, mtu: int = 0, destination: Prefix | None = None) -> Request:
-    """Add or replace the route to ``destination`` through ``gateway``; None is the default route. It takes packets up
-    to ``mtu`` bytes; 0 is the device's MTU."""
+def add_route(gateway: Address, mtu: int = 0, destination: Prefix | None = None, replaces: bool = True) -> Request:
+    """Add the route to ``destination`` through ``gateway``; None is the default route. It takes packets up to ``mtu``
+    bytes; 0 is the device's MTU. Unless it ``replaces``, a route that is there stays."""
     destination = destination or ip_network((bytes(len(gateway.packed)), 0))
     body = _rtmsg(destination, RTPROT_STATIC, RT_SCOPE_UNIVERSE) + attr(RTA_GATEWAY, gateway.packed)
     body += nested(RTA_METRICS, attr(RTAX_MTU, mtu)) if mtu else b""
-    return Request(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_REPLACE, body, f"add route via {gateway}")
+    flags = NLM_F_CREATE | (NLM_F_REPLACE if replaces else NLM_F_EXCL)
+    return Request(RTM_NEWROUTE, flags, body, f"add route via {gateway}", frozenset({errno.EEXIST}))
 
 
 def dump_routes() -> Request:

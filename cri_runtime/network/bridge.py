@@ -149,6 +149,10 @@ class BridgeNetwork:
         if self._owed is None:
             await self._run(self._reconcile, live)
 
+    def addresses_of(self, owner: str) -> list[str]:
+        """The addresses of ``owner``. Call it while no other operation runs."""
+        return [str(address) for pool in self._pools if (address := pool.address_of(owner))]
+
     def ready(self) -> tuple[bool, str, str]:
         """CRI's NetworkReady condition: status, reason, message."""
         return self._state

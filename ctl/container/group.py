@@ -31,6 +31,7 @@ container = cli.Group(
         "inspect": "ctl.container.inspect:inspect",
         "kill": "ctl.container.lifecycle:kill",
         "logs": "ctl.container.logs:logs",
+        "network": "ctl.container.network:network",
         "pause": "ctl.container.pausing:pause",
         "port": "ctl.container.listing:port",
         "prune": "ctl.container.lifecycle:prune",

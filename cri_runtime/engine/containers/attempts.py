@@ -41,14 +41,14 @@ class Attempts:
     async def make_first(self, container: Container) -> None:
         """Give a new container an attempt, which holds its image and its files.
 
-        Ports, other containers and the sources of mounts need only be there at the start. The attempt of a container
+        Other containers and the sources of mounts need only be there at the start. The attempt of a container
         that depends on them is a stand-in without network and mounts.
         """
         host = container.host
         container.folder.mkdir(mode=0o700, parents=True)
         if not (profile := security_options(host).get("seccomp", "/")).startswith(("/", "builtin", "unconfined")):
             (container.folder / translate.SECCOMP_FILE).write_text(profile)
-        is_late = host["PortBindings"] or host["PublishAllPorts"] or container.joined or host["GroupAdd"]
+        is_late = self.networks.is_late(container) or host["GroupAdd"]
         if is_late or any(each.kind == "volume" for each in container.mounts):
             await self._make(container, Wiring("host" if host["NetworkMode"] == "host" else "none"), [], [])
         else:

@@ -29,9 +29,10 @@ class Wiring:
     """Empty for the pod network, ``host``, ``none``, or the id of the sandbox whose network it shares."""
     ports: Sequence[Port] = ()
     """The ports that the runtime publishes."""
-    dns: cri.DNSConfig | None = None
     files: Mapping[str, str] = field(default_factory=dict)
     """The node's files that take the place of the runtime's, by path in the container, such as /etc/hosts."""
+    env: Sequence[str] = ()
+    """Further variables, which the container's own replace."""
 
 
 def sandbox_config(container: Container, attempt: int, wiring: Wiring) -> cri.PodSandboxConfig:
@@ -42,13 +43,8 @@ def sandbox_config(container: Container, attempt: int, wiring: Wiring) -> cri.Po
         log_directory=str(container.folder),
         labels=_labels(container),
         annotations={extensions.CONTAINER: container.encode()},
-        dns_config=wiring.dns,
+        port_mappings=map(port_mapping, wiring.ports),
     )
-    for port in wiring.ports:
-        protocol: Any = PROTOCOLS.index(port.protocol)
-        config.port_mappings.add(
-            protocol=protocol, container_port=port.container_port, host_port=port.host_port, host_ip=port.host_ip
-        )
     if wiring.network not in ("", "host"):
         config.annotations[extensions.NETWORK] = wiring.network
     if container.host["UTSMode"] == "host":
@@ -60,12 +56,19 @@ def sandbox_config(container: Container, attempt: int, wiring: Wiring) -> cri.Po
     return config
 
 
+def port_mapping(port: Port) -> cri.PortMapping:
+    """A published port."""
+    protocol: Any = PROTOCOLS.index(port.protocol)
+    numbers = {"container_port": port.container_port, "host_port": port.host_port}
+    return cri.PortMapping(protocol=protocol, host_ip=port.host_ip, **numbers)
+
+
 def container_config(
     container: Container, attempt: int, wiring: Wiring, mounts: Sequence[Mount], groups: Sequence[int]
 ) -> cri.ContainerConfig:
     """The container of one attempt. Each of ``mounts`` has its source on the node. Raises BadRequest."""
     settings, host = container.config, container.host
-    pairs = (entry.partition("=") for entry in settings["Env"] or ())
+    pairs = (entry.partition("=") for entry in (*wiring.env, *(settings["Env"] or ())))
     stop_signal: Any = signals.to_cri(parse_signal(settings["StopSignal"])) if settings["StopSignal"] else 0
     config = cri.ContainerConfig(
         metadata=cri.ContainerMetadata(name=container.name, attempt=attempt),

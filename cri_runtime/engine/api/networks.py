@@ -1,0 +1,121 @@
+"""The routes of networks."""
+
+from aiohttp import web
+
+from cri_runtime.engine.api.wire import answer, body_of, done, engine_of, filters_of, version_of
+from cri_runtime.engine.containers.record import Document
+from cri_runtime.engine.containers.views import timestamp
+from cri_runtime.engine.errors import BadRequest, NotFound
+from cri_runtime.engine.networks import endpoints
+from cri_runtime.engine.networks.definition import REQUEST, Network
+from cri_runtime.engine.networks.networks import Networks
+from cri_runtime.finishing import to_its_end
+
+routes = web.RouteTableDef()
+
+FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
+
+
+@routes.get("/networks")
+@routes.get("/networks/")
+async def list_networks(request: web.Request) -> web.Response:
+    networks, filters = engine_of(request).networks, filters_of(request, FILTERS)
+    for kind in set(filters.get("type")) - {"builtin", "custom"}:
+        raise BadRequest(f"invalid filter: 'type'='{kind}'")
+    is_dangling = filters.flag("dangling")
+    chosen = [
+        each
+        for each in networks.catalog.all()
+        if filters.finds("name", each.name)
+        and filters.finds("id", each.id)
+        and filters.has_labels(each.labels)
+        and filters.matches("driver", each.driver)
+        and filters.matches("scope", "local")
+        and filters.matches("type", "builtin" if each.is_predefined else "custom")
+        and is_dangling in (None, networks.is_dangling(each))
+    ]
+    return answer([_document(each, networks if version_of(request) < (1, 28) else None) for each in chosen])
+
+
+@routes.post("/networks/create")
+async def create(request: web.Request) -> web.Response:
+    network = await to_its_end(engine_of(request).networks.catalog.create(await body_of(request, REQUEST)))
+    return answer({"Id": network.id, "Warning": ""}, 201)
+
+
+@routes.post("/networks/prune")
+async def prune(request: web.Request) -> web.Response:
+    filters = filters_of(request, ("label", "label!", "until"))
+    engine, until, removed = engine_of(request), filters.until(), []
+    for network in engine.networks.catalog.all():
+        if engine.networks.is_dangling(network) and network.created_at < until and filters.has_labels(network.labels):
+            await to_its_end(engine.networks.remove(network.id))
+            removed.append(network.name)
+    engine.events.publish("network", "prune", "", {"reclaimed": "0"})
+    return answer({"NetworksDeleted": removed or None})
+
+
+@routes.get("/networks/{name:.+}")
+async def inspect(request: web.Request) -> web.Response:
+    networks, name = engine_of(request).networks, request.match_info["name"]
+    if request.query.get("scope", "") not in ("", "local"):
+        raise NotFound(f"network {name} not found")
+    return answer(_document(networks.catalog.find(name), networks))
+
+
+@routes.delete("/networks/{name:.+}")
+async def remove(request: web.Request) -> web.Response:
+    await to_its_end(engine_of(request).networks.remove(request.match_info["name"]))
+    return done()
+
+
+@routes.post("/networks/{name:.+}/connect")
+async def connect(request: web.Request) -> web.Response:
+    engine, body = engine_of(request), await body_of(request, {"Container": str, "EndpointConfig": endpoints.ENDPOINT})
+    container = engine.containers.find(body["Container"])
+    async with engine.containers.changing(container):
+        await to_its_end(engine.networks.connect(container, request.match_info["name"], body["EndpointConfig"]))
+    return web.Response()
+
+
+@routes.post("/networks/{name:.+}/disconnect")
+async def disconnect(request: web.Request) -> web.Response:
+    engine, body = engine_of(request), await body_of(request, {"Container": str})
+    container = engine.containers.find(body["Container"])
+    async with engine.containers.changing(container):
+        await to_its_end(engine.networks.disconnect(container, request.match_info["name"]))
+    return web.Response()
+
+
+def _document(network: Network, networks: Networks | None) -> Document:
+    """Docker's Network; with its containers if ``networks`` is given."""
+    containers = {}
+    for member in networks.members(network) if networks else ():
+        container = member.container
+        shown = endpoints.shown(container, container.endpoints[network.name], network, member.ips(network))
+        containers[container.id] = {
+            "Name": container.name,
+            "EndpointID": shown["EndpointID"],
+            "MacAddress": shown["MacAddress"],
+            "IPv4Address": shown["IPAddress"] and f"{shown['IPAddress']}/{shown['IPPrefixLen']}",
+            "IPv6Address": shown["GlobalIPv6Address"]
+            and f"{shown['GlobalIPv6Address']}/{shown['GlobalIPv6PrefixLen']}",
+        }
+    return {
+        "Name": network.name,
+        "Id": network.id,
+        "Created": timestamp(network.created_at),
+        "Scope": "local",
+        "Driver": network.driver,
+        "EnableIPv4": True,
+        "EnableIPv6": len(network.pools) > 1,
+        "IPAM": {"Driver": "default", "Options": network.ipam_options, "Config": network.pools or None},
+        "Internal": network.is_internal,
+        "Attachable": network.is_attachable,
+        "Ingress": False,
+        "ConfigFrom": {"Network": ""},
+        "ConfigOnly": False,
+        "Containers": containers,
+        "Options": network.options,
+        "Labels": network.labels,
+    }

@@ -1,0 +1,125 @@
+"""The bridges of users' networks on this machine: chooses their subnets, makes them, keeps them whole, removes them.
+
+Each is a :class:`BridgeNetwork`, whose records are in a folder of the runtime's ``--state``. The runtime's teardown
+finds the bridges by these folders.
+"""
+
+import asyncio
+import fcntl
+import socket
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
+from ipaddress import ip_address, ip_network
+from pathlib import Path
+
+from cri_runtime.engine.errors import Conflict, Forbidden, Unsupported
+from cri_runtime.engine.networks.definition import Network, free_subnet, overlap, parsed, with_gateway
+from cri_runtime.linux import links
+from cri_runtime.network.bridge import BridgeNetwork
+from cri_runtime.network.node import FORWARDING_IPV6, remove_user_bridge
+from knarr.linux import resolver
+from knarr.linux.netlink import Netlink
+
+LOCK = Path("/proc/sys/net/ipv4/ip_default_ttl")
+"""Any file that each network namespace has once. The engines of a machine lock it while they choose subnets."""
+
+
+class Bridges:
+    """The bridges that are set up, by the id of their network. ``cluster``: the ranges of pods and services."""
+
+    def __init__(self, directory: Path, cluster: list[str]) -> None:
+        self._directory, self._cluster = directory, cluster
+        self._up: dict[str, tuple[BridgeNetwork, asyncio.Task[None]]] = {}
+
+    def get(self, network: Network) -> BridgeNetwork | None:
+        """The network's bridge, if it is set up."""
+        return self._up[network.id][0] if network.id in self._up else None
+
+    def is_there(self, network: Network) -> bool:
+        """Whether an engine has made the network's bridge, and nobody has removed it."""
+        return (self._directory / network.bridge).exists() and _exists(network.bridge)
+
+    def has_members(self, network: Network) -> bool:
+        """Whether the records of the network's bridge say that an address is taken."""
+        return not network.is_predefined and any((self._directory / network.bridge).glob("addresses/*"))
+
+    def place(self, network: Network, others: Iterable[Network]) -> None:
+        """Check the subnets of a network that has no bridge, and choose those that are automatic and missing or taken.
+        Raises EngineError. Call it inside :func:`choosing`."""
+        others = [other for other in others if other is not network]
+        if _exists(network.bridge) or any(other.bridge == network.bridge for other in others):
+            raise Conflict(f"cannot create network {network.name}: the device name {network.bridge} is in use")
+        versions = {*network.automatic, *(subnet.version for subnet in network.subnets)}
+        if 6 in versions and not _has_ipv6():
+            raise Unsupported(f"network {network.name} needs IPv6, which is turned off on this machine")
+        with Netlink() as kernel:
+            routes = list(filter(None, map(links.parse_route, kernel.request(links.dump_routes()))))
+        used = [*map(ip_network, self._cluster), *(subnet for other in others for subnet in other.subnets)]
+        used += [route.destination for route in routes if route.is_connected]
+        # A VPN may route half of all addresses. Only automatic subnets keep clear of routes and name servers.
+        avoided = [*used, *(route.destination for route in routes if route.destination.prefixlen >= 8)]
+        servers = (parsed(ip_address, server) for server in resolver.servers(resolver.read_for_pods().text))
+        avoided += map(ip_network, filter(None, servers))
+        pools = {subnet.version: pool for subnet, pool in zip(network.subnets, network.pools, strict=True)}
+        for version in versions:
+            subnet = ip_network(pools[version]["Subnet"]) if version in pools else None
+            if subnet and version not in network.automatic:
+                if other := overlap(subnet, used):
+                    text = "Pool overlaps with other one on this address space"
+                    raise Forbidden(f"invalid pool request: {text}: {subnet} of network {network.name}, and {other}")
+            elif subnet is None or overlap(subnet, avoided):
+                pools[version] = with_gateway({"Subnet": str(free_subnet(version, network.id, avoided))})
+        network.pools = [pools[version] for version in sorted(pools)]
+
+    async def set_up(self, network: Network) -> BridgeNetwork:
+        """Make or adopt the bridge, and repair it from now on. Raises NetworkError, OSError."""
+        folder = self._directory / network.bridge
+        folder.mkdir(parents=True, exist_ok=True)
+        bridge = BridgeNetwork(
+            network.bridge, "", folder, cluster_cidrs=self._cluster, mtu=network.mtu, user=network.kernel
+        )
+        try:
+            await bridge.setup()
+        except BaseException:
+            await bridge.aclose()
+            raise
+        self._up[network.id] = bridge, asyncio.create_task(bridge.keep(), name=f"keep {network.bridge}")
+        return bridge
+
+    async def remove(self, name: str, id: str = "") -> None:
+        """Remove the bridge ``name`` of the network ``id``, if it is ours. Raises OSError."""
+        await self._close(id)
+        if (self._directory / name).exists():
+            await asyncio.to_thread(remove_user_bridge, self._directory / name)
+
+    async def remove_strays(self, networks: Iterable[Network]) -> None:
+        """Remove the bridges of networks whose creation or removal was interrupted. Raises OSError."""
+        for name in {folder.name for folder in self._directory.glob("*")} - {each.bridge for each in networks}:
+            await self.remove(name)
+
+    async def _close(self, id: str) -> None:
+        if id in self._up:
+            bridge, keeping = self._up.pop(id)
+            keeping.cancel()
+            await asyncio.wait([keeping])
+            await bridge.aclose()
+
+
+@asynccontextmanager
+async def choosing() -> AsyncIterator[None]:
+    """Keep the other engines of this machine from choosing subnets, until ours are on a bridge where they see them."""
+    with LOCK.open() as file:  # noqa: ASYNC230
+        await asyncio.to_thread(fcntl.flock, file, fcntl.LOCK_EX)
+        yield
+
+
+def _exists(device: str) -> bool:
+    try:
+        return bool(socket.if_nametoindex(device))
+    except OSError:
+        return False
+
+
+def _has_ipv6() -> bool:
+    disabled = FORWARDING_IPV6.parent.with_name("default") / "disable_ipv6"
+    return disabled.exists() and disabled.read_text().strip() == "0"

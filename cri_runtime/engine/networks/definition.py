@@ -1,0 +1,225 @@
+"""What a network is: the request that creates it, its checks, the choice of its subnets, and its record. Pure."""
+
+import hashlib
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address, ip_network
+from typing import Any
+
+from cri_runtime.engine.errors import BadRequest, Forbidden, NotFound, Unsupported
+from cri_runtime.engine.shapes import Map, Pointer
+from cri_runtime.linux.links import Prefix
+from cri_runtime.network.types import Subnet, UserNetwork
+
+BRIDGE, CLUSTER, HOST, NONE = "bridge", "knarr", "host", "none"
+PREDEFINED = {BRIDGE: "bridge", CLUSTER: "bridge", HOST: "host", NONE: "null"}
+"""The networks that always exist, and their drivers."""
+OF_PODS = (BRIDGE, CLUSTER)
+"""Both are the runtime's pod network. The second has names: those of its containers, and of the cluster's services."""
+
+NAME, MTU = "com.docker.network.bridge.name", "com.docker.network.driver.mtu"
+ICC, MASQUERADE = "com.docker.network.bridge.enable_icc", "com.docker.network.bridge.enable_ip_masquerade"
+HOST_BINDING = "com.docker.network.bridge.host_binding_ipv4"
+TRUTH = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
+SWARM_ONLY = (
+    'This node is not a swarm manager. Use "docker swarm init" or "docker swarm join" to connect this node to swarm '
+    "and try again."
+)
+
+POOL = {"Subnet": str, "IPRange": str, "Gateway": str, "AuxiliaryAddresses": Map(str)}
+REQUEST = {
+    "Name": str,
+    "Driver": str,
+    "Scope": str,
+    "Internal": bool,
+    "Attachable": bool,
+    "Ingress": bool,
+    "ConfigOnly": bool,
+    "ConfigFrom": {"Network": str},
+    "IPAM": {"Driver": str, "Config": [POOL], "Options": Map(str)},
+    "EnableIPv4": Pointer(bool),
+    "EnableIPv6": bool,
+    "Options": Map(str),
+    "Labels": Map(str),
+}
+Pool = dict[str, Any]
+"""A subnet in the shape POOL, without its empty fields."""
+
+
+@dataclass(eq=False)
+class Network:
+    """A network, as it is stored."""
+
+    id: str
+    name: str
+    created_at: int = 0
+    pools: list[Pool] = field(default_factory=list)
+    """The subnet for IPv4, then maybe one for IPv6."""
+    automatic: list[int] = field(default_factory=list)
+    """The IP versions whose subnet the engine chooses. It may choose again while no container uses the network."""
+    is_internal: bool = False
+    is_attachable: bool = False
+    options: dict[str, str] = field(default_factory=dict)
+    ipam_options: dict[str, str] | None = None
+    labels: dict[str, str] = field(default_factory=dict)
+
+    @property
+    def is_predefined(self) -> bool:
+        """Whether it always exists."""
+        return self.name in PREDEFINED
+
+    @property
+    def driver(self) -> str:
+        """Docker's name for its kind."""
+        return PREDEFINED.get(self.name, "bridge")
+
+    @property
+    def bridge(self) -> str:
+        """The name of its device."""
+        return self.options.get(NAME) or f"br-{self.id[:12]}"
+
+    @property
+    def mtu(self) -> int:
+        """The MTU of its devices; 0 for that of the machine's default route."""
+        return int(self.options.get(MTU, 0))
+
+    @property
+    def subnets(self) -> list[Prefix]:
+        """The subnet of each pool."""
+        return [ip_network(pool["Subnet"]) for pool in self.pools]
+
+    @property
+    def kernel(self) -> UserNetwork:
+        """What its bridge does."""
+        subnets = (
+            Subnet(pool["Subnet"], pool["Gateway"], pool.get("IPRange", ""), tuple(_auxiliary(pool)))
+            for pool in self.pools
+        )
+        has_icc, masquerades = (TRUTH[self.options.get(name, "1").lower()] for name in (ICC, MASQUERADE))
+        return UserNetwork(tuple(subnets), self.is_internal, has_icc, masquerades)
+
+
+def predefined(name: str) -> Network:
+    """One of PREDEFINED, without its subnet."""
+    return Network(hashlib.sha256(name.encode()).hexdigest(), name)
+
+
+def define(request: dict[str, Any], id: str, now_ns: int) -> Network:
+    """The network of a request in the shape REQUEST, with the subnets that it names. Raises EngineError."""
+    _check_kind(request)
+    options = request["Options"] or {}
+    for name, value in options.items():
+        if not _is_valid_option(name, value):
+            raise BadRequest(f'invalid value for the option {name}: "{value}"')
+    given = [{name: value for name, value in pool.items() if value} for pool in request["IPAM"]["Config"] or ()]
+    if faults := [fault for pool in given if pool for fault in _faults(pool)]:
+        raise BadRequest(f"invalid network config:\n{listed(faults)}")
+    pools, automatic = [], []
+    for version in (4, 6) if request["EnableIPv6"] else (4,):
+        match [pool for pool in given if pool and ip_network(pool["Subnet"]).version == version]:
+            case []:
+                automatic.append(version)
+            case [pool]:
+                pools.append(with_gateway(pool))
+            case _:
+                raise Forbidden("bridge driver doesn't support multiple subnets")
+    network = Network(id, request["Name"], now_ns, pools, automatic, request["Internal"], request["Attachable"])
+    network.options, network.labels = options, request["Labels"] or {}
+    network.ipam_options = request["IPAM"]["Options"]
+    return network
+
+
+def listed(faults: Sequence[str]) -> str:
+    """Several faults in one message, as Docker joins them."""
+    return faults[0] if len(faults) == 1 else "\n".join(f"* {fault}" for fault in faults)
+
+
+def _check_kind(request: dict[str, Any]) -> None:
+    name, driver, ipam = request["Name"], request["Driver"] or "bridge", request["IPAM"]["Driver"] or "default"
+    if name in PREDEFINED or name == "default":
+        raise Forbidden(f"operation is not permitted on predefined {name} network ")
+    if not name.strip():
+        raise BadRequest(f"invalid name: {name}")
+    if driver in ("host", "null"):
+        raise Forbidden(f'only one instance of "{driver}" network is allowed')
+    if driver == "overlay" or request["Scope"] == "swarm" or request["Ingress"]:
+        raise Forbidden(SWARM_ONLY)
+    if driver in ("macvlan", "ipvlan") or request["ConfigOnly"] or request["ConfigFrom"]["Network"]:
+        raise Unsupported("macvlan, ipvlan and configuration networks are not supported: use the driver bridge")
+    if driver != "bridge" or ipam != "default":
+        raise NotFound(f'plugin "{ipam if driver == "bridge" else driver}" not found')
+    if request["EnableIPv4"] is False:
+        raise Unsupported("a network without IPv4 is not supported: --ipv6 gives it both kinds of addresses")
+
+
+def _is_valid_option(name: str, value: str) -> bool:
+    """Docker stores and ignores the options that it does not know."""
+    if name == NAME:
+        return re.fullmatch(r"(\w[\w.-]{0,14})?", value, re.ASCII) is not None
+    if name == MTU:
+        return re.fullmatch(r"[0-9]{1,5}", value) is not None and int(value) < 1 << 16
+    if name == HOST_BINDING:
+        return isinstance(parsed(ip_address, value), IPv4Address)
+    return name not in (ICC, MASQUERADE) or value.lower() in TRUTH
+
+
+def parsed(parse: Any, text: str, **options: bool) -> Any:
+    """The result of ``ip_address`` or ``ip_network``; None if the text is invalid."""
+    try:
+        return None if "%" in text else parse(text, **options)
+    except ValueError:
+        return None
+
+
+def _faults(pool: Pool) -> Iterator[str]:
+    text = pool.get("Subnet", "")
+    subnet = parsed(ip_network, text, strict=False) if "/" in text else None
+    if subnet is None:
+        yield f"invalid subnet {text}: invalid CIDR block notation"
+        return
+    if parsed(ip_network, text) is None:
+        yield f"invalid subnet {text}: it should be {subnet}"
+    if subnet.num_addresses < 4 or subnet.prefixlen < 8 or subnet.is_loopback or subnet.is_multicast:
+        yield f"invalid subnet {text}: it needs a prefix of 8 bits or more, and at least 4 unicast addresses"
+    if dynamic := pool.get("IPRange"):
+        part = parsed(ip_network, dynamic)
+        if part is None or part.version != subnet.version or not part.subnet_of(subnet):
+            yield f"invalid ip-range {dynamic}: parent subnet {text} doesn't contain ip-range"
+    named = {f"gateway {pool['Gateway']}": pool["Gateway"]} if "Gateway" in pool else {}
+    named |= {f"auxiliary address {name}": value for name, value in pool.get("AuxiliaryAddresses", {}).items()}
+    for what, value in named.items():
+        if (address := parsed(ip_address, value)) is None or address not in subnet:
+            yield f"invalid {what}: parent subnet {text} doesn't contain this address"
+
+
+def _auxiliary(pool: Pool) -> list[str]:
+    return list(pool.get("AuxiliaryAddresses", {}).values())
+
+
+def with_gateway(pool: Pool) -> Pool:
+    """The pool with a gateway: by default its first address that is not reserved."""
+    subnet, reserved = ip_network(pool["Subnet"]), set(map(ip_address, _auxiliary(pool)))
+    first = next((address for address in subnet.hosts() if address not in reserved), subnet[1])
+    return pool | {"Gateway": pool.get("Gateway", str(first))}
+
+
+def free_subnet(version: int, id: str, used: Sequence[Prefix]) -> Prefix:
+    """The first of Docker's default subnets that overlaps none of ``used``. Raises NotFound.
+
+    172.17.0.0/16 stays free for the default bridge of a Docker on this machine. The network's ``id`` chooses a unique
+    local range for IPv6 (RFC 4193).
+    """
+    candidates: list[Prefix] = [IPv6Network((int(f"fd{id[:10]}", 16) << 80, 64))]
+    if version == 4:
+        candidates = [IPv4Network(f"172.{number}.0.0/16") for number in range(18, 32)]
+        candidates += IPv4Network("192.168.0.0/16").subnets(new_prefix=20)
+    for candidate in candidates:
+        if overlap(candidate, used) is None:
+            return candidate
+    raise NotFound("all predefined address pools have been fully subnetted: remove networks, or give a --subnet")
+
+
+def overlap(subnet: Prefix, others: Sequence[Prefix]) -> Prefix | None:
+    """The first of ``others`` that shares addresses with ``subnet``."""
+    return next((other for other in others if other.version == subnet.version and other.overlaps(subnet)), None)

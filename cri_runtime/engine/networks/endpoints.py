@@ -1,0 +1,200 @@
+"""A container's endpoints, one for each of its networks: their checks, and how inspect shows them. Pure."""
+
+import hashlib
+import re
+from collections.abc import Iterator, Sequence
+from ipaddress import ip_address
+
+from cri_runtime.engine.containers.record import Container, Document, Port
+from cri_runtime.engine.errors import BadRequest
+from cri_runtime.engine.networks.definition import BRIDGE, CLUSTER, HOST, NONE, Network, listed, parsed
+from cri_runtime.engine.shapes import Map, Pointer, conform
+from cri_runtime.linux.links import Address
+from cri_runtime.network.bridge import mac_of
+
+ENDPOINT = {
+    "IPAMConfig": Pointer({"IPv4Address": str, "IPv6Address": str, "LinkLocalIPs": [str]}),
+    "Links": [str],
+    "Aliases": [str],
+    "MacAddress": str,
+    "DriverOpts": Map(str),
+    "GwPriority": int,
+}
+"""What a user may ask of an endpoint."""
+IFNAME, SYSCTLS = "com.docker.network.endpoint.ifname", "com.docker.network.endpoint.sysctls"
+SYSCTL = re.compile(r"net\.(ipv4|ipv6)\.(conf|neigh)\.IFNAME\.(\w+)=(.+)", re.IGNORECASE)
+HOST_GATEWAY = "host-gateway"
+HOST_IS_FIXED = "container cannot be disconnected from host network or connected to host network"
+IS_SHARED = (
+    "container sharing network namespace with another container or host cannot be connected to any other network"
+)
+
+
+def completed(container: Container) -> dict[str, Document]:
+    """The endpoints of a container in the shape ENDPOINT, with that of its network mode first. Raises BadRequest."""
+    if container.joined or container.config["NetworkDisabled"]:
+        return {}
+    given = {BRIDGE if name == "default" else name: each for name, each in container.endpoints.items()}
+    mode = container.host["NetworkMode"]
+    first = {mode: {}} if mode != BRIDGE or mode in given or not given else {}
+    endpoints = {name: conform(each, ENDPOINT, "EndpointsConfig") for name, each in (first | given).items()}
+    main = next(iter(endpoints.values()))
+    main["MacAddress"] = main["MacAddress"] or container.config["MacAddress"]
+    return endpoints
+
+
+def check_together(names: Sequence[str]) -> None:
+    """Raises BadRequest if a container cannot be in all these networks."""
+    if HOST in names and len(names) > 1:
+        raise BadRequest(IS_SHARED)
+    if NONE in names and len(names) > 1:
+        text = "one of the networks in private (none) mode"
+        raise BadRequest(f"container cannot be connected to multiple networks with {text}")
+
+
+def check_settings(container: Container) -> None:
+    """Raises BadRequest for names and addresses that are invalid, or that the network mode rules out."""
+    config, host = container.config, container.host
+    for server in host["Dns"] or ():
+        if not parsed(ip_address, server.partition("%")[0]):
+            raise BadRequest(f'invalid DNS server "{server}": it is an IP address')
+    for word in (*(host["DnsSearch"] or ()), *(host["DnsOptions"] or ())):
+        if not re.fullmatch(r"\S+", word):
+            raise BadRequest(f'invalid DNS search domain or option "{word}": it is one word')
+    for name, address in extra_hosts(container):
+        if not re.fullmatch(r"\S+", name) or not (address == HOST_GATEWAY or parsed(ip_address, address)):
+            raise BadRequest(f'invalid IP address in add-host: "{address}" for the name "{name}"')
+    if host["NetworkMode"] == HOST and host["Links"]:
+        raise BadRequest("conflicting options: host type networking can't be used with links")
+    excluded = {
+        "hostname and the network mode": config["Hostname"],
+        "container type network can't be used with links": host["Links"],
+        "dns and the network mode": host["Dns"],
+        "custom host-to-IP mapping and the network mode": host["ExtraHosts"],
+        "mac-address and the network mode": config["MacAddress"],
+        "port publishing and the container type network mode": host["PortBindings"] or host["PublishAllPorts"],
+        "port exposing and the container type network mode": config["ExposedPorts"],
+    }
+    for text, is_given in excluded.items():
+        if container.joined and is_given:
+            raise BadRequest(f"conflicting options: {text}")
+
+
+def check(endpoint: Document, network: Network | None) -> None:
+    """Raises BadRequest if the endpoint is invalid, or does not fit ``network``; None if that does not exist yet."""
+    if faults := [*_own_faults(endpoint), *(_faults_in(endpoint, network) if network else ())]:
+        raise BadRequest(f"invalid endpoint settings:\n{listed(faults)}")
+
+
+def _own_faults(endpoint: Document) -> Iterator[str]:
+    ipam, options = endpoint["IPAMConfig"] or {}, endpoint["DriverOpts"] or {}
+    for version in (4, 6):
+        if (text := ipam.get(f"IPv{version}Address")) and getattr(parsed(ip_address, text), "version", 0) != version:
+            yield f"invalid IPv{version} address: {text}"
+    for text in ipam.get("LinkLocalIPs") or ():
+        if not getattr(parsed(ip_address, text), "is_link_local", False):
+            yield f"invalid link-local IP address: {text}"
+    if (mac := endpoint["MacAddress"]) and not re.fullmatch(r"[\da-f][02468ace]([:-][\da-f]{2}){5}", mac.lower()):
+        yield f"invalid MAC address {mac}: it has six bytes, of which the first is even"
+    if IFNAME in options and not re.fullmatch(r"\w[\w.-]{0,14}", options[IFNAME], re.ASCII):
+        yield f'invalid interface name "{options[IFNAME]}": it has up to 15 letters and digits'
+    for text in sysctls(endpoint):
+        if not SYSCTL.fullmatch(text):
+            yield f"unrecognised network interface sysctl '{text}': its form is 'net.X.Y.IFNAME.Z=V'"
+
+
+def _faults_in(endpoint: Document, network: Network) -> Iterator[str]:
+    if endpoint["Aliases"] and not has_names(network):
+        yield "network-scoped alias is supported only for containers in user defined networks"
+    if network.is_predefined and IFNAME in (endpoint["DriverOpts"] or {}):
+        yield "an interface name is supported on user defined networks only"
+    for address in wanted_addresses(endpoint):
+        if network.is_predefined:
+            yield "user specified IP address is supported on user defined networks only"
+        elif address.version in network.automatic:
+            yield "user specified IP address is supported only when connecting to networks with user configured subnets"
+        elif not any(address in subnet for subnet in network.subnets):
+            yield f"no configured subnet or ip-range contain the IP address {address}"
+
+
+def has_names(network: Network) -> bool:
+    """Whether the containers of a network find each other by name."""
+    return network.name == CLUSTER or not network.is_predefined
+
+
+def wanted_addresses(endpoint: Document) -> list[Address]:
+    """Those of ``--ip`` and ``--ip6``."""
+    texts = ((endpoint["IPAMConfig"] or {}).get(name, "") for name in ("IPv4Address", "IPv6Address"))
+    return list(filter(None, (parsed(ip_address, text) for text in texts)))
+
+
+def sysctls(endpoint: Document) -> list[str]:
+    """The settings of the endpoint's device, each in the form SYSCTL."""
+    return [text.strip() for text in (endpoint["DriverOpts"] or {}).get(SYSCTLS, "").split(",") if text]
+
+
+def extra_hosts(container: Container) -> list[tuple[str, str]]:
+    """The name and the address of each ``--add-host``."""
+    pairs = (text.partition("=" if "=" in text else ":") for text in container.host["ExtraHosts"] or ())
+    return [(name, address.strip("[]")) for name, _, address in pairs]
+
+
+def links(texts: Sequence[str] | None) -> list[tuple[str, str]]:
+    """The container and the alias of each ``NAME[:ALIAS]``, or ``/NAME:/OWNER/ALIAS`` as inspect shows it."""
+    pairs = (text.partition(":") for text in texts or ())
+    return [(name.lstrip("/"), (alias or name).rpartition("/")[2]) for name, _, alias in pairs]
+
+
+def dns_names(container: Container, endpoint: Document) -> list[str]:
+    """The names of a container in a network that has names."""
+    names = (container.name, *(endpoint["Aliases"] or ()), container.id[:12], container.config["Hostname"])
+    return list(dict.fromkeys(filter(None, names)))
+
+
+def id_of(sandbox_id: str, network: Network) -> str:
+    """The id of an endpoint. It names the endpoint's device and owns its addresses."""
+    return hashlib.sha256(f"{sandbox_id} {network.id}".encode()).hexdigest()
+
+
+def shown(container: Container, endpoint: Document, network: Network | None, ips: Sequence[str]) -> Document:
+    """Docker's EndpointSettings. ``ips``: those of a container that runs."""
+    pools = [(pool["Gateway"], int(pool["Subnet"].partition("/")[2])) for pool in network.pools] if network else []
+    (ip, ip6), (v4, v6) = [*ips, "", ""][:2], [*pools[: len(ips)], ("", 0), ("", 0)][:2]
+    is_internal = network and network.is_internal
+    return {
+        **endpoint,
+        "IPAMConfig": endpoint["IPAMConfig"] and {name: each for name, each in endpoint["IPAMConfig"].items() if each},
+        "MacAddress": endpoint["MacAddress"].lower() or (mac_of(ip_address(ip)).hex(":") if ip else ""),
+        "NetworkID": network.id if network else "",
+        "EndpointID": id_of(container.sandbox_id, network) if network and container.is_running else "",
+        "Gateway": "" if is_internal else v4[0],
+        "IPAddress": ip,
+        "IPPrefixLen": v4[1],
+        "IPv6Gateway": "" if is_internal else v6[0],
+        "GlobalIPv6Address": ip6,
+        "GlobalIPv6PrefixLen": v6[1],
+        "DNSNames": dns_names(container, endpoint) if network and has_names(network) else None,
+    }
+
+
+def network_settings(endpoints: dict[str, Document], exposed: list[Port], ports: list[Port], key: str) -> Document:
+    """Docker's NetworkSettings. ``endpoints`` are as :func:`shown` returns them; ``key`` is the namespace's path."""
+    bindings: dict[str, list[Document]] = {}
+    for port in ports:
+        binding = {"HostIp": port.host_ip or "0.0.0.0", "HostPort": str(port.host_port)}
+        bindings.setdefault(port.inside, []).append(binding)
+    texts = ("EndpointID", "Gateway", "GlobalIPv6Address", "IPAddress", "IPv6Gateway", "MacAddress")
+    default = dict.fromkeys(texts, "") | {"GlobalIPv6PrefixLen": 0, "IPPrefixLen": 0}
+    return {
+        "Bridge": "",
+        "SandboxID": key.removesuffix("/netns").rpartition("/")[2],
+        "SandboxKey": key,
+        "Ports": dict.fromkeys(port.inside for port in exposed) | bindings,
+        "HairpinMode": False,
+        "LinkLocalIPv6Address": "",
+        "LinkLocalIPv6PrefixLen": 0,
+        "SecondaryIPAddresses": None,
+        "SecondaryIPv6Addresses": None,
+        **{name: endpoints.get(BRIDGE, default)[name] for name in default},
+        "Networks": dict(sorted(endpoints.items())),
+    }

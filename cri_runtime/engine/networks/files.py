@@ -1,0 +1,69 @@
+"""What a container reads about its networks: /etc/hosts, /etc/resolv.conf, and the variables of ``--link``."""
+
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+from cri_runtime.engine.containers.record import Container, Document
+from cri_runtime.engine.networks.ports import exposed
+from cri_runtime.pod import files
+from knarr.linux import resolver
+from protos.cri import runtime_pb2 as cri
+
+NAMES = ("hosts", "resolv.conf")
+"""The files in /etc. Those that the container sees there are in its folder."""
+DNS_ADDRESS = "127.0.0.11"
+
+
+def hosts(container: Container, base: str, ips: Iterable[str], more: Iterable[tuple[str, str]]) -> str:
+    """Pure: ``base``, a line for each name and address of ``more``, and the container's own name for its ``ips``."""
+    name, domain = container.config["Hostname"], container.config["Domainname"]
+    own = f"{name}.{domain} {name}" if domain else name
+    lines = [*base.splitlines(), *(f"{ip}\t{names}" for names, ip in more), *(f"{ip}\t{own}" for ip in ips)]
+    return "".join(f"{line}\n" for line in lines)
+
+
+def resolv_conf(host: Document, node: str, has_names: bool) -> str:
+    """Pure: the ``node``'s resolv.conf, changed by ``--dns`` and its like. ``has_names``: the engine is the server."""
+    if not (has_names or host["Dns"] or host["DnsSearch"] or host["DnsOptions"]):
+        return node
+    servers = [DNS_ADDRESS] if has_names else host["Dns"] or resolver.servers(node)
+    searches = [domain for domain in host["DnsSearch"] or resolver.searches(node) if domain != "."]
+    options = host["DnsOptions"] or resolver.options(node)
+    if has_names and not any(option.startswith("ndots:") for option in host["DnsOptions"] or ()):
+        options = [*(option for option in options if not option.startswith("ndots:")), "ndots:0"]
+    return files.resolv_conf(cri.DNSConfig(servers=servers, searches=searches, options=options))
+
+
+def update(path: Path, before: str | None, after: str) -> None:
+    """Write ``after``, with the changes that the container has made to ``before``. Raises OSError.
+
+    The file is mounted, so it is written in place.
+    """
+    if before == after:
+        return
+    lines = after.splitlines()
+    if before is not None:
+        ours, current = before.splitlines(), path.read_text(errors="replace").splitlines()
+        lines = [line for line in lines if line in current or line not in ours]
+        lines += [line for line in current if line not in ours and line not in lines]
+    files.write(path, "".join(f"{line}\n" for line in lines))
+
+
+def link_variables(owner: Container, alias: str, target: Container, ip: str) -> Sequence[str]:
+    """Pure: the environment that describes a linked container, as ``NAME=VALUE``."""
+    prefix, variables = alias.upper().replace("-", "_"), {"NAME": f"/{owner.name}/{alias}"}
+    for port in sorted(exposed(target.config["ExposedPorts"]), key=lambda port: port.protocol != "tcp"):
+        name, url = (
+            f"PORT_{port.container_port}_{port.protocol.upper()}",
+            f"{port.protocol}://{ip}:{port.container_port}",
+        )
+        variables.setdefault("PORT", url)
+        variables |= {
+            name: url,
+            f"{name}_ADDR": ip,
+            f"{name}_PORT": str(port.container_port),
+            f"{name}_PROTO": port.protocol,
+        }
+    pairs = (entry.partition("=") for entry in target.config["Env"] or ())
+    variables |= {f"ENV_{name}": value for name, equals, value in pairs if equals and name not in ("HOME", "PATH")}
+    return [f"{prefix}_{name}={value}" for name, value in variables.items()]

@@ -1,0 +1,175 @@
+"""The networks of one running container: makes its devices, routes and published ports agree with its endpoints."""
+
+import asyncio
+from collections.abc import Sequence
+from ipaddress import ip_address, ip_interface, ip_network
+from pathlib import Path
+
+from cri_runtime.engine.containers.record import Container, Document, Port
+from cri_runtime.engine.containers.translate import port_mapping
+from cri_runtime.engine.networks import endpoints
+from cri_runtime.engine.networks.catalog import Catalog, worded
+from cri_runtime.engine.networks.definition import BRIDGE, OF_PODS, Network
+from cri_runtime.engine.runtime import Runtime
+from cri_runtime.linux import links
+from cri_runtime.network.bridge import EXISTS, GONE, INTERFACE, device_of
+from knarr.linux.firewall.kernel import TUNNEL_BYTES, uplink_mtu
+from knarr.linux.netlink import Netlink
+from protos.knarr import pods_pb2
+
+
+class Member:
+    """A container from just before its start to its end. The caller of a method holds the container's lock.
+
+    ``netns`` is None if the engine cannot change the container's network: it is shared, or another runtime or CNI
+    plugins made it. ``pod_ips`` are the sandbox's addresses in the pod network.
+    """
+
+    def __init__(
+        self, container: Container, netns: Path | None, pod_ips: Sequence[str], catalog: Catalog, runtime: Runtime
+    ) -> None:
+        self.container, self.netns, self._catalog, self._runtime = container, netns, catalog, runtime
+        self.networks: list[Network] = []
+        """Its networks, also those that it is just joining or leaving. None of them may be removed."""
+        self.dns: asyncio.Task[None] | None = None
+        self.files: dict[str, str] = {}
+        """What the engine has last written to the files of ``files.NAMES``."""
+        self._sandbox_id, self._pod_ips = container.sandbox_id, list(pod_ips)
+        self._ips: dict[str, list[str]] = {}  # by the id of a user's network
+        self._publisher: Network | None = None
+        self._routed: dict[int, tuple[Network, str]] = {}
+
+    def ips(self, network: Network) -> list[str]:
+        """Its addresses in a network: that of IPv4, then maybe one of IPv6."""
+        return self._pod_ips if network.name in OF_PODS else self._ips.get(network.id, [])
+
+    def owner(self, network: Network) -> str:
+        """The id by which the network's bridge knows it."""
+        return self._sandbox_id if network.name in OF_PODS else endpoints.id_of(self._sandbox_id, network)
+
+    def adopt(self, networks: list[Network]) -> None:
+        """Take over what an earlier engine has connected. The bridges are set up."""
+        self.networks = networks
+        for network in networks:
+            if (bridge := self._catalog.bridges.get(network)) and (ips := bridge.addresses_of(self.owner(network))):
+                self._ips[network.id] = ips
+        self._publisher = self.gateway
+        if self.netns:
+            self._route(self.netns, replaces=False)  # a crash may have interrupted a change
+
+    @property
+    def gateways(self) -> list[Network]:
+        """The networks that lead out, in order of preference."""
+        priorities = {name: endpoint["GwPriority"] for name, endpoint in self.container.endpoints.items()}
+        usable = [each for each in self.networks if self.ips(each) and not each.is_internal]
+        return sorted(usable, key=lambda each: (-priorities.get(each.name, 0), each.name not in OF_PODS, each.name))
+
+    @property
+    def gateway(self) -> Network | None:
+        """The network of its default route and its published ports."""
+        return next(iter(self.gateways), None)
+
+    async def move_to(self, wanted: list[Network]) -> None:
+        """Join and leave networks until it is in ``wanted``, and set its routes. Raises EngineError, CallFailed,
+        OSError; another call converges."""
+        new = [network for network in wanted if network not in self.networks]
+        had_pods = bool(self._pod_ips)
+        self.networks += new
+        if self.netns is None:
+            return
+        has_pods = any(network.name in OF_PODS for network in wanted)
+        if self._pod_ips and not has_pods:
+            await self._set_pod_network(False)
+            await asyncio.to_thread(_delete, self._sandbox_id)
+        for network in [network for network in self.networks if network not in wanted]:
+            if await self.leave(network):
+                await asyncio.to_thread(_delete, self.owner(network))
+        for network in wanted:
+            endpoint, is_missing = self.container.endpoints[network.name], not self.ips(network)
+            if is_missing and network.name in OF_PODS:
+                await self._set_pod_network(True)
+            elif is_missing and not network.is_predefined:
+                await self._join(network, endpoint, self.netns)
+            if self.ips(network) and (is_missing or network in new):
+                self._tune(network, endpoint, self.netns)
+        if self._exits() != self._routed or bool(self._pod_ips) != had_pods:  # else the container's own routes stay
+            self._route(self.netns)
+
+    async def _set_pod_network(self, is_attached: bool, ports: Sequence[Port] = ()) -> None:
+        request = pods_pb2.SetNetworkRequest(
+            pod_sandbox_id=self._sandbox_id, is_attached=is_attached, port_mappings=map(port_mapping, ports)
+        )
+        self._pod_ips = list((await self._runtime.pods.SetNetwork(request)).ips)
+
+    async def _join(self, network: Network, endpoint: Document, netns: Path) -> None:
+        bridge = await self._catalog.bridge_of(network)
+        interface = (endpoint["DriverOpts"] or {}).get(endpoints.IFNAME, INTERFACE)
+        with worded():
+            joined = await bridge.join(self.owner(network), netns, endpoints.wanted_addresses(endpoint), interface)
+        self._ips[network.id] = joined.ips
+
+    async def leave(self, network: Network) -> bool:
+        """Free its addresses and ports in a user's network, and return whether it had any. Raises EngineError."""
+        if bridge := self._catalog.bridges.get(network):
+            with worded():
+                await bridge.detach(self.owner(network))
+        self.networks.remove(network)
+        return self._ips.pop(network.id, None) is not None
+
+    def _tune(self, network: Network, endpoint: Document, netns: Path) -> None:
+        """Give the device of an endpoint its MAC address, link-local addresses and sysctls."""
+        mac, settings = endpoint["MacAddress"], endpoints.sysctls(endpoint)
+        link_local = (endpoint["IPAMConfig"] or {}).get("LinkLocalIPs") or ()
+        if not (mac or link_local or settings):
+            return
+        with Netlink() as node:
+            index = links.parse_link(node.request(links.get_link(device_of(self.owner(network))))[0]).peer
+        with netns.open("rb") as namespace, links.entered(namespace.fileno()), Netlink() as kernel:
+            addresses = (ip_interface(f"{ip}/{64 if ':' in ip else 16}") for ip in link_local)
+            changes = [links.add_address(index, address, EXISTS) for address in addresses]
+            changes += [links.set_mac(index, bytes.fromhex(mac.replace(mac[2], "")))] if mac else []
+            device = links.parse_link(kernel.request(*changes, links.get_link(index))[0]).name
+            for match in filter(None, map(endpoints.SYSCTL.fullmatch, settings)):
+                Path("/proc/sys/net", match[1], match[2], device, match[3]).write_text(match[4])
+
+    def _exits(self) -> dict[int, tuple[Network, str]]:
+        """The network and the gateway of the default route, by IP version."""
+        pools = ((network, pool["Gateway"]) for network in reversed(self.gateways) for pool in network.pools)
+        return {ip_address(gateway).version: (network, gateway) for network, gateway in pools}
+
+    def _route(self, netns: Path, replaces: bool = True) -> None:
+        """Set the default routes. The cluster stays behind the pod network, whose packets must fit into a tunnel."""
+        mtu, self._routed = uplink_mtu() - TUNNEL_BYTES, self._exits()
+        routes = [
+            links.add_route(ip_address(gateway), mtu if network.name in OF_PODS else 0, replaces=replaces)
+            for network, gateway in self._routed.values()
+        ]
+        if self._pod_ips and self.gateway and self.gateway.name not in OF_PODS:
+            gateway = ip_address(self._catalog.find(BRIDGE).pools[0]["Gateway"])
+            routes += [links.add_route(gateway, mtu, ip_network(cidr)) for cidr in self._catalog.cluster]
+        if routes:
+            with netns.open("rb") as namespace, links.inside(namespace.fileno()) as kernel:
+                kernel.request(*routes)
+
+    async def publish(self, ports: Sequence[Port]) -> None:
+        """Lead ``ports`` to its address in the gateway's network. Raises EngineError, CallFailed."""
+        if self.netns is None:
+            return
+        before, self._publisher = self._publisher, self.gateway
+        if ports and before and before is not self._publisher and self.ips(before):
+            await self._publish_in(before, ())
+        if ports and self._publisher:
+            await self._publish_in(self._publisher, ports)
+
+    async def _publish_in(self, network: Network, ports: Sequence[Port]) -> None:
+        if network.name in OF_PODS:
+            await self._set_pod_network(True, ports)
+        else:
+            with worded():
+                await (await self._catalog.bridge_of(network)).publish(self.owner(network), map(port_mapping, ports))
+
+
+def _delete(owner: str) -> None:
+    """Delete a device now. Its bridge would do so a moment later, when the client may have looked already."""
+    with Netlink() as kernel:
+        kernel.request(links.delete_link(device_of(owner), GONE))

@@ -1,0 +1,169 @@
+"""The DNS server that a container on a user's network has at 127.0.0.11.
+
+The engine listens in the container's network namespace, so it knows who asks. It listens on another port than 53, to
+which a rule in that namespace leads: the container may be a DNS server itself.
+"""
+
+import asyncio
+import socket
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from ipaddress import ip_address
+from pathlib import Path
+
+from dnslib import AAAA, PTR, QTYPE, RCODE, RR, A, DNSError, DNSQuestion, DNSRecord
+
+from cri_runtime.engine.networks.files import DNS_ADDRESS
+from cri_runtime.linux import links
+from cri_runtime.network.ruleset import PRIORITY_DSTNAT
+from knarr.dns import server
+from knarr.dns.upstream import PORT, NoAnswer, Upstream
+from knarr.linux import nft, resolver
+from knarr.linux.conntrack import TCP, UDP
+from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, Request
+
+LISTEN_PORT = 61053
+"""It is above the ports that the kernel gives to clients."""
+TABLE = "knarr_dns"
+TTL_S = 10
+ZONE = "cluster.local"
+
+
+@dataclass(frozen=True)
+class Host:
+    """A running container in one network. The first of its ``names`` is the container's."""
+
+    names: Sequence[str]
+    ips: Sequence[str]
+
+
+@dataclass(frozen=True)
+class View:
+    """What a container may find: its networks with their members, and the servers for all other names."""
+
+    networks: dict[str, Callable[[], Iterable[Host]]]
+    servers: Sequence[str] = ()
+    """Those of ``--dns``, which are asked from the container's namespace. Without them the machine's own are asked."""
+    is_internal: bool = False
+    """All its networks are internal, so its queries must not leave by the machine."""
+    cluster_dns: str = ""
+    """The address of the cluster's DNS, if the container asked for the cluster's names."""
+
+
+def find(name: str, kind: int, view: View) -> server.Answer | None:
+    """The answer of the first network that has ``NAME`` or ``NAME.NETWORK``, or the address of a reverse name. Pure."""
+    for network, members in view.networks.items():
+        if name.endswith(".arpa"):
+            for member in members():
+                if name in (ip_address(ip).reverse_pointer for ip in member.ips):
+                    target = RR(name, QTYPE.PTR, ttl=TTL_S, rdata=PTR(f"{member.names[0]}.{network}"))
+                    return server.Answer((target,) if kind == QTYPE.PTR else ())
+        wanted = {name, name.removesuffix(f".{network.lower()}")}
+        if ips := [ip for each in members() if wanted.intersection(map(str.lower, each.names)) for ip in each.ips]:
+            data = [AAAA(ip) if ":" in ip else A(ip) for ip in ips if kind == (QTYPE.AAAA if ":" in ip else QTYPE.A)]
+            return server.Answer(tuple(RR(name, kind, ttl=TTL_S, rdata=each) for each in data))
+    return None
+
+
+def in_cluster(name: str) -> str:
+    """The cluster's full name for ``name``, as a pod in the namespace default completes it; empty if there is none.
+    Pure.
+
+    The server completes names, since search domains in resolv.conf would put services before containers of the same
+    name.
+    """
+    if name.endswith((f".{ZONE}", ".arpa")):
+        return name
+    if name.endswith(".svc"):
+        return f"{name}.{ZONE}"
+    return {0: f"{name}.default.svc.{ZONE}", 1: f"{name}.svc.{ZONE}"}.get(name.count("."), "") if name else ""
+
+
+class _FromContainer(Upstream):
+    """Asks ``servers`` from a network namespace."""
+
+    def __init__(self, netns: Path, servers: Sequence[str]) -> None:
+        super().__init__(resolver.NODE)
+        self._netns, self._given = netns, [each for each in servers if each != DNS_ADDRESS]
+
+    def servers(self) -> list[str]:
+        return self._given
+
+    def open_socket(self, family: int, kind: int) -> socket.socket:
+        with self._netns.open("rb") as netns, links.entered(netns.fileno()):
+            return super().open_socket(family, kind)
+
+
+class _Forwarder(Upstream):
+    """Asks the cluster for what may be one of its names, and then the container's or the machine's servers."""
+
+    def __init__(self, netns: Path, view: Callable[[], View]) -> None:
+        super().__init__(resolver.NODE)
+        self._netns, self._view = netns, view
+
+    async def ask(self, query: bytes, tcp: bool = False) -> bytes:
+        view = self._view()
+        if view.cluster_dns:
+            with suppress(NoAnswer, DNSError, UnicodeError):
+                if response := await self._ask_cluster(view.cluster_dns, DNSRecord.parse(query), tcp):
+                    return response
+        if view.servers or view.is_internal:
+            return await _FromContainer(self._netns, view.servers).ask(query, tcp)
+        return await super().ask(query, tcp)
+
+    async def _ask_cluster(self, address: str, query: DNSRecord, tcp: bool) -> bytes:
+        """The cluster's response, under the name that was asked for; empty if the name is not the cluster's."""
+        asked, name = query.q, str(query.q.qname).rstrip(".").lower()
+        if not (full := in_cluster(name)):
+            return b""
+        query.questions = [DNSQuestion(full, asked.qtype)]
+        response = DNSRecord.parse(await _FromContainer(self._netns, [address]).ask(query.pack(), tcp))
+        if response.header.rcode != RCODE.NOERROR and not name.endswith(ZONE):
+            return b""
+        response.questions = [asked]
+        for record in response.rr:
+            if record.rname == full:
+                record.rname = asked.qname
+        return bytes(response.pack())
+
+
+class _Resolver(server.Resolver):
+    def __init__(self, netns: Path, view: Callable[[], View]) -> None:
+        super().__init__(_Forwarder(netns, view))
+        self._view = view
+
+    def find(self, name: str, kind: int) -> server.Answer | None:
+        return find(name, kind, self._view())
+
+
+def start(netns: Path, view: Callable[[], View]) -> "asyncio.Task[None]":
+    """Listen in a network namespace, and return the task that answers until it is cancelled. Raises OSError."""
+    with netns.open("rb") as namespace, links.entered(namespace.fileno()):
+        tables = Netlink(NETLINK_NETFILTER)
+        try:
+            tables.request(*_redirection())
+            sockets = server.bound(DNS_ADDRESS, LISTEN_PORT)
+        except OSError:
+            tables.close()
+            raise
+
+    async def serve() -> None:
+        async with server.serving(_Resolver(netns, view), *sockets):
+            await asyncio.Event().wait()
+
+    asyncio.get_running_loop().run_in_executor(None, tables.close)  # takes the kernel some 10 ms
+    task = asyncio.create_task(serve(), name="DNS of a container")
+    task.add_done_callback(lambda _: [each.close() for each in sockets])  # it may be cancelled before it begins
+    return task
+
+
+def _redirection() -> list[Request]:
+    """``ip daddr 127.0.0.11 udp dport 53 dnat to :61053``, and the same for TCP."""
+    address = nft.ipv4(DNS_ADDRESS)
+    asked = [*nft.match_ipv4(), *nft.match_network("destination", address, b"\xff" * 4), *nft.match_ports(PORT, PORT)]
+    to_us = [nft.load(address, nft.R0), nft.load(nft.port(LISTEN_PORT), nft.R1), nft.dnat(nft.R0, nft.R1)]
+    fresh = [nft.add_table(TABLE), nft.delete_table(TABLE), nft.add_table(TABLE)]
+    chain = nft.add_base_chain(TABLE, "output", "nat", nft.OUTPUT, PRIORITY_DSTNAT)
+    rules = (nft.add_rule(TABLE, "output", *nft.match_protocol(each), *asked, *to_us) for each in (UDP, TCP))
+    return nft.transaction([*fresh, chain, *rules])

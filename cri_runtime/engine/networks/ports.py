@@ -1,0 +1,161 @@
+"""Published ports: checks them, and chooses and reserves the ports of the machine.
+
+The kernel translates the connections (``cri_runtime/network/hostports.py``). While the engine runs, it also keeps a
+socket bound to each port, so that no other program is given a port whose connections it would never see.
+"""
+
+import re
+import socket
+from collections.abc import Iterable
+from contextlib import ExitStack, suppress
+from dataclasses import replace
+from ipaddress import ip_address
+from typing import Any
+
+from cri_runtime.engine.containers.record import Port
+from cri_runtime.engine.containers.settings import parse_port
+from cri_runtime.engine.containers.translate import PROTOCOLS
+from cri_runtime.engine.errors import BadRequest, EngineError
+from cri_runtime.engine.networks.definition import parsed
+from cri_runtime.network import hostports
+from cri_runtime.network.hostports import HostPort
+from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
+
+ANYWHERE = "0.0.0.0"
+TRIES = 100
+"""How often the kernel is asked for a free port. It does not know which are published."""
+
+
+def in_kernel(port: Port) -> HostPort:
+    """The port as the kernel's maps have it, without its target. Pure."""
+    return HostPort(hostports.PROTOCOLS[PROTOCOLS.index(port.protocol)], port.host_port, 0, port.host_ip, "")
+
+
+class Taken(EngineError):
+    """Another container or a pod has published ``port``."""
+
+    def __init__(self, port: Port) -> None:
+        super().__init__(f"Bind for {port.host_ip or ANYWHERE}:{port.host_port} failed: port is already allocated")
+        self.port = port
+
+
+def exposed(names: Iterable[str] | None) -> list[Port]:
+    """The ports of ``80`` or ``53/udp``, in order. Pure. Raises BadRequest."""
+    return [Port(number, 0, "", protocol) for number, protocol in sorted(set(map(parse_port, names or ())))]
+
+
+def _numbers(text: str) -> range:
+    """The numbers of ``PORT`` or ``FIRST-LAST``; none for an empty text and for 0."""
+    match = re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", text or "0")
+    if not match or not int(match[1]) <= int(match[2] or match[1]) < 1 << 16:
+        raise BadRequest(f'invalid port specification: "{text}"')
+    return range(int(match[1]) or 1, int(match[2] or match[1]) + 1)
+
+
+def wanted(config: dict[str, Any], host: dict[str, Any], default_ip: str = "") -> list[tuple[Port, range]]:
+    """The ports that a container publishes, each with the host ports that will do; none means any. Pure. Raises
+    BadRequest."""
+    asked: list[tuple[Port, range]] = []
+    for name, bindings in (host.get("PortBindings") or {}).items():
+        for binding in bindings or [{}]:
+            text, choice = binding.get("HostIp") or default_ip or ANYWHERE, _numbers(binding.get("HostPort", ""))
+            address = parsed(ip_address, text)
+            if address is None or (address.version == 6 and not address.is_unspecified):
+                raise BadRequest(f'invalid host IP "{text}": ports are published on IPv4 addresses')
+            host_ip = "" if address.is_unspecified else text
+            asked += [(replace(port, host_ip=host_ip), choice) for port in exposed([name])]
+    if host.get("PublishAllPorts"):
+        named = {port.inside for port, _ in asked}
+        rest = [port for port in exposed(config.get("ExposedPorts")) if port.inside not in named]
+        asked += [(replace(port, host_ip="" if default_ip == ANYWHERE else default_ip), range(0)) for port in rest]
+    # 0.0.0.0 and :: are one here. Those without a choice come first, or another could take their port.
+    return sorted(dict.fromkeys(asked), key=lambda entry: len(entry[1]) != 1)
+
+
+class Reservations:
+    """The bound sockets of each container's published ports."""
+
+    def __init__(self) -> None:
+        self._held: dict[str, dict[Port, socket.socket | None]] = {}
+        self._kernel: Netlink | None = None  # it stays open, since closing takes the kernel some 10 ms
+
+    def choose(self, owner: str, asked: list[tuple[Port, range]]) -> list[Port]:
+        """Reserve a host port for each of ``asked``. Raises Taken, EngineError, having reserved none."""
+        self.release(owner)
+        if not asked:
+            return []
+        self._kernel = self._kernel or Netlink(NETLINK_NETFILTER)
+        taken: dict[int, list[HostPort]] = {}
+        for each in (*hostports.mapped(self._kernel), *(in_kernel(port) for of in self._held.values() for port in of)):
+            taken.setdefault(each.host_port, []).append(each)
+        held = self._held[owner] = {}
+        try:
+            for port, choice in asked:
+                chosen, held_by = _first_free(port, choice or [0] * TRIES, taken)
+                held[chosen] = held_by
+                taken.setdefault(chosen.host_port, []).append(in_kernel(chosen))
+        except EngineError:
+            self.release(owner)
+            raise
+        return list(held)
+
+    def restore(self, owner: str, ports: Iterable[Port]) -> None:
+        """Reserve the ports that an earlier engine has published, as far as possible."""
+        held = self._held[owner] = dict.fromkeys(ports)
+        for port in held:
+            with suppress(EngineError):
+                held[port] = _bind(port)
+
+    def holder(self, port: Port) -> str:
+        """The owner of the reservation that collides with ``port``; empty if there is none."""
+        owners = (
+            owner for owner, held in self._held.items() if any(map(in_kernel(port).collides, map(in_kernel, held)))
+        )
+        return next(owners, "")
+
+    def release(self, owner: str) -> None:
+        """Give up the ports of ``owner``, which may have none."""
+        for each in filter(None, self._held.pop(owner, {}).values()):
+            each.close()
+
+
+def _first_free(
+    port: Port, choice: Iterable[int], taken: dict[int, list[HostPort]]
+) -> tuple[Port, socket.socket | None]:
+    def is_taken(candidate: Port) -> bool:
+        return any(other.collides(in_kernel(candidate)) for other in taken.get(candidate.host_port, ()))
+
+    failure = EngineError()
+    for number in choice:
+        candidate = replace(port, host_port=number)
+        try:
+            if is_taken(candidate):
+                raise Taken(candidate)
+            if port.protocol == "sctp" and number:
+                return candidate, None
+            bound = _bind(candidate)
+            candidate = replace(port, host_port=bound.getsockname()[1])
+            if not is_taken(candidate):
+                return candidate, bound
+            bound.close()
+            raise Taken(candidate)
+        except EngineError as err:
+            failure = err
+    raise failure
+
+
+def _bind(port: Port) -> socket.socket:
+    """A socket that keeps others from the port. Raises EngineError."""
+    try:
+        with ExitStack() as stack:
+            kind = socket.SOCK_DGRAM if port.protocol == "udp" else socket.SOCK_STREAM
+            bound = stack.enter_context(socket.socket(socket.AF_INET, kind))
+            # Connections that have ended must not prevent our bind, but ours must prevent that of others.
+            bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM)
+            bound.bind((port.host_ip, port.host_port))
+            bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, False)
+            stack.pop_all()
+    except OSError as err:
+        address = f"{port.host_ip or ANYWHERE}:{port.host_port}/{port.protocol}"
+        raise EngineError(f"failed to bind host port {address}: {str(err.strerror).lower()}") from err
+    return bound

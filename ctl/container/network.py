@@ -1,0 +1,157 @@
+"""``ctl container network``: docker's commands for networks."""
+
+from ipaddress import ip_network
+from typing import Any
+
+from ctl.container.engine import Client
+from ctl.container.errors import DaemonError
+from ctl.container.flags import parse_pairs
+from ctl.container.group import engine_command, for_each, show_documents
+from ctl.container.prompts import agreed, parse_filters
+from ctl.errors import fail
+from ctl.parsing import cli
+from ctl.printing import rows
+
+COLUMNS = {"ID": "NETWORK ID", "Name": "NAME", "Driver": "DRIVER", "Scope": "SCOPE"}
+FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
+PRUNE_FILTERS = ("label", "label!", "until")
+Texts = tuple[str, ...]
+
+network = cli.Group(
+    "Manage networks: their containers find each other by name, and those of other networks cannot reach them.",
+    {
+        name: f"ctl.container.network:{name}"
+        for name in ("connect", "create", "disconnect", "inspect", "ls", "prune", "rm")
+    },
+    {"list": "ls", "remove": "rm"},
+)
+
+
+@engine_command("create")
+@cli.argument("name", metavar="NETWORK")
+@cli.option("--subnet", "subnets", multiple=True, metavar="CIDR", help="Its addresses; default: a range that is free.")
+@cli.option("--ip-range", "ranges", multiple=True, metavar="CIDR", help="Give out only this part of the subnet.")
+@cli.option("--gateway", "gateways", multiple=True, metavar="IP", help="This machine's address in the subnet.")
+@cli.option("--aux-address", "reserved", multiple=True, metavar="NAME=IP", help="Give this address to no container.")
+@cli.option("--internal", is_flag=True, help="Cut it off from everything but this machine.")
+@cli.option("--ipv6", is_flag=True, help="Give containers IPv6 addresses, too.")
+@cli.option("--attachable", is_flag=True, help="No effect: containers can always be connected.")
+@cli.option("--label", "labels", multiple=True, metavar="NAME[=VALUE]", help="Set a label.")
+@cli.option("-d", "--driver", default="bridge", metavar="bridge", help="Only 'bridge'.")
+@cli.option("-o", "--opt", "options", multiple=True, metavar="KEY=VALUE", help="An option of Docker's bridge driver.")
+def create(client: Client, name: str, subnets: Texts, ranges: Texts, gateways: Texts, **given: Any) -> None:
+    """Create a network, and print its id."""
+    request = {
+        "Name": name,
+        "Driver": given["driver"],
+        "IPAM": {"Config": pools(subnets, ranges, gateways, parse_pairs(given["reserved"], "--aux-address"))},
+        "Internal": given["internal"],
+        "EnableIPv6": given["ipv6"],
+        "Attachable": given["attachable"],
+        "Labels": parse_pairs(given["labels"], "--label"),
+        "Options": parse_pairs(given["options"], "--opt"),
+    }
+    cli.echo(client.post("/networks/create", request)["Id"])
+
+
+def pools(subnets: Texts, ranges: Texts, gateways: Texts, reserved: dict[str, str]) -> list[dict[str, Any]]:
+    """Pure: each subnet, with the range and the addresses that lie in it. Raises CtlError."""
+    by_subnet: dict[str, dict[str, Any]] = {subnet: {"Subnet": subnet} for subnet in subnets}
+
+    def pool_of(text: str, flag: str) -> dict[str, Any]:
+        try:
+            first = ip_network(text, strict=False)[0]
+            return next(pool for subnet, pool in by_subnet.items() if first in ip_network(subnet, strict=False))
+        except (ValueError, StopIteration):
+            fail(f"no matching subnet for {flag} {text}: add a --subnet that contains it")
+
+    for text in ranges:
+        pool_of(text, "--ip-range")["IPRange"] = text
+    for text in gateways:
+        pool_of(text, "--gateway")["Gateway"] = text
+    for name, text in reserved.items():
+        pool_of(text, "--aux-address").setdefault("AuxiliaryAddresses", {})[name] = text
+    return list(by_subnet.values())
+
+
+@engine_command("ls", is_listing=True)
+@cli.option("-q", "--quiet", is_flag=True, help="Show only ids.")
+@cli.option("--no-trunc", is_flag=True, help="Show whole ids.")
+@cli.option("-f", "--filter", "filters", multiple=True, metavar="KEY=VALUE", help=f"{', '.join(FILTERS)}; repeatable.")
+@cli.option("--format", "form", default="", metavar="TEMPLATE", help="table, json, or a Go template.")
+def ls(client: Client, quiet: bool, no_trunc: bool, filters: Texts, form: str) -> None:
+    """List networks."""
+    listed = [
+        {
+            "ID": each["Id"] if no_trunc else each["Id"][:12],
+            **{name: each[name] for name in ("Name", "Driver", "Scope")},
+            "CreatedAt": each["Created"],
+            "IPv6": str(each["EnableIPv6"]).lower(),
+            "Internal": str(each["Internal"]).lower(),
+            "Labels": ",".join(f"{name}={value}" for name, value in each["Labels"].items()),
+        }
+        for each in client.get("/networks", filters=parse_filters(filters, FILTERS))
+    ]
+    listed.sort(key=lambda row: row["Name"])
+    cli.echo(rows.shown(listed, form or ("{{.ID}}" if quiet else ""), COLUMNS), nl=False)
+
+
+@engine_command("inspect")
+@cli.argument("names", nargs=-1, required=True, metavar="NETWORK...")
+@cli.option("-f", "--format", "form", default="", metavar="TEMPLATE", help="json, or a Go template.")
+def inspect(client: Client, names: Texts, form: str) -> None:
+    """Show all about networks and their running containers, as JSON in docker's form."""
+    show_documents(names, lambda name: client.get(f"/networks/{name}"), form)
+
+
+@engine_command("connect")
+@cli.argument("name", metavar="NETWORK")
+@cli.argument("container", metavar="CONTAINER")
+@cli.option("--alias", "aliases", multiple=True, metavar="NAME", help="A further name of the container there.")
+@cli.option("--link", "links", multiple=True, metavar="CONTAINER:ALIAS", help="A further name of another container.")
+@cli.option("--ip", default="", metavar="IP", help="Its IPv4 address; the network needs a --subnet.")
+@cli.option("--ip6", default="", metavar="IP", help="Its IPv6 address.")
+@cli.option("--gw-priority", "priority", type=int, default=0, metavar="N", help="The highest has the default route.")
+def connect(client: Client, name: str, container: str, aliases: Texts, links: Texts, **given: Any) -> None:
+    """Connect a container to a network, whether it runs or not."""
+    addresses = {"IPv4Address": given["ip"], "IPv6Address": given["ip6"]}
+    endpoint = {"Aliases": aliases, "Links": links, "IPAMConfig": addresses, "GwPriority": given["priority"]}
+    client.post(f"/networks/{name}/connect", {"Container": container, "EndpointConfig": endpoint})
+
+
+@engine_command("disconnect")
+@cli.argument("name", metavar="NETWORK")
+@cli.argument("container", metavar="CONTAINER")
+@cli.option("-f", "--force", is_flag=True, help="No effect: it never needs force.")
+def disconnect(client: Client, name: str, container: str, force: bool) -> None:
+    """Disconnect a container from a network."""
+    client.post(f"/networks/{name}/disconnect", {"Container": container, "Force": force})
+
+
+@engine_command("rm")
+@cli.argument("names", nargs=-1, required=True, metavar="NETWORK...")
+@cli.option("-f", "--force", is_flag=True, help="Ignore missing networks.")
+def rm(client: Client, names: Texts, force: bool) -> None:
+    """Remove networks that have no running container."""
+
+    def one(name: str) -> None:
+        try:
+            client.delete(f"/networks/{name}")
+            cli.echo(name)
+        except DaemonError as err:
+            if not (force and err.status == 404):
+                raise
+
+    for_each(names, one)
+
+
+@engine_command("prune")
+@cli.option("--filter", "filters", multiple=True, metavar="KEY=VALUE", help=f"{', '.join(PRUNE_FILTERS)}; repeatable.")
+@cli.option("-f", "--force", is_flag=True, help="Do not ask for confirmation.")
+def prune(client: Client, filters: Texts, force: bool) -> None:
+    """Remove all networks that have no running container."""
+    wanted = parse_filters(filters, PRUNE_FILTERS)
+    if not (force or agreed("This will remove all custom networks not used by at least one container.")):
+        return
+    if removed := client.post("/networks/prune", filters=wanted)["NetworksDeleted"]:
+        cli.echo("Deleted Networks:\n" + "\n".join(removed) + "\n")
