@@ -47,7 +47,7 @@ class Filters:
 
     def finds(self, name: str, *texts: str) -> bool:
         """Whether the filter is not given, or has a regular expression that is found in one of ``texts``."""
-        return self.passes(name, lambda pattern: any(_is_in(pattern, text) for text in texts))
+        return self.passes(name, lambda pattern: any(is_in(pattern, text) for text in texts))
 
     def has_labels(self, labels: Mapping[str, str] | None) -> bool:
         """Whether ``labels`` has all of the filter ``label``, and not all of ``label!``."""
@@ -66,7 +66,8 @@ class Filters:
         return min(map(parse_time, self.get("until")), default=1 << 63)
 
 
-def _is_in(pattern: str, text: str) -> bool:
+def is_in(pattern: str, text: str) -> bool:
+    """Pure: whether a regular expression matches in ``text``. An invalid one must be equal to it."""
     if re.fullmatch(r"[\w/-]*", pattern):
         return pattern in text
     import re2  # its time is linear in the text, whatever the pattern

@@ -10,7 +10,9 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-OPAQUE = "trusted.overlay.opaque"
+from knarr.linux.rights import RIGHTS
+
+OPAQUE = f"{RIGHTS.overlay_marks}opaque"
 RUNTIME_MOUNTS = ("/dev", "/proc", "/sys")
 """The runtime makes these mount points when the image has none; docker has them in a layer of its own."""
 

@@ -161,6 +161,7 @@ class Execs:
         try:
             await first(tap.pour(client), self._listen(command, client))
         finally:
+            tap.end()  # the command may read no input until its output is taken
             if command.link is not None:
                 await command.link.close_input()
         if command.failure:
@@ -180,7 +181,7 @@ class Execs:
         try:
             code = await self._carry(command, tap, stays)
         except FAILURES as err:
-            command.failure, code = failure_of(command.config["Cmd"][0], str(worded(err)), bool(command.pid))
+            command.failure, code = failure_of(command.config, str(worded(err)), bool(command.pid))
         finally:
             command.exit_code, command.link, command.used_at = code, None, time.monotonic()
             command.begun.set()
@@ -225,20 +226,25 @@ def _require_runnable(container: Container) -> None:
         raise Conflict(f"Container {container.id} is paused, unpause the container before exec")
 
 
-def failure_of(program: str, cause: str, has_run: bool) -> tuple[str, int]:
+def failure_of(config: dict[str, Any], cause: str, has_run: bool) -> tuple[str, int]:
     """Pure: Docker's text and exit code for a command that the runtime reports as failed."""
+    program, cwd, code = config["Cmd"][0], config["WorkingDir"], CANNOT_INVOKE
     if has_run:
         return f"the runtime has lost the command: {cause}", LOST
     if user := cause.partition('has no user "')[2].partition('"')[0]:
-        return f"unable to find user {user}: no matching entries in passwd file", CANNOT_INVOKE
-    is_missing = "no such program" in cause or "executable file not found" in cause
-    if "no such program" in cause:
+        return f"unable to find user {user}: no matching entries in passwd file", code
+    if cwd and not cwd.startswith("/"):
+        return "OCI runtime exec failed: exec failed: Cwd must be an absolute path", code
+    if "no such program" in cause or "executable file not found" in cause:
         reason = (
             f"stat {program}: no such file or directory" if "/" in program else "executable file not found in $PATH"
         )
-        cause = f'exec: "{program}": {reason}'
-    text = f"OCI runtime exec failed: exec failed: unable to start container process: {cause}"
-    return text, NOT_FOUND if is_missing else CANNOT_INVOKE
+        cause, code = f'exec: "{program}": {reason}', NOT_FOUND
+    elif reason := cause.partition("in the container: exec: ")[2].partition(":")[0]:
+        cause = f'exec: "{program}": {reason.lower()}'
+    elif reason := cause.partition("enter the working directory: ")[2].partition(":")[0]:
+        cause = f'chdir to cwd ("{cwd}"), the working directory, failed: {reason.lower()}'
+    return f"OCI runtime exec failed: exec failed: unable to start container process: {cause}", code
 
 
 def _differences(config: dict[str, Any]) -> dict[str, Any]:

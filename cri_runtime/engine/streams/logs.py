@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote_plus
 
-from cri_runtime.engine.filters import _is_in
+from cri_runtime.engine.filters import is_in
 from cri_runtime.engine.streams.taps import first
 from knarr.crilog import Entry, parse
 from knarr.linux.libc import syscall
@@ -32,7 +32,7 @@ def details_of(options: dict[str, str], labels: dict[str, str], env: list[str]) 
     variables = {name: value for name, _, value in (each.partition("=") for each in env)}
     for kind, values in (("labels", labels), ("env", variables)):
         names, pattern = options.get(kind, "").split(","), options.get(f"{kind}-regex")
-        shown |= {name: value for name, value in values.items() if name in names or (pattern and _is_in(pattern, name))}
+        shown |= {name: value for name, value in values.items() if name in names or (pattern and is_in(pattern, name))}
     return ",".join(f"{quote_plus(name)}={quote_plus(value)}" for name, value in sorted(shown.items()))
 
 

@@ -198,7 +198,7 @@ def test_an_exec_that_cannot_run_says_why(client: docker.DockerClient) -> None:
     container = run(client)
     for command, options, code, text in [
         ("nosuch", {}, 127, b'exec: "nosuch": executable file not found in $PATH'),
-        ("/bin", {}, 126, b"Permission denied"),
+        ("/bin", {}, 126, b'exec: "/bin": permission denied'),
         ("true", {"user": "who"}, 126, b"unable to find user who"),
         ("true", {"workdir": "/no"}, 126, b"working directory"),
     ]:
