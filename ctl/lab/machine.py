@@ -47,6 +47,7 @@ LAUNCH = '"$@" & echo $!'
 RUN = '"$@"; exit $?'
 """Runs a command in the namespaces that its shell has entered. The shell itself stays outside the one for processes, so
 that a paused machine does not stop it. nsenter would stop with its child, and not go on with it."""
+KINDS = ("--net", "--mount", "--uts", "--pid")
 END_S = 10.0
 
 
@@ -76,7 +77,7 @@ class Machine:
 
     def words(self, *command: str) -> list[str]:
         """The command line that runs ``command`` there."""
-        enter = ["nsenter", "--all", "--no-fork", "-t", str(self.process.pid), f"--wdns={Path.cwd()}"]
+        enter = ["nsenter", *KINDS, "--no-fork", "-t", str(self.process.pid), f"--wdns={Path.cwd()}"]
         return [*enter, "sh", "-c", RUN, "sh", *command]
 
     def environment(self) -> Mapping[str, str]:
@@ -151,7 +152,7 @@ class Machine:
 def boot(name: str, address: str, directory: Path) -> Machine:
     """Start a machine. Raises LabError."""
     directory.mkdir(parents=True, exist_ok=True)
-    namespaces = ("--net", "--mount", "--uts", "--pid", "--fork", "--mount-proc", "--kill-child")
+    namespaces = (*KINDS, "--fork", "--mount-proc", "--kill-child")
     first = ["unshare", *namespaces, "sh", "-euc", BOOT, "machine", name, str(directory), sys.executable, str(TABLE)]
     log = directory / "boot.log"
     with log.open("wb") as errors:

@@ -107,6 +107,8 @@ def inside(layout: Layout, what: str, is_used: Callable[[], bool] | None = None)
             record = before = read_record(layout)
             member = 0 if record.holder.alive() else _member(layout)
             is_fresh = not member and not record.holder.alive()
+            if is_fresh:
+                _end_stranded_pods(layout)
             if not record.holder.alive():
                 record = _hold(layout, before, member)
             layout.logs.mkdir(mode=0o755, exist_ok=True)
@@ -137,6 +139,16 @@ def _member(layout: Layout) -> int:
     return next((each.pid for file in layout.run.glob("*.pid") if (each := processes.recorded(file))), 0)
 
 
+def _end_stranded_pods(layout: Layout) -> None:
+    """Kill pods that have outlived the holder and all components. No packet reaches them in their old namespaces."""
+    homes = [*layout.run.glob("cri/pods/*"), *layout.state_dir.glob("nodes/*/run/cri/pods/*")]
+    names = {f"pod:{home.name[:11]}\n".encode() for home in homes}  # containers end with these supervisors
+    for pid in processes.pids() if names else ():
+        with suppress(OSError):
+            if (process := processes.identify(pid)) and Path(f"/proc/{pid}/comm").read_bytes() in names:
+                asyncio.run(processes.stop(process, 0))
+
+
 def _hold(layout: Layout, before: Record, member: int) -> Record:
     """Start a holder of new namespaces, or of those of the process ``member``. Raises LabError."""
     ranges = before.ranges if member else ids.granted()
@@ -160,7 +172,8 @@ def _hold(layout: Layout, before: Record, member: int) -> Record:
         child.wait()
         raise _refusal(err) if isinstance(err, OSError) else err from None
     holder = processes.identify(child.pid) or Process(0, 0)
-    return Record(holder.pid, holder.started_ticks, before.has_cgroup if member else bool(scope), ranges)
+    has_cgroup = before.has_cgroup if member else bool(scope) and limits.can_join(child.pid)
+    return Record(holder.pid, holder.started_ticks, has_cgroup, ranges)
 
 
 def _refusal(cause: OSError) -> LabError:

@@ -3,6 +3,7 @@
 Inside the cluster's namespaces this cgroup is /sys/fs/cgroup, as in a container. Without one, that is a tmpfs.
 """
 
+import os
 import shutil
 import subprocess
 from contextlib import suppress
@@ -51,3 +52,12 @@ def join(member: int, pid: int) -> None:
     done = subprocess.run(["busctl", "--user", "call", *manager, *call], capture_output=True, text=True, check=False)
     if done.returncode:
         raise LabError(f"systemd does not move this command to the cluster's {scope.name}: {done.stderr.strip()}")
+
+
+def can_join(member: int) -> bool:
+    """Whether commands can join the scope of ``member``. They cannot if the user's systemd has no D-Bus."""
+    try:
+        join(member, os.getpid())
+    except (LabError, OSError):
+        return False
+    return True
