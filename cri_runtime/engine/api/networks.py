@@ -2,7 +2,7 @@
 
 from aiohttp import web
 
-from cri_runtime.engine.api.wire import answer, body_of, done, engine_of, filters_of, version_of
+from cri_runtime.engine.api.wire import answer, body_of, container_of, done, engine_of, filters_of, version_of
 from cri_runtime.engine.containers.record import Document
 from cri_runtime.engine.containers.views import timestamp
 from cri_runtime.engine.errors import BadRequest, NotFound
@@ -85,6 +85,14 @@ async def disconnect(request: web.Request) -> web.Response:
     async with engine.containers.changing(container):
         await to_its_end(engine.networks.disconnect(container, request.match_info["name"]))
     return web.Response()
+
+
+@routes.delete("/containers/{name}/{alias}")
+async def remove_link(request: web.Request) -> web.Response:
+    engine, container = engine_of(request), container_of(request)
+    async with engine.containers.changing(container):
+        engine.networks.unlink(container, request.match_info["alias"])
+    return done()
 
 
 def _document(network: Network, networks: Networks | None) -> Document:

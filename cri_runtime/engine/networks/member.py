@@ -32,6 +32,8 @@ class Member:
         self.networks: list[Network] = []
         """Its networks, also those that it is just joining or leaving. None of them may be removed."""
         self.dns: asyncio.Task[None] | None = None
+        self.is_announced = False
+        """Whether events have said that it is connected."""
         self.files: dict[str, str] = {}
         """What the engine has last written to the files of ``files.NAMES``."""
         self._sandbox_id, self._pod_ips = container.sandbox_id, list(pod_ips)

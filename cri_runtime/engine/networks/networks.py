@@ -117,6 +117,7 @@ class Networks:
         for network in networks:
             endpoints.check(container.endpoints[network.name], network)
         await self._converge(member, networks)
+        member.is_announced = True
         for network in networks:
             self.catalog.announce(network, "connect", container=container.id)
 
@@ -128,7 +129,8 @@ class Networks:
                 member.dns.cancel()
             for network in list(member.networks):
                 await member.leave(network)
-                self.catalog.announce(network, "disconnect", container=container.id)
+                if member.is_announced:
+                    self.catalog.announce(network, "disconnect", container=container.id)
             del self._members[container.id]
 
     def forget(self, container: Container) -> None:
@@ -150,7 +152,7 @@ class Networks:
             with _going_on(network.name), worded():
                 await (await self.catalog.bridge_of(network)).reconcile(live)
         for member in members:
-            self._members[member.container.id] = member
+            self._members[member.container.id], member.is_announced = member, True
             self._reserved.restore(member.container.id, member.container.state.ports)
         for member in members:
             with _going_on(member.container.name):
@@ -344,6 +346,15 @@ class Networks:
             raise
         if member and network:
             self.catalog.announce(network, action, container=container.id)
+
+    def unlink(self, container: Container, alias: str) -> None:
+        """Remove a link. A running container keeps its variables and its line in /etc/hosts."""
+        links = container.host["Links"] or []
+        kept = [text for text in links if endpoints.links([text])[0][1] != alias]
+        if kept == links:
+            raise NotFound(f"No such container: {container.name}/{alias}")
+        container.host["Links"] = kept or None
+        container.save_settings()
 
     def settings(self, container: Container) -> Document:
         """The NetworkSettings of inspect."""
