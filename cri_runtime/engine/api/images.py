@@ -1,0 +1,160 @@
+"""``/images``, ``/commit``, ``/auth`` and ``/distribution``."""
+
+from collections.abc import AsyncIterator
+from typing import Any
+
+from aiohttp import web
+
+from cri_runtime.engine.api.wire import Lines, answer, body_of, engine_of, filters_of, flag, version_of
+from cri_runtime.engine.containers.settings import CONFIG
+from cri_runtime.engine.errors import FAILURES, BadRequest, Unsupported, worded
+from cri_runtime.engine.filters import Filters
+from cri_runtime.engine.images import creating, listing, names, registries
+from cri_runtime.engine.shapes import Map
+from knarr.redaction import redacted
+from protos.knarr import images_pb2 as pb
+
+routes = web.RouteTableDef()
+_CHUNK_BYTES = 1 << 20
+
+
+@routes.get("/images/json")
+async def _list(request: web.Request) -> web.Response:
+    filters, version = filters_of(request, listing.LIST_FILTERS), version_of(request)
+    if version < (1, 41) and (pattern := request.query.get("filter")):
+        filters = Filters({name: filters.get(name) for name in listing.LIST_FILTERS} | {"reference": [pattern]})
+    return answer(await listing.summaries(engine_of(request), filters, version, flag(request, "shared-size")))
+
+
+@routes.get("/images/search")
+async def _search(request: web.Request) -> web.Response:
+    raise Unsupported("search is not part of the OCI registry API: use the web site of the registry")
+
+
+@routes.get("/images/get")
+@routes.get("/images/{name:.+}/get")
+async def _save(request: web.Request) -> web.StreamResponse:
+    wanted = [request.match_info["name"]] if "name" in request.match_info else request.query.getall("names", [])
+    response = web.StreamResponse(headers={"Content-Type": "application/x-tar"})
+    async for data in creating.save(engine_of(request), [await _checked(request, name) for name in wanted]):
+        await response.prepare(request)
+        await response.write(data)
+    return response
+
+
+@routes.get("/images/{name:.+}/json")
+async def _inspect(request: web.Request) -> web.Response:
+    name = await _checked(request, request.match_info["name"])
+    return answer(await listing.document(engine_of(request), name, version_of(request)))
+
+
+@routes.get("/images/{name:.+}/history")
+async def _history(request: web.Request) -> web.Response:
+    return answer(await listing.history(engine_of(request), await _checked(request, request.match_info["name"])))
+
+
+@routes.post("/images/{name:.+}/tag")
+async def _tag(request: web.Request) -> web.Response:
+    name = names.new_name(request.query.get("repo", ""), request.query.get("tag", ""))
+    await names.tag(engine_of(request), request.match_info["name"], name)
+    return web.Response(status=201)
+
+
+@routes.delete("/images/{name:.+}")
+async def _remove(request: web.Request) -> web.Response:
+    name = await _checked(request, request.match_info["name"], "platforms")
+    return answer(await names.remove(engine_of(request), name, flag(request, "force")))
+
+
+@routes.post("/images/prune")
+async def _prune(request: web.Request) -> web.Response:
+    return answer(await listing.prune(engine_of(request), filters_of(request, listing.PRUNE_FILTERS)))
+
+
+@routes.post("/images/create")
+async def _create(request: web.Request) -> web.StreamResponse:
+    engine, query = engine_of(request), request.query
+    platform = registries.platform_of(query.get("platform", ""))
+    if query.get("fromImage"):
+        reference = names.reference_of(query["fromImage"], query.get("tag", ""))
+        return await _progress(Lines(request), registries.pull(engine, reference, platform, _login(request)))
+    if not (source := query.get("fromSrc")):
+        raise BadRequest("name an image to pull in fromImage, or an archive to import in fromSrc")
+    url = "" if source == "-" else source if "://" in source else f"http://{source}"
+    start = pb.ImportStart(image=_new_image(request, "message"), platform=platform, url=url)
+    lines = Lines(request)
+    await lines.send({"status": await creating.import_archive(engine, start, _body(request))})
+    return lines
+
+
+@routes.post("/images/{name:.+}/push")
+async def _push(request: web.Request) -> web.StreamResponse:
+    reference = names.reference_of(request.match_info["name"], request.query.get("tag", ""))
+    if reference.digest:
+        raise BadRequest("cannot push a digest reference")
+    await _checked(request, str(reference))
+    return await _progress(Lines(request), registries.push(engine_of(request), reference, _login(request)))
+
+
+@routes.post("/images/load")
+async def _load(request: web.Request) -> web.StreamResponse:
+    return await _progress(Lines(request), creating.load(engine_of(request), _body(request)), is_streamed=True)
+
+
+@routes.post("/commit")
+async def _commit(request: web.Request) -> web.Response:
+    engine = engine_of(request)
+    container = engine.containers.find(request.query.get("container", ""))
+    new, config = _new_image(request, "comment"), await body_of(request, CONFIG)
+    return answer({"Id": await creating.commit(engine, container, new, config, flag(request, "pause", True))}, 201)
+
+
+@routes.post("/auth")
+async def _auth(request: web.Request) -> web.Response:
+    config = {name.lower(): value for name, value in (await body_of(request, Map(object)) or {}).items()}
+    address = str(config.get("serveraddress") or "")
+    await registries.check_login(engine_of(request), address, registries.login_of(config))
+    return answer({"IdentityToken": "", "Status": "Login Succeeded"})
+
+
+@routes.get("/distribution/{name:.+}/json")
+async def _distribution(request: web.Request) -> web.Response:
+    reference = names.reference_of(request.match_info["name"]).with_default_tag()
+    return answer(await registries.distribution(engine_of(request), reference, _login(request)))
+
+
+async def _checked(request: web.Request, name: str, parameter: str = "platform") -> str:
+    """``name``, if its image is for the platforms that the request asks for."""
+    for platform in filter(None, request.query.getall(parameter, [])):
+        await listing.require_platform(engine_of(request), name, platform)
+    return name
+
+
+def _login(request: web.Request) -> pb.Auth | None:
+    return registries.login_of(registries.decoded(request.headers.get("X-Registry-Auth", "")))
+
+
+def _new_image(request: web.Request, comment: str) -> pb.NewImage:
+    query = request.query
+    name = names.new_name(query["repo"], query.get("tag", "")) if query.get("repo") else ""
+    return pb.NewImage(
+        tag=name, author=query.get("author"), comment=query.get(comment), changes=query.getall("changes", [])
+    )
+
+
+def _body(request: web.Request) -> AsyncIterator[bytes]:
+    return request.content.iter_chunked(_CHUNK_BYTES)
+
+
+async def _progress(lines: Lines, work: AsyncIterator[dict[str, Any]], is_streamed: bool = False) -> Lines:
+    """Send the lines of ``work``. A failure is the last line; before the first line it is the status instead, unless
+    ``is_streamed``."""
+    try:
+        async for line in work:
+            await lines.send(line)
+    except FAILURES as err:
+        if not lines.prepared and not is_streamed:
+            raise
+        message = redacted(str(worded(err)))
+        await lines.send({"errorDetail": {"message": message}, "error": message})
+    return lines

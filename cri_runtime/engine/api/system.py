@@ -1,0 +1,167 @@
+"""``/version``, ``/info`` and ``/system/df``."""
+
+import os
+import platform
+import time
+import uuid
+from collections import Counter
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from aiohttp import web
+
+from cri_runtime.cgroups import detect
+from cri_runtime.engine.api.containers import sizes
+from cri_runtime.engine.api.wire import NEWEST, OLDEST, answer, engine_of, version_of
+from cri_runtime.engine.build import cache
+from cri_runtime.engine.containers import views
+from cri_runtime.engine.containers.settings import LOG_DRIVERS
+from cri_runtime.engine.engine import Engine
+from cri_runtime.engine.errors import BadRequest
+from cri_runtime.engine.filters import Filters
+from cri_runtime.engine.images import listing
+from cri_runtime.images.manifest import Platform
+from knarr.linux.rights import RIGHTS
+from knarr.release import release
+from protos.cri import runtime_pb2 as cri
+
+routes = web.RouteTableDef()
+
+DOCKER_VERSION = "28.3.0+knarr"
+"""The release of Docker that brought the API version NEWEST. Clients compare this number to choose their features."""
+_KINDS = ("image", "container", "volume", "build-cache")
+
+
+@routes.get("/version")
+async def _version(request: web.Request) -> web.Response:
+    own = release()
+    details = {
+        "ApiVersion": NEWEST,
+        "MinAPIVersion": OLDEST,
+        "GitCommit": own.partition("+")[2],
+        "GoVersion": f"python{platform.python_version()}",
+        "Os": "linux",
+        "Arch": Platform.host().architecture,
+        "KernelVersion": os.uname().release,
+    }
+    components = [
+        {"Name": "Engine", "Version": DOCKER_VERSION, "Details": {**details, "Experimental": "false"}},
+        {"Name": "knarr", "Version": own},
+    ]
+    return answer({"Platform": {"Name": "knarr"}, "Components": components, "Version": DOCKER_VERSION, **details})
+
+
+@routes.get("/info")
+async def _info(request: web.Request) -> web.Response:
+    engine = engine_of(request)
+    states = Counter(each.state.status for each in engine.containers.all())
+    running = states["running"] + states["restarting"]
+    images = (await engine.runtime.cri_images.ListImages(cri.ListImagesRequest())).images
+    hub = {"Name": "docker.io", "Mirrors": [], "Secure": True, "Official": True}
+    swarm = {"NodeID": "", "NodeAddr": "", "LocalNodeState": "inactive", "ControlAvailable": False, "Error": ""}
+    return answer(
+        {
+            "ID": str(uuid.uuid5(uuid.NAMESPACE_URL, f"file://{os.uname().nodename}{engine.state_dir}")),
+            "Containers": states.total(),
+            "ContainersRunning": running,
+            "ContainersPaused": states["paused"],
+            "ContainersStopped": states.total() - running - states["paused"],
+            "Images": len(images),
+            "Driver": "overlayfs",
+            "DriverStatus": [],
+            "DockerRootDir": str(engine.state_dir),
+            "Plugins": {"Volume": ["local"], "Network": ["bridge", "host", "null"], "Log": LOG_DRIVERS},
+            "LoggingDriver": LOG_DRIVERS[0],
+            "IndexServerAddress": "https://index.docker.io/v1/",
+            "RegistryConfig": {"InsecureRegistryCIDRs": ["127.0.0.0/8"], "IndexConfigs": {"docker.io": hub}},
+            "ServerVersion": DOCKER_VERSION,
+            "Runtimes": {"knarr": {}},
+            "DefaultRuntime": "knarr",
+            "Swarm": {**swarm, "RemoteManagers": None},
+            "LiveRestoreEnabled": True,
+            "SecurityOptions": ["name=seccomp,profile=builtin", *(["name=rootless"] if RIGHTS.is_confined else [])],
+            "CDISpecDirs": [each for each in engine.runtime.config.get("cdi_spec_dirs", "").split(",") if each],
+            "Debug": False,
+            "ExperimentalBuild": False,
+            "Labels": [],
+            "Warnings": None,
+            **_machine(),
+            **_limits(),
+        }
+    )
+
+
+def _machine() -> dict[str, Any]:
+    system, distribution = os.uname(), {}
+    with suppress(OSError):
+        distribution = platform.freedesktop_os_release()
+    return {
+        "Name": system.nodename,
+        "KernelVersion": system.release,
+        "OperatingSystem": distribution.get("PRETTY_NAME", "Linux"),
+        "OSVersion": distribution.get("VERSION_ID", ""),
+        "OSType": "linux",
+        "Architecture": system.machine,
+        "NCPU": len(os.sched_getaffinity(0)),
+        "MemTotal": os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
+        "IPv4Forwarding": Path("/proc/sys/net/ipv4/ip_forward").read_text().strip() == "1",
+        "SystemTime": views.timestamp(time.time_ns()),
+    }
+
+
+def _limits() -> dict[str, Any]:
+    """Which limits containers can have. Without cgroups the runtime still watches their memory."""
+    kind = detect().version
+    limits = ("SwapLimit", "CpuCfsPeriod", "CpuCfsQuota", "CPUShares", "CPUSet", "PidsLimit")
+    return {
+        "CgroupDriver": "none" if kind == "none" else "cgroupfs",
+        "CgroupVersion": "1" if kind in ("v1", "hybrid") else "2",
+        "MemoryLimit": True,
+        **dict.fromkeys(limits, kind != "none"),
+        "OomKillDisable": False,
+    }
+
+
+@routes.get("/system/df")
+async def _disk_usage(request: web.Request) -> web.Response:
+    engine, kinds = engine_of(request), request.query.getall("type", _KINDS)
+    for unknown in set(kinds) - set(_KINDS):
+        raise BadRequest(f"unknown object type: {unknown}")
+    usage: dict[str, Any] = {"LayersSize": 0, **dict.fromkeys(("Images", "Containers", "Volumes", "BuildCache"))}
+    if "image" in kinds:
+        layers = {
+            layer.chain_id: layer.size_bytes for image in await listing.all_images(engine) for layer in image.layers
+        }
+        usage["LayersSize"] = sum(layers.values())
+        usage["Images"] = await listing.summaries(engine, Filters({}), version_of(request), True, containers=True)
+    if "container" in kinds:
+        usage["Containers"] = [
+            views.listed(each, engine.networks.settings(each)) | await sizes(engine, each)
+            for each in engine.containers.all()
+        ]
+    if "volume" in kinds:
+        volumes = engine.volumes
+        usage["Volumes"] = [
+            {**each.document, "UsageData": {"RefCount": len(volumes.users(each.name)), "Size": await each.size_bytes()}}
+            for each in volumes.all()
+        ]
+    if "build-cache" in kinds:
+        usage["BuildCache"] = await _build_cache(engine)
+    return answer(usage)
+
+
+async def _build_cache(engine: Engine) -> list[dict[str, Any]]:
+    return [
+        {
+            "ID": entry.id,
+            "Type": cache.type_of(entry),
+            "Description": "",
+            "InUse": False,
+            "Shared": entry.is_shared,
+            "Size": entry.size_bytes,
+            **dict.fromkeys(("CreatedAt", "LastUsedAt"), views.timestamp(entry.used_s * 10**9)),
+            "UsageCount": 1,
+        }
+        for entry in await cache.entries(engine)
+    ]

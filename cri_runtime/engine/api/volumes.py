@@ -1,0 +1,56 @@
+"""``/volumes``."""
+
+from contextlib import suppress
+
+from aiohttp import web
+
+from cri_runtime.engine.api.wire import answer, body_of, done, engine_of, filters_of, flag, version_of
+from cri_runtime.engine.errors import NotFound
+from cri_runtime.engine.shapes import Map
+
+routes = web.RouteTableDef()
+_NEW = {"Name": str, "Driver": str, "DriverOpts": Map(str), "Labels": Map(str)}
+
+
+@routes.get("/volumes")
+async def _list(request: web.Request) -> web.Response:
+    volumes, filters = engine_of(request).volumes, filters_of(request, ("dangling", "driver", "label", "name"))
+    dangling = filters.flag("dangling")
+    documents = [
+        each.document
+        for each in volumes.all()
+        if filters.finds("name", each.name)
+        and filters.finds("driver", "local")
+        and filters.has_labels(each.labels)
+        and dangling in (None, not volumes.users(each.name))
+    ]
+    return answer({"Volumes": documents, "Warnings": None})
+
+
+@routes.post("/volumes/create")
+async def _create(request: web.Request) -> web.Response:
+    new = await body_of(request, _NEW)
+    if (driver := new["Driver"]) not in ("", "local"):
+        raise NotFound(f'create {new["Name"]}: error looking up volume plugin {driver}: plugin "{driver}" not found')
+    return answer(
+        engine_of(request).volumes.create(new["Name"], new["Labels"] or {}, new["DriverOpts"] or {}).document, 201
+    )
+
+
+@routes.get("/volumes/{name:.+}")
+async def _inspect(request: web.Request) -> web.Response:
+    return answer(engine_of(request).volumes.get(request.match_info["name"]).document)
+
+
+@routes.delete("/volumes/{name:.+}")
+async def _remove(request: web.Request) -> web.Response:
+    with suppress(*([NotFound] if flag(request, "force") else [])):
+        await engine_of(request).volumes.remove(request.match_info["name"])
+    return done()
+
+
+@routes.post("/volumes/prune")
+async def _prune(request: web.Request) -> web.Response:
+    filters = filters_of(request, ("all", "label", "label!"))
+    names, freed = await engine_of(request).volumes.prune(filters, filters.flag("all") or version_of(request) < (1, 42))
+    return answer({"VolumesDeleted": names, "SpaceReclaimed": freed})

@@ -1,0 +1,1 @@
+"""Docker's images, on the runtime's image service."""

@@ -1,0 +1,134 @@
+"""Lists and describes images in the shapes of each version of the API, and prunes what a list selects."""
+
+import json
+from collections import Counter
+from functools import partial
+from typing import Any
+
+from cri_runtime.engine.engine import Engine
+from cri_runtime.engine.errors import BadRequest, NotFound
+from cri_runtime.engine.filters import Filters
+from cri_runtime.engine.images.names import find, inspect, removed
+from cri_runtime.images.dockers import document_of, familiar, matching
+from cri_runtime.images.errors import ImageInputError
+from protos.knarr import images_pb2 as pb
+
+LIST_FILTERS = ("before", "dangling", "label", "reference", "since", "until")
+PRUNE_FILTERS = ("dangling", "label", "label!", "until")
+_CONFIG: dict[str, Any] = {
+    **dict.fromkeys(("Cmd", "Entrypoint", "Env", "Labels", "OnBuild", "Volumes")),
+    **dict.fromkeys(("User", "WorkingDir"), ""),
+}
+_CONFIG_BEFORE_1_50: dict[str, Any] = {
+    **dict.fromkeys(("Hostname", "Domainname", "Image"), ""),
+    **dict.fromkeys(("AttachStdin", "AttachStdout", "AttachStderr", "Tty", "OpenStdin", "StdinOnce"), False),
+    **_CONFIG,
+}
+
+Version = tuple[int, ...]
+
+
+async def all_images(engine: Engine) -> list[pb.Image]:
+    """The images of the store, newest first, without artifacts."""
+    return [image for image in (await engine.images.List(pb.ListRequest())).images if not image.artifact_type]
+
+
+async def _selected(engine: Engine, images: list[pb.Image], filters: Filters, names: tuple[str, ...]) -> list[pb.Image]:
+    wanted = {name: filters.get(name) for name in names if name in filters}
+    try:
+        return await matching(images, wanted, partial(find, engine), filters.until() / 1e9)
+    except ImageInputError as err:
+        raise BadRequest(str(err)) from None
+
+
+async def summaries(
+    engine: Engine, filters: Filters, version: Version, shared_size: bool = False, containers: bool = False
+) -> list[dict[str, Any]]:
+    """The rows of ``docker images``. ``SharedSize`` and ``Containers`` are -1 unless they are asked for."""
+    filters.flag("dangling")  # refuses a wrong value in Docker's words
+    images = await all_images(engine)
+    sharing = Counter(layer.chain_id for image in images for layer in image.layers)
+    users = Counter(container.image_id for container in engine.containers.all())
+    rows = []
+    for image in await _selected(engine, images, filters, LIST_FILTERS):
+        shared = sum(layer.size_bytes for layer in image.layers if sharing[layer.chain_id] > 1)
+        row = {
+            "Containers": users[image.id] if containers or version >= (1, 51) else -1,
+            "Created": image.created_s,
+            "Id": image.id,
+            "Labels": dict(image.labels) or None,
+            "ParentId": "",
+            "RepoDigests": [*map(familiar, image.repo_digests)],
+            "RepoTags": [*map(familiar, image.repo_tags)],
+            "SharedSize": shared if shared_size else -1,
+            "Size": image.size_bytes,
+        }
+        if version < (1, 43) and not image.repo_tags and not image.repo_digests:
+            row |= {"RepoDigests": ["<none>@<none>"], "RepoTags": ["<none>:<none>"]}
+        rows.append(row | ({"VirtualSize": image.size_bytes} if version < (1, 44) else {}))
+    return rows
+
+
+async def document(engine: Engine, name: str, version: Version) -> dict[str, Any]:
+    """What ``docker image inspect`` shows. Raises NotFound, BadRequest."""
+    answer = await inspect(engine, name)
+    steps = (await engine.images.History(pb.HistoryRequest(image=answer.image.id))).entries
+    known = document_of(answer)
+    return {
+        "Id": answer.image.id,
+        "Parent": steps[1].id if len(steps) > 1 else "",
+        **dict.fromkeys(("Comment", "DockerVersion", "Author"), ""),
+        **({"Created": "0001-01-01T00:00:00Z", "VirtualSize": known["Size"]} if version < (1, 44) else {}),
+        **({"Container": "", "ContainerConfig": _CONFIG_BEFORE_1_50} if version < (1, 45) else {}),
+        **known,
+        "Config": {**(_CONFIG_BEFORE_1_50 if version < (1, 50) else _CONFIG), **known["Config"]},
+        "GraphDriver": {"Data": None, "Name": "overlayfs"},
+        "Metadata": {"LastTagTime": "0001-01-01T00:00:00Z"},
+    }
+
+
+async def history(engine: Engine, name: str) -> list[dict[str, Any]]:
+    """The rows of ``docker history``. Raises NotFound, BadRequest."""
+    steps = (await engine.images.History(pb.HistoryRequest(image=(await find(engine, name)).id))).entries
+    tags = {image.id: [*map(familiar, image.repo_tags)] for image in await all_images(engine)}
+    return [
+        {
+            "Comment": step.comment,
+            "Created": step.created_s,
+            "CreatedBy": step.created_by,
+            "Id": step.id or "<missing>",
+            "Size": step.size_bytes,
+            "Tags": tags.get(step.id) or None,
+        }
+        for step in steps
+    ]
+
+
+async def require_platform(engine: Engine, name: str, platform: str) -> None:
+    """Raises NotFound unless the image is for ``platform``, which is OCI's JSON. A name has one platform here."""
+    try:
+        wanted = json.loads(platform)
+        parts = [str(wanted["os"]), str(wanted["architecture"])]
+    except (ValueError, LookupError, TypeError):
+        raise BadRequest(
+            f"failed to parse platform: {platform} is not a JSON object with os and architecture"
+        ) from None
+    image = document_of(await inspect(engine, name))
+    if parts != [image["Os"], image["Architecture"]]:
+        raise NotFound(
+            f"image with reference {name} was found but does not match the specified platform: wanted "
+            f"{'/'.join(parts)}, actual: {image['Os']}/{image['Architecture']}"
+        )
+
+
+async def prune(engine: Engine, filters: Filters) -> dict[str, Any]:
+    """Remove the images without a tag that no container or pod uses; with ``dangling=false`` those with a tag too."""
+    with_tags = filters.flag("dangling") is False
+    used = {container.image_id for container in engine.containers.all()}
+    unused = [image for image in await all_images(engine) if image.id not in used]
+    chosen = {image.id: image for image in await _selected(engine, unused, filters, ("label", "label!"))}
+    # Without ids the runtime would prune all images, and the build cache.
+    answer = await engine.images.Prune(pb.PruneRequest(all=with_tags, images=chosen)) if chosen else pb.PruneResponse()
+    deleted = [row for text in answer.deleted if text in chosen for row in removed(engine, chosen[text])]
+    engine.events.publish("image", "prune", "", {"reclaimed": str(answer.freed_bytes)})
+    return {"ImagesDeleted": deleted or None, "SpaceReclaimed": answer.freed_bytes}

@@ -1,0 +1,175 @@
+"""Pull, push, login and the look-up of a name in its registry, with Docker's lines of progress."""
+
+import base64
+import json
+from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from typing import Any
+
+from cri_runtime.engine.engine import Engine
+from cri_runtime.engine.errors import BadRequest, EngineError, NotFound, Unauthorized
+from cri_runtime.engine.images.names import find, inspect, reference_of
+from cri_runtime.images.dockers import repository
+from cri_runtime.images.reference import Reference
+from knarr.rpc.calls import CallFailed
+from protos.knarr import images_pb2 as pb
+
+_PULLING = {"downloading": "Downloading", "exists": "Already exists", "done": "Download complete"}
+_PUSHING = {"pushing": "Pushing", "exists": "Layer already exists", "mounted": "Mounted", "done": "Pushed"}
+_ARCHITECTURES = ("386", "amd64", "arm", "arm64", "loong64", "mips64le", "ppc64le", "riscv64", "s390x")
+_ALIASES = {"x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64", "i386": "386", "armhf": "arm"}
+
+Line = dict[str, Any]
+
+
+def decoded(header: str) -> dict[str, Any]:
+    """Pure: the JSON object in ``X-Registry-Auth`` or ``X-Registry-Config``. As in Docker, a bad one is empty."""
+    with suppress(ValueError):
+        document = json.loads(base64.urlsafe_b64decode(header + "=="))
+        return document if isinstance(document, dict) else {}
+    return {}
+
+
+def login_of(config: Mapping[str, Any]) -> pb.Auth | None:
+    """Pure: the login in Docker's AuthConfig. None, if it has none, leaves the choice to the runtime."""
+    fields = {name.lower(): value for name, value in config.items() if isinstance(value, str)}
+    if not fields.get("username"):
+        with suppress(ValueError):
+            fields["username"], fields["password"] = base64.b64decode(fields.get("auth", "")).decode().split(":", 1)
+    login = pb.Auth(
+        username=fields.get("username"),
+        password=fields.get("password"),
+        registry_token=fields.get("registrytoken"),
+        identity_token=fields.get("identitytoken"),
+    )
+    return login if login.username or login.registry_token or login.identity_token else None
+
+
+def registry_of(address: str) -> str:
+    """Pure: the registry, as in names of images, of a ``serveraddress``, which may be a URL."""
+    host = address.rpartition("://")[2].partition("/")[0]
+    return "docker.io" if host in ("", "index.docker.io", "registry-1.docker.io") else host
+
+
+def platform_of(text: str) -> str:
+    """Pure: the parameter ``platform`` for the runtime. Docker also takes one half of it. Raises BadRequest."""
+    parts = [_ALIASES.get(part, part) for part in text.lower().split("/")]
+    if len(parts) > 1:
+        return "/".join(parts)
+    if parts[0] not in ("", "linux", *_ARCHITECTURES):
+        raise BadRequest(f'"{text}": unknown operating system or architecture: invalid argument')
+    return f"linux/{parts[0]}" if parts[0] in _ARCHITECTURES else ""
+
+
+async def check_login(engine: Engine, address: str, login: pb.Auth | None) -> None:
+    """Raises Unauthorized if the registry refuses the login, and CallFailed."""
+    try:
+        await engine.images.CheckLogin(pb.CheckLoginRequest(registry=registry_of(address), auth=login))
+    except CallFailed as err:
+        if err.code != "PERMISSION_DENIED":
+            raise
+        raise Unauthorized(f"unauthorized: {err.details}") from None
+
+
+@contextmanager
+def _asking(reference: Reference) -> Iterator[None]:
+    """Give a registry's refusal Docker's words: clients look for them."""
+    try:
+        yield
+    except CallFailed as err:
+        if err.code == "PERMISSION_DENIED":
+            raise NotFound(
+                f"pull access denied for {repository(reference.name)}, repository does not exist or may require "
+                f"'docker login': denied: {err.details}"
+            ) from None
+        if err.code == "NOT_FOUND":
+            raise NotFound(f"manifest for {reference.familiar} not found: manifest unknown: {err.details}") from None
+        raise
+
+
+async def distribution(engine: Engine, reference: Reference, login: pb.Auth | None) -> dict[str, Any]:
+    """The descriptor and the platforms that a name has in its registry. Raises NotFound, CallFailed."""
+    with _asking(reference):
+        answer = await engine.images.Resolve(pb.RemoteRequest(image=str(reference), auth=login))
+    keys = ("os", "architecture", "variant")
+    return {
+        "Descriptor": {"mediaType": answer.media_type, "digest": answer.digest, "size": answer.size_bytes},
+        "Platforms": [dict(zip(keys, platform.split("/"), strict=False)) for platform in answer.platforms],
+    }
+
+
+async def pull(engine: Engine, reference: Reference, platform: str, login: pb.Auth | None) -> AsyncIterator[Line]:
+    """Pull an image, or all tags of a repository if ``reference`` has no tag or digest. Raises NotFound, CallFailed."""
+    is_new = False
+    with _asking(reference):
+        wanted = [reference]
+        if not reference.tag and not reference.digest:
+            tags = (await engine.images.ListTags(pb.RemoteRequest(image=reference.name, auth=login))).tags
+            wanted = [replace(reference, tag=tag) for tag in tags]
+        for each in wanted:
+            before = ""
+            with suppress(NotFound):
+                before = (await find(engine, str(each))).id
+            async for line in _pull_one(engine, each, platform, login):
+                yield line
+            after = await inspect(engine, str(each))
+            is_new = is_new or after.image.id != before
+            yield {"status": f"Digest: {after.target_digest}"}
+            attributes = {**after.image.labels, "name": repository(each.name)}
+            engine.events.publish("image", "pull", each.familiar, attributes)
+    yield {
+        "status": f"Status: {'Downloaded newer image' if is_new else 'Image is up to date'} for {reference.familiar}"
+    }
+
+
+async def _pull_one(engine: Engine, reference: Reference, platform: str, login: pb.Auth | None) -> AsyncIterator[Line]:
+    """The heading waits for the registry's answer, so that a refusal can still be the status of the response."""
+    heading: list[Line] = [{"status": f"Pulling from {reference.path}", "id": reference.selector}]
+    downloads: list[str] = []
+    async for progress in engine.images.Pull(pb.PullRequest(image=str(reference), platform=platform, auth=login)):
+        if progress.status == "waiting":
+            yield {"status": progress.text}
+            continue
+        if heading:
+            yield heading.pop()
+        if progress.id and progress.status in _PULLING:
+            if progress.status != "exists" and progress.id not in downloads:
+                downloads.append(progress.id)
+                yield _layer_line(progress.id, "Pulling fs layer")
+            yield _layer_line(progress.id, _PULLING[progress.status], progress)
+    for digest in downloads:
+        yield _layer_line(digest, "Pull complete")
+
+
+async def push(engine: Engine, reference: Reference, login: pb.Auth | None) -> AsyncIterator[Line]:
+    """Push an image, or all tags of a repository if ``reference`` has no tag. Raises EngineError, CallFailed."""
+    yield {"status": f"The push refers to repository [{reference.name}]"}
+    images = (await engine.images.List(pb.ListRequest(reference=str(reference)))).images
+    names = sorted((name, image.id) for image in images for name in image.repo_tags if not image.artifact_type)
+    if not names:
+        raise NotFound(f"An image does not exist locally with the tag: {reference.familiar}")
+    for name, image_id in names:
+        each, digest = reference_of(name), ""
+        try:
+            async for progress in engine.images.Push(pb.PushRequest(image=name, auth=login)):
+                digest = progress.result or digest
+                if progress.status == "waiting":
+                    yield {"status": progress.text}
+                elif progress.id not in ("", image_id) and progress.status in _PUSHING:  # Docker shows only layers
+                    yield _layer_line(progress.id, _PUSHING[progress.status], progress)
+        except CallFailed as err:
+            if err.code != "PERMISSION_DENIED":
+                raise
+            raise EngineError(f"denied: {err.details}") from None
+        pushed = await inspect(engine, f"{each.name}@{digest}")
+        yield {"status": f"{each.tag}: digest: {digest} size: {pushed.target_size_bytes}"}
+        yield {"progressDetail": {}, "aux": {"Tag": each.tag, "Digest": digest, "Size": pushed.target_size_bytes}}
+        engine.events.publish("image", "push", each.familiar, {**pushed.image.labels, "name": repository(name)})
+
+
+def _layer_line(digest: str, status: str, progress: pb.Progress | None = None) -> Line:
+    detail = {}
+    if progress is not None and progress.status in ("downloading", "pushing"):
+        detail = {"current": progress.current_bytes, "total": progress.total_bytes}
+    return {"status": status, "progressDetail": detail, "id": digest.partition(":")[2][:12]}

@@ -1,0 +1,241 @@
+"""Volumes: directories below the state directory that outlive containers.
+
+``NAME/_data`` is what containers see, and ``NAME/volume.json`` has the labels and options. Volumes that are older than
+that file, or were made by hand, lack it. A volume with options is a file system that is mounted while it is in use.
+"""
+
+import asyncio
+import json
+import os
+import re
+import secrets
+import socket
+from collections import defaultdict
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+from cri_runtime.engine.containers.record import Container
+from cri_runtime.engine.errors import BadRequest, Conflict, EngineError, NotFound
+from cri_runtime.engine.events import Events
+from cri_runtime.engine.filters import Filters
+from cri_runtime.finishing import to_its_end
+from knarr.files import replace_file
+from knarr.linux import constants as linux
+from knarr.linux.mount import mount, umount2
+from knarr.linux.trees import disk_usage, remove_tree
+
+DATA, ABOUT = "_data", "volume.json"
+ANONYMOUS = "com.docker.volume.anonymous"
+"""Docker's label of anonymous volumes, whose names are random."""
+_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}")  # Docker wants two characters; here one is enough
+_REMOVED = ".removed-"
+_FLAGS = {
+    "ro": linux.MS_RDONLY,
+    "nosuid": linux.MS_NOSUID,
+    "nodev": linux.MS_NODEV,
+    "noexec": linux.MS_NOEXEC,
+    "noatime": linux.MS_NOATIME,
+    "relatime": linux.MS_RELATIME,
+    "strictatime": linux.MS_STRICTATIME,
+    "bind": linux.MS_BIND,
+    "rbind": linux.MS_BIND,
+    **dict.fromkeys(("", "defaults", "rw", "suid", "dev", "exec", "atime", "diratime", "nodiratime", "async"), 0),
+}
+"""The words of the option ``o`` that are flags of mount(2). The others go to the file system."""
+
+
+@dataclass(frozen=True)
+class Volume:
+    """A volume. ``options`` is empty, or has ``type``, ``device`` and perhaps ``o``, as for mount(8)."""
+
+    name: str
+    data: Path
+    created_s: float
+    labels: Mapping[str, str]
+    options: Mapping[str, str]
+
+    @property
+    def document(self) -> dict[str, Any]:
+        """Docker's document for a volume."""
+        return {
+            "CreatedAt": datetime.fromtimestamp(self.created_s, UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
+            "Driver": "local",
+            "Labels": dict(self.labels) or None,
+            "Mountpoint": str(self.data),
+            "Name": self.name,
+            "Options": dict(self.options) or None,
+            "Scope": "local",
+        }
+
+    @property
+    def flags(self) -> int:
+        """The flags of mount(2) in its options."""
+        return sum({_FLAGS.get(word, 0) for word in self.options.get("o", "").split(",")})
+
+    async def size_bytes(self) -> int:
+        """The room that it takes in the state directory."""
+        return 0 if self.options else (await asyncio.to_thread(disk_usage, self.data))[0]
+
+
+class Volumes:
+    """All volumes below ``folder``. ``table`` has the containers by id."""
+
+    def __init__(self, folder: Path, table: dict[str, Container], events: Events) -> None:
+        self._folder, self._table, self._events = folder, table, events
+        self._holders: set[tuple[str, str]] = set()  # the volume and the holder of each call of mount()
+        self._mounting: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+
+    def all(self) -> list[Volume]:
+        """All volumes, by name."""
+        return [self.get(path.name) for path in sorted(self._folder.glob("*")) if self._exists(path.name)]
+
+    def get(self, name: str) -> Volume:
+        """The volume ``name``. Raises NotFound."""
+        if not self._exists(name):
+            raise NotFound(f"get {name}: no such volume")
+        place = self._folder / name
+        try:
+            about = json.loads((place / ABOUT).read_text())
+        except (OSError, ValueError):
+            about = {}
+        labels = about.get("labels", {ANONYMOUS: ""} if re.fullmatch(r"[0-9a-f]{64}", name) else {})
+        return Volume(name, place / DATA, place.stat().st_mtime, labels, about.get("options", {}))
+
+    def _exists(self, name: str) -> bool:
+        # The name is only looked for in its directory: a stat would hang if the server of a mount does not answer.
+        return bool(_NAME.fullmatch(name)) and any(path.name == DATA for path in (self._folder / name).glob("_*"))
+
+    def users(self, name: str) -> list[Container]:
+        """The containers that have a volume, whether they run or not."""
+        return [each for each in self._table.values() if any(mount.name == name for mount in each.mounts)]
+
+    def create(self, name: str, labels: Mapping[str, str], options: Mapping[str, str]) -> Volume:
+        """The volume ``name``, which is made if it is missing. Without a name, a new anonymous volume.
+
+        Raises BadRequest, OSError.
+        """
+        if not name:
+            name, labels = secrets.token_hex(32), {**labels, ANONYMOUS: ""}
+        if not self._exists(name):
+            _check(name, options)
+            place = self._folder / name
+            self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            place.mkdir(mode=0o701, exist_ok=True)
+            about = json.dumps({"labels": labels, "options": options})
+            replace_file(place / ABOUT, about, 0o600, durable=bool(options))  # options may have a password
+            (place / DATA).mkdir()
+            self._publish("create", name)
+        return self.get(name)
+
+    async def mount(self, name: str, holder: str) -> str:
+        """The directory that a container binds, until :meth:`unmount`. ``holder`` begins with the container's id.
+
+        Idempotent. Raises EngineError.
+        """
+        volume = self.get(name) if self._exists(name) else self.create(name, {}, {})
+        source = str(volume.data)
+        async with self._mounting[name]:
+            try:
+                if volume.flags & (linux.MS_BIND | linux.MS_RDONLY) == linux.MS_BIND:
+                    # Nothing is mounted here, since whoever removes the state directory would remove the user's files.
+                    source = str(Path(volume.options["device"]).resolve(strict=True))
+                elif volume.options:
+                    await asyncio.to_thread(_mount, volume)
+            except OSError as err:
+                raise EngineError(
+                    f"error while mounting volume '{volume.data}': failed to mount local volume: mount "
+                    f"{volume.options['device']}:{volume.data}: {(err.strerror or '').removeprefix('mount: ').lower()}"
+                ) from err
+            if (name, holder) not in self._holders:
+                self._holders.add((name, holder))
+                self._publish("mount", name, container=holder.partition("-")[0])
+        return source
+
+    async def unmount(self, name: str, holder: str) -> None:
+        """Undo :meth:`mount`. The file system is unmounted when nobody needs it. Idempotent."""
+        if (name, holder) in self._holders:
+            self._holders.remove((name, holder))
+            self._publish("unmount", name, container=holder.partition("-")[0])
+        async with self._mounting[name]:
+            is_held = any(held == name for held, _ in self._holders)
+            # Containers that were started by an earlier engine are not among the holders.
+            if not is_held and not any(each.is_running and each.id != holder for each in self.users(name)):
+                with suppress(NotFound):
+                    _unmount(self.get(name))
+
+    async def remove(self, name: str) -> None:
+        """Remove a volume and what it has in the state directory. Raises NotFound, Conflict, OSError."""
+        volume = self.get(name)
+        if users := self.users(name):
+            raise Conflict(f"remove {name}: volume is in use - [{', '.join(each.id for each in users)}]")
+        _unmount(volume)
+        gone = volume.data.parent.rename(self._folder / f"{_REMOVED}{secrets.token_hex(8)}")
+        self._mounting.pop(name, None)
+        self._publish("destroy", name)
+        await to_its_end(asyncio.to_thread(remove_tree, gone))
+
+    async def prune(self, filters: Filters, with_named: bool) -> tuple[list[str], int]:
+        """Remove the anonymous volumes that no container has, or all such volumes. Returns their names and bytes.
+
+        As in Docker, volumes with options stay.
+        """
+        for left in self._folder.glob(f"{_REMOVED}*"):  # an engine was killed while it removed a volume
+            await asyncio.to_thread(remove_tree, left)
+        names, freed = [], 0
+        for volume in self.all():
+            is_meant = (with_named or ANONYMOUS in volume.labels) and filters.has_labels(volume.labels)
+            if is_meant and not volume.options and not self.users(volume.name):
+                size = await volume.size_bytes()
+                with suppress(Conflict, NotFound):  # another request was faster
+                    await self.remove(volume.name)
+                    names, freed = [*names, volume.name], freed + size
+        self._events.publish("volume", "prune", "", {"reclaimed": str(freed)})
+        return names, freed
+
+    def _publish(self, action: str, name: str, **attributes: str) -> None:
+        self._events.publish("volume", action, name, {"driver": "local", **attributes})
+
+
+def _check(name: str, options: Mapping[str, str]) -> None:
+    if not _NAME.fullmatch(name):
+        raise BadRequest(
+            f'create {name}: "{name}" includes invalid characters for a local volume name, only '
+            f'"[a-zA-Z0-9][a-zA-Z0-9_.-]" are allowed. If you intended to pass a host directory, use absolute path'
+        )
+    if "size" in options:
+        raise BadRequest(f"create {name}: quota size requested but no quota support")
+    for unknown in sorted(options.keys() - {"type", "device", "o"}):
+        raise BadRequest(f'create {name}: invalid option: "{unknown}"')
+    for required in ("device", "type"):
+        if options and required not in options:
+            raise BadRequest(f'create {name}: missing required option: "{required}"')
+
+
+def _mount(volume: Volume) -> None:
+    """Mount a volume's file system, unless it is mounted. Blocks. Raises OSError."""
+    if volume.data.is_mount() or os.statvfs(volume.data).f_flag & os.ST_RDONLY:  # a bind mount has the same device
+        return
+    words = [word for word in volume.options.get("o", "").split(",") if word not in _FLAGS]
+    data = ",".join(f"addr={_address(word[5:])}" if word.startswith("addr=") else word for word in words)
+    mount(volume.options["device"], str(volume.data), volume.options["type"], volume.flags, data)
+    if volume.flags & linux.MS_BIND:  # the kernel ignores the other flags of a new bind mount
+        try:
+            mount("", str(volume.data), "", volume.flags | linux.MS_REMOUNT)
+        except OSError:
+            _unmount(volume)
+            raise
+
+
+def _address(server: str) -> str:
+    """The address of the server of nfs or cifs: the kernel resolves no names."""
+    return str(socket.getaddrinfo(server, None)[0][4][0])
+
+
+def _unmount(volume: Volume) -> None:
+    if volume.options:
+        with suppress(OSError):  # it is not mounted
+            umount2(str(volume.data), linux.MNT_DETACH)
