@@ -8,7 +8,7 @@ from typing import Any
 
 from aiohttp import web
 
-from cri_runtime.engine.api import containers, files, images, networks, streams, swarm, system, volumes
+from cri_runtime.engine.api import build, containers, files, images, networks, streams, swarm, system, volumes
 from cri_runtime.engine.api.wire import ENGINE, NEWEST, OLDEST, Hijacked, answer, parse_version, version_of
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import FAILURES, BadRequest, NotModified, worded
@@ -16,7 +16,7 @@ from knarr.redaction import redacted
 
 log = logging.getLogger(__name__)
 
-GROUPS = (containers, streams, files, networks, images, volumes, system, swarm)
+GROUPS = (containers, streams, files, networks, images, build, volumes, system, swarm)
 BODY_BYTES_MAX = 16 << 20
 """The limit of bodies that are read as a whole. Archives are streamed."""
 HEADERS = {"Api-Version": NEWEST, "Docker-Experimental": "false", "Ostype": "linux", "Server": "knarr"}

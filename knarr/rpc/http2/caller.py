@@ -54,7 +54,7 @@ class Caller(asyncio.Protocol, Events):
             reply.timer = self._loop.call_later(timeout_s, self._expire, reply)
         self.is_open = reply.id + 2 < WINDOW_MAX
         self._replies[reply.id] = reply
-        opening = frames.frame(frames.HEADERS, frames.END_HEADERS, reply.id, head)
+        opening = frames.header_frames(reply.id, head, is_end=False)
         size = 0 if message is None else len(message) + 5
         if message is None or size > FRAME_BYTES_MAX or size > writer.window or size > reply.window:
             writer.send(opening)

@@ -1,0 +1,161 @@
+"""The routes of builds. Each handler imports what it needs, so that an engine that never builds stays small."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from typing import Any
+
+from aiohttp import web
+
+from cri_runtime.engine.api.wire import Hijacked, Lines, answer, engine_of, filters_of, flag, hijack, number
+from cri_runtime.engine.errors import FAILURES, BadRequest, Unsupported, worded
+from cri_runtime.engine.images.names import new_name
+from cri_runtime.engine.images.registries import decoded, login_of, platform_of, registry_of
+from cri_runtime.engine.shapes import Map, Pointer, conform
+from cri_runtime.images.errors import ImageError
+from knarr.redaction import redacted
+from protos.knarr import images_pb2 as pb
+
+routes = web.RouteTableDef()
+
+_CHUNK_BYTES = 1 << 18
+_WITHOUT_EFFECT = ("memory", "memswap", "cpushares", "cpusetcpus", "cpuperiod", "cpuquota", "ulimits", "cgroupparent")
+_running: dict["asyncio.Task[None]", str] = {}
+"""The ``buildid`` of each build, until it ends or is cancelled."""
+
+
+@routes.post("/build")
+async def build(request: web.Request) -> web.StreamResponse:
+    """Build an image, with the classic builder's output, or with ``version=2`` BuildKit's."""
+    lines = Lines(request)
+    task = asyncio.create_task(_build(request, lines))
+    _running[task] = request.query.get("buildid", "")
+    try:
+        await task
+    except asyncio.CancelledError:
+        if task in _running:  # the client has gone
+            raise
+        await lines.send(_error_line("context canceled"))
+    except (*FAILURES, ImageError) as err:
+        error = BadRequest(str(err)) if isinstance(err, ImageError) else worded(err)
+        if not lines.prepared:
+            raise error from err
+        await lines.send(_error_line(str(error), getattr(err, "exit_code", 0)))
+    finally:
+        _running.pop(task, None)
+    return lines
+
+
+async def _build(request: web.Request, lines: Lines) -> None:
+    engine, start, query = engine_of(request), _start_of(request), request.query
+    body, remote = request.content.iter_chunked(_CHUNK_BYTES), query.get("remote", "")
+    if query.get("version") == "2":
+        from cri_runtime.engine.build.buildkit import posted
+
+        outputs = _json(request, "outputs", [{"Type": str, "Attrs": Map(str)}]) or []
+        return await posted.build(engine, start, remote, body, query.get("session", ""), outputs, lines.send)
+    from cri_runtime.engine.build import classic
+
+    ignored = [name for name in _WITHOUT_EFFECT if query.get(name, "") not in ("", "0", "null", "[]")]
+    return await classic.build(engine, start, remote, body, ignored, flag(request, "q"), lines.send)
+
+
+def _start_of(request: web.Request) -> pb.BuildStart:
+    """The parameters as a request for the builder. Raises BadRequest, Unsupported."""
+    query = request.query
+    if flag(request, "squash"):
+        raise BadRequest("squash is only supported with experimental mode")
+    network = query.get("networkmode", "")
+    if network not in ("", "default", "bridge", "none", "host"):
+        raise Unsupported(f'network mode "{network}" is not supported for builds: use default, none or host')
+    args = _json(request, "buildargs", Map(Pointer(str))) or {}
+    configs = decoded(request.headers.get("X-Registry-Config", ""))
+    logins = {registry_of(address): login_of(each) for address, each in configs.items() if isinstance(each, dict)}
+    return pb.BuildStart(
+        dockerfile_path=query.get("dockerfile") or "Dockerfile",
+        tags=[new_name(name, "") for name in query.getall("t", ()) if name],
+        build_args={name: value for name, value in args.items() if value is not None},
+        labels=_json(request, "labels", Map(str)),
+        target=query.get("target"),
+        no_cache=flag(request, "nocache"),
+        platform=platform_of(query.get("platform", "")),
+        pull=flag(request, "pull"),
+        network="default" if network == "bridge" else network,
+        logins={registry: login for registry, login in logins.items() if login},
+        hosts=query.getall("extrahosts", ()),
+        shm_bytes=min(max(number(request, "shmsize") or 0, 0), 1 << 62),
+    )
+
+
+def _json(request: web.Request, name: str, shape: Any) -> Any:
+    try:
+        return conform(json.loads(request.query.get(name) or "null"), shape, name)
+    except (ValueError, RecursionError) as err:
+        raise BadRequest(f"error reading {name}: {err}") from None
+
+
+def _error_line(message: str, exit_code: int = 0) -> dict[str, Any]:
+    code, text = {"code": exit_code} if exit_code else {}, redacted(message)
+    return {"errorDetail": {**code, "message": text}, "error": text}
+
+
+@routes.post("/build/cancel")
+async def cancel(request: web.Request) -> web.Response:
+    """End the build with a ``buildid``. As in Docker, an unknown one is no error."""
+    if not (build_id := request.query.get("id")):
+        raise BadRequest("build ID not provided")
+    for task in [task for task, its_id in _running.items() if its_id == build_id]:
+        del _running[task]
+        task.cancel()
+    return web.Response()
+
+
+@routes.post("/build/prune")
+async def prune(request: web.Request) -> web.Response:
+    """Remove entries of the build cache."""
+    from cri_runtime.engine.build import cache
+
+    filters = filters_of(request, ("until", "id", "type"))
+    pruning = cache.Pruning(
+        flag(request, "all"),
+        filters.until() / 10**9,
+        filters.get("id"),
+        filters.get("type"),
+        number(request, "reserved-space") or number(request, "keep-storage") or 0,
+        number(request, "max-used-space") or 0,
+        number(request, "min-free-space") or 0,
+    )
+    removed, freed = await cache.prune(engine_of(request), pruning)
+    return answer({"CachesDeleted": [entry.id for entry in removed] or None, "SpaceReclaimed": freed})
+
+
+@routes.post("/session")
+async def session(request: web.Request) -> web.StreamResponse:
+    """Take over the connection as a session of BuildKit."""
+    from cri_runtime.engine.build.buildkit.session import ID_HEADER, hold
+
+    _check_upgrade(request)
+    async with hijack(request) as (reader, writer):
+        await hold(request.headers.get(ID_HEADER, ""), writer.transport, _chunks(reader))
+    return Hijacked()
+
+
+@routes.post("/grpc")
+async def grpc(request: web.Request) -> web.StreamResponse:
+    """Take over the connection for BuildKit's services."""
+    from cri_runtime.engine.build.buildkit.control import serve
+
+    _check_upgrade(request)
+    async with hijack(request) as (reader, writer):
+        await serve(engine_of(request), writer.transport, _chunks(reader))
+    return Hijacked()
+
+
+def _check_upgrade(request: web.Request) -> None:
+    if (protocol := request.headers.get("Upgrade")) != "h2c":
+        raise BadRequest(f"protocol {protocol} not supported" if protocol else "no upgrade proto in request")
+
+
+async def _chunks(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
+    while chunk := await reader.read(_CHUNK_BYTES):
+        yield chunk

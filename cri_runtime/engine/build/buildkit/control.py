@@ -1,0 +1,258 @@
+"""The services on ``/grpc``: BuildKit's Control, and the gateway through which clients ask for a Dockerfile's build.
+
+A client makes three calls at once for a build, all with its ref. ``Control.Solve`` names the outputs, and lasts until
+they are written. ``Control.Status`` streams the progress. The gateway's ``Solve`` builds, and its ``Return`` lets
+``Control.Solve`` go on.
+"""
+
+import asyncio
+import json
+import time
+from base64 import b64encode
+from collections import defaultdict
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AsyncExitStack
+from typing import Any
+
+import grpc
+
+from cri_runtime.engine.build import cache
+from cri_runtime.engine.build.buildkit import options, session
+from cri_runtime.engine.build.buildkit.exporters import Exporters
+from cri_runtime.engine.build.buildkit.frontend import Frontend, LineFailed
+from cri_runtime.engine.build.buildkit.progress import Feed, reason_of
+from cri_runtime.engine.engine import Engine
+from cri_runtime.engine.errors import FAILURES, BadRequest, Unsupported
+from cri_runtime.images.errors import ImageError
+from cri_runtime.images.gather import gather
+from cri_runtime.images.manifest import Platform
+from cri_runtime.linux.binfmt import architectures
+from knarr.rpc.http2 import Call, Refused
+from knarr.rpc.serving import new_server
+from protos.buildkit import buildkit_pb2 as bk
+from protos.knarr import images_pb2 as pb
+
+VERSION = bk.Version(package="knarr", version="v0.13.0")
+"""The oldest BuildKit that has all the calls here."""
+ERRORS = (*FAILURES, ImageError, grpc.aio.AioRpcError)
+"""What a build may raise without being wrong itself."""
+_CONTROL, _GATEWAY = "moby.buildkit.v1.Control", "moby.buildkit.v1.frontend.LLBBridge"
+_GATEWAY_CAPS = ("solve.base", "return", "returnmap", "proto.refarray", "reference.output", "frontend.inputs")
+_GATEWAY_CAPS += ("importcaches", "gateway.evaluate", "gateway.solve.evaluate")
+_WORKER = "org.mobyproject.buildkit.worker"
+
+
+async def serve(engine: Engine, transport: Any, chunks: AsyncIterator[bytes]) -> None:
+    """Serve one connection until it ends. ``chunks`` is what the client sends."""
+    async with AsyncExitStack() as kept:
+        server = new_server()
+        server.add_generic_rpc_handlers(_Services(engine, kept).handlers())
+        await session.run(server.new_protocol(), transport, chunks)
+
+
+class _Job:
+    """The state that the calls of one build share."""
+
+    def __init__(self) -> None:
+        loop = asyncio.get_running_loop()
+        self.request: asyncio.Future[bk.SolveRequest] = loop.create_future()
+        self.returned: asyncio.Future[bk.ReturnRequest] = loop.create_future()
+        self.feed = Feed()
+        self.kept = AsyncExitStack()
+        """Removes the image after its export, if the user has asked only for files."""
+
+
+class _Services:
+    """The calls of one connection. ``kept`` closes with it."""
+
+    def __init__(self, engine: Engine, kept: AsyncExitStack) -> None:
+        self._engine, self._kept = engine, kept
+        self._jobs: defaultdict[str, _Job] = defaultdict(_Job)
+
+    def handlers(self) -> list[Any]:
+        unary, stream = grpc.unary_unary_rpc_method_handler, grpc.unary_stream_rpc_method_handler
+        control = {
+            "Info": _method(unary, self._info, bk.Empty),
+            "ListWorkers": _method(unary, self._workers, bk.Empty),
+            "Solve": _method(unary, self._solve, bk.SolveRequest),
+            "Status": _method(stream, self._status, bk.Id),
+            "Session": _method(grpc.stream_stream_rpc_method_handler, self._session, bk.Bytes),
+            "DiskUsage": _method(unary, self._disk_usage, bk.Empty),
+            "Prune": _method(stream, self._prune, bk.PruneRequest),
+        }
+        gateway = {
+            "Ping": _method(unary, self._ping, bk.Empty),
+            "Solve": _method(unary, self._gateway_solve, bk.GatewayRequest),
+            "Evaluate": _method(unary, self._evaluate, bk.Empty),
+            "Return": _method(unary, self._return, bk.ReturnRequest),
+        }
+        return [grpc.method_handlers_generic_handler(*each) for each in ((_CONTROL, control), (_GATEWAY, gateway))]
+
+    # --- builds
+
+    async def _solve(self, request: bk.SolveRequest, call: Call) -> bk.SolveResponse:
+        job = self._jobs[request.ref]
+        if job.request.done():
+            raise BadRequest(f"job ID {request.ref} exists")
+        if not request.exporters and request.exporter_type:
+            request.exporters.add(type=request.exporter_type, attributes=request.exporter_attributes)
+        job.request.set_result(request)
+        async with job.kept:
+            job.kept.callback(job.feed.close)
+            if request.frontend or request.definition.operations:
+                image_id = await self._build(job, request.frontend, request.options, request.inputs)
+            elif (returned := await job.returned).HasField("error"):
+                raise _refusal(call, returned.error)
+            else:
+                image_id = returned.result.ref.id
+            if not image_id:  # the client only wanted to know what the engine can do
+                return bk.SolveResponse()
+            exporters = Exporters(self._engine, job.feed, request.exporters)
+            client = await session.find(request.session)
+            return bk.SolveResponse(exported=await exporters.export(client, image_id))
+
+    async def _build(self, job: _Job, frontend: str, given: Mapping[str, str], inputs: Any) -> str:
+        request = await asyncio.wait_for(asyncio.shield(job.request), session.WAIT_S)
+        options.check_frontend(frontend, given)
+        if request.source_policy or request.source_policy_session:
+            raise Unsupported("this engine cannot enforce source policies: remove the policy, or use another builder")
+        start = options.start_of(given, inputs)
+        for name in given.keys() & options.WITHOUT_EFFECT:
+            job.feed.warn(f"the option {name} has no effect in this engine")
+        if any(each.type != "inline" for each in request.cache.exports):
+            job.feed.warn("--cache-to has no effect: this node's own cache is the only one")
+        kept = job.kept if request.exporters else self._kept  # without outputs, other targets may build on it
+        await Exporters(self._engine, job.feed, request.exporters).prepare(start, kept)
+        return await Frontend(self._engine, await session.find(request.session), job.feed, start, given).build()
+
+    async def _status(self, request: bk.Id, call: Call) -> None:
+        async for status in self._jobs[request.id].feed:
+            await call.write(status)
+        self._jobs.pop(request.id, None)
+
+    async def _ping(self, request: bk.Empty, call: Call) -> bk.Pong:
+        gateway = [bk.Pong.Capability(id=name, enabled=True) for name in _GATEWAY_CAPS]
+        return bk.Pong(gateway=gateway, llb=[bk.Pong.Capability(id="exporter.multiple", enabled=True)])
+
+    async def _gateway_solve(self, request: bk.GatewayRequest, call: Call) -> bk.GatewayResponse:
+        image_id = await self._build(self._job_of(call), request.frontend, request.options, request.inputs)
+        ref = bk.Result.Ref(id=image_id, definition=options.definition_of(image_id))
+        return bk.GatewayResponse(result=bk.Result(ref=ref))
+
+    async def _evaluate(self, request: bk.Empty, call: Call) -> bk.Empty:
+        """BuildKit builds a result only when it is needed. Here it is built already."""
+        return bk.Empty()
+
+    async def _return(self, request: bk.ReturnRequest, call: Call) -> bk.Empty:
+        if not (returned := self._job_of(call).returned).done():
+            returned.set_result(request)
+        return bk.Empty()
+
+    def _job_of(self, call: Call) -> _Job:
+        return self._jobs[dict(call.invocation_metadata()).get("buildkit-controlapi-buildid", "")]
+
+    async def _session(self, requests: AsyncIterator[bk.Bytes], call: Call) -> None:
+        """A session within a call, which ``buildx bake`` opens for a directory that several targets share."""
+        tunnel = _Tunnel()
+        session_id = dict(call.invocation_metadata()).get(session.ID_HEADER, "")
+
+        async def receive() -> None:
+            await session.hold(session_id, tunnel, (each.data async for each in requests))
+            tunnel.close()
+
+        async def send() -> None:
+            while data := await tunnel.get():
+                await call.write(bk.Bytes(data=data))
+
+        await gather([receive(), send()])
+
+    # --- the builder and its cache
+
+    async def _info(self, request: bk.Empty, call: Call) -> bk.Info:
+        return bk.Info(version=VERSION)
+
+    async def _workers(self, request: bk.Empty, call: Call) -> bk.Workers:
+        host = Platform.host()
+        labels = {f"{_WORKER}.snapshotter": "overlayfs"}  # with it, buildx allows several platforms, and OCI archives
+        worker = bk.Worker(id="knarr", labels=labels, version=VERSION)
+        worker.platforms.add(os=host.os, architecture=host.architecture, variant=host.variant)
+        for name in architectures():
+            if name != host.architecture:
+                worker.platforms.add(os=host.os, architecture=name)
+        return bk.Workers(workers=[worker])
+
+    async def _disk_usage(self, request: bk.Empty, call: Call) -> bk.DiskUsage:
+        return bk.DiskUsage(records=map(_record, await cache.entries(self._engine)))
+
+    async def _prune(self, request: bk.PruneRequest, call: Call) -> None:
+        filters = defaultdict(list)
+        for text in (part for each in request.filters for part in each.split(",") if part):
+            name, _, value = text.replace("~=", "==").partition("==")
+            if name not in ("id", "type"):
+                raise BadRequest(f"invalid filter '{text}': this engine knows until, id and type")
+            filters[name].append(value.strip('"'))
+        pruning = cache.Pruning(
+            request.all,
+            time.time() - request.unused_ns / 10**9,
+            filters["id"],
+            filters["type"],
+            request.reserved_bytes,
+            request.used_bytes_max,
+            request.free_bytes_min,
+        )
+        for entry in (await cache.prune(self._engine, pruning))[0]:
+            await call.write(_record(entry))
+
+
+class _Tunnel(asyncio.Queue[bytes]):
+    """The part of a transport that a caller uses. An empty item ends the queue."""
+
+    write = asyncio.Queue.put_nowait
+
+    def is_closing(self) -> bool:
+        return False
+
+    def close(self) -> None:
+        self.put_nowait(b"")
+
+    abort = close
+
+
+def _record(entry: pb.CacheEntry) -> bk.CacheRecord:
+    used = bk.Time(seconds=entry.used_s)
+    return bk.CacheRecord(
+        id=entry.id[:25],
+        mutable=entry.is_mount,
+        size_bytes=entry.size_bytes,
+        created=used,
+        used=used,
+        type=cache.type_of(entry),
+        shared=entry.is_shared,
+    )
+
+
+def _method(kind: Any, handler: Any, request: Any) -> Any:
+    """A method for the server, whose errors reach the client in words."""
+
+    async def guarded(message: Any, call: Call) -> Any:
+        try:
+            return await handler(message, call)
+        except ERRORS as err:
+            raise _refusal(call, _error(err)) from err
+
+    return kind(guarded, request.FromString, lambda response: response.SerializeToString())
+
+
+def _error(err: Exception) -> bk.Error:
+    error = bk.Error(message=reason_of(err))
+    if isinstance(err, LineFailed):
+        info = {"filename": err.filename, "data": b64encode(err.dockerfile).decode(), "language": "Dockerfile"}
+        source = {"info": info, "ranges": [{"start": {"line": err.line}, "end": {"line": err.line}}]}
+        error.details.add(type_url="github.com/moby/buildkit/errdefs.Source+json", value=json.dumps(source).encode())
+    return error
+
+
+def _refusal(call: Call, error: bk.Error) -> Refused:
+    error.code = grpc.StatusCode.UNKNOWN.value[0]
+    call.set_trailing_metadata([("grpc-status-details-bin", error.SerializeToString())])
+    return Refused(grpc.StatusCode.UNKNOWN, error.message)

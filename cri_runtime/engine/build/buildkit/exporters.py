@@ -1,0 +1,104 @@
+"""``--output``: names and pushes a built image, or sends it to the client as a directory or an archive."""
+
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import AsyncExitStack, ExitStack, aclosing
+
+from cri_runtime.engine.build.building import spooled, temporary_tag
+from cri_runtime.engine.build.buildkit import files
+from cri_runtime.engine.build.buildkit.progress import Feed
+from cri_runtime.engine.build.buildkit.session import Session
+from cri_runtime.engine.engine import Engine
+from cri_runtime.engine.errors import Unsupported
+from cri_runtime.engine.images.names import announce
+from cri_runtime.images.reference import normalize
+from protos.buildkit import buildkit_pb2 as bk
+from protos.knarr import images_pb2 as pb
+
+_IMAGES = ("moby", "image")
+_FILES = {"local": "exporting to client directory", "tar": "exporting to client tarball"}
+_ARCHIVES = {"oci": pb.SaveRequest.OCI_ARCHIVE, "docker": pb.SaveRequest.DOCKER_ARCHIVE}
+_SEND = "/moby.filesync.v1.FileSend/DiffCopy"
+_TRUE = ("", "1", "t", "true")
+
+
+class Exporters:
+    """The outputs of one build."""
+
+    def __init__(self, engine: Engine, feed: Feed, wanted: Sequence[bk.Exporter]) -> None:
+        self._engine, self._feed, self._wanted = engine, feed, wanted
+
+    @property
+    def tags(self) -> list[str]:
+        """The names of the image. An archive has those of the store, so they count, too."""
+        return list(dict.fromkeys(name for exporter in self._wanted for name in _names(exporter)))
+
+    @property
+    def keeps_image(self) -> bool:
+        """Whether the image stays in the store."""
+        return bool(self.tags) or any(exporter.type in _IMAGES for exporter in self._wanted)
+
+    async def prepare(self, start: pb.BuildStart, kept: AsyncExitStack) -> None:
+        """Set the tags of a build. An image that is not an output goes when ``kept`` closes. Raises Unsupported."""
+        self._check(start.platform)
+        start.tags[:] = self.tags if self.keeps_image else [await kept.enter_async_context(temporary_tag(self._engine))]
+
+    def _check(self, platforms: str) -> None:
+        for exporter in self._wanted:
+            if exporter.type not in (*_IMAGES, *_FILES, *_ARCHIVES):
+                raise Unsupported(f'exporter "{exporter.type}" could not be found')
+            if exporter.type in _FILES and "," in platforms:
+                raise Unsupported(f"--output type={exporter.type} takes one platform here: build them one by one")
+            if exporter.attributes.get("tar", "true").lower() not in _TRUE:
+                raise Unsupported(f"--output type={exporter.type} writes only archives here: leave out tar=false")
+            if any(name.startswith("annotation") for name in exporter.attributes):
+                self._feed.warn("--annotation has no effect in this engine: use --label")
+
+    async def export(self, client: Session, image_id: str) -> dict[str, str]:
+        """Write all outputs, and return what ``--metadata-file`` shows."""
+        facts = {}
+        if self.keeps_image:
+            await announce(self._engine, image_id, self.tags)
+            facts = {"containerimage.digest": image_id, "containerimage.config.digest": image_id}
+            facts["image.name"] = ",".join(self.tags)
+        for number, exporter in enumerate(self._wanted):
+            if exporter.type in _IMAGES:
+                facts |= await self._image(client, exporter, image_id)
+            elif exporter.type in _FILES:
+                chunks = self._engine.images.Export(pb.ExportRequest(image=image_id))
+                await self._send(client, number, _FILES[exporter.type], chunks)
+            else:
+                request = pb.SaveRequest(images=_names(exporter) or [image_id], format=_ARCHIVES[exporter.type])
+                title = f"exporting to {exporter.type} image format"
+                await self._send(client, number, title, self._engine.images.Save(request))
+        return facts
+
+    async def _image(self, client: Session, exporter: bk.Exporter, image_id: str) -> dict[str, str]:
+        facts = {}
+        with self._feed.step("exporting to image") as step:
+            step.transfer(f"writing image {image_id}", is_done=True)
+            for name in _names(exporter):
+                step.transfer(f"naming to {name}", is_done=True)
+                if exporter.attributes.get("push", "false").lower() in _TRUE:
+                    request = pb.PushRequest(image=name, auth=await client.maybe_login(normalize(name).domain))
+                    async with aclosing(self._engine.images.Push(request)) as messages:
+                        async for progress in messages:
+                            step.blob(progress)
+                    step.transfer(f"pushing manifest for {name}@{progress.result}", is_done=True)
+                    facts["containerimage.digest"] = progress.result
+        return facts
+
+    async def _send(self, client: Session, number: int, title: str, chunks: AsyncGenerator[pb.Chunk, None]) -> None:
+        is_directory = self._wanted[number].type == "local"
+        message, options = bk.Packet if is_directory else bk.Bytes, {"buildkit_attachable_exporter_id": [str(number)]}
+        with self._feed.step(title), client.stream(_SEND, message, **options) as stream, ExitStack() as opened:
+            async with aclosing(chunks):
+                if is_directory:
+                    await files.send(stream, await spooled(self._engine, opened, (each.data async for each in chunks)))
+                    return
+                async for chunk in chunks:
+                    await stream.write(bk.Bytes(data=chunk.data))
+            await files.end_call(stream)
+
+
+def _names(exporter: bk.Exporter) -> list[str]:
+    return [str(normalize(name)) for name in exporter.attributes.get("name", "").split(",") if name]

@@ -1,0 +1,228 @@
+"""Builds a Dockerfile, as BuildKit's frontend ``dockerfile.v0`` does: fetch what it needs, then run the builder."""
+
+import asyncio
+import posixpath
+import re
+import tempfile
+from collections.abc import AsyncIterable, Iterable, Mapping
+from contextlib import AsyncExitStack, ExitStack, aclosing
+from functools import partial
+from pathlib import Path
+from typing import IO
+from urllib.parse import urlsplit
+
+from cri_runtime.build import parser
+from cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
+from cri_runtime.build.errors import BuildError
+from cri_runtime.build.instructions import read
+from cri_runtime.build.plan import plan_build
+from cri_runtime.engine.build import building
+from cri_runtime.engine.build.buildkit import files, session
+from cri_runtime.engine.build.buildkit.needs import EVERYTHING, Needs
+from cri_runtime.engine.build.buildkit.options import IMAGE
+from cri_runtime.engine.build.buildkit.progress import Feed, Instructions, Step, reason_of
+from cri_runtime.engine.engine import Engine
+from cri_runtime.engine.errors import EngineError
+from cri_runtime.images.gather import gather
+from cri_runtime.images.manifest import ImageConfig, Platform, parse_config
+from cri_runtime.images.reference import Reference, normalize
+from knarr.redaction import redacted
+from knarr.rpc.calls import CallFailed
+from protos.buildkit import buildkit_pb2 as bk
+from protos.knarr import images_pb2 as pb
+
+_AT_LINE = re.compile(r"Dockerfile:(\d+): (.*)", re.DOTALL)
+_UPLOADS = "buildkit-session"
+"""The host in the URL of an archive that the client has on its stdin."""
+
+
+class LineFailed(EngineError):
+    """The build has failed at a line of the Dockerfile. Clients print the lines around it."""
+
+    def __init__(self, message: str, start: pb.BuildStart, line: int) -> None:
+        super().__init__(message)
+        self.filename, self.dockerfile, self.line = start.dockerfile_path, start.dockerfile, line
+
+
+class Frontend:
+    """One build. It completes ``start``, whose ``contexts`` are still BuildKit's. ``options`` say where files are."""
+
+    def __init__(
+        self, engine: Engine, client: session.Session, feed: Feed, start: pb.BuildStart, options: Mapping[str, str]
+    ) -> None:
+        self._engine, self._client, self._feed = engine, client, feed
+        self._start, self._options = start, options
+        self._used = AsyncExitStack()
+        self._opened = self._used.enter_context(ExitStack())
+        self._bases: dict[str, ImageConfig] = {}
+        self._contexts = {name.lower().removesuffix(":latest"): place for name, place in start.contexts.items()}
+        start.contexts.clear()
+
+    async def build(self, archive: AsyncIterable[bytes] | None = None) -> str:
+        """Build the image and return its id. ``archive`` is the context, unless the options name it."""
+        async with self._used:
+            steps = None
+            try:
+                context = await self._maybe_whole_context(archive)
+                ignore = await self._read_dockerfile(context)
+                needs = await self._needs()
+                if context is None and needs.paths:
+                    context = await self._directory("context", "[internal] load build context", needs.paths, ignore)
+                await self._add_secrets(needs)
+                steps = Instructions(self._feed, needs.steps)
+                return await self._run(self._start, context, steps)
+            except (BuildError, CallFailed) as err:
+                match = _AT_LINE.match(reason_of(err))
+                line, text = (int(match[1]), match[2]) if match else (0, reason_of(err))
+                if steps is not None:
+                    text = redacted(steps.exit_text or text)
+                    steps.fail(line, text)
+                if line:
+                    raise LineFailed(text, self._start, line) from err
+                raise
+
+    async def _run(self, start: pb.BuildStart, context: IO[bytes] | None, steps: Instructions | None = None) -> str:
+        result = ""
+        async with aclosing(building.build(self._engine, start, building.chunks_of(context))) as messages:
+            async for progress in messages:
+                result = progress.result
+                if steps is not None:
+                    steps.show(progress)
+        return result
+
+    # --- files
+
+    async def _maybe_whole_context(self, archive: AsyncIterable[bytes] | None) -> IO[bytes] | None:
+        """The context as a plain tar archive; None if it is a directory of the client."""
+        url = self._options.get("context", "")
+        if archive is None and not url:
+            return None
+        with self._feed.step("[internal] load remote build context"):
+            file = await (building.spooled(self._engine, self._opened, archive) if archive else self._fetch(url))
+            plain = building.new_spool(self._engine, self._opened)
+            if (dockerfile := building.maybe_dockerfile(file)) is not None:
+                self._start.dockerfile = dockerfile
+            else:
+                await asyncio.to_thread(files.decompress, file, plain)
+            return plain
+
+    async def _fetch(self, url: str) -> IO[bytes]:
+        place = urlsplit(url)
+        if place.netloc != _UPLOADS:
+            return await building.fetch(self._engine, self._opened, url)
+        method = "/moby.upload.v1.Upload/Pull"
+        with self._client.stream(method, bk.Bytes, urlpath=[place.path], urlhost=[_UPLOADS]) as stream:
+            return await building.spooled(self._engine, self._opened, (each.data async for each in stream))
+
+    async def _read_dockerfile(self, context: IO[bytes] | None) -> Ignore | None:
+        """Add the Dockerfile to the request. Return the rules of its own .dockerignore, if it has one."""
+        if self._start.dockerfile:
+            return None
+        path = self._start.dockerfile_path
+        folder, name = posixpath.split(path)
+        paths = path, posixpath.join(folder, name.lower()) if name == "Dockerfile" else path, path + DOCKERIGNORE
+        with self._feed.step(f"[internal] load build definition from {path}") as step:
+            if context is None or "dockerfilekey" in self._options:
+                context = await self._receive(self._options.get("dockerfilekey", "dockerfile"), step, paths)
+            text, small, ignore = await asyncio.to_thread(files.read, context, *paths)
+        if text is None and small is None:
+            raise BuildError(0, f"failed to read dockerfile: open {path}: no such file or directory")
+        self._start.dockerfile = text or small or b""
+        return None if ignore is None else Ignore.read(ignore, paths[2])
+
+    async def _directory(self, name: str, title: str, paths: set[str], ignore: Ignore | None = None) -> IO[bytes]:
+        """The ``paths`` in a directory of the client. Without ``ignore`` its .dockerignore applies."""
+        if ignore is None:
+            with self._feed.step(f"{title.partition('] ')[0]}] load {DOCKERIGNORE}") as step:
+                ignore = Ignore.read(
+                    files.read(await self._receive(name, step, [DOCKERIGNORE]), DOCKERIGNORE)[0] or b""
+                )
+        with self._feed.step(title) as step:
+            return await self._receive(name, step, () if EVERYTHING in paths else sorted(paths), ignore.patterns)
+
+    async def _receive(self, name: str, step: Step, only: Iterable[str], without: Iterable[str] = ()) -> IO[bytes]:
+        shared = self._options.get(f"local-sessionid:{name}")  # one session has a directory for several builds
+        client = await session.find(shared) if shared else self._client
+        spool = building.new_spool(self._engine, self._opened)
+        await files.receive(client, name, spool, partial(step.transfer, f"transferring {name}:"), only, without)
+        return spool
+
+    # --- images, secrets and agents
+
+    async def _needs(self) -> Needs:
+        """Plan the build for each platform, and provide the images that it uses."""
+        start, needs = self._start, Needs()
+        dockerfile = parser.parse(start.dockerfile)
+        instructions, args = read(dockerfile), dict(start.build_args)
+        for text in start.platform.split(","):
+            platform = Platform.parse(text) if text else Platform.host()
+            plan = plan_build(instructions, args, start.target, platform, dockerfile.escape, self._contexts)
+            platforms = {stage.base: stage.platform for stage in plan.stages}
+            missing = [name for name in plan.images if name not in self._bases]
+            await gather([self._provide(name, platforms.get(name) or text) for name in missing])
+            needs.add(plan, self._bases, args, dockerfile.escape)
+        return needs
+
+    async def _provide(self, name: str, platform: str) -> None:
+        """Make sure that the store has an image, or a named context as an image."""
+        key = name.lower().removesuffix(":latest")
+        place = self._contexts.get(key, IMAGE + name)
+        image = place.removeprefix(IMAGE) if place.startswith(IMAGE) else await self._image_of(key, place)
+        if key in self._contexts:
+            self._start.contexts[key] = image
+        request = pb.InspectRequest(image=image)
+        if image.startswith("sha256:"):
+            self._bases[name] = parse_config((await self._engine.images.Inspect(request)).config)
+            return
+        reference = normalize(image)
+        with self._feed.step(f"[internal] load metadata for {reference}") as step:
+            try:
+                config = (await self._engine.images.Inspect(request)).config
+            except CallFailed as err:
+                if err.code != "NOT_FOUND":
+                    raise
+                await self._pull(reference, platform, step)
+                config = (await self._engine.images.Inspect(request)).config
+            if self._start.pull or platform:  # the builder may pull it again
+                await self._maybe_login(reference.domain)
+        self._bases[name] = parse_config(config)
+
+    async def _pull(self, reference: Reference, platform: str, step: Step) -> None:
+        request = pb.PullRequest(image=str(reference), platform=platform)
+        if login := await self._maybe_login(reference.domain):
+            request.auth.CopyFrom(login)
+        try:
+            async with aclosing(self._engine.images.Pull(request)) as messages:
+                async for progress in messages:
+                    step.blob(progress)
+        except CallFailed as err:
+            raise BuildError(0, f"failed to resolve source metadata for {reference}: {err.details}") from err
+
+    async def _maybe_login(self, registry: str) -> pb.Auth | None:
+        """The login for a registry, which the builder then has, too."""
+        logins = self._start.logins
+        if registry not in logins and (login := await self._client.maybe_login(registry)):
+            logins[registry].CopyFrom(login)
+        return logins.get(registry)
+
+    async def _image_of(self, name: str, place: str) -> str:
+        """Create an image with the files of a named context, until the end of the build. Return its id."""
+        title = f"[context {name}] load from client"
+        if place.startswith("local:"):
+            archive = await self._directory(place.removeprefix("local:"), title, {EVERYTHING})
+        else:
+            with self._feed.step(f"[context {name}] {place}"):
+                archive = await self._fetch(place)
+        tag = await self._used.enter_async_context(building.temporary_tag(self._engine))
+        return await self._run(pb.BuildStart(dockerfile=b"FROM scratch\nCOPY . /\n", tags=[tag]), archive)
+
+    async def _add_secrets(self, needs: Needs) -> None:
+        """Add the secrets and ssh agents that the client has. The builder names a required one that is missing."""
+        for name in needs.secrets:
+            if (secret := await self._client.maybe_secret(name)) is not None:
+                self._start.secrets[name] = secret
+        for name in needs.agents:
+            if await self._client.has_agent(name):
+                path = Path(self._used.enter_context(tempfile.TemporaryDirectory(prefix="knarr-ssh-")), "agent")
+                await self._used.enter_async_context(self._client.agent(name, path))
+                self._start.agents[name] = str(path)

@@ -1,0 +1,74 @@
+"""Translates the options of BuildKit's Dockerfile frontend to a request for the runtime's builder. Pure."""
+
+from collections.abc import Mapping
+from hashlib import sha256
+
+from cri_runtime.engine.errors import BadRequest, Unsupported
+from protos.buildkit import buildkit_pb2 as bk
+from protos.knarr import images_pb2 as pb
+
+IMAGE = "docker-image://"
+NO_LLB = "this engine builds Dockerfiles only, and no raw LLB: use a builder of 'docker buildx create' for this build"
+WITHOUT_EFFECT = ("cgroup-parent", "ulimit", "memory", "memswap", "cpushares", "cpuperiod", "cpuquota", "cpusetcpus")
+
+
+def check_frontend(frontend: str, options: Mapping[str, str]) -> None:
+    """Raises Unsupported unless the request is to build a Dockerfile."""
+    if not frontend:
+        raise Unsupported(NO_LLB)
+    name = options.get("source", "") if frontend == "gateway.v0" else frontend
+    if not name.partition("@")[0].rpartition("/")[2].startswith("dockerfile"):
+        raise Unsupported(f'this engine builds Dockerfiles only, and cannot run the frontend "{name}"')
+    if call := options.get("requestid", "").removeprefix("frontend."):
+        raise Unsupported(f'this engine only builds, and has no method "{call}": leave out --call and --check')
+
+
+def start_of(options: Mapping[str, str], inputs: Mapping[str, bk.Definition]) -> pb.BuildStart:
+    """The request, without files and secrets. Its ``contexts`` are ``local:NAME``, URLs and ``docker-image://NAME``.
+
+    Raises BadRequest, Unsupported.
+    """
+    if "context" in inputs:
+        raise Unsupported(NO_LLB)
+    shm_size = options.get("shm-size", "0")
+    if not shm_size.isdecimal():
+        raise BadRequest(f'shm-size is a number of bytes, not "{shm_size}"')
+    return pb.BuildStart(
+        dockerfile_path=options.get("filename") or "Dockerfile",
+        build_args=_below("build-arg:", options),
+        labels=_below("label:", options),
+        target=options.get("target"),
+        platform=options.get("platform"),
+        no_cache=options.get("no-cache") == "",
+        no_cache_stages=_items(options.get("no-cache", "")),
+        pull=options.get("image-resolve-mode") == "pull",
+        network=options.get("force-network-mode"),
+        hosts=_items(options.get("add-hosts", "")),
+        shm_bytes=int(shm_size),
+        contexts={name: _place(place, inputs) for name, place in _below("context:", options).items()},
+    )
+
+
+def definition_of(image_id: str) -> bk.Definition:
+    """A built image as LLB. ``buildx bake`` passes it to the targets that have this one as a context."""
+    source = bk.Operation(source=bk.Operation.Source(identifier=IMAGE + image_id)).SerializeToString()
+    end = bk.Operation(inputs=[bk.Operation.Input(digest=f"sha256:{sha256(source).hexdigest()}")])
+    return bk.Definition(operations=[source, end.SerializeToString()])
+
+
+def _place(place: str, inputs: Mapping[str, bk.Definition]) -> str:
+    if not place.startswith("input:"):
+        return place
+    operations = inputs.get(place.removeprefix("input:"), bk.Definition()).operations
+    image = bk.Operation.FromString(operations[0]).source.identifier if len(operations) == 2 else ""
+    if not image.startswith(IMAGE):
+        raise Unsupported(NO_LLB)
+    return image
+
+
+def _below(prefix: str, options: Mapping[str, str]) -> dict[str, str]:
+    return {name.removeprefix(prefix): value for name, value in options.items() if name.startswith(prefix)}
+
+
+def _items(text: str) -> list[str]:
+    return [item for item in text.split(",") if item]

@@ -1,0 +1,162 @@
+"""The progress of a build as BuildKit reports it: each step is a vertex, with transfers and logs below it."""
+
+import asyncio
+import json
+import secrets
+import time
+from collections import Counter, deque
+from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import contextmanager
+
+from knarr.redaction import redacted
+from knarr.rpc.calls import failure_of
+from protos.buildkit import buildkit_pb2 as bk
+from protos.knarr import images_pb2 as pb
+
+CANCELLED = "context canceled"
+"""Clients show a step with this error as CANCELED."""
+_LOGS_MAX = 64
+"""Lines in one message. A line may have 64 KiB, and a client takes 16 MiB."""
+_SHOWN = ("FROM", "RUN", "COPY", "ADD", "WORKDIR")
+_UNUSED_ARGS = "no ARG takes"
+"""BuildKit has no such warning, and its clients add arguments of their own."""
+
+
+class Feed:
+    """The messages of one build, until its client reads them."""
+
+    def __init__(self) -> None:
+        self._waiting: deque[bk.Status] = deque()
+        self._changed = asyncio.Event()
+        self._is_closed = False
+
+    def next(self) -> bk.Status:
+        """The message that takes further news."""
+        if not self._waiting or len(self._waiting[-1].logs) >= _LOGS_MAX:
+            self._waiting.append(bk.Status())
+        self._changed.set()
+        return self._waiting[-1]
+
+    def warn(self, text: str) -> None:
+        """Add a warning, which the client prints after the build."""
+        self.next().warnings.add(level=1, text=text.encode())
+
+    @contextmanager
+    def step(self, name: str) -> Iterator["Step"]:
+        """A step that lasts as long as the block."""
+        step = Step(self, name)
+        try:
+            yield step
+        except BaseException as err:
+            step.end(reason_of(err))
+            raise
+        step.end()
+
+    def close(self) -> None:
+        """End the iteration after the messages that wait."""
+        self._is_closed = True
+        self._changed.set()
+
+    async def __aiter__(self) -> AsyncIterator[bk.Status]:
+        while self._waiting or not self._is_closed:
+            if self._waiting:
+                yield self._waiting.popleft()
+            else:
+                self._changed.clear()
+                await self._changed.wait()
+
+
+class Step:
+    """A vertex. It begins when it is created."""
+
+    def __init__(self, feed: Feed, name: str) -> None:
+        self._feed = feed
+        self.vertex = bk.Vertex(digest=f"sha256:{secrets.token_hex(32)}", name=redacted(name), started=_now())
+        self._transfers: dict[str, bk.Transfer] = {}
+        feed.next().vertexes.append(self.vertex)
+
+    def transfer(self, name: str, current: int = 0, total: int = 0, is_done: bool = False) -> None:
+        """Show a line below the step, or change it. It is done with the step at the latest."""
+        transfer = self._transfers.setdefault(name, bk.Transfer(id=name, vertex=self.vertex.digest, started=_now()))
+        transfer.MergeFrom(bk.Transfer(current=current, total=total, time=_now()))
+        if is_done:
+            self._transfers.pop(name).completed.CopyFrom(_now())
+        self._feed.next().transfers.append(transfer)
+
+    def blob(self, progress: pb.Progress) -> None:
+        """Show a message of a pull or push."""
+        if progress.id:
+            is_done = progress.status in ("done", "exists", "mounted")
+            self.transfer(progress.id, progress.current_bytes, progress.total_bytes, is_done)
+
+    def log(self, line: str, is_stderr: bool) -> None:
+        """Show a line of output."""
+        text = f"{line}\n".encode()
+        self._feed.next().logs.add(vertex=self.vertex.digest, time=_now(), stream=1 + is_stderr, text=text)
+
+    def end(self, error: str = "") -> None:
+        """End the step."""
+        for name in list(self._transfers):
+            self.transfer(name, is_done=True)
+        self.vertex.MergeFrom(bk.Vertex(completed=_now(), error=error))
+        self._feed.next().vertexes.append(self.vertex)
+
+
+class Instructions:
+    """Shows the messages of the runtime's builder. ``totals`` has the number of steps of each stage."""
+
+    def __init__(self, feed: Feed, totals: Mapping[str, int]) -> None:
+        self._feed, self._totals = feed, totals
+        self._begun: Counter[tuple[str, str]] = Counter()
+        self._running: dict[str, tuple[Step, int]] = {}
+        """Each step and its line in the Dockerfile, by the builder's id."""
+        self.exit_text = ""
+        """The error of the first command that has failed, in BuildKit's words."""
+
+    def show(self, progress: pb.Progress) -> None:
+        """Take one message."""
+        step, _ = self._running.get(progress.id, (None, 0))
+        match progress.status:
+            case "running" if (keyword := progress.text.split()[0].upper()) in _SHOWN:
+                step = Step(self._feed, self._name(progress))
+                if keyword == "FROM":  # the builder reports no end of it
+                    step.end()
+                else:
+                    self._running[progress.id] = step, progress.line
+            case "cached" if step:
+                step.vertex.cached = True
+            case "output" if step:
+                step.log(progress.text, progress.is_stderr)
+            case "ended" if step:
+                del self._running[progress.id]
+                step.end()
+            case "exited" if not self.exit_text:
+                command = json.dumps(" ".join(progress.command), ensure_ascii=False)
+                self.exit_text = f"process {command} did not complete successfully: exit code: {progress.exit_code}"
+            case "warning" if not progress.text.startswith(_UNUSED_ARGS):
+                self._feed.warn(progress.text)
+
+    def fail(self, line: int, error: str) -> None:
+        """End the step of that line with an error, and the others as cancelled."""
+        for step, its_line in self._running.values():
+            step.end(error if its_line == line else CANCELLED)
+
+    def _name(self, progress: pb.Progress) -> str:
+        """``[linux/arm64 builder 2/5] RUN make``: the platform if there are several, and likewise the stage."""
+        platform, stage = progress.id.rpartition(" ")[0], progress.stage
+        self._begun[platform, stage] += 1
+        title = stage if not stage.isdecimal() else f"stage-{stage}" if len(self._totals) > 1 else ""
+        count = f"{self._begun[platform, stage]}/{self._totals.get(stage, '?')}"
+        return f"[{' '.join(filter(None, (platform, title, count)))}] {progress.text}"
+
+
+def reason_of(err: BaseException) -> str:
+    """The text of an error, for the client."""
+    if isinstance(err, asyncio.CancelledError):
+        return CANCELLED
+    return redacted(failure.details if (failure := failure_of(err)) else str(err))
+
+
+def _now() -> bk.Time:
+    seconds, nanos = divmod(time.time_ns(), 10**9)
+    return bk.Time(seconds=seconds, nanos=nanos)

@@ -1,0 +1,154 @@
+"""A client's session: a connection on which the client is the gRPC server, and offers files, secrets and agents."""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable, Iterator
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote_plus
+
+import grpc
+
+from cri_runtime.engine.errors import BadRequest
+from cri_runtime.images.gather import gather
+from knarr.rpc.http2.caller import Caller
+from knarr.rpc.http2.channel import PATIENCE_S, SILENCE_S, Channel, Stream
+from protos.buildkit import buildkit_pb2 as bk
+from protos.knarr import images_pb2 as pb
+
+ID_HEADER = "x-docker-expose-session-uuid"
+WAIT_S = 30.0
+"""How long a build waits for its session. The client opens both at the same time."""
+_CHUNK_BYTES = 64 << 10
+_ABSENT = (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.UNIMPLEMENTED)
+
+_sessions: dict[str, "asyncio.Future[Session]"] = {}
+"""The open sessions by id, and those that a build waits for."""
+
+
+class Session(Channel):
+    """The calls to one client. They raise AioRpcError."""
+
+    def __init__(self, caller: Caller | None) -> None:
+        """``caller`` is None for a build without a session."""
+        super().__init__("client")
+        self._only = caller
+
+    async def _connect(self) -> Caller:
+        if self._only is None or not self._only.is_open:
+            raise ConnectionError("the client has no session")
+        return self._only
+
+    @contextmanager
+    def stream(self, method: str, message: Any, **options: Iterable[str]) -> Iterator[Stream]:
+        """A call with two streams of ``message``, until the end of the block. ``options`` become its metadata."""
+        metadata: list[tuple[str, str]] = []
+        for name, values in options.items():
+            key, texts = name.replace("_", "-"), list(values)
+            if not all(text.isascii() and text.isprintable() for text in texts):
+                metadata, texts = [*metadata, (f"{key}-encoded", "1")], list(map(quote_plus, texts))
+            metadata += [(key, text) for text in texts]
+        stream = Stream(self, method, message.SerializeToString, message.FromString, None, metadata=metadata)
+        try:
+            yield stream
+        finally:
+            stream.cancel()
+
+    async def maybe_secret(self, name: str) -> bytes | None:
+        """The value of a secret; None if the client has not given it."""
+        answer = await self._maybe_ask("/moby.buildkit.secrets.v1.Secrets/GetSecret", name, bk.Bytes)
+        return None if answer is None else answer.data
+
+    async def maybe_login(self, registry: str) -> pb.Auth | None:
+        """The client's login for a registry, as image names spell it."""
+        host = "registry-1.docker.io" if registry == "docker.io" else registry
+        answer = await self._maybe_ask("/moby.filesync.v1.Auth/Credentials", host, bk.Credentials)
+        if answer is None or not answer.secret:
+            return None
+        if answer.username:
+            return pb.Auth(username=answer.username, password=answer.secret)
+        return pb.Auth(identity_token=answer.secret)
+
+    async def has_agent(self, name: str) -> bool:
+        """Whether the client has given an ssh agent."""
+        try:
+            return await self._maybe_ask("/moby.sshforward.v1.SSH/CheckAgent", name, bk.Empty) is not None
+        except grpc.aio.AioRpcError as err:
+            if err.code() is grpc.StatusCode.UNKNOWN:  # the client has only other agents
+                return False
+            raise
+
+    @asynccontextmanager
+    async def agent(self, name: str, path: Path) -> AsyncIterator[None]:
+        """Serve a socket at ``path`` that leads to one of the client's ssh agents, during the block."""
+
+        async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            options = {"buildkit.ssh.id": [name]}
+            with (
+                closing(writer),
+                suppress(OSError, grpc.aio.AioRpcError),  # the command sees the end of its connection
+                self.stream("/moby.sshforward.v1.SSH/ForwardAgent", bk.Bytes, **options) as stream,
+            ):
+                await stream.write(bk.Bytes())  # begins the call before two tasks use it
+                await gather([_to_client(reader, stream), _from_client(stream, writer)])
+
+        with closing(await asyncio.start_unix_server(serve, path)):
+            yield
+
+    async def _maybe_ask(self, method: str, name: str, answer: Any) -> Any:
+        if self._only is None:
+            return None
+        try:
+            return await self.unary_unary(method, bk.Id.SerializeToString, answer.FromString)(bk.Id(id=name))
+        except grpc.aio.AioRpcError as err:
+            if err.code() in _ABSENT:
+                return None
+            raise
+
+
+async def _to_client(reader: asyncio.StreamReader, stream: Stream) -> None:
+    while data := await reader.read(_CHUNK_BYTES):
+        await stream.write(bk.Bytes(data=data))
+    await stream.done_writing()
+
+
+async def _from_client(stream: Stream, writer: asyncio.StreamWriter) -> None:
+    async for message in stream:
+        writer.write(message.data)
+        await writer.drain()
+    writer.write_eof()
+
+
+async def find(session_id: str) -> Session:
+    """Wait for a session. Raises BadRequest."""
+    if not session_id:
+        return Session(None)
+    waiting = _sessions.setdefault(session_id, asyncio.get_running_loop().create_future())
+    await asyncio.wait([waiting], timeout=WAIT_S)
+    if not waiting.done():
+        _sessions.pop(session_id, None)
+        raise BadRequest(f"no active session for {session_id}")
+    return waiting.result()
+
+
+async def hold(session_id: str, transport: Any, chunks: AsyncIterator[bytes]) -> None:
+    """Offer a session to builds, until its connection ends. ``chunks`` is what the client sends."""
+    caller = Caller(SILENCE_S, PATIENCE_S)
+    waiting = _sessions.setdefault(session_id, asyncio.get_running_loop().create_future())
+    if waiting.done():
+        raise BadRequest(f"session {session_id} already exists")
+    waiting.set_result(Session(caller))
+    try:
+        await run(caller, transport, chunks)
+    finally:
+        _sessions.pop(session_id, None)
+
+
+async def run(protocol: asyncio.Protocol, transport: Any, chunks: AsyncIterator[bytes]) -> None:
+    """Run one end of HTTP/2 on a connection that began as something else. Its windows limit what waits to be sent."""
+    protocol.connection_made(transport)
+    try:
+        async for chunk in chunks:
+            protocol.data_received(chunk)
+    finally:
+        protocol.connection_lost(None)

@@ -1,0 +1,84 @@
+"""Docker's classic builder: the runtime's builder with other words.
+
+Clients parse them: "Step 1/3 : ", "Successfully built ID", and the error of a command with its exit code.
+"""
+
+from collections.abc import AsyncIterable, Iterator, Sequence
+from contextlib import ExitStack, aclosing
+from typing import Any
+
+from cri_runtime.engine.build import building
+from cri_runtime.engine.engine import Engine
+from cri_runtime.engine.errors import EngineError
+from cri_runtime.engine.images.names import announce
+from cri_runtime.images.dockers import familiar
+from knarr.rpc.calls import CallFailed
+from protos.knarr import images_pb2 as pb
+
+_RED, _PLAIN = "\x1b[91m", "\x1b[0m"
+
+
+class CommandFailed(EngineError):
+    """The command of a RUN has failed. ``docker build`` exits with its code."""
+
+    def __init__(self, exited: pb.Progress) -> None:
+        super().__init__(f"The command '{' '.join(exited.command)}' returned a non-zero code: {exited.exit_code}")
+        self.exit_code = exited.exit_code
+
+
+async def build(
+    engine: Engine,
+    start: pb.BuildStart,
+    remote: str,
+    context: AsyncIterable[bytes],
+    ignored: Sequence[str],
+    quiet: bool,
+    send: building.Send,
+) -> None:
+    """Build from ``remote``, or else from ``context``. ``ignored``: parameters that have no effect.
+
+    A ``quiet`` build sends only the image's id, or everything if it fails. Raises EngineError, CallFailed, ImageError.
+    """
+    held: list[dict[str, Any]] = [{"stream": f"[Warning] {name} has no effect in this engine\n"} for name in ignored]
+    latest, exited = "", None
+    with ExitStack() as opened:
+        if remote:
+            file = await building.fetch(engine, opened, remote)
+            start.dockerfile = building.maybe_dockerfile(file) or b""
+            context = building.chunks_of(None if start.dockerfile else file)
+        start.hide_ignored = True
+        try:
+            async with aclosing(building.build(engine, start, context)) as messages:
+                async for progress in messages:
+                    latest = progress.id if progress.status == "running" else latest
+                    exited = exited or (progress if progress.status == "exited" else None)
+                    held += ({"stream": text} for text in _texts(progress, latest))
+                    while held and not quiet:
+                        await send(held.pop(0))
+        except CallFailed as err:
+            for line in held:
+                await send(line)
+            if exited:
+                raise CommandFailed(exited) from err
+            raise
+    await announce(engine, progress.result, list(start.tags))
+    if quiet:
+        return await send({"stream": f"{progress.result}\n"})
+    await send({"aux": {"ID": progress.result}})
+    await send({"stream": f"Successfully built {progress.result.partition(':')[2][:12]}\n"})
+    for tag in start.tags:
+        await send({"stream": f"Successfully tagged {familiar(tag)}\n"})
+
+
+def _texts(progress: pb.Progress, latest: str) -> Iterator[str]:
+    """Pure: the output for a message. Stages run in parallel, so a step other than the ``latest`` has its number."""
+    mark = "" if progress.id == latest else f"[{progress.id}] "
+    match progress.status:
+        case "running":
+            yield f"Step {progress.id} : {progress.text}\n"
+        case "cached":
+            yield f"{mark} ---> Using cache\n"
+        case "output":
+            yield f"{_RED}{mark}{progress.text}\n{_PLAIN}" if progress.is_stderr else f"{mark}{progress.text}\n"
+        case "warning":
+            yield f"[Warning] {progress.text}\n"

@@ -1,0 +1,43 @@
+"""What a build asks of a BuildKit client."""
+
+import pytest
+
+from cri_runtime.build import parser
+from cri_runtime.build.instructions import read
+from cri_runtime.build.plan import plan_build
+from cri_runtime.engine.build.buildkit.needs import EVERYTHING, Needs
+from cri_runtime.images.manifest import ImageConfig
+
+BASES = {"base": ImageConfig(env=("DIR=src",)), "hooked": ImageConfig(on_build=("COPY hook /",))}
+
+
+def needs_of(text: str, **args: str) -> Needs:
+    needs = Needs()
+    needs.add(plan_build(read(parser.parse(text.encode())), args), BASES, args, "\\")
+    return needs
+
+
+@pytest.mark.parametrize(
+    ("dockerfile", "paths"),
+    [
+        ("FROM base\nRUN true", set()),
+        ("FROM base\nCOPY ./a /b/../c/ ../d *.json /to/", {"a", "c", "d", "*.json"}),
+        ("FROM base\nCOPY $DIR/main.c /", {"src/main.c"}),
+        ("FROM base AS a\nENV F=one\nFROM a\nCOPY $F /", {"one"}),
+        ("FROM hooked", {"hook"}),
+        ("FROM base\nCOPY unused /\nFROM base\nCOPY --from=other a /", set()),
+        ("FROM base\nADD https://host/a git@host:a.git b /to/", {"b"}),
+        ("FROM base\nRUN --mount=source=go.mod,target=/m true", {"go.mod"}),
+        ("FROM base\nRUN --mount=target=/m true", {EVERYTHING}),
+        ("FROM base\nCOPY . /", {EVERYTHING}),
+        ("FROM base\nCOPY !a /", {EVERYTHING}),
+        ("FROM base\nCOPY --parents **/a /", {EVERYTHING}),
+    ],
+)
+def test_only_the_paths_that_steps_use_are_asked_for(dockerfile: str, paths: set[str]) -> None:
+    assert needs_of(dockerfile).paths == paths
+
+
+def test_ids_of_secrets_and_agents_may_come_from_arguments() -> None:
+    needs = needs_of("FROM base\nARG N\nRUN --mount=type=secret,id=$N --mount=type=ssh true", N="key")
+    assert (needs.secrets, needs.agents, needs.steps) == ({"key"}, {"default"}, {"0": 2})
