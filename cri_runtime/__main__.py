@@ -86,7 +86,7 @@ def parser() -> argparse.ArgumentParser:
         "--engine-tcp",
         default="",
         metavar="HOST:PORT",
-        help="serve Docker's API there, too, with the certificates in pki/docker of --engine-dir",
+        help="serve Docker's API there, too, with the certificates in docker-pki of --engine-dir",
     )
     flags.add_argument(
         "--teardown",

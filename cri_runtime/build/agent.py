@@ -30,7 +30,7 @@ async def forwarded(agent: Path, folder: Path, mode: int, owner: tuple[int, int]
         assert task is not None
         tasks.add(task)
         try:
-            await _join(agent, reader, writer)
+            await join(agent, reader, writer)
         except OSError:
             pass  # one side has disconnected: the command sees the end of its connection
         finally:
@@ -53,8 +53,9 @@ async def forwarded(agent: Path, folder: Path, mode: int, owner: tuple[int, int]
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def _join(agent: Path, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    to_reader, to_writer = await asyncio.open_unix_connection(str(agent))
+async def join(path: Path, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Copy between a connection and the Unix socket at ``path``, until both have ended. Raises OSError."""
+    to_reader, to_writer = await asyncio.open_unix_connection(str(path))
     try:
         await gather([_pass_on(reader, to_writer), _pass_on(to_reader, writer)])
     finally:

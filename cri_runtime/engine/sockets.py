@@ -9,8 +9,8 @@ from pathlib import Path
 
 GROUP = "docker"
 BACKLOG = 1024
-CERTIFICATES = "pki/docker"
-"""The folder in the state directory with the files for TCP: ``ca.pem``, ``server-cert.pem`` and ``server-key.pem``."""
+CERTIFICATES = "docker-pki"
+"""The folder in the state directory with the files for TCP: ``ca.crt``, ``server.crt`` and ``server.key``."""
 
 
 def listen(path: Path) -> socket.socket:
@@ -36,7 +36,7 @@ def listen_tcp(address: str) -> socket.socket:
 def tls_of(state_dir: Path) -> ssl.SSLContext:
     """The server's side of TLS, which admits only clients with a certificate of the engine's own CA. Raises OSError."""
     folder = state_dir / CERTIFICATES
-    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=folder / "ca.pem")
-    context.load_cert_chain(folder / "server-cert.pem", folder / "server-key.pem")
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=folder / "ca.crt")
+    context.load_cert_chain(folder / "server.crt", folder / "server.key")
     context.verify_mode = ssl.CERT_REQUIRED
     return context

@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 
 Answer = tuple[dict[str, Any], list[int]]
 Kind = dict[str, Any]
-KIND = ("network", "join", "ipc", "pid", "userns")
+KIND = ("network", "uts", "join", "ipc", "pid", "userns")
 """The fields of a pod that its supervisor needs to create the namespaces."""
 
 STOP_PATIENCE_S = 30.0

@@ -40,6 +40,7 @@ container = cli.Group(
         "restart": "ctl.container.lifecycle:restart",
         "rm": "ctl.container.lifecycle:rm",
         "run": "ctl.container.run:run",
+        "socket": "ctl.local.running.docker:service",
         "start": "ctl.container.run:start",
         "stats": "ctl.container.usage:stats",
         "stop": "ctl.container.lifecycle:stop",

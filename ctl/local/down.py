@@ -4,14 +4,15 @@ import asyncio
 import shutil
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
 
 from ctl.connecting.context import Context
-from ctl.container.spec import is_ours
+from ctl.container.engine import Client
+from ctl.errors import CtlError
 from ctl.local import kubectl
 from ctl.local.rootless.entry import as_root
-from ctl.local.running import boot, filters, processes, supervision, sweep
+from ctl.local.running import boot, docker, filters, processes, supervision, sweep
 from ctl.local.running.converge import STOP_GRACE_S, Say, converge
+from ctl.local.running.engine import ensure_engine
 from ctl.local.running.ports import TEARDOWN_DEADLINE_S, check_network
 from ctl.local.state.components import Component, components, runtime
 from ctl.local.state.errors import LabError, Leftovers
@@ -27,6 +28,8 @@ STOP_ORDER = ("hollow", "controllers", "scheduler", "proxy", "apiserver", "store
 """The kubelets stop before these, so that they do not restart pods; the runtimes stop last, because they remove the
 pods."""
 FORGET_HOLLOW_S = 120.0
+GRACE_S_MAX = 300
+"""The longest grace period of a container, also of one that wants an unlimited one (``--stop-timeout -1``)."""
 
 
 @cli.command()
@@ -125,6 +128,7 @@ def bring_down(layout: Layout, say: Say, keep: bool = True) -> bool:
 
 def _sweep(layout: Layout, settings: Settings) -> None:
     """Remove what no running process owns any more, and check that nothing is left. Raises Leftovers."""
+    docker.unlink(layout)
     sweep.remove_routes(settings)
     filters.remove(settings)
     everyone = [node.files(layout) for node in nodes(settings)]
@@ -170,6 +174,7 @@ async def _remove_pods(layout: Layout, files: Layout, mine: Component, say: Say,
     if not (files.run / "cri").exists():
         return
     await converge(layout, [mine], lambda line: None)
+    from cri_runtime.pod.extensions import is_started_again
     from knarr.rpc.serving import open_channel
     from protos.cri import runtime_pb2 as cri
     from protos.cri import runtime_pb2_grpc
@@ -177,9 +182,9 @@ async def _remove_pods(layout: Layout, files: Layout, mine: Component, say: Say,
     async with open_channel(files.runtime_endpoint) as channel:
         stub = runtime_pb2_grpc.RuntimeServiceStub(channel)
         sandboxes = (await stub.ListPodSandbox(cri.ListPodSandboxRequest())).items
-        if keep and any(map(is_ours, sandboxes)):
-            await _stop_containers(files, stub, say)
-            sandboxes = [sandbox for sandbox in sandboxes if not is_ours(sandbox)]
+        if containers := [each for each in sandboxes if is_started_again(each)]:
+            await asyncio.to_thread(_stop_containers, files, say, keep)
+            sandboxes = [each for each in sandboxes if not (keep and each in containers)]
         async with asyncio.TaskGroup() as tasks:
             for sandbox in sandboxes:
                 tasks.create_task(_remove_sandbox(stub, sandbox.id))
@@ -187,13 +192,16 @@ async def _remove_pods(layout: Layout, files: Layout, mine: Component, say: Say,
         say(f"removed {len(sandboxes)} pod{'s' if len(sandboxes) > 1 else ''}")
 
 
-async def _stop_containers(files: Layout, stub: Any, say: Say) -> None:
-    from ctl.container.ending import end_all
-    from ctl.container.node import Node
-
-    images: Any = None  # not used here
-    if kept := await end_all(Node(files.runtime_endpoint, stub, images, files)):
-        say(f"stopped {kept} container{'s' if kept > 1 else ''}, which 'ctl container start' starts again")
+def _stop_containers(files: Layout, say: Say, keep: bool) -> None:
+    """Let the engine stop its containers, at once unless they are kept. If it fails, the teardown kills them."""
+    try:
+        engine = Client(str(ensure_engine(files, files.runtime_endpoint)))
+        count = engine.post("/knarr/shutdown", t=GRACE_S_MAX if keep else 0)["Containers"]
+    except CtlError as err:
+        say(f"cannot stop the containers one by one: {err}")
+        return
+    if count and keep:
+        say(f"stopped {count} container{'s' if count > 1 else ''}, which 'ctl container start' starts again")
 
 
 async def _remove_sandbox(stub: object, sandbox_id: str) -> None:
@@ -235,6 +243,7 @@ def purge_state(layout: Layout) -> None:
     for node in nodes(read_settings(layout)) if layout.settings in inside else ():
         sweep.remove_pod_logs(node.files(layout))  # the directory has the uids of these pods
     boot.remove(layout)
+    docker.remove(layout)
     # Remove the settings last, so that a failed removal can be repeated.
     for path in (layout.run, *(inside - {layout.settings, layout.rootless}), layout.state_dir):
         if path.exists():
@@ -245,11 +254,14 @@ def purge_state(layout: Layout) -> None:
 async def forget_hollow(layout: Layout, settings: Settings) -> None:
     """Delete the objects of all hollow nodes. Without an answer they stay, and count as lost the next time."""
     from control.api.nodes import HOLLOW
-    from control.client import Client, errors
+    from control.client import Client as ClusterClient
+    from control.client import errors
     from protos.k8s import core_v1_pb2 as core
 
     try:
-        async with Client(settings.address("apiserver"), tls=layout.admin_tls(), timeout_s=FORGET_HOLLOW_S) as client:
+        async with ClusterClient(
+            settings.address("apiserver"), tls=layout.admin_tls(), timeout_s=FORGET_HOLLOW_S
+        ) as client:
             await client.delete_collection(core.Node, label_selector=HOLLOW)
     except (errors.ApiError, OSError):
         return

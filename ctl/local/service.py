@@ -1,9 +1,10 @@
 """The program that systemd and the supervisor run: ``python -m ctl.local.service ACTION DIR``.
 
 systemd passes the pid of the unit's main process, the supervisor, in MAINPID. A user's unit has no such process.
-The action ``runtime`` starts the node runtime of a cluster without root, for a command that stays outside.
+The action ``runtime`` starts the node runtime alone, and ``docker`` serves Docker's socket for systemd.
 """
 
+import asyncio
 import os
 import sys
 from pathlib import Path
@@ -11,7 +12,7 @@ from pathlib import Path
 from ctl.errors import report
 from ctl.local.down import bring_down
 from ctl.local.rootless.entry import inside
-from ctl.local.running import gateway, supervision
+from ctl.local.running import docker, gateway, supervision
 from ctl.local.running.boot import IS_USERS, read_environment
 from ctl.local.running.processes import identify
 from ctl.local.running.runtime import WHAT, ensure_runtime
@@ -58,6 +59,8 @@ def main() -> None:
     """Run one of the commands."""
     action, state_dir = sys.argv[1:]
     try:
+        if action == "docker":
+            return asyncio.run(docker.pass_on(Layout(Path(state_dir))))
         with inside(layout := Layout(Path(state_dir)), WHAT):
             {"start": start, "stop": stop, "follow": follow, "runtime": ensure_runtime}[action](layout)
     except BaseException as err:  # the edge: every failure becomes one line and an exit code

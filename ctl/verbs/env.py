@@ -26,6 +26,7 @@ def env(context: Context) -> None:
         "ETCDCTL_KEY": str(access.key) if access else "",
         "CONTAINER_RUNTIME_ENDPOINT": settings.runtime or layout.runtime_endpoint,
         "IMAGE_SERVICE_ENDPOINT": settings.runtime or layout.runtime_endpoint,
+        "DOCKER_HOST": f"unix://{layout.engine_socket}",
         "KNARR_SERVER": settings.address("apiserver"),
         "KNARR_CA": str(tls.ca),
         "KNARR_CERT": str(tls.cert),

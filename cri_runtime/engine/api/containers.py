@@ -171,6 +171,14 @@ async def prune(request: web.Request) -> web.Response:
     return answer({"ContainersDeleted": removed or None, "SpaceReclaimed": freed})
 
 
+@routes.post("/knarr/shutdown")
+async def shut_down(request: web.Request) -> web.Response:
+    """Not Docker's: ``ctl down`` calls it before it stops the runtime. ``t`` limits the grace periods."""
+    containers = engine_of(request).containers
+    await containers.shut_down(number(request, "t") or 0)
+    return answer({"Containers": len(containers.all())})
+
+
 @routes.get("/events")
 async def follow_events(request: web.Request) -> web.StreamResponse:
     filters, lines = filters_of(request, events.FILTERS), Lines(request)

@@ -22,7 +22,7 @@ from cri_runtime.engine.containers.settings import parse_signal
 from cri_runtime.engine.errors import FAILURES, BadRequest, Conflict, EngineError, NotFound, NotModified, worded
 from cri_runtime.engine.events import Events
 from cri_runtime.engine.runtime import Runtime
-from cri_runtime.finishing import to_its_end
+from cri_runtime.finishing import to_its_end, together
 from knarr.linux.trees import remove_tree
 from knarr.rpc.calls import CallFailed
 from protos.cri import runtime_pb2 as cri
@@ -58,6 +58,7 @@ class Lifecycle:
         self._waiters: dict[asyncio.Future[None], tuple[Container, str]] = {}
         self._restarts: dict[Container, asyncio.TimerHandle] = {}
         self._held: set[Container] = set()  # their user restarts them, so their end does not remove them
+        self._is_closing = False
         self._tasks: set[asyncio.Task[None]] = set()
 
     def announce(self, container: Container, action: str, at_ns: int = 0, /, **more: str) -> None:
@@ -171,6 +172,7 @@ class Lifecycle:
         """Release what a container has held, and restart or remove it as it asks. Idempotent."""
         state = container.state
         at = restarts.next_start(container.host["RestartPolicy"], state, self._runtime.started_at)
+        at = None if self._is_closing else at
         state.status = "restarting" if at is not None else "exited" if state.started_at else "created"
         is_last = container.host["AutoRemove"] and container not in self._held
         if not is_last:
@@ -229,11 +231,21 @@ class Lifecycle:
         NotModified if the container neither runs nor is about to."""
         await to_its_end(self._stop(container, timeout_s, number))
 
-    async def _stop(self, container: Container, timeout_s: int | None, number: int, is_final: bool = True) -> None:
-        if not await self._keep_stopped(container, is_final):
+    async def shut_down(self, timeout_s_max: int) -> None:
+        """Stop all containers, as a daemon that stops does: their policies start them again with the next runtime."""
+
+        async def stop(container: Container) -> None:
+            own = _stop_timeout_s(container)
+            with suppress(NotModified, NotFound):
+                await self._stop(container, own if 0 <= own < timeout_s_max else timeout_s_max, 0)
+
+        self._is_closing = True
+        await to_its_end(together(*map(stop, list(self._table.values()))))
+
+    async def _stop(self, container: Container, timeout_s: int | None, number: int) -> None:
+        if not await self._keep_stopped(container):
             raise NotModified
-        if timeout_s is None:
-            timeout_s = STOP_TIMEOUT_S if container.config["StopTimeout"] is None else container.config["StopTimeout"]
+        timeout_s = _stop_timeout_s(container) if timeout_s is None else timeout_s
         if container.is_running:
             ended = self.wait(container, "next-exit")
             await self._signal(container, number or _stop_signal(container))
@@ -242,14 +254,13 @@ class Lifecycle:
         await self._kill(container)
         self.announce(container, "stop")
 
-    async def _keep_stopped(self, container: Container, is_final: bool = True) -> bool:
-        """Turn off automatic restarts until the user starts the container, and with ``always`` until the runtime
-        starts. Not ``is_final``: with any policy until the runtime starts. Returns whether it ran or was about to."""
+    async def _keep_stopped(self, container: Container) -> bool:
+        """Turn off automatic restarts, as its user's stop does. Returns whether it ran or was about to."""
         async with self.changing(container):  # a start that is under way ends first
             if not (container.is_running or container.is_restarting):
                 return False
             self._forget_restart(container)
-            container.state.stopped_at = time.time_ns() if is_final else 0
+            container.state.stopped_at = 0 if self._is_closing else time.time_ns()
             container.state.status = "exited" if container.is_restarting else container.state.status
             container.save_state()
             return True
@@ -377,6 +388,10 @@ class Lifecycle:
             if mount.kind == "volume" and not mount.is_kept:
                 with suppress(Conflict, NotFound):  # another container has it, too
                     await self._attempts.volumes.remove(mount.name)
+
+
+def _stop_timeout_s(container: Container) -> int:
+    return STOP_TIMEOUT_S if container.config["StopTimeout"] is None else container.config["StopTimeout"]
 
 
 def _stop_signal(container: Container) -> int:

@@ -100,13 +100,14 @@ def unit_text(layout: Layout, supervisor: Sequence[str], python_path: str = "") 
         # The value is the rest of the line, so it needs no quotes.
         settings=str(layout.settings.absolute()).replace("%", "%%"),
         environment="".join(f"Environment={_quoted(each)}\n" for each in variables),
-        supervisor=_command(supervisor),
-        start=_command([*service, "start", state_dir]),
-        stop=_command([*service, "stop", state_dir]),
+        supervisor=command(supervisor),
+        start=command([*service, "start", state_dir]),
+        stop=command([*service, "stop", state_dir]),
     )
 
 
-def _command(words: Sequence[str]) -> str:
+def command(words: Sequence[str]) -> str:
+    """A command line for a unit file. Pure."""
     return " ".join(_quoted(word.replace("$", "$$")) for word in words)
 
 
@@ -142,8 +143,8 @@ def install(layout: Layout, supervisor: Sequence[str]) -> None:
     if not file.exists() or file.read_text() != text:
         UNITS.mkdir(parents=True, exist_ok=True)
         replace_file(file, text)
-        _systemctl("daemon-reload")
-    _systemctl("enable", "--quiet", name)
+        systemctl("daemon-reload")
+    systemctl("enable", "--quiet", name)
 
 
 def remove(layout: Layout) -> bool:
@@ -152,17 +153,17 @@ def remove(layout: Layout) -> bool:
         return False
     name = unit_name(layout)
     if is_usable(layout):
-        _systemctl("stop", name)
-    _systemctl("disable", "--quiet", name)
+        systemctl("stop", name)
+    systemctl("disable", "--quiet", name)
     (UNITS / name).unlink()
     if RUNNING.is_dir():
-        _systemctl("daemon-reload")
+        systemctl("daemon-reload")
     return True
 
 
 def start(layout: Layout) -> None:
     """Tell systemd to start the supervisor, and do not wait for it. Raises LabError."""
-    _systemctl("start", "--no-block", unit_name(layout))
+    systemctl("start", "--no-block", unit_name(layout))
 
 
 def has(layout: Layout, pid: int) -> bool:
@@ -174,7 +175,8 @@ def has(layout: Layout, pid: int) -> bool:
     return any(line.endswith(f"/{unit_name(layout)}") for line in groups.splitlines())
 
 
-def _systemctl(*words: str) -> None:
+def systemctl(*words: str) -> None:
+    """Run a command of the machine's or the user's systemd. Raises LabError."""
     words = ("--user", *words) if IS_USERS else words
     try:
         done = subprocess.run(["systemctl", *words], capture_output=True, text=True, check=False)

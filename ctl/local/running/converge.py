@@ -5,7 +5,7 @@ import os
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
-from ctl.local.running import health, processes, supervision
+from ctl.local.running import docker, health, processes, supervision
 from ctl.local.running.patience import patiently, waiting_for
 from ctl.local.running.ports import check_room
 from ctl.local.state.components import Component, components
@@ -40,6 +40,7 @@ def prepare(layout: Layout, settings: Settings) -> None:
         write_settings(layout, settings)
         reserve(settings.bridge, layout.settings)
         write_registries(layout, settings)
+        docker.prepare(layout, settings)
         layout.foreign_socket.unlink(missing_ok=True)
         if settings.runtime:
             layout.foreign_socket.symlink_to(settings.runtime.removeprefix("unix://"))

@@ -216,8 +216,10 @@ def runtime(layout: Layout, settings: Settings, node: Node) -> Component:
         f"--cluster-dns={settings.cluster_dns}",
         f"--bridge={node.bridge}",
         f"--engine-dir={files.state_dir}",
+        f"--engine-tcp={'' if node.mark else settings.docker_tcp}",
     ]
-    return Component(node.runtime, argv, files.runtime_endpoint, Probe.GRPC)
+    listens = [settings.docker_tcp] if settings.docker_tcp and not node.mark else []
+    return Component(node.runtime, argv, files.runtime_endpoint, Probe.GRPC, listens)
 
 
 def proxy(layout: Layout, settings: Settings) -> Component:

@@ -119,6 +119,11 @@ class Layout:
         return self.state_dir / "backups"
 
     @property
+    def docker_pki(self) -> Path:
+        """The certificates of the Docker Engine API's TCP port."""
+        return self.state_dir / "docker-pki"
+
+    @property
     def logs(self) -> Path:
         """Logs of components (pods' logs are the kubelet's)."""
         return self.state_dir / "logs"

@@ -65,3 +65,11 @@ def key_prefix(text: str) -> str:
             f"{text!r} is no prefix such as /knarr: it begins with a slash, ends without, and is not {KUBERNETES[:-1]}"
         )
     return text
+
+
+def host_and_port(text: str) -> str:
+    """An address to listen on; empty for none. Raises ValueError."""
+    host, _, port = text.rpartition(":")
+    if text and not (host and "/" not in host and port.isdecimal() and 0 < int(port) < 65536):
+        raise ValueError(f"{text} is not HOST:PORT, such as 0.0.0.0:2376")
+    return text

@@ -89,6 +89,24 @@ def ensure_pki(directory: Path, settings: Settings, now: datetime | None = None)
             _issue(directory, identity, authority, now)
 
 
+def ensure_docker_pki(directory: Path, settings: Settings) -> None:
+    """Make sure that ``directory`` has the certificates of the engine's TCP port. Raises OSError.
+
+    They have a CA of their own, because each client has root's rights. ``client/`` has a client's files under Docker's
+    names.
+    """
+    now = datetime.now(UTC)
+    (directory / "client").mkdir(parents=True, exist_ok=True)
+    directory.chmod(0o700)
+    ca, asked = _ensure_ca(directory, now), settings.docker_tcp.rpartition(":")[0].strip("[]")
+    hosts = tuple(dict.fromkeys(("localhost", "127.0.0.1", settings.node_name, settings.node_ip, asked)))
+    for identity in (Identity("server", "knarr-engine", server=True, hosts=hosts), Identity("client", "knarr-user")):
+        if not _is_good(directory, identity, ca, now):
+            _issue(directory, identity, ca, now)
+    for name, source in (("ca", "ca.crt"), ("cert", "client.crt"), ("key", "client.key")):
+        write_private(directory / "client" / f"{name}.pem", (directory / source).read_bytes())
+
+
 def exposed(directory: Path) -> list[Path]:
     """The keys in ``directory`` whose mode lets others than their owner read or write them. Raises OSError."""
     files = sorted(directory.iterdir()) if directory.is_dir() else []

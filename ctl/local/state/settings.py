@@ -15,7 +15,7 @@ from ctl.local.state.addresses import card_of, cards, is_local, source_for
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import ETCD, STORE_CLIENT, Layout
 from ctl.local.state.lock import claim
-from ctl.local.state.options import BACKUPS, NODES, PLANES, age, endpoints, key_prefix, log_size, setting
+from ctl.local.state.options import BACKUPS, NODES, PLANES, age, endpoints, host_and_port, key_prefix, log_size, setting
 from ctl.local.state.reservations import is_reserved, offsets
 from ctl.parsing import cli
 from ctl.parsing.durations import parse_duration
@@ -112,6 +112,10 @@ class Settings:
     pushes: str = setting(
         "root", "--registry-pushes", "Which users of this machine may push to the local registry; default root.",
         type=cli.choice("root", "everybody", "nobody"),
+    )  # fmt: skip
+    docker_tcp: str = setting(
+        "", "--docker-tcp", "Also serve Docker's API at this address, to clients with its certificate; default not.",
+        type=host_and_port, metavar="HOST:PORT",
     )  # fmt: skip
     rest: bool = setting(
         False, "--rest/--no-rest", "Serve Kubernetes' HTTP API, for kubectl and pods (default).", to=(BACKUPS,)

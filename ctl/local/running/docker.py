@@ -1,0 +1,142 @@
+"""The ways by which Docker's clients find the engine without ``ctl env``: Docker's own path, systemd, and TCP."""
+
+import asyncio
+import grp
+import os
+import shutil
+import socket
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+from ctl.connecting.context import Context, listens
+from ctl.defaults import rootless_user
+from ctl.local.running import boot
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings
+from ctl.parsing import cli
+from knarr import programs
+from knarr.files import replace_file
+
+USUAL = Path("/run/docker.sock")
+"""Where Docker's clients look by default, as /var/run/docker.sock."""
+UNIT, SYSTEMD_FD, IDLE_S = "knarr-docker", 3, 60.0
+SOCKET_UNIT = """\
+[Unit]
+Description=Docker's socket, served by knarr
+
+[Socket]
+ListenStream=%t/docker.sock
+SocketMode=0660
+{group}RemoveOnStop=yes
+
+[Install]
+WantedBy=sockets.target
+"""
+SERVICE_UNIT = """\
+[Unit]
+Description=Starts knarr's node runtime for Docker's clients
+
+[Service]
+ExecStart={start}
+# The runtime and its containers outlive this service.
+KillMode=process
+OOMPolicy=continue
+TasksMax=infinity
+"""
+
+
+def prepare(layout: Layout, settings: Settings) -> None:
+    """Link Docker's path to the default cluster's engine if this machine has no Docker, and issue the certificates for
+    TCP if that is asked for. Raises OSError."""
+    if layout.is_default and not rootless_user() and not shutil.which("dockerd"):
+        with suppress(FileExistsError):
+            USUAL.symlink_to(layout.engine_socket)
+    if settings.docker_tcp:
+        from ctl.local.state.pki import ensure_docker_pki
+
+        ensure_docker_pki(layout.docker_pki, settings)
+
+
+def unlink(layout: Layout) -> None:
+    """Remove the link that :func:`prepare` has made."""
+    with suppress(OSError):  # there is none, or it is Docker's socket
+        if USUAL.readlink() == layout.engine_socket:
+            USUAL.unlink()
+
+
+@cli.command("socket")
+@cli.option("--remove", "is_removed", is_flag=True, help="Remove the units again.")
+def service(context: Context, is_removed: bool) -> None:
+    """Let systemd listen on Docker's socket, so that the first docker command starts the node runtime.
+
+    The socket is /var/run/docker.sock, and without root $XDG_RUNTIME_DIR/docker.sock. Whoever may open it has the
+    rights of its owner.
+    """
+    if is_removed:
+        cli.echo(f"removed {UNIT}.socket" if remove(context.layout) else f"{UNIT}.socket is not installed")
+        return
+    if not boot.RUNNING.is_dir():
+        raise LabError("the socket's service needs systemd, which does not run here: 'ctl up' makes the socket, too")
+    if not boot.IS_USERS:
+        unlink(context.layout)
+        if USUAL.exists() and not (boot.UNITS / f"{UNIT}.socket").exists():
+            raise LabError(f'{USUAL} belongs to Docker: use eval "$(ctl env)" to point its clients at knarr')
+    boot.UNITS.mkdir(parents=True, exist_ok=True)
+    for suffix, text in units(context.layout).items():
+        replace_file(boot.UNITS / f"{UNIT}.{suffix}", text)
+    boot.systemctl("daemon-reload")
+    boot.systemctl("enable", "--quiet", "--now", f"{UNIT}.socket")
+    cli.echo(f"installed {UNIT}.socket")
+
+
+def units(layout: Layout) -> dict[str, str]:
+    """The texts of the socket unit and of its service, by suffix."""
+    has_group = not boot.IS_USERS and any(each.gr_name == "docker" for each in grp.getgrall())
+    return {
+        "socket": SOCKET_UNIT.format(group="SocketGroup=docker\n" if has_group else ""),
+        "service": SERVICE_UNIT.format(start=boot.command(_action("docker", layout))),
+    }
+
+
+def remove(layout: Layout) -> bool:
+    """Remove the units if they are this state directory's. Returns whether they were. Raises LabError."""
+    file = boot.UNITS / f"{UNIT}.service"
+    if not file.exists() or boot.command(["docker", str(layout.state_dir.absolute())]) + "\n" not in file.read_text():
+        return False
+    boot.systemctl("disable", "--quiet", "--now", f"{UNIT}.socket")
+    boot.systemctl("stop", file.name)
+    for each in (file, file.with_suffix(".socket")):
+        each.unlink(missing_ok=True)
+    boot.systemctl("daemon-reload")
+    return True
+
+
+def _action(name: str, layout: Layout) -> list[str]:
+    return [sys.executable, "-P", "-m", "ctl.local.service", name, str(layout.state_dir.absolute())]
+
+
+async def pass_on(layout: Layout) -> None:
+    """The service: carry the connections of systemd's socket to the engine, until none has come for a while."""
+    from cri_runtime.build.agent import join
+
+    starting, clients = asyncio.Lock(), set()
+
+    async def carry(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        clients.add(writer)
+        try:
+            async with starting:
+                if not listens(os.fspath(layout.engine_socket)):
+                    await programs.ended(programs.start(_action("runtime", layout)))
+            await join(layout.engine_socket, reader, writer)
+        except OSError as err:
+            print(f"a connection has failed: {err}", file=sys.stderr)
+        finally:
+            writer.close()
+            clients.remove(writer)
+
+    async with await asyncio.start_server(carry, sock=socket.socket(fileno=SYSTEMD_FD)):
+        await asyncio.sleep(IDLE_S)
+        while clients:  # noqa: ASYNC110 - the service need not end promptly
+            await asyncio.sleep(IDLE_S)
