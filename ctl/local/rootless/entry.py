@@ -30,7 +30,7 @@ from ctl.local.state.layout import Layout
 from ctl.outside import start as outside
 from ctl.parsing import cli
 from knarr.linux import constants as linux
-from knarr.linux.mount import mount
+from knarr.linux.mount import mount, mount_sysfs
 from knarr.linux.paths import Held
 from knarr.stored import from_stored
 
@@ -206,7 +206,7 @@ def _furnish(has_cgroup: bool) -> None:
     """Give new namespaces what a machine has after its boot. Raises OSError."""
     inert = linux.MS_NOSUID | linux.MS_NODEV | linux.MS_NOEXEC
     loopback_up()
-    mount("sysfs", "/sys", "sysfs", inert)  # the machine's shows the machine's network cards
+    mount_sysfs("/sys", inert)  # the machine's shows the machine's network cards
     if has_cgroup:
         mount("cgroup2", str(limits.TOP), "cgroup2", inert)
     else:

@@ -56,8 +56,8 @@ def components(layout: Layout, settings: Settings) -> list[Component]:
         apiserver(layout, settings),
         scheduler(layout, settings),
         controllers(layout, settings),
-        proxy(layout, settings),
-        *(kubelet(layout, settings, node) for node in everyone),
+        *([proxy(layout, settings)] if settings.has_node else []),
+        *(kubelet(layout, settings, node) for node in everyone if settings.has_node),
         *([hollow(layout, settings)] if settings.hollow else []),
     ]
 
