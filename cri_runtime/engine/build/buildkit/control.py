@@ -17,7 +17,7 @@ from typing import Any
 import grpc
 
 from cri_runtime.engine.build import cache
-from cri_runtime.engine.build.buildkit import options, session
+from cri_runtime.engine.build.buildkit import options, remotes, session
 from cri_runtime.engine.build.buildkit.exporters import Exporters
 from cri_runtime.engine.build.buildkit.frontend import Frontend, LineFailed
 from cri_runtime.engine.build.buildkit.progress import Feed, reason_of
@@ -38,7 +38,7 @@ ERRORS = (*FAILURES, ImageError, grpc.aio.AioRpcError)
 """What a build may raise without being wrong itself."""
 _CONTROL, _GATEWAY = "moby.buildkit.v1.Control", "moby.buildkit.v1.frontend.LLBBridge"
 _GATEWAY_CAPS = ("solve.base", "return", "returnmap", "proto.refarray", "reference.output", "frontend.inputs")
-_GATEWAY_CAPS += ("importcaches", "gateway.evaluate", "gateway.solve.evaluate")
+_GATEWAY_CAPS += ("importcaches", "readfile", "statfile", "gateway.evaluate", "gateway.solve.evaluate")
 _WORKER = "org.mobyproject.buildkit.worker"
 
 
@@ -58,6 +58,7 @@ class _Job:
         self.request: asyncio.Future[bk.SolveRequest] = loop.create_future()
         self.returned: asyncio.Future[bk.ReturnRequest] = loop.create_future()
         self.feed = Feed()
+        self.remotes: dict[str, remotes.Remote] = {}
         self.kept = AsyncExitStack()
         """Removes the image after its export, if the user has asked only for files."""
 
@@ -84,6 +85,8 @@ class _Services:
             "Ping": _method(unary, self._ping, bk.Empty),
             "Solve": _method(unary, self._gateway_solve, bk.GatewayRequest),
             "Evaluate": _method(unary, self._evaluate, bk.Empty),
+            "ReadFile": _method(unary, self._read_file, bk.FileRequest),
+            "StatFile": _method(unary, self._stat_file, bk.FileRequest),
             "Return": _method(unary, self._return, bk.ReturnRequest),
         }
         return [grpc.method_handlers_generic_handler(*each) for each in ((_CONTROL, control), (_GATEWAY, gateway))]
@@ -105,7 +108,9 @@ class _Services:
                 raise _refusal(call, returned.error)
             else:
                 image_id = returned.result.ref.id
-            if not image_id:  # the client only wanted to know what the engine can do
+            if image_id in job.remotes:
+                raise Unsupported(options.NO_LLB)
+            if not image_id:  # the client has only asked what the engine can do, or read a file
                 return bk.SolveResponse()
             exporters = Exporters(self._engine, job.feed, request.exporters)
             client = await session.find(request.session)
@@ -114,7 +119,8 @@ class _Services:
     async def _build(self, job: _Job, frontend: str, given: Mapping[str, str], inputs: Any) -> str:
         request = await asyncio.wait_for(asyncio.shield(job.request), session.WAIT_S)
         options.check_frontend(frontend, given)
-        if request.source_policy or request.source_policy_session:
+        judge = request.source_policy_session
+        if request.source_policy or (judge and await (await session.find(judge)).has_policy()):
             raise Unsupported("this engine cannot enforce source policies: remove the policy, or use another builder")
         start = options.start_of(given, inputs)
         for name in given.keys() & options.WITHOUT_EFFECT:
@@ -131,13 +137,29 @@ class _Services:
         self._jobs.pop(request.id, None)
 
     async def _ping(self, request: bk.Empty, call: Call) -> bk.Pong:
-        gateway = [bk.Pong.Capability(id=name, enabled=True) for name in _GATEWAY_CAPS]
-        return bk.Pong(gateway=gateway, llb=[bk.Pong.Capability(id="exporter.multiple", enabled=True)])
+        return bk.Pong(
+            gateway=[bk.Pong.Capability(id=name, enabled=True) for name in _GATEWAY_CAPS],
+            llb=[bk.Pong.Capability(id=name, enabled=True) for name in ("exporter.multiple", *remotes.CAPABILITIES)],
+        )
 
     async def _gateway_solve(self, request: bk.GatewayRequest, call: Call) -> bk.GatewayResponse:
-        image_id = await self._build(self._job_of(call), request.frontend, request.options, request.inputs)
-        ref = bk.Result.Ref(id=image_id, definition=options.definition_of(image_id))
+        job = self._job_of(call)
+        if request.frontend:
+            image_id = await self._build(job, request.frontend, request.options, request.inputs)
+            ref = bk.Result.Ref(id=image_id, definition=options.definition_of(image_id))
+        else:
+            ref = bk.Result.Ref(id=str(len(job.remotes)), definition=request.definition)
+            job.remotes[ref.id] = remotes.Remote(request.definition)
         return bk.GatewayResponse(result=bk.Result(ref=ref))
+
+    async def _read_file(self, request: bk.FileRequest, call: Call) -> bk.Bytes:
+        if (remote := self._job_of(call).remotes.get(request.ref)) is None:
+            raise Unsupported("this engine does not let clients read the files of a result: use --output")
+        return bk.Bytes(data=await remote.read(self._engine, request.path))
+
+    async def _stat_file(self, request: bk.FileRequest, call: Call) -> bk.StatResponse:
+        size = len((await self._read_file(request, call)).data)
+        return bk.StatResponse(file=bk.File(path=request.path.encode(), mode=0o644, size=size))
 
     async def _evaluate(self, request: bk.Empty, call: Call) -> bk.Empty:
         """BuildKit builds a result only when it is needed. Here it is built already."""

@@ -38,11 +38,11 @@ async def receive(
     session: Session,
     directory: str,
     spool: IO[bytes],
-    report: Callable[[int], None],
+    report: Callable[..., None],
     only: Iterable[str] = (),
     without: Iterable[str] = (),
 ) -> None:
-    """Write a directory of the client to ``spool``, as a tar archive. ``report`` gets the bytes so far.
+    """Write a directory of the client to ``spool``, as a tar archive. ``report`` is as ``Step.transfer``.
 
     The client applies the patterns ``only`` and ``without``. It sends several files at once, so each is written to the
     place that its size reserves for it. Raises BuildError, AioRpcError, OSError.
@@ -75,7 +75,7 @@ async def receive(
                 break
         await _finish(stream)
     os.ftruncate(fd, end + 2 * tarfile.BLOCKSIZE)
-    report(received)
+    report(received, is_done=True)
 
 
 def _fill(fd: int, gaps: dict[int, _Gap], packet: bk.Packet) -> None:

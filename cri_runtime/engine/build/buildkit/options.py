@@ -17,6 +17,7 @@ def check_frontend(frontend: str, options: Mapping[str, str]) -> None:
     if not frontend:
         raise Unsupported(NO_LLB)
     name = options.get("source", "") if frontend == "gateway.v0" else frontend
+    name = options.get("build-arg:BUILDKIT_SYNTAX") or name
     if not name.partition("@")[0].rpartition("/")[2].startswith("dockerfile"):
         raise Unsupported(f'this engine builds Dockerfiles only, and cannot run the frontend "{name}"')
     if call := options.get("requestid", "").removeprefix("frontend."):
@@ -52,8 +53,9 @@ def start_of(options: Mapping[str, str], inputs: Mapping[str, bk.Definition]) ->
 def definition_of(image_id: str) -> bk.Definition:
     """A built image as LLB. ``buildx bake`` passes it to the targets that have this one as a context."""
     source = bk.Operation(source=bk.Operation.Source(identifier=IMAGE + image_id)).SerializeToString()
-    end = bk.Operation(inputs=[bk.Operation.Input(digest=f"sha256:{sha256(source).hexdigest()}")])
-    return bk.Definition(operations=[source, end.SerializeToString()])
+    digest = f"sha256:{sha256(source).hexdigest()}"
+    end = bk.Operation(inputs=[bk.Operation.Input(digest=digest)]).SerializeToString()
+    return bk.Definition(operations=[source, end], metadata={digest: bk.Empty()})
 
 
 def _place(place: str, inputs: Mapping[str, bk.Definition]) -> str:

@@ -71,12 +71,14 @@ class Session(Channel):
 
     async def has_agent(self, name: str) -> bool:
         """Whether the client has given an ssh agent."""
-        try:
-            return await self._maybe_ask("/moby.sshforward.v1.SSH/CheckAgent", name, bk.Empty) is not None
-        except grpc.aio.AioRpcError as err:
-            if err.code() is grpc.StatusCode.UNKNOWN:  # the client has only other agents
-                return False
-            raise
+        return await self._accepts("/moby.sshforward.v1.SSH/CheckAgent", name)
+
+    async def has_policy(self) -> bool:
+        """Whether the client has a policy for sources. buildx offers the service even without one.
+
+        A policy refuses a request that names no source. Without a policy every request passes.
+        """
+        return not await self._accepts("/moby.buildkit.v1.sourcepolicy.policysession.PolicyVerifier/CheckPolicy", "")
 
     @asynccontextmanager
     async def agent(self, name: str, path: Path) -> AsyncIterator[None]:
@@ -94,6 +96,14 @@ class Session(Channel):
 
         with closing(await asyncio.start_unix_server(serve, path)):
             yield
+
+    async def _accepts(self, method: str, name: str) -> bool:
+        try:
+            return await self._maybe_ask(method, name, bk.Empty) is not None
+        except grpc.aio.AioRpcError as err:
+            if err.code() is grpc.StatusCode.UNKNOWN:
+                return False
+            raise
 
     async def _maybe_ask(self, method: str, name: str, answer: Any) -> Any:
         if self._only is None:

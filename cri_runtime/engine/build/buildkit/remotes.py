@@ -1,0 +1,52 @@
+"""The only LLB that the engine solves: one URL or git repository, of which the client wants to read a file.
+
+buildx does so for ``-f URL``, and to look for a policy in a remote context.
+"""
+
+import asyncio
+from contextlib import ExitStack
+
+from cri_runtime.engine.build import building
+from cri_runtime.engine.build.buildkit import files
+from cri_runtime.engine.build.buildkit.options import NO_LLB
+from cri_runtime.engine.engine import Engine
+from cri_runtime.engine.errors import NotFound, Unsupported
+from protos.buildkit import buildkit_pb2 as bk
+
+CAPABILITIES = ("constraints", "platform", "meta.description", "meta.exportcache", "file.base", "source.http")
+CAPABILITIES += tuple(f"source.git{each}" for each in ("", ".fullurl", ".httpauth", ".subdir", ".keepgitdir"))
+CAPABILITIES += ("source.git.knownsshhosts", "source.git.mountsshsock", "source.git.checksum")
+"""What a client requires of the engine before it sends such LLB."""
+
+
+class Remote:
+    """The files of a URL or a repository."""
+
+    def __init__(self, definition: bk.Definition) -> None:
+        """Raises Unsupported for other LLB."""
+        operations = [bk.Operation.FromString(each) for each in definition.operations[:-1]]  # the last names the result
+        source = operations[0].source if operations else bk.Operation.Source()
+        address, _, fragment = source.identifier.partition("#")
+        is_http = address.startswith(("http://", "https://"))
+        is_unpacked = is_http and len(operations) == 2 and operations[1].HasField("file")
+        if not (is_unpacked or (len(operations) == 1 and (is_http or address.startswith("git://")))):
+            raise Unsupported(NO_LLB)
+        self._url = source.identifier if is_http else f"{source.attributes.get('git.fullurl', address)}#{fragment}"
+        self._name = source.attributes.get("http.filename")
+        """The name of the content of a URL, if that is not an archive."""
+        self._contents: dict[str, bytes | None] = {}
+
+    async def read(self, engine: Engine, path: str) -> bytes:
+        """The content of a file. Raises NotFound, BuildError, OSError."""
+        if path not in self._contents:
+            with ExitStack() as opened:
+                file = await building.fetch(engine, opened, self._url)
+                if (content := building.maybe_dockerfile(file)) is not None:
+                    self._contents[path] = content if path.lstrip("/") == self._name else None
+                else:
+                    plain = building.new_spool(engine, opened)
+                    await asyncio.to_thread(files.decompress, file, plain)
+                    [self._contents[path]] = await asyncio.to_thread(files.read, plain, path)
+        if (content := self._contents[path]) is None:
+            raise NotFound(f"open {path}: no such file or directory")
+        return content

@@ -1,0 +1,189 @@
+"""BuildKit's protocol, with docker buildx as the client."""
+
+import http.server
+import io
+import json
+import os
+import shutil
+import subprocess
+import tarfile
+import threading
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import docker
+import pytest
+
+PLUGINS = "/usr/libexec/docker/cli-plugins:/usr/lib/docker/cli-plugins:/usr/local/lib/docker/cli-plugins"
+BUILDX = shutil.which("docker-buildx", path=f"{os.environ['PATH']}:{PLUGINS}")
+pytestmark = pytest.mark.skipif(BUILDX is None, reason="needs docker buildx")
+Buildx = Callable[..., str]
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Path:
+    (tmp_path / "context").mkdir()
+    return tmp_path / "context"
+
+
+@pytest.fixture
+def buildx(node: Any, client: docker.DockerClient, folder: Path) -> Buildx:
+    """Runs buildx in the folder, after it has written a Dockerfile there. Returns all that it prints."""
+    assert client.api.post(f"{client.api.base_url}/grpc").status_code == 400  # without it, buildx would pull a builder
+
+    def run(*words: str, dockerfile: str = "", code: int = 0, stdin: bytes = b"") -> str:
+        if dockerfile:
+            (folder / "Dockerfile").write_text(dockerfile)
+        environment = {"DOCKER_HOST": node.host, "DOCKER_CONFIG": str(folder.parent / "docker"), "PATH": os.defpath}
+        done = subprocess.run(
+            [BUILDX, *words], cwd=folder, env=environment, input=stdin, capture_output=True, timeout=120
+        )
+        said = (done.stdout + done.stderr).decode(errors="replace")
+        assert done.returncode == code, said
+        return said
+
+    return run
+
+
+def test_the_builder_is_listed_with_its_platform(buildx: Buildx) -> None:
+    assert "running" in buildx("ls")
+    assert "linux/" in buildx("inspect")
+
+
+def test_buildx_and_the_classic_builder_build_the_same_image(
+    buildx: Buildx, client: docker.DockerClient, folder: Path
+) -> None:
+    (folder / "sub/empty").mkdir(parents=True)
+    for name, size in {"big": 5 << 20, "sub/small": 7, "sub/nothing": 0, "sub/ü" + "x" * 120: 513, "a.log": 1}.items():
+        (folder / name).write_bytes(os.urandom(size))
+    (folder / "sub/small").chmod(0o4751)
+    (folder / "link").symlink_to("sub/small")
+    (folder / "second").hardlink_to(folder / "big")
+    (folder / ".dockerignore").write_text("# logs\n/*.log\n" + "".join(f"nosuch/{n:040}\n" for n in range(400)))
+    dockerfile = "# syntax=docker/dockerfile:1\nFROM busybox\nCOPY . /c\nENV A=1\nRUN echo in $(ls /c) | tee /list"
+    said = buildx("build", "-t", "kit", "--build-arg=SOURCE_DATE_EPOCH=5", "--no-cache", ".", dockerfile=dockerfile)
+    assert "[3/3] RUN echo in" in said
+    assert " in Dockerfile big link second sub\n" in said
+    assert "naming to docker.io/library/kit:latest" in said
+    classic, _ = client.images.build(path=str(folder), buildargs={"SOURCE_DATE_EPOCH": "5"}, nocache=True)
+    assert classic.id == client.images.get("kit").id
+
+
+def test_only_the_named_stages_are_built_anew(buildx: Buildx, folder: Path) -> None:
+    dockerfile = "FROM busybox AS a\nRUN echo ran $((1+1))\nFROM a AS b\nRUN echo ran $((1+2))"
+    buildx("build", ".", dockerfile=dockerfile)
+    said = buildx("build", "--no-cache-filter=b", "--iidfile=id", ".")
+    assert ("CACHED" in said, "ran 2" in said, "ran 3" in said) == (True, False, True)
+    assert f"writing image {(folder / 'id').read_text()}" in said
+
+
+def test_a_failure_shows_its_step_and_its_line(buildx: Buildx) -> None:
+    said = buildx("build", ".", dockerfile="FROM busybox\nRUN echo why; exit 3", code=1)
+    assert " > [2/2] RUN echo why; exit 3:\n" in said
+    assert "2 | >>> RUN echo why; exit 3" in said
+    assert 'process "/bin/sh -c echo why; exit 3" did not complete successfully: exit code: 3' in said
+
+
+@pytest.mark.parametrize(
+    ("words", "said"),
+    [
+        (["-f", "nosuch"], "failed to read dockerfile: open nosuch"),
+        (["--build-arg=BUILDKIT_SYNTAX=other/frontend"], 'cannot run the frontend "other/frontend"'),
+    ],
+)
+def test_what_cannot_be_built_is_refused_in_a_sentence(buildx: Buildx, words: list[str], said: str) -> None:
+    assert said in buildx("build", *words, ".", dockerfile="FROM busybox", code=1)
+
+
+def test_commands_get_the_secrets_that_the_client_has(buildx: Buildx, folder: Path) -> None:
+    (folder.parent / "key").write_text("hunter2")
+    mounts = "--mount=type=secret,id=$NAME,required --mount=type=secret,id=absent"
+    dockerfile = f"FROM busybox\nARG NAME=key\nRUN {mounts} echo has $(cat /run/secrets/*)"
+    assert 'the secret "key" is required' in buildx("build", "--no-cache", ".", dockerfile=dockerfile, code=1)
+    assert " has hunter2\n" in buildx("build", "--no-cache", "--secret=id=key,src=../key", ".")
+
+
+@pytest.mark.skipif(not shutil.which("ssh-add"), reason="needs OpenSSH's client")
+def test_commands_reach_the_clients_ssh_agent(buildx: Buildx, folder: Path, node: Any) -> None:
+    key = folder.parent / "key"
+    subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
+    node.ctl("image", "from-host", "ssh-add", "--tag", "ssh")
+    dockerfile = "FROM ssh\nRUN --mount=type=ssh,id=mine,required --mount=type=ssh ssh-add -L && ssh-add -l"
+    said = buildx("build", "--no-cache", f"--ssh=mine={key}", ".", dockerfile=dockerfile)
+    assert key.with_suffix(".pub").read_text().split()[1] in said
+
+
+def test_a_directory_an_archive_and_an_image_are_written(
+    buildx: Buildx, client: docker.DockerClient, folder: Path
+) -> None:
+    script = "mkdir -p /o/d; cd /o; seq 200000 >d/big; ln d/big hard; ln -s d/big soft; touch d.x; chmod 750 d.x"
+    before = client.api.images(quiet=True)
+    outputs = ("-o", "../out", "-o", "type=tar,dest=../out.tar", "-o", "type=oci,dest=../oci.tar")
+    buildx("build", *outputs, ".", dockerfile=f"FROM busybox\nRUN {script}\nFROM scratch\nCOPY --from=0 /o /")
+    out = folder.parent / "out"
+    assert (out / "soft").readlink() == Path("d/big")
+    assert (out / "hard").read_text().split() == [str(n) for n in range(1, 200_001)]
+    assert (out / "d.x").stat().st_mode & 0o777 == 0o750
+    with tarfile.open(folder.parent / "out.tar") as files, tarfile.open(folder.parent / "oci.tar") as image:
+        assert sorted(files.getnames()) == ["d", "d.x", "d/big", "hard", "soft"]
+        assert "index.json" in image.getnames()
+    assert client.api.images(quiet=True) == before
+
+
+def test_the_context_may_be_an_archive_on_stdin_or_at_a_url(buildx: Buildx, folder: Path) -> None:
+    packed = io.BytesIO()
+    with tarfile.open(fileobj=packed, mode="w:gz") as tar:
+        for name, content in {"./Dockerfile": b"FROM busybox\nCOPY a /\nRUN cat /a", "./a": b"from stdin\n"}.items():
+            entry = tarfile.TarInfo(name)
+            entry.size = len(content)
+            tar.addfile(entry, io.BytesIO(content))
+    assert "from stdin" in buildx("build", "--no-cache", "-", stdin=packed.getvalue())
+    (folder / "context.tgz").write_bytes(packed.getvalue())
+    (folder / "other").write_text("FROM busybox\nRUN echo other $((1+1))")
+    handler = partial(http.server.SimpleHTTPRequestHandler, directory=folder)
+    with http.server.HTTPServer(("127.0.0.1", 0), handler) as server:
+        threading.Thread(target=server.serve_forever).start()
+        try:
+            url = f"http://127.0.0.1:{server.server_port}"
+            assert "from stdin" in buildx("build", "--no-cache", f"{url}/context.tgz")
+            assert "other 2" in buildx("build", "--no-cache", "-f", f"{url}/other", ".")
+        finally:
+            server.shutdown()
+
+
+def test_a_policy_is_not_ignored(buildx: Buildx, folder: Path) -> None:
+    if "--policy" not in buildx("build", "--help"):
+        pytest.skip("this buildx has no policies")
+    (folder / "Dockerfile.rego").write_text('package docker\ndecision := {"allow": false}\n')
+    assert "cannot enforce source policies" in buildx("build", ".", dockerfile="FROM busybox", code=1)
+
+
+def test_bake_builds_targets_on_targets_and_directories(
+    buildx: Buildx, client: docker.DockerClient, folder: Path, eventually: Callable[..., Any]
+) -> None:
+    (folder / "more").mkdir()
+    (folder / "more/a").write_text("a\n")
+    (folder / "b").write_text("b\n")
+    targets = {
+        "base": {"dockerfile-inline": "FROM busybox\nCOPY b /\nENV C=c"},
+        "top": {
+            "dockerfile-inline": "FROM base\nCOPY --from=more a /\nRUN echo has $(cat /a /b) $C",
+            "contexts": {"base": "target:base", "more": "more"},
+            "tags": ["top"],
+            "no-cache": True,
+        },
+    }
+    (folder / "docker-bake.json").write_text(json.dumps({"target": targets}))
+    assert " has a b c\n" in buildx("bake", "top")
+    assert client.images.get("top")
+    eventually(lambda: not client.images.list("build-context"))
+
+
+def test_the_cache_is_listed_and_pruned(buildx: Buildx) -> None:
+    buildx("build", "--no-cache", ".", dockerfile="FROM busybox\nRUN --mount=type=cache,target=/c touch /c/a")
+    assert "exec.cachemount" in buildx("du", "--verbose")
+    buildx("prune", "--force", "--filter=type=exec.cachemount")
+    said = buildx("du", "--verbose")
+    assert ("exec.cachemount" in said, "regular" in said) == (False, True)
