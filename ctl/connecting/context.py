@@ -178,12 +178,10 @@ class Context(GlobalFlags):
         path = f"{self._run}/docker.sock"
         if self._named_runtime in ("", f"unix://{self._run}/cri.sock") and listens(path):
             return path
-        return self._start_engine(self.ensure_runtime(is_listing))
+        endpoint = self.ensure_runtime(is_listing)
+        from ctl.local.running.engine import ensure_engine
 
-    def _start_engine(self, endpoint: str) -> str:
-        from ctl.parsing.cli import load
-
-        return os.fspath(load("ctl.local.running.engine:ensure_engine")(self.layout, endpoint))
+        return os.fspath(ensure_engine(self.layout, endpoint))
 
     def note_other_state_dir(self) -> bool:
         """Tell the user if the current context belongs to a cluster in another state directory. Returns whether."""

@@ -1,7 +1,6 @@
-"""``ctl container``: docker's container verbs on the node runtime. Each command is imported when it is used.
+"""``ctl container``: docker's commands, as a client of the Docker Engine API. Each command is imported when it is used.
 
-``spec.py`` says what a container is, ``node.py`` how it is made, started and removed; the other files are commands, and
-what these share.
+``engine.py`` is the client. The commands turn flags into requests, and answers into docker's output.
 """
 
 from ctl.container.group import container

@@ -1,235 +1,197 @@
-"""``ctl container cp``: copies files between a container and the host. The image needs no tar.
+"""``ctl container cp``, ``export``, ``diff`` and ``commit``: the commands on a container's files.
 
 Where a copy goes follows docker's rules: into TARGET if that is an existing directory, otherwise to that name.
 ``SOURCE/.`` means the contents of a directory.
 """
 
-import contextlib
+import base64
+import json
 import os
+import posixpath
 import stat
 import sys
-import tarfile
 import tempfile
-from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
+from ctl.console.writing import write_all
+from ctl.container.engine import CHUNK_BYTES, Client, Response
 from ctl.container.errors import DaemonError
-from ctl.container.group import container_command
-from ctl.container.node import Node
-from ctl.container.roots import root_of
-from ctl.container.tree import Owner, copy_contents, copy_entry, opened
+from ctl.container.group import engine_command
 from ctl.errors import fail
+from ctl.image.changes import changes_option
 from ctl.parsing import cli
+from knarr.linux.archives import BadArchive, Owner, pack, unpack
+from knarr.linux.paths import Held
 
-KERNELS = ("dev", "proc", "sys")
-"""Where the kernel's file systems are mounted in the root of a running container. A copy of the root has them empty."""
+GO_DIRECTORY = 1 << 31
+"""The bit of a directory in the API's file modes, which are Go's."""
 
 
-@container_command("cp", short_help="Copy files between a container and the host.")
+@engine_command("cp", short_help="Copy files between a container and the host.")
 @cli.option("-a", "--archive", is_flag=True, help="Preserve owner and group.")
-@cli.option("-L", "--follow-link", is_flag=True, help="Follow symbolic links in SOURCE.")
+@cli.option("-L", "--follow-link", "follow", is_flag=True, help="Follow symbolic links in SOURCE.")
 @cli.option("-q", "--quiet", is_flag=True, help="Suppress progress output.")
 @cli.argument("source")
 @cli.argument("target")
-async def cp(node: Node, source: str, target: str, archive: bool, follow_link: bool, quiet: bool) -> None:
-    """Copy files between a container and the host.
+def cp(client: Client, source: str, target: str, archive: bool, follow: bool, quiet: bool) -> None:
+    """Copy files between a container, which need not run, and the host.
 
     \b
         ctl container cp CONTAINER:/etc/hosts .
         ctl container cp app.conf CONTAINER:/etc/
         ctl container cp CONTAINER:/var/log - | tar t
-
-    The container may run or not; of one that does not run, volumes and other mounts are not there.
     """
-    from_name, from_path = split(source)
-    to_name, to_path = split(target)
+    (from_name, from_path), (to_name, to_path) = split(source), split(target)
     if from_name and to_name:
         fail("copying between containers is not supported")
     if not (from_name or to_name):
         fail("must specify at least one container source or destination: CONTAINER:PATH")
-    container = await node.find(from_name or to_name)
-    async with root_of(node, container) as root:
-        with _sentences():
-            if from_name:
-                _copy_out(root, from_path, to_path, archive, follow_link)
-            else:
-                _copy_in(root, from_path, to_path, archive, follow_link)
+    files = _Files(client, from_name or to_name)
+    try:
+        if from_name:
+            _copy_out(files, from_path or "/", to_path, None if archive else (os.getuid(), os.getgid()), follow)
+        else:
+            _copy_in(files, from_path, to_path or "/", None if archive else (0, 0), follow)
+    except BadArchive as err:
+        fail(str(err))
     if not quiet and target != "-":
-        where = f"{container.spec.name}:{to_path}" if to_name else target
-        cli.echo(f"Successfully copied to {where}", err=True)
+        cli.echo(f"Successfully copied to {target}", err=True)
 
 
 def split(text: str) -> tuple[str, str]:
     """Pure: (container, path); no container for a path of the host, which begins with / or . when it has a colon."""
     name, colon, path = text.partition(":")
-    if not colon or text.startswith(("/", ".")):
-        return "", text
-    return name, path
+    return (name, path) if colon and not text.startswith(("/", ".")) else ("", text)
 
 
-@contextlib.contextmanager
-def _sentences() -> Iterator[None]:
-    try:
-        yield
-    except BrokenPipeError:
-        raise  # the reader of an archive has seen enough
-    except OSError as err:
-        text = (os.strerror(err.errno) if err.errno else str(err)).lower()
-        raise DaemonError(f"{text}: {os.fsdecode(err.filename) if err.filename else ''}".rstrip(": ")) from err
+class _Files:
+    """The files of a container."""
 
+    def __init__(self, client: Client, name: str) -> None:
+        self.client = client
+        self.url = f"/containers/{client.get(f'/containers/{name}/json')['Id']}/archive"
 
-def _copy_out(root: int, source: str, target: str, archive: bool, follow: bool) -> None:
-    owner = Owner(archive, os.getuid(), os.getgid())
-    if target == "-":
-        if sys.stdout.isatty():
-            fail("an archive is nothing for a terminal: redirect, or name a file")
-        copy_out(root, source, sys.stdout.buffer, follow)
-        return
-    copy(root, source, _host_root(), _absolute(target), owner, follow)
-
-
-def copy_out(root: int, source: str, archive: BinaryIO, follow: bool = False) -> None:
-    """Write an archive of ``source`` beneath a root. Raises OSError, DaemonError."""
-    with tempfile.TemporaryDirectory() as place:
-        copy(root, source, _host_root(), f"{place}/", Owner(True), follow)
-        with tarfile.open(fileobj=archive, mode="w|") as packed:
-            for path in sorted(Path(place).iterdir()):
-                packed.add(path, path.name, filter=_in_whole_seconds)
-
-
-def _in_whole_seconds(entry: tarfile.TarInfo) -> tarfile.TarInfo:
-    """Drop fractions of seconds: each file would need an extra header for them."""
-    entry.mtime = int(entry.mtime)
-    return entry
-
-
-def _copy_in(root: int, source: str, target: str, archive: bool, follow: bool) -> None:
-    if source != "-":
-        copy(_host_root(), _absolute(source), root, target, Owner(archive), follow)
-        return
-    copy_in(root, sys.stdin.buffer, target)
-
-
-def copy_in(root: int, archive: BinaryIO, target: str) -> None:
-    """Copy what an archive holds into the directory ``target`` beneath a root. Raises OSError, DaemonError."""
-    if directory_at(root, target) is None:
-        raise DaemonError(f"Could not find the file {target} in container")
-    with tempfile.TemporaryDirectory() as place:
+    def find(self, path: str, follow: bool = True) -> tuple[str, bool | None]:
+        """The path, or where its link leads, and whether a directory is there; None if nothing is."""
         try:
-            with tarfile.open(fileobj=archive, mode="r|*") as unpacked:
-                unpacked.extraction_filter = lambda entry, path: entry  # Python 3.11.0 to 3.11.3 have none to name
-                unpacked.extractall(place, _inside(unpacked, place))
-        except (tarfile.TarError, EOFError) as err:
-            raise DaemonError(f"cannot read the archive: {err}") from err
-        copy(_host_root(), f"{place}/.", root, target, Owner(True), follow=False)
+            with self.client.open("HEAD", self.url, path=path) as answer:
+                info = json.loads(base64.b64decode(answer.headers["x-docker-container-path-stat"]))
+        except DaemonError as err:
+            if err.status != 404:
+                raise DaemonError(f"not a directory: {path}") from err  # an answer to HEAD has no text
+            return path, None
+        if follow and info["linkTarget"]:
+            return self.find(info["linkTarget"], follow=False)
+        return path, bool(info["mode"] & GO_DIRECTORY)
 
 
-def _inside(entries: Iterable[tarfile.TarInfo], place: str) -> Iterator[tarfile.TarInfo]:
-    """The entries of an archive, after checking that each makes a file of its own inside ``place``. Raises DaemonError.
-
-    tarfile alone does not ensure that. When the target of a hard link begins with /, it starts from the host's root. It
-    writes into an existing file of the same name, and sets the modes of directories by their names at the end.
-    """
-    root = Path(place).resolve()
-    for entry in entries:
-        entry.name = entry.name.lstrip("/")
-        path = _place_in(root, entry, entry.name)
-        if entry.islnk():
-            entry.linkname = entry.linkname.lstrip("/")
-            if not os.path.lexists(_place_in(root, entry, entry.linkname)):
-                raise DaemonError(f"the archive's entry {entry.name} links to {entry.linkname}, which is not before it")
-        if path.is_symlink() or not path.is_dir():
-            path.unlink(missing_ok=True)
-        yield entry
-
-
-def _place_in(root: Path, entry: tarfile.TarInfo, name: str) -> Path:
-    path = Path(os.path.normpath(root / name))
-    if not path.resolve().is_relative_to(root):
-        raise DaemonError(f"the archive's entry {entry.name} leads out of the directory it is unpacked into")
-    if path != root and path.parent.resolve() != path.parent:
-        raise DaemonError(f"the archive's entry {entry.name} lies beneath a link")
-    return path
-
-
-def _host_root() -> int:
-    return os.open("/", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-
-
-def _absolute(path: str) -> str:
-    """The host's path from its root. A / or /. at its end has a meaning, so it stays."""
-    return f"{Path.cwd()}/{path}" if not path.startswith("/") else path
-
-
-def copy(source_root: int, source: str, target_root: int, target: str, owner: Owner, follow: bool) -> None:
-    """Copy ``source`` beneath one root to ``target`` beneath another. Raises OSError, DaemonError."""
-    only_contents = source == "." or source.endswith("/.")
-    parent, name = place_of(source_root, source, follow)
-    info = os.stat(name, dir_fd=parent, follow_symlinks=False)
-    is_directory = stat.S_ISDIR(info.st_mode)
-    hollow = KERNELS if os.path.samestat(info, os.fstat(source_root)) else ()
-    if not is_directory and (only_contents or source.endswith("/")):
-        raise DaemonError(f"not a directory: {source}")
-    existing = directory_at(target_root, target)
-    if existing is not None and only_contents:
-        with opened(name, parent) as inside:
-            copy_contents(inside, existing, owner, hollow)
-    elif existing is not None:
-        copy_entry(parent, name, existing, base_name(source, name), owner, hollow)
-    else:
-        into, new_name = _new_place(is_directory, target_root, target)
-        copy_entry(parent, name, into, new_name, owner, hollow)
-
-
-def _new_place(is_directory: bool, root: int, target: str) -> tuple[int, str]:
-    """The directory and the name of a copy that does not go into an existing directory. Raises DaemonError, OSError."""
-    if target.endswith("/") and not is_directory:
+def destination(source: str, is_directory: bool, target: str, into_directory: bool | None) -> str:
+    """Pure: the path that the copy of ``source`` gets. ``into_directory`` is None if ``target`` does not exist. Raises
+    DaemonError."""
+    if into_directory:
+        return posixpath.join(target, name) if (name := _name(source)) else target
+    if is_directory and into_directory is not None:
+        raise DaemonError(f"cannot copy directory: {target} is a file")
+    if not is_directory and target.endswith("/"):
         raise DaemonError(f"destination directory {target} does not exist")
-    into, new_name = place_of(root, target.rstrip("/"), True, must_exist=False)
-    with contextlib.suppress(FileNotFoundError):
-        if is_directory and not stat.S_ISDIR(os.stat(new_name, dir_fd=into, follow_symlinks=False).st_mode):
-            raise DaemonError(f"cannot copy directory: {target} is a file")
-    return into, new_name
+    return target.rstrip("/")
 
 
-def base_name(source: str, name: str) -> str:
-    """Pure: the name of a copy in a directory: the one that the user gave, even when it was a link to another."""
-    given = source.rstrip("/").rpartition("/")[2]
-    return given if given not in ("", ".", "..") else name if name != "." else "root"
+def _name(path: str) -> str:
+    """The last name in a path; empty if the path means the contents of a directory."""
+    name = posixpath.basename(path.rstrip("/"))
+    return "" if name in (".", "..") else name
 
 
-def directory_at(root: int, path: str) -> int | None:
-    """A descriptor of the directory at ``path`` beneath ``root``; None when there is none. Raises OSError."""
-    from knarr.linux.paths import openat2
+def _copy_out(files: _Files, source: str, target: str, owner: Owner | None, follow: bool) -> None:
+    path, is_directory = files.find(source, follow)
+    if is_directory is None:
+        raise DaemonError(f"no such file or directory: {source}")
+    if target == "-":
+        _require_redirect("redirect, or name a file")
+        _save(files.client.open("GET", files.url, path=path), 1)
+        return
+    existing = Path(target).is_dir() if Path(target).exists() else None
+    place = destination(source, is_directory, target, existing)
+    copy = Path(place if existing and place != target else os.path.realpath(place))
+    name = _name(path)
+    merges = is_directory and (not name or copy.is_dir())
+    if not copy.parent.is_dir():
+        fail(f"{target}: there is no directory {copy.parent}")
+    with tempfile.TemporaryFile() as archive:
+        _save(files.client.open("GET", files.url, path=f"{path}/." if merges else path), archive.fileno())
+        if merges:
+            copy.mkdir(exist_ok=True)
+            _unpack(archive, copy, owner)
+            return
+        with tempfile.TemporaryDirectory(dir=copy.parent, prefix=".cp-") as scratch:
+            _unpack(archive, Path(scratch), owner)
+            Path(scratch, name).replace(copy)
 
-    try:
-        return openat2(root, path or "/", os.O_RDONLY | os.O_DIRECTORY)
-    except (FileNotFoundError, NotADirectoryError):
-        return None
+
+def _unpack(archive: BinaryIO, directory: Path, owner: Owner | None) -> None:
+    """Unpack with ``directory`` as the root, so that no entry of a container's reaches anything beside the copy."""
+    with Held(os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)) as root:
+        unpack(root, "/", archive, owner)
 
 
-def place_of(root: int, path: str, follow: bool, must_exist: bool = True) -> tuple[int, str]:
-    """(the directory, the name in it) of ``path`` beneath ``root``. With ``follow``, a link at its end is followed.
+def _copy_in(files: _Files, source: str, target: str, owner: Owner | None, follow: bool) -> None:
+    if source == "-":
+        files.client.open("PUT", files.url, iter(lambda: os.read(0, CHUNK_BYTES), b""), path=target).read()
+        return
+    is_directory = stat.S_ISDIR(os.stat(source, follow_symlinks=follow).st_mode)  # noqa: PTH116 (a last / counts)
+    place = destination(source, is_directory, *files.find(target))
+    directory, name = (place, "") if files.find(place, follow=False)[1] and is_directory else posixpath.split(place)
+    if not files.find(directory or "/")[1]:
+        raise DaemonError(f"no such file or directory: {directory}")
+    path = os.path.realpath(source) if follow or is_directory else os.fspath(Path(source).absolute())
+    with Held(os.open("/", os.O_PATH)) as root:
+        archive = pack(root, path, name, owner)
+        files.client.open("PUT", files.url, archive, path=directory or "/", noOverwriteDirNonDir=True).read()
 
-    Raises OSError.
+
+def _require_redirect(remedy: str) -> None:
+    if sys.stdout.isatty():
+        fail(f"an archive is nothing for a terminal: {remedy}")
+
+
+def _save(archive: Response, fd: int) -> None:
+    for data in archive.chunks():
+        write_all(fd, data)
+
+
+@engine_command("export")
+@cli.argument("name", metavar="CONTAINER")
+@cli.option("-o", "--output", type=cli.PATH, metavar="FILE", help="File to write to [stdout].")
+def export(client: Client, name: str, output: Path | None) -> None:
+    """Write a container's file system to a tar archive, without what is mounted in it."""
+    if output is None:
+        _require_redirect("use -o FILE, or redirect")
+        _save(client.open("GET", f"/containers/{name}/export"), 1)
+        return
+    with client.open("GET", f"/containers/{name}/export") as archive, output.open("wb") as file:
+        _save(archive, file.fileno())
+
+
+@engine_command("diff")
+@cli.argument("name", metavar="CONTAINER")
+def diff(client: Client, name: str) -> None:
+    """List what was added (A), changed (C) and deleted (D) in a container's file system."""
+    for change in client.get(f"/containers/{name}/changes") or ():
+        cli.echo(f"{'CAD'[change['Kind']]} {change['Path']}")
+
+
+@engine_command("commit")
+@cli.argument("name", metavar="CONTAINER")
+@cli.argument("repo", default="", metavar="[REPOSITORY[:TAG]]")
+@cli.option("-a", "--author", default="", help="Author of the image.")
+@cli.option("-m", "--message", "comment", default="", help="Commit message.")
+@changes_option
+@cli.option("-p", "--pause/--no-pause", default=True, help="Pause the container during the commit.")
+def commit(client: Client, name: str, **query: object) -> None:
+    """Make an image of what a container has changed in its own, and print its id. Volumes are not in it.
+
+    A Dockerfile tells how an image is made, where this cannot: 'ctl image build'.
     """
-    from knarr.linux.paths import openat2
-
-    for _ in range(40):  # as many links as the kernel follows
-        plain = path.rstrip("/").removesuffix("/.").rstrip("/")
-        head, _, name = plain.rpartition("/")
-        if name in ("", ".", ".."):
-            return openat2(root, path or "/", os.O_RDONLY | os.O_DIRECTORY), "."
-        parent = openat2(root, head or "/", os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            is_link = stat.S_ISLNK(os.stat(name, dir_fd=parent, follow_symlinks=False).st_mode)
-        except FileNotFoundError:
-            if must_exist:
-                raise FileNotFoundError(2, "no such file or directory", path) from None
-            return parent, name
-        if not (is_link and follow):
-            return parent, name
-        leads_to = os.readlink(name, dir_fd=parent)
-        path = leads_to if leads_to.startswith("/") else f"{head}/{leads_to}"
-    raise OSError(40, "too many links", path)
+    cli.echo(client.post("/commit", container=name, **query)["Id"])

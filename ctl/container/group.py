@@ -1,15 +1,13 @@
-"""The ``container`` group, and what its commands share: a runtime that answers, and errors in docker's words."""
+"""The ``container`` group, and what its commands share: an engine that answers, and errors in docker's words."""
 
 import json
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from ctl.container.engine import connect
 from ctl.container.errors import DaemonError
-from ctl.errors import CtlError, Failure, WordedErrors, explain
-from ctl.image.contract import images_at
+from ctl.errors import CtlError, Failure, explain
 from ctl.parsing import cli
-from knarr.rpc.calls import Service, finish, methods_of
 
 REFUSED = 125
 """The exit code of ``run`` when something other than the container's program failed."""
@@ -21,18 +19,18 @@ container = cli.Group(
     """,
     {
         "attach": "ctl.container.run:attach",
-        "commit": "ctl.container.commit:commit",
+        "commit": "ctl.container.copy:commit",
         "cp": "ctl.container.copy:cp",
         "create": "ctl.container.create:create",
-        "diff": "ctl.container.changes:diff",
-        "events": "ctl.container.events:events",
-        "exec": "ctl.container.execute:exec_",
-        "export": "ctl.container.commit:export",
-        "inspect": "ctl.container.inspect:inspect",
+        "diff": "ctl.container.copy:diff",
+        "events": "ctl.container.logs:events",
+        "exec": "ctl.container.run:exec_",
+        "export": "ctl.container.copy:export",
+        "inspect": "ctl.container.listing:inspect",
         "kill": "ctl.container.lifecycle:kill",
         "logs": "ctl.container.logs:logs",
         "network": "ctl.container.network:network",
-        "pause": "ctl.container.pausing:pause",
+        "pause": "ctl.container.lifecycle:pause",
         "port": "ctl.container.listing:port",
         "prune": "ctl.container.lifecycle:prune",
         "ps": "ctl.container.listing:ps",
@@ -46,70 +44,14 @@ container = cli.Group(
         "stop": "ctl.container.lifecycle:stop",
         "system": "ctl.container.system:system",
         "top": "ctl.container.usage:top",
-        "unpause": "ctl.container.pausing:unpause",
-        "update": "ctl.container.update:update",
+        "unpause": "ctl.container.lifecycle:unpause",
+        "update": "ctl.container.create:update",
         "volume": "ctl.container.volume:volume",
         "wait": "ctl.container.lifecycle:wait",
     },
     {"ls": "ps", "list": "ps", "remove": "rm"},
 )
-
-
-def container_command(
-    name: str, fails_with: int = 1, is_listing: bool = False, **attributes: Any
-) -> Callable[[Callable[..., Coroutine[Any, Any, None]]], cli.Command]:
-    """Make ``async def f(node, ...)`` a command. The node's runtime is started (see ``Context.ensure_runtime``).
-
-    An error of the runtime is printed as docker does. The command then exits with the error's own code, if it has one,
-    else with ``fails_with``, as it does after a wrong command line. There is no event loop, so that the command starts
-    sooner (see ``knarr.rpc.calls``). A command that attaches streams runs one for that.
-    """
-
-    def decorate(function: Callable[..., Coroutine[Any, Any, None]]) -> cli.Command:
-        def command(context: Any, /, **values: Any) -> None:
-            endpoint = context.ensure_runtime(is_listing)
-            try:
-                finish(_run(function, endpoint, context.layout, values))
-            except DaemonError as err:
-                cli.echo(f"Error response from daemon: {err}", err=True)
-                raise Failure(err.code or fails_with) from err
-            except CtlError as err:
-                cli.echo(f"error: {err}", err=True)
-                raise Failure(fails_with) from err
-            except OSError as err:
-                text = explain(err)
-                if text is None or isinstance(err, BrokenPipeError):
-                    raise
-                cli.echo(text, err=True)
-                raise Failure(fails_with) from err
-
-        return cli.Command(function, name, command, usage_code=fails_with, **attributes)
-
-    return decorate
-
-
-async def _run(function: Callable[..., Coroutine[Any, Any, None]], endpoint: str, layout: Any, values: Any) -> None:
-    from ctl.container.node import Node
-    from protos.cri import runtime_pb2
-
-    with WordedErrors(endpoint, DaemonError):
-        cri: Any = Service(endpoint, methods_of(runtime_pb2.DESCRIPTOR.services_by_name["RuntimeService"]))
-        await function(Node(endpoint, cri, images_at(endpoint), layout), **values)
-
-
-async def for_all(names: tuple[str, ...], work: Callable[[str], Coroutine[Any, Any, None]]) -> None:
-    """Do ``work`` for each name, in order. A failure is printed and does not stop the rest. Raises Failure(1) after
-    one."""
-    failed = False
-    for name in names:
-        try:
-            with WordedErrors(refusal=DaemonError):
-                await work(name)
-        except DaemonError as err:
-            cli.echo(f"Error response from daemon: {err}", err=True)
-            failed = True
-    if failed:
-        raise Failure(1)
+names_of = cli.argument("names", nargs=-1, required=True, metavar="CONTAINER...")
 
 
 def engine_command(
@@ -152,6 +94,11 @@ def for_each(names: Iterable[str], work: Callable[[str], object]) -> None:
             failed = True
     if failed:
         raise Failure(1)
+
+
+def for_each_named(names: Iterable[str], work: Callable[[str], object]) -> None:
+    """As :func:`for_each`, and print each name whose work is done."""
+    for_each(names, lambda name: (work(name), cli.echo(name)))
 
 
 def show_documents(

@@ -1,64 +1,71 @@
-"""``ctl container logs``: prints what a container wrote, since its first start."""
+"""``ctl container logs`` and ``events``: print what a container wrote, and what happens to containers."""
 
-import asyncio
-from collections.abc import Iterator
+import json
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any
 
-from ctl.console.terminal import write_all
-from ctl.container.containers import Container
-from ctl.container.group import container_command
-from ctl.container.node import Node
-from ctl.container.session import exit_code
-from ctl.container.spec import LOG_NAME
-from ctl.cri.log_format import Printer, parse_line, parse_since, seconds_of
-from ctl.cri.logs import FOLLOW_S, LogReader
+from ctl.console.writing import write_all
+from ctl.container.engine import Client
+from ctl.container.group import engine_command
+from ctl.container.prompts import parse_filters, parse_time
 from ctl.errors import fail
 from ctl.parsing import cli
-from knarr.crilog import Entry
+from ctl.printing import template
+
+FILTERS = ("container", "event", "image", "label", "network", "type", "volume")
+GO_NAMES = {"Status": "status", "ID": "id", "From": "from", "Scope": "scope", "Time": "time", "TimeNano": "timeNano"}
+"""The fields of an event that templates name differently than its JSON."""
+
+period = cli.options(
+    cli.option("--since", default="", metavar="TIME", help="Begin at a time (2026-01-31T12:00:00Z) or duration (42m)."),
+    cli.option("--until", default="", metavar="TIME", help="End at a time or duration."),
+)
 
 
-@container_command("logs")
+@engine_command("logs")
 @cli.argument("name", metavar="CONTAINER")
 @cli.option("-f", "--follow", is_flag=True, help="Follow the log.")
 @cli.option("-n", "--tail", default="all", metavar="N", help="Only the last N lines.")
-@cli.option(
-    "--since", default="", metavar="TIME", help="Show logs since a time (2026-01-31T12:00:00Z) or duration (42m)."
-)
-@cli.option("--until", default="", metavar="TIME", help="Show logs until a time or duration.")
+@period
 @cli.option("-t", "--timestamps", is_flag=True, help="Show timestamps.")
 @cli.option("--details", is_flag=True, help="Accepted for compatibility; there are no details.")
-async def logs(
-    node: Node, name: str, follow: bool, tail: str, since: str, until: str, timestamps: bool, details: bool
-) -> None:
+def logs(client: Client, name: str, tail: str, since: str, until: str, details: bool, **switches: bool) -> None:
     """Print what a container wrote to its stdout and stderr, to ours."""
-    if tail != "all" and not tail.lstrip("-").isdecimal():
+    if tail != "all" and not tail.removeprefix("-").isdecimal():
         fail(f'invalid value for "--tail": {tail}: a number or all is expected')
-    container = await node.find(name)
-    path = node.folder(container.spec.id) / LOG_NAME
-    if not path.exists():  # never started
-        return
-    reader = LogReader(path)
-    reader.seek_tail(-1 if tail == "all" else int(tail))
-    printer = Printer(parse_since(since), timestamps=timestamps)
-    end = parse_since(until) if until else 0.0
-    _print(printer, reader, end)
-    if follow and container.is_running:
-        asyncio.run(_follow(node, container, printer, reader, end))
+    tty = client.get(f"/containers/{name}/json")["Config"]["Tty"]
+    query = {"tail": tail, "since": parse_time(since), "until": parse_time(until), **switches}
+    for fd, data in client.open("GET", f"/containers/{name}/logs", stdout=True, stderr=True, **query).frames(tty):
+        write_all(fd, data)
 
 
-async def _follow(node: Node, container: Container, printer: Printer, reader: LogReader, end: float) -> None:
-    ended = asyncio.create_task(exit_code(node, container), name="end")
-    try:
-        while not (await asyncio.wait([ended], timeout=FOLLOW_S))[0]:
-            _print(printer, reader, end)
-        _print(printer, reader, end)
-    finally:
-        ended.cancel()
+@engine_command("events")
+@cli.option("-f", "--filter", "filters", multiple=True, metavar="KEY=VALUE", help=f"{', '.join(FILTERS)}; repeatable.")
+@cli.option("--format", "form", default="", metavar="json|TEMPLATE", help="json, or a Go template.")
+@period
+def events(client: Client, filters: tuple[str, ...], form: str, since: str, until: str) -> None:
+    """Print the events of containers until Ctrl-C; those of images, networks and volumes with --filter type=...
+
+    \b
+        ctl container events --filter event=die --format '{{.Actor.Attributes.name}}'
+        ctl container events --since 10m --until 0s
+    """
+    wanted = parse_filters(filters, FILTERS)
+    wanted.setdefault("type", [kind for kind in ("network", "volume") if kind in wanted] or ["container"])
+    for event in client.open(
+        "GET", "/events", filters=wanted, since=parse_time(since), until=parse_time(until)
+    ).lines():
+        cli.echo(event_text(event, form))
 
 
-def _print(printer: Printer, reader: LogReader, end: float) -> None:
-    for stream, text in printer.render(_until(map(parse_line, reader.lines()), end)):
-        write_all(1 if stream == "stdout" else 2, text)
-
-
-def _until(entries: Iterator[Entry], end: float) -> Iterator[Entry]:
-    return (entry for entry in entries if not end or seconds_of(entry) < end)
+def event_text(event: Mapping[str, Any], form: str) -> str:
+    """Pure, but for the time zone: a line for an event. Raises CtlError for a wrong template."""
+    if form in ("json", "{{json .}}"):
+        return json.dumps(event, ensure_ascii=False, separators=(",", ":"))
+    if form:
+        return template.render(form, {**event, **{name: event.get(key, "") for name, key in GO_NAMES.items()}})
+    whole = datetime.fromtimestamp(event["time"]).astimezone().isoformat()  # 2026-01-31T12:00:00+01:00
+    moment = f"{whole[:19]}.{event['timeNano'] % 1_000_000_000:09}{whole[19:]}"
+    more = ", ".join(f"{name}={value}" for name, value in sorted((event["Actor"]["Attributes"] or {}).items()))
+    return f"{moment} {event['Type']} {event['Action']} {event['Actor']['ID']}" + (f" ({more})" if more else "")

@@ -1,5 +1,4 @@
-"""The steps that the commands that remove many objects share: filters, the question whether to continue, and the
-summary."""
+"""The steps that commands on many objects share: filters, the question whether to continue, and the summary."""
 
 from collections.abc import Collection
 
@@ -8,7 +7,7 @@ from ctl.parsing import cli
 
 
 def parse_filters(texts: Collection[str], keys: Collection[str]) -> dict[str, list[str]]:
-    """Pure: the values of each key; ``label!=x`` is the key ``label!``. Raises DaemonError for an unknown key."""
+    """The values of each key; ``label!=x`` is the key ``label!``. Raises DaemonError for an unknown key."""
     filters: dict[str, list[str]] = {}
     for text in texts:
         key, equals, value = text.partition("=")
@@ -16,8 +15,17 @@ def parse_filters(texts: Collection[str], keys: Collection[str]) -> dict[str, li
             raise DaemonError(f"invalid filter '{text}': KEY=VALUE is expected, KEY one of {', '.join(keys)}")
         if key not in keys:
             raise DaemonError(f"invalid filter '{key}': it is one of {', '.join(keys)}")
-        filters.setdefault(key, []).append(value)
+        filters.setdefault(key, []).append(parse_time(value) if key == "until" else value)
     return filters
+
+
+def parse_time(text: str) -> str:
+    """A time, or a duration before now, in the API's form: seconds since the epoch. Raises CtlError."""
+    if not text:
+        return ""
+    from ctl.cri.log_format import parse_since
+
+    return f"{parse_since(text):.9f}"
 
 
 def agreed(warning: str) -> bool:
@@ -30,10 +38,15 @@ def agreed(warning: str) -> bool:
         return False
 
 
-def tell_removed(heading: str, names: Collection[str], size_bytes: int) -> None:
+def tell_deleted(heading: str, names: Collection[str] | None) -> None:
+    """Print what was removed, if anything."""
+    if names:
+        cli.echo(f"{heading}:\n" + "\n".join(names) + "\n")
+
+
+def tell_removed(heading: str, names: Collection[str] | None, size_bytes: int) -> None:
     """Print what was removed, and how much space that freed."""
     from ctl.cri.show import human_size
 
-    if names:
-        cli.echo(f"{heading}:\n" + "\n".join(names) + "\n")
+    tell_deleted(heading, names)
     cli.echo(f"Total reclaimed space: {human_size(size_bytes, 4)}")

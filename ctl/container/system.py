@@ -1,140 +1,137 @@
-"""``ctl container system``: docker's ``df`` and ``prune`` for containers, images and volumes."""
+"""``ctl container system``: docker's ``df``, ``prune``, ``info`` and ``version``."""
 
 import json
-from collections.abc import Iterable
 from typing import Any
 
+from ctl.container import listing, volume
+from ctl.container.engine import Client
 from ctl.container.errors import DaemonError
-from ctl.container.group import container_command
-from ctl.container.lifecycle import remove_stopped, spec_test
-from ctl.container.listing import written_bytes
-from ctl.container.node import Node
-from ctl.container.prompts import agreed
-from ctl.container.volume import remove_unused, used_volumes
-from ctl.container.volumes import Volumes
-from ctl.cri.show import human_size
-from ctl.image.contract import pb
+from ctl.container.group import engine_command
+from ctl.container.lifecycle import PRUNE_FILTERS
+from ctl.container.prompts import agreed, parse_filters, tell_deleted, tell_removed
+from ctl.cri.show import ago, human_size
 from ctl.parsing import cli
 from ctl.printing import rows
+from ctl.printing.template import render
 
-COLUMNS = {
-    "Type": "TYPE",
-    "TotalCount": "TOTAL",
-    "Active": "ACTIVE",
-    "Size": "SIZE",
-    "Reclaimable": "RECLAIMABLE",
+COLUMNS = {"Type": "TYPE", "TotalCount": "TOTAL", "Active": "ACTIVE", "Size": "SIZE", "Reclaimable": "RECLAIMABLE"}
+KINDS = {"Images": "Images", "Containers": "Containers", "Local Volumes": "Volumes", "Build Cache": "BuildCache"}
+DETAILS = {
+    "Images": ("REPOSITORY:TAG", "IMAGE ID", "CREATED", "SIZE", "SHARED SIZE", "CONTAINERS"),
+    "Containers": ("CONTAINER ID", "IMAGE", "COMMAND", "LOCAL VOLUMES", "SIZE", "CREATED", "STATUS", "NAMES"),
+    "Local Volumes": ("VOLUME NAME", "LINKS", "SIZE"),
+    "Build Cache": ("CACHE ID", "SIZE", "DESCRIPTION"),
 }
 
 system = cli.Group(
-    "See and free the room that containers, images and volumes take.",
-    {"df": "ctl.container.system:df", "prune": "ctl.container.system:prune"},
+    "See and free the room that containers, images and volumes take, and ask the engine about itself.",
+    {name: f"ctl.container.system:{name}" for name in ("df", "info", "prune", "version")},
 )
+with_template = cli.option("-f", "--format", "form", default="", metavar="TEMPLATE", help="json, or a Go template.")
 
 
-@container_command("df", is_listing=True)
+@engine_command("df", is_listing=True)
+@cli.option("-v", "--verbose", is_flag=True, help="Show each image, container, volume and cached step.")
 @cli.option("--format", "form", default="", metavar="TEMPLATE", help="table, json, or a Go template.")
-async def df(node: Node, form: str) -> None:
+def df(client: Client, verbose: bool, form: str) -> None:
     """Show how much room images, containers and volumes take, and how much of it is of no use now."""
-    totals = [await _images(node), await _containers(node), await _volumes(node)]
-    cli.echo(rows.shown(totals, form, COLUMNS), nl=False)
+    answer = client.get("/system/df")
+    if not verbose:
+        cli.echo(rows.shown([_totals(kind, answer) for kind in KINDS], form, COLUMNS), nl=False)
+    elif form:
+        _show(answer, form)
+    else:
+        for kind, field in KINDS.items():
+            details = [_details(kind, item) for item in answer[field] or ()]
+            cli.echo(f"{kind} space usage:\n\n{rows.table([DETAILS[kind], *details])}")
 
 
-def row(kind: str, sizes: Iterable[tuple[int, bool]]) -> dict[str, str]:
-    """Pure: docker's row for one kind of thing. ``sizes`` has the bytes of each, and whether it is in use."""
-    values = list(sizes)
-    total = sum(size for size, _ in values)
-    free = total - min(total, sum(size for size, is_used in values if is_used))
+def _totals(kind: str, answer: dict[str, Any]) -> dict[str, str]:
+    usages = [_usage(kind, item) for item in answer[KINDS[kind]] or ()]
+    total = answer["LayersSize"] if kind == "Images" else sum(size for size, _ in usages)
+    free = sum(size for size, is_used in usages if not is_used)
+    if kind == "Images" and not any(is_used for _, is_used in usages):
+        free = total  # with the layers that they share
     return {
         "Type": kind,
-        "TotalCount": str(len(values)),
-        "Active": str(sum(is_used for _, is_used in values)),
-        "Size": human_size(total, 4),
-        "Reclaimable": human_size(free, 4) + (f" ({100 * free // total}%)" if total else ""),
+        "TotalCount": str(len(usages)),
+        "Active": str(sum(is_used for _, is_used in usages)),
+        "Size": human_size(total),
+        "Reclaimable": human_size(free) + (f" ({100 * free // total}%)" if total else ""),
     }
 
 
-async def _images(node: Node) -> dict[str, str]:
-    from protos.cri import runtime_pb2 as cri
-
-    containers = (await node.cri.ListContainers(cri.ListContainersRequest())).containers
-    used = {name for each in containers for name in (each.image_id, each.image_ref, each.image.image)}
-    images = [each for each in (await node.images.List(pb.ListRequest())).images if not each.artifact_type]
-    layers: dict[str, int] = {}
-    sizes = []
-    # Those in use first: layers that they share with others count as used.
-    for image in sorted(images, key=lambda each: each.id not in used):
-        own = {chain: size for chain, size in (await _layers(node, image.id)).items() if chain not in layers}
-        layers |= own
-        sizes.append((sum(own.values()), image.id in used))
-    return row("Images", sizes)
+def _usage(kind: str, item: dict[str, Any]) -> tuple[int, bool]:
+    """The bytes that belong to one thing alone, and whether it is in use."""
+    if kind == "Containers":
+        return item.get("SizeRw") or 0, item["State"] in ("running", "paused", "restarting")
+    if kind == "Local Volumes":
+        return max(item["UsageData"]["Size"], 0), item["UsageData"]["RefCount"] > 0
+    if kind == "Build Cache":
+        return 0 if item.get("Shared") else item["Size"], item["InUse"]
+    return item["Size"] - max(item["SharedSize"], 0), item["Containers"] > 0
 
 
-async def _layers(node: Node, image_id: str) -> dict[str, int]:
-    """The bytes of each layer, by the digests of it and all layers below: images share a layer only when all these are
-    equal."""
-    config: Any = json.loads((await node.images.Inspect(pb.InspectRequest(image=image_id))).config)
-    history = (await node.images.History(pb.HistoryRequest(image=image_id))).entries
-    sizes = [entry.size_bytes for entry in reversed(history) if not entry.empty_layer]
-    digests = config["rootfs"]["diff_ids"]
-    return {" ".join(digests[: number + 1]): size for number, size in enumerate(sizes)}
+def _details(kind: str, item: dict[str, Any]) -> list[str]:
+    """The cells of one thing below DETAILS."""
+    if kind == "Containers":
+        row = listing.row_of({**item, "SizeRootFs": 0})
+        return [row[key] for key in ("ID", "Image", "Command", "LocalVolumes", "Size", "RunningFor", "Status", "Names")]
+    if kind == "Local Volumes":
+        return [volume.row_of(item)[key] for key in ("Name", "Links", "Size")]
+    if kind == "Build Cache":
+        return [item["ID"].rpartition(":")[2][:12], human_size(item["Size"]), item.get("Description", "")]
+    name, short_id = (item["RepoTags"] or ["<none>:<none>"])[0], item["Id"].rpartition(":")[2][:12]
+    sizes = [human_size(max(item[key], 0)) for key in ("Size", "SharedSize")]
+    return [name, short_id, ago(item["Created"] * 10**9), *sizes, str(item["Containers"])]
 
 
-async def _containers(node: Node) -> dict[str, str]:
-    return row("Containers", [(await written_bytes(node, each), each.is_running) for each in await node.tidy()])
-
-
-async def _volumes(node: Node) -> dict[str, str]:
-    from knarr.linux.trees import disk_usage
-
-    used = await used_volumes(node)
-    return row(
-        "Local Volumes", [(disk_usage(each.place)[0], each.name in used) for each in Volumes(node.volumes).all()]
-    )
-
-
-@container_command("prune")
+@engine_command("prune")
 @cli.option("-a", "--all", "every", is_flag=True, help="Remove all unused images, not only dangling ones.")
 @cli.option("--volumes", "with_volumes", is_flag=True, help="Also remove unused anonymous volumes.")
 @cli.option("--filter", "filters", multiple=True, metavar="KEY=VALUE", help="until or label; repeatable.")
 @cli.option("-f", "--force", is_flag=True, help="Do not ask for confirmation.")
-async def prune(node: Node, every: bool, with_volumes: bool, filters: tuple[str, ...], force: bool) -> None:
-    """Remove stopped containers, nameless images and the build cache; with a filter no build cache."""
-    is_meant = spec_test(filters)
-    if with_volumes and any(text.startswith("until=") for text in filters):
+def prune(client: Client, every: bool, with_volumes: bool, filters: tuple[str, ...], force: bool) -> None:
+    """Remove stopped containers, unused networks, nameless images and the build cache; with a filter no build cache."""
+    wanted = parse_filters(filters, PRUNE_FILTERS)
+    if with_volumes and "until" in wanted:
         raise DaemonError('The "until" filter is not supported with "--volumes"')
-    what = ["all stopped containers"]
+    what = ["all stopped containers", "all networks not used by at least one container"]
     what += ["all anonymous volumes not used by at least one container"] if with_volumes else []
     what += ["all images without at least one container associated to them" if every else "all dangling images"]
     what += [] if filters else ["unused build cache"]
     if not force and not agreed("This will remove:" + "".join(f"\n  - {each}" for each in what) + "\n"):
         return
-    removed, freed = await remove_stopped(node, is_meant)
-    _tell("Deleted Containers", removed)
-    if with_volumes:
-        labels = [text.partition("=")[2] for text in filters]
-        removed, size = await remove_unused(node, {"label": labels} if labels else {})
-        _tell("Deleted Volumes", removed)
-        freed += size
-    removed, size = await _prune_images(node, every, filters)
-    _tell("Deleted Images", removed)
-    cli.echo(f"Total reclaimed space: {human_size(freed + size, 4)}")
+    freed = 0
+    for kind in ("Containers", "Networks", "Volumes") if with_volumes else ("Containers", "Networks"):
+        answer = client.post(f"/{kind.lower()}/prune", filters=wanted)
+        tell_deleted(f"Deleted {kind}", answer[f"{kind}Deleted"])
+        freed += answer.get("SpaceReclaimed", 0)
+    if not filters:
+        freed += client.post("/build/prune", all=True)["SpaceReclaimed"]
+    answer = client.post("/images/prune", filters=wanted | {"dangling": ["false" if every else "true"]})
+    deleted = [f"{how.lower()}: {name}" for each in answer["ImagesDeleted"] or () for how, name in each.items() if name]
+    tell_removed("Deleted Images", deleted, freed + answer["SpaceReclaimed"])
 
 
-async def _prune_images(node: Node, every: bool, filters: tuple[str, ...]) -> tuple[list[str], int]:
-    from ctl.image.filters import matching
-
-    chosen = []
-    if filters:
-        images = (await node.images.List(pb.ListRequest())).images
-        chosen = [image.id for image in await matching(node.images, images, filters)]
-        if not chosen:
-            return [], 0
-    answer = await node.images.Prune(pb.PruneRequest(all=every, images=chosen))
-    return [
-        f"{'deleted' if text.startswith('sha256:') else 'untagged'}: {text}" for text in answer.deleted
-    ], answer.freed_bytes
+@engine_command("info")
+@with_template
+def info(client: Client, form: str) -> None:
+    """Show what the engine says about itself and this machine."""
+    _show(client.get("/info"), form)
 
 
-def _tell(heading: str, names: list[str]) -> None:
-    if names:
-        cli.echo(f"{heading}:\n" + "\n".join(names) + "\n")
+@engine_command("version")
+@with_template
+def version(client: Client, form: str) -> None:
+    """Show the versions of the engine and of its API."""
+    _show(client.get("/version"), form)
+
+
+def _show(document: dict[str, Any], form: str) -> None:
+    """Print a document as JSON or by a template; without ``form``, the texts and numbers that it has."""
+    if form:
+        cli.echo(json.dumps(document, ensure_ascii=False) if form == "json" else render(form, document))
+    for name, value in () if form else document.items():
+        if type(value) in (str, int) and value != "":
+            cli.echo(f"{name}: {value}")

@@ -10,39 +10,33 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 _IMAGES = "build history import load login logout prune pull push save tag"
-_CONTAINERS = "commit export inspect kill pause port ps rename restart rm start stats stop unpause update volume"
+_CONTAINERS = (
+    "commit export inspect kill network pause port ps rename restart rm start stats stop unpause update volume"
+)
 _CLUSTERS = "a cluster replaces it: docs/from-docker.md has each command"
 _ONE_BUILDER = "there is one builder, in the node's runtime: use 'ctl image build'"
-_NETWORKS = "there is one network for all containers of a node: 'ctl container inspect' shows a container's address"
 COMMANDS: dict[str, str] = {
     **{name: f"use 'ctl image {name}'" for name in _IMAGES.split()},
     **{name: f"use 'ctl container {name}'" for name in _CONTAINERS.split()},
-    **dict.fromkeys(("compose", "swarm", "service", "stack", "node", "secret"), _CLUSTERS),
+    **dict.fromkeys(("swarm", "service", "stack", "node", "secret"), _CLUSTERS),
     **dict.fromkeys(("buildx", "builder", "bake"), _ONE_BUILDER),
+    "compose": "use 'ctl compose'",
     "containers": "use 'ctl container ps'",
     "docker": "leave the word out: 'ctl container' and 'ctl image' have docker's commands",
     "events": "use 'ctl container events'",
     "images": "use 'ctl image ls'",
-    "info": "use 'ctl cri info'",
+    "info": "use 'ctl container system info'",
     "manifest": "use 'ctl image inspect'; a build for several platforms creates an index",
-    "network": _NETWORKS,
     "rmi": "use 'ctl image rm'",
     "search": "it is a service of Docker Hub: search on its page",
-    "system": "use 'ctl container system df' or 'prune'",
-    "version": "use 'ctl cri version'",
+    "system": "use 'ctl container system'",
+    "version": "use 'ctl container system version'",
 }
 """By docker's name, for ``ctl``, ``ctl container``, ``ctl image`` and their groups."""
 
-_HEALTH = (
-    "a container alone has no health checks: run it in a pod with a livenessProbe, or let its program exit when it is "
-    "ill, and use --restart"
-)
 _BLOCK = "CRI has no limits for block devices"
 _REALTIME = "CRI has no real-time scheduling: use --cpus and --cpu-shares"
 _WINDOWS = "it is for Windows containers"
-_ADDRESS = "the node's network chooses addresses: find this container's with 'ctl container inspect', or publish a port"
-_NAMES = "containers have no names in DNS: use --add-host NAME:ADDRESS, or --network container:NAME and localhost"
-_QUOTA = "use --cpus, which is the quota divided by the period"
 _BUILD_LIMITS = "RUN has no limits of its own"
 PULL: dict[str, str] = dict.fromkeys(
     ("--all-tags", "-a"), "name each tag: the registry lists them at /v2/NAME/tags/list"
@@ -51,15 +45,10 @@ PULL: dict[str, str] = dict.fromkeys(
 ONE_PLATFORM: dict[str, str] = {"--platform": "'ctl image pull --platform' chooses the one that the name stands for"}
 """By flag, for commands on images that are here."""
 RUN: dict[str, str] = {
-    **dict.fromkeys(("--health-cmd", "--health-interval", "--health-retries", "--health-timeout"), _HEALTH),
-    **dict.fromkeys(("--health-start-interval", "--health-start-period"), _HEALTH),
     **dict.fromkeys(("--blkio-weight", "--blkio-weight-device", "--device-read-bps", "--device-read-iops"), _BLOCK),
     **dict.fromkeys(("--device-write-bps", "--device-write-iops"), _BLOCK),
-    **dict.fromkeys(("--cpu-period", "--cpu-quota"), _QUOTA),
     **dict.fromkeys(("--cpu-rt-period", "--cpu-rt-runtime"), _REALTIME),
     **dict.fromkeys(("--cpu-count", "--cpu-percent", "--io-maxbandwidth", "--io-maxiops", "--isolation"), _WINDOWS),
-    **dict.fromkeys(("--ip", "--ip6", "--link-local-ip", "--mac-address"), _ADDRESS),
-    **dict.fromkeys(("--link", "--network-alias", "--net-alias"), _NAMES),
     "--annotation": "use --label",
     **dict.fromkeys(("--attach", "-a"), "'ctl container start --attach' attaches to a new container"),
     "--cgroup-parent": "the runtime chooses the cgroup: set limits with --memory, --cpus and --pids-limit",
@@ -67,22 +56,19 @@ RUN: dict[str, str] = {
     "--device-cgroup-rule": "name the device with --device",
     "--domainname": "use --hostname NAME.DOMAIN",
     "--exec-opt": "each container has the runtime's own way to start: leave it out",
-    "--gpus": "name each device file of the GPU with --device, and mount its libraries with --volume",
+    "--link-local-ip": "use --ip on a network of your own",
     "--memory-reservation": "CRI has no soft limit for memory: use --memory",
     "--memory-swappiness": "use --memory-swap: the value of --memory means no swap",
     "--oom-kill-disable": "use --oom-score-adj",
     "--runtime": "a node has one runtime, which --runtime-endpoint before the command selects",
     "--storage-opt": "a container's layer has no size of its own: write to a volume or to --tmpfs with a size",
-    "--use-api-socket": "there is no docker daemon: mount the runtime's socket with --volume",
-    "--userns": "containers have the host's user IDs: use --user",
-    "--uts": "a container with --network host has the host's name; else use --hostname",
-    "--volume-driver": "volumes are directories of this node: mount others there, and use -v /PATH:TARGET",
+    "--use-api-socket": "mount the socket in DOCKER_HOST of 'ctl env' with --volume",
+    "--volume-driver": "the only driver is local: 'ctl container volume create --opt' mounts other file systems",
 }
 """By flag, for the commands that create and update containers."""
 BUILD: dict[str, str] = {
     **dict.fromkeys(("--memory", "-m", "--memory-swap", "--cpu-period", "--cpu-quota", "--cpu-shares"), _BUILD_LIMITS),
     **dict.fromkeys(("--cpuset-cpus", "--cpuset-mems", "--cgroup-parent", "--ulimit", "--resource"), _BUILD_LIMITS),
-    "--add-host": "add the line in the RUN that needs it: RUN echo 'ADDRESS NAME' >> /etc/hosts && ...",
     "--allow": "--network host allows RUN --network=host",
     "--annotation": "use --label",
     "--attest": "images get no attestations: leave it out",
@@ -97,13 +83,6 @@ BUILD: dict[str, str] = {
     "--squash": "end with a stage 'FROM scratch' and 'COPY --from=STAGE / /', which has one layer",
 }
 """By flag, for ``ctl image build``."""
-DETAILS: dict[str, str] = dict.fromkeys(("--verbose", "-v"), "use 'ctl image ls' and 'ctl container ps -as'")
-"""By flag, for ``ctl container system df``."""
-
-EVENTS: dict[str, str] = dict.fromkeys(
-    ("--since", "--until"), "events are not kept: run this before, with -f as filter"
-)
-"""By flag, for ``ctl container events``."""
 
 
 def advice(path: Sequence[str], name: str) -> str:
@@ -112,8 +91,8 @@ def advice(path: Sequence[str], name: str) -> str:
     place = " ".join(path)
     if not name.startswith("-"):
         return COMMANDS.get(name, "") if place in ("", "container", "image", "container system") else ""
-    flags = {"image build": BUILD, "image pull": PULL, "container events": EVENTS}
+    flags = {"image build": BUILD, "image pull": PULL}
     flags |= dict.fromkeys(("image history", "image inspect", "image load", "image push", "image save"), ONE_PLATFORM)
-    flags |= {"container rm": dict.fromkeys(("--link", "-l"), _NAMES), "container system df": DETAILS}
+    flags |= {"container rm": dict.fromkeys(("--link", "-l"), "a link ends with the container that has it")}
     flags |= dict.fromkeys(("container run", "container create", "container update"), RUN)
     return flags.get(place, {}).get(name, "")

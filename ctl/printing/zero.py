@@ -37,18 +37,6 @@ IMAGE_CONFIG: dict[str, Any] = {
     ),
     **dict.fromkeys(("AttachStdin", "AttachStdout", "AttachStderr", "Tty", "OpenStdin", "StdinOnce"), False),
 }
-CONTAINER: dict[str, Any] = {"AppArmorProfile": "", "MountLabel": "", "ProcessLabel": "", "ExecIDs": None}
-CONTAINER_CONFIG: dict[str, Any] = {"Domainname": "", "OnBuild": None, "Healthcheck": None}
-HOST_CONFIG: dict[str, Any] = {
-    **dict.fromkeys(
-        ("Cgroup", "CgroupParent", "ContainerIDFile", "UTSMode", "UsernsMode", "VolumeDriver", "Isolation"), ""
-    ),
-    **dict.fromkeys(("BlkioWeight", "CpuPeriod", "CpuQuota", "MemoryReservation"), 0),
-    **dict.fromkeys(("Links", "VolumesFrom", "DeviceRequests", "DeviceCgroupRules")),
-    **dict.fromkeys(("OomKillDisable", "PublishAllPorts"), False),
-    "LogConfig": {"Type": "cri", "Config": {}},
-    "Runtime": "knarr",
-}
 
 
 class Unset:

@@ -8,6 +8,8 @@ import time
 from pathlib import Path
 
 from cri_runtime.engine import arguments
+from ctl.connecting.context import listens
+from ctl.errors import unreachable
 from ctl.local.state.errors import LabError, NotWritable
 from ctl.local.state.layout import Layout
 
@@ -25,6 +27,8 @@ def ensure_engine(layout: Layout, endpoint: str) -> Path:
     path = layout.state_dir.absolute() / f"{hashlib.sha256(endpoint.encode()).hexdigest()[:6]}.sock"
     if _answers(path):
         return path
+    if endpoint.startswith("unix://") and not listens(endpoint.removeprefix("unix://")):
+        raise LabError(unreachable(endpoint, "nobody listens there"))  # before creating anything
     try:
         layout.state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         layout.logs.mkdir(exist_ok=True)

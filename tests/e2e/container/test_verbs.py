@@ -50,7 +50,7 @@ def test_exit_codes(node: Any, words: tuple[str, ...], code: int, says: str) -> 
 @pytest.mark.parametrize(
     ("words", "code", "says"),
     [
-        (("container", "commit", "one", "Upper"), 1, 'error: invalid image name "Upper": a repository is lower case'),
+        (("container", "commit", "one", "Upper"), 1, 'invalid image name "Upper": a repository is lower case'),
         (("container", "cp", "/etc/passwd", "one:/no/file"), 1, "response from daemon: no such file or directory: /no"),
         (("image", "rm", "busybox"), 1, "; 'ctl cri ps -a' has its name"),
         (("image", "ls", "-f", "colour=red"), 1, "invalid filter 'colour=red'"),
@@ -117,7 +117,8 @@ def test_docker_flags_take_effect_inside_the_container(node: Any, tmp_path: Path
     [document] = json.loads(node.container("inspect", "full"))
     assert document["HostConfig"]["Memory"] == 64 << 20 and document["HostConfig"]["NanoCpus"] == 500_000_000
     assert document["Config"]["Labels"] == {"k": "v"} and document["Config"]["User"] == "12:34"
-    assert {mount["Destination"] for mount in document["Mounts"]} == {"/scratch", "/bound", "/deep/er"}
+    assert {mount["Destination"] for mount in document["Mounts"]} == {"/bound", "/deep/er"}
+    assert document["HostConfig"]["Tmpfs"] == {"/scratch": "size=1m"}
     assert node.container("ps", "-aq", "--filter", "label=k=v", "--filter", "exited=0").strip() == document["Id"][:12]
 
 
@@ -146,7 +147,7 @@ def test_names_and_prefixes(node: Any) -> None:
 def test_a_port_can_be_had_once(node: Any, free_port: int) -> None:
     node.container("run", "-d", "--name", "first", "-p", f"{free_port}:80", *SLEEP)
     done = node.run("container", "run", "-d", "-p", f"{free_port}:80", *SLEEP)
-    assert done.returncode == 125 and f"{free_port}/TCP failed: port is already allocated" in done.stderr
+    assert done.returncode == 125 and f":{free_port} failed: port is already allocated" in done.stderr
     assert 'to container "first"' in done.stderr
     assert node.container("port", "first", "80") == f"0.0.0.0:{free_port}\n"
     node.container("kill", "first")
@@ -218,7 +219,7 @@ def test_cp_as_an_archive(node: Any, tmp_path: Path) -> None:
     node.container("start", "box")
     done = subprocess.run([*command, "box:/.", "-"], capture_output=True, check=True, timeout=30)
     with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:  # docker's export
-        names = archive.getnames()
+        names = [name.removeprefix("./") for name in archive.getnames()]
     assert {"etc/app.conf", "proc", "sys", "dev"} <= {*names} and not any(name.startswith("proc/") for name in names)
 
 
@@ -303,7 +304,7 @@ def test_networks_of_docker(node: Any) -> None:
     assert said.startswith("w\n") and f"{address}\tw\n" in said and said.endswith("hi\n")
     node.container("stop", "-t", "0", "web")
     done = node.run("container", "run", *joined, "true")
-    assert done.returncode == 125 and "cannot join network of a non running container" in done.stderr
+    assert done.returncode == 125 and "cannot join network namespace of a non running container" in done.stderr
 
 
 def test_limits_and_files_of_docker(node: Any) -> None:
@@ -359,13 +360,14 @@ def test_exec_as_another_user_with_another_environment(node: Any) -> None:
     assert node.container("exec", "-u", "me", *shell) == "9 8 8 5 / /srv 1\n"  # the container's own files count
     assert node.container("exec", "-u", "me:4", *shell) == "9 4 4 / /srv 1\n"
     for words, text in (
-        (("-u", "nosuch"), 'no user "nosuch"'),
+        (("-u", "nosuch"), "unable to find user nosuch"),
         (("-w", "/no/such"), "working directory"),
         (("-w", "relative"), "needs to be an absolute path"),
-        (("--privileged",), "--privileged is not supported"),
     ):
         done = node.run("container", "exec", *words, *shell)
-        assert done.returncode == (1 if "abs" in text or "priv" in text else 126) and text in done.stderr
+        assert done.returncode == (1 if "abs" in text else 126) and text in done.stderr
+    rights = ("box", "busybox", "grep", "CapEff", "/proc/self/status")
+    assert node.container("exec", "-u", "0", "--privileged", *rights) > node.container("exec", "-u", "0", *rights)
     assert node.run("container", "exec", "box", "busybox", "ls", "/no").returncode != 0  # nothing was made
 
 

@@ -54,7 +54,12 @@ def test_each_flag_of_docker_is_there_or_explained(path: tuple[str, ...], flags:
 def test_nothing_is_explained_that_is_there() -> None:
     assert options_of("container", "run") & RUN.keys() <= {"--attach", "-a"}
     assert options_of("image", "build") & BUILD.keys() == set()
-    assert ROOT.commands.keys() & COMMANDS.keys() == {"events", "history", "version"}  # not in 'ctl container'
+    assert ROOT.commands.keys() & COMMANDS.keys() == {
+        "compose",
+        "events",
+        "history",
+        "version",
+    }  # not in 'ctl container'
 
 
 def test_commands_that_are_named_exist() -> None:
@@ -70,10 +75,9 @@ def test_commands_that_are_named_exist() -> None:
     [
         (["build", "."], 'unknown command "build" for "ctl": use \'ctl image build\''),
         (["container", "images"], "use 'ctl image ls'"),
-        (["container", "run", "--gpus", "all", "x"], "No such option '--gpus': name each device file"),
+        (["container", "run", "--cgroupns", "host", "x"], "No such option '--cgroupns': a container always"),
         (["image", "build", "-m", "1g", "."], "No such option '-m': RUN has no limits"),
-        (["container", "system", "info"], "use 'ctl cri info'"),
-        (["container", "system", "df", "-v"], "'ctl container ps -as'"),
+        (["container", "info"], "use 'ctl container system info'"),
         (["image", "save", "--platform", "x", "y"], "'ctl image pull --platform'"),
         (["image", "build", "--no-cash", "."], "did you mean --no-cache"),
     ],
@@ -84,4 +88,4 @@ def test_the_error_says_what_to_use_instead(words: list[str], says: str) -> None
 
 
 def test_other_commands_have_flags_of_their_own() -> None:
-    assert advice(["run"], "--gpus") == advice(["get"], "images") == ""
+    assert advice(["run"], "--cgroupns") == advice(["get"], "images") == ""

@@ -31,12 +31,11 @@ def modules_of(*words: str) -> set[str]:
         ("--help", "click", "grpc asyncio google.protobuf ctl.container.group ctl.image.group"),
         (
             "container ps",
-            "ctl.container.listing protos.cri.runtime_pb2",
-            "click control protos.k8s protos.knarr.images_pb2 protos.knarr.stream_pb2 ctl.container.create "
-            "ctl.cri.containers grpc asyncio yaml",
+            "ctl.container.listing",
+            "click control protos google http ctl.container.create ctl.cri.containers grpc asyncio yaml",
         ),
         ("container run --help", "ctl.container.create", "ctl.container.listing grpc control.client"),
-        ("container rm a", "ctl.container.lifecycle", "click ctl.container.session grpc asyncio control.client"),
+        ("container rm a", "ctl.container.lifecycle", "click ctl.container.attached grpc asyncio control.client"),
         (
             "image push a",
             "ctl.image.transfer knarr.rpc.plain",

@@ -1,0 +1,227 @@
+"""Converts the flags of ``run`` and ``create`` into the API's Config, HostConfig and NetworkingConfig.
+
+Pure, but for the environment, the terminal and files that flags name. Each function raises CtlError for wrong flags.
+"""
+
+import os
+from collections.abc import Mapping
+from typing import Any
+
+from ctl.container import flags
+from ctl.errors import fail
+from ctl.parsing.words import BOOLEANS
+
+Given = Mapping[str, Any]
+"""The values of a command line, by the names of its parameters."""
+
+CONFIG = {
+    "image": "Image",
+    "hostname": "Hostname",
+    "user": "User",
+    "workdir": "WorkingDir",
+    "tty": "Tty",
+    "interactive": "OpenStdin",
+    "stop_signal": "StopSignal",
+    "stop_timeout": "StopTimeout",
+}
+HOST_CONFIG = {
+    "auto_remove": "AutoRemove",
+    "publish_all": "PublishAllPorts",
+    "volumes_from": "VolumesFrom",
+    "link": "Links",
+    "pid": "PidMode",
+    "ipc": "IpcMode",
+    "uts": "UTSMode",
+    "userns": "UsernsMode",
+    "group_add": "GroupAdd",
+    "dns_search": "DnsSearch",
+    "dns_option": "DnsOptions",
+    "oom_score_adj": "OomScoreAdj",
+    "init": "Init",
+    "read_only": "ReadonlyRootfs",
+    "privileged": "Privileged",
+    "cap_add": "CapAdd",
+    "cap_drop": "CapDrop",
+}
+LIMITS = {
+    "cpu_shares": "CpuShares",
+    "cpu_period": "CpuPeriod",
+    "cpu_quota": "CpuQuota",
+    "cpuset_cpus": "CpusetCpus",
+    "cpuset_mems": "CpusetMems",
+}
+"""The three tables name the fields that take the value of a flag as it is."""
+HEALTH_TIMES = ("interval", "timeout", "start-period", "start-interval")
+MOUNT_OPTIONS = {
+    "bind-propagation": "Propagation",
+    "bind-create-src": "CreateMountpoint",
+    "bind-nonrecursive": "NonRecursive",
+    "volume-nocopy": "NoCopy",
+    "volume-subpath": "Subpath",
+    "image-subpath": "Subpath",
+}
+"""The options of ``--mount`` that are one field in the options of their type."""
+
+
+def config_of(given: Given) -> dict[str, Any]:
+    """The body of a request that creates a container."""
+    if given["auto_remove"] and given["restart"] not in (None, "", "no"):
+        fail("conflicting options: cannot specify both --restart and --rm")
+    ports, networks = flags.parse_ports(given["publish"]), _networks(given)
+    is_attached = not given.get("detach")
+    mode = next(iter(networks))
+    return {
+        **{field: given[name] for name, field in CONFIG.items()},
+        "Cmd": list(given["words"]) or None,
+        "Entrypoint": None if given["entrypoint"] is None else [given["entrypoint"]],
+        "Env": flags.parse_env(given["env"], given["env_file"]),
+        "Labels": flags.parse_labels(given["label"], given["label_file"]),
+        "AttachStdin": given["interactive"] and is_attached,
+        "AttachStdout": is_attached,
+        "AttachStderr": is_attached,
+        "StdinOnce": given["interactive"] and is_attached,
+        "ExposedPorts": {port: {} for port in (*flags.parse_exposed(given["expose"]), *ports)},
+        "Volumes": {text: {} for text in given["volume"] if ":" not in text},
+        "Healthcheck": _health_check(given),
+        "HostConfig": {**_host_config(given), "PortBindings": ports, "NetworkMode": mode},
+        "NetworkingConfig": {"EndpointsConfig": networks if len(networks) > 1 or networks[mode] else {}},
+    }
+
+
+def _host_config(given: Given) -> dict[str, Any]:
+    requests = [flags.parse_gpus(text) for text in given["gpus"]]
+    if cdi := [text for text in given["device"] if flags.CDI_NAME.fullmatch(text)]:
+        requests.append({"Driver": "cdi", "DeviceIDs": cdi})
+    fields = {
+        **{field: given[name] for name, field in HOST_CONFIG.items()},
+        "Binds": [parse_bind(text) for text in given["volume"] if ":" in text],
+        "Mounts": [parse_mount(text) for text in given["mount"]],
+        "Tmpfs": dict(text.partition(":")[::2] for text in given["tmpfs"]),
+        "Devices": [flags.parse_device(text) for text in given["device"] if text not in cdi],
+        "DeviceRequests": requests,
+        "Dns": flags.parse_addresses(given["dns"], "--dns"),
+        "ExtraHosts": [flags.parse_host(text) for text in given["add_host"]],
+        "Sysctls": flags.parse_pairs(given["sysctl"], "--sysctl"),
+        "ShmSize": flags.parse_size(given["shm_size"], "--shm-size"),
+        "Ulimits": [*{limit["Name"]: limit for limit in map(flags.parse_ulimit, given["ulimit"])}.values()],
+        "SecurityOpt": [flags.parse_security(text) for text in given["security_opt"]],
+        "LogConfig": {"Type": given["log_driver"], "Config": flags.parse_pairs(given["log_opt"], "--log-opt")},
+        "ConsoleSize": given.get("console_size"),
+        "ContainerIDFile": os.fspath(given["cidfile"] or ""),
+    }
+    return _without_empty(fields) | limits_of(given)
+
+
+def limits_of(given: Given) -> dict[str, Any]:
+    """The fields of a HostConfig that an update can change, as far as flags give them."""
+    swap, pids = given["memory_swap"], given["pids_limit"]
+    if pids is not None and pids < -1:
+        fail(f'invalid argument "{pids}" for "--pids-limit": a number of processes, or -1 for no limit')
+    fields = {
+        **{field: given[name] for name, field in LIMITS.items()},
+        "Memory": flags.parse_size(given["memory"], "--memory"),
+        "MemorySwap": -1 if swap == "-1" else flags.parse_size(swap, "--memory-swap"),
+        "NanoCpus": flags.parse_cpus(given["cpus"]),
+        "PidsLimit": -1 if pids == 0 else pids,
+        "RestartPolicy": None if given["restart"] is None else flags.parse_policy(given["restart"]),
+    }
+    return _without_empty(fields)
+
+
+def _without_empty(fields: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if value}
+
+
+def _health_check(given: Given) -> dict[str, Any] | None:
+    check = {"Test": given["health_cmd"] and ["CMD-SHELL", given["health_cmd"]], "Retries": given["health_retries"]}
+    for name in HEALTH_TIMES:
+        text = given[f"health_{name.replace('-', '_')}"]
+        check[name.title().replace("-", "")] = flags.parse_duration(text, f"--health-{name}")
+    if given["no_healthcheck"] and any(check.values()):
+        fail("--no-healthcheck conflicts with --health-* options")
+    return {"Test": ["NONE"]} if given["no_healthcheck"] else _without_empty(check) or None
+
+
+def _networks(given: Given) -> dict[str, dict[str, Any]]:
+    """The EndpointSettings of each network, in the order of the flags. ``--ip`` and the like are for the first."""
+    first = [(key, given[key.replace("-", "_")]) for key in ("ip", "ip6", "mac-address")]
+    first += [("alias", alias) for alias in given["network_alias"]]
+    networks: dict[str, dict[str, Any]] = {}
+    for text in given["network"] or [""]:
+        pairs = ([] if networks else first) + (flags.parse_fields(text) if "=" in text else [("name", text)])
+        fields = dict(pairs)
+        if "name" not in fields or fields.keys() - {"name", "alias", "ip", "ip6", "mac-address"}:
+            fail(f"--network {text}: write NAME, or name=NAME with any of alias=, ip=, ip6= and mac-address=")
+        name = "bridge" if fields["name"] in ("", "default") else fields["name"]
+        if name in networks:
+            fail(f'network "{name}" is specified multiple times')
+        endpoint = {
+            "Aliases": [value for key, value in pairs if key == "alias"],
+            "IPAMConfig": _without_empty({"IPv4Address": fields.get("ip"), "IPv6Address": fields.get("ip6")}),
+            "MacAddress": fields.get("mac-address"),
+            "Links": given["link"] if not networks and name != "bridge" else None,
+        }
+        networks[name] = _without_empty(endpoint)
+    return networks
+
+
+def parse_bind(text: str) -> str:
+    """``SOURCE:TARGET[:OPTIONS]`` of ``--volume``, with a SOURCE that begins with . or ~ made absolute."""
+    if "" in text.split(":"):
+        fail(f"invalid spec: {text}: empty section between colons")
+    source, _, rest = text.partition(":")
+    return f"{_absolute(source)}:{rest}"
+
+
+def _absolute(source: str) -> str:
+    if not source.startswith((".", "~")):
+        return source
+    return os.path.abspath(os.path.expanduser(source))  # noqa: PTH100, PTH111 (pathlib fails for an unknown user)
+
+
+def parse_mount(text: str) -> dict[str, Any]:
+    """``type=bind|volume|tmpfs,source=...,target=...[,readonly]``, as the API's Mount."""
+    pairs = flags.parse_fields(text)
+    kind = dict(pairs).get("type", "volume")
+    mount: dict[str, Any] = {"Type": kind}
+    options: dict[str, Any] = {}
+    for key, value in pairs:
+        match key:
+            case "type" | "consistency":
+                pass
+            case "source" | "src":
+                mount["Source"] = _absolute(value)
+            case "target" | "destination" | "dst":
+                mount["Target"] = value
+            case "readonly" | "ro":
+                mount["ReadOnly"] = _boolean(key, value)
+            case "bind-create-src" | "bind-nonrecursive" | "volume-nocopy":
+                options[MOUNT_OPTIONS[key]] = _boolean(key, value)
+            case "bind-propagation" | "volume-subpath" | "image-subpath":
+                options[MOUNT_OPTIONS[key]] = value
+            case "bind-recursive" if value in ("enabled", "disabled"):
+                options["NonRecursive"] = value == "disabled"
+            case "volume-label":
+                options.setdefault("Labels", {}).update(flags.parse_pairs([value], f"--mount {text}"))
+            case "volume-driver":
+                options.setdefault("DriverConfig", {})["Name"] = value
+            case "volume-opt":
+                driver = options.setdefault("DriverConfig", {})
+                driver.setdefault("Options", {}).update(flags.parse_pairs([value], f"--mount {text}"))
+            case "tmpfs-size":
+                options["SizeBytes"] = flags.parse_size(value, key)
+            case "tmpfs-mode" if value and set(value) <= set("01234567"):
+                options["Mode"] = int(value, 8)
+            case _:
+                fail(f"--mount {text}: unknown option {key}{f'={value}' if '-' in key and value else ''}")
+        if "-" in key and not key.startswith(f"{kind}-"):
+            fail(f"--mount {text}: {key} is not for type {kind}")
+    if not mount.get("Target"):
+        fail(f"--mount {text}: target is required")
+    return mount | ({f"{kind.title()}Options": options} if options else {})
+
+
+def _boolean(name: str, value: str) -> bool:
+    if value and value not in BOOLEANS:
+        fail(f"--mount: invalid value for {name}: {value}: it is true or false")
+    return BOOLEANS.get(value, True)
