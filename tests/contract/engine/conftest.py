@@ -39,15 +39,17 @@ def eventually(condition: Callable[[], Any], seconds: float = 60) -> Any:
 
 
 class Node:
-    """A runtime with an engine, and the image busybox. ``flags`` are further flags of the runtime."""
+    """A runtime with an engine, and the image busybox. ``flags`` are further flags of the runtime; ``netns`` is
+    a network namespace for it."""
 
-    def __init__(self, *flags: str) -> None:
+    def __init__(self, *flags: str, netns: Path | None = None) -> None:
         self.base = Path(tempfile.mkdtemp(prefix="ke", dir="/tmp"))
         self.state_dir, self.log = self.base / "x", self.base / "log"
         self.endpoint, self.socket = f"unix://{self.base}/x/run/cri.sock", self.base / "x/run/docker.sock"
         self.host = f"unix://{self.socket}"
         self._number = claims.NetworkNumber()
         self.command = [
+            *(("nsenter", f"--net={netns}") if netns else ()),
             *(sys.executable, "-m", "cri_runtime", f"--root={self.base}/root", f"--state={self.base}/run"),
             *(f"--listen={self.endpoint}", f"--engine-dir={self.state_dir}", f"--bridge=ke{secrets.token_hex(3)}"),
             *(f"--pod-cidr=10.242.{self._number.value}.0/24", f"--cdi-spec-dirs={self.base}/cdi", *flags),
@@ -131,10 +133,15 @@ def _command_of(pid: int) -> bytes:
 
 
 @pytest.fixture(scope="session")
-def shared_node() -> Iterator[Node]:
+def make_node() -> type[Node]:
     if os.geteuid() != 0 or shutil.which("busybox") is None:
         pytest.skip("needs root, and busybox to make an image of")
-    node = Node()
+    return Node
+
+
+@pytest.fixture(scope="session")
+def shared_node(make_node: type[Node]) -> Iterator[Node]:
+    node = make_node()
     yield node
     node.close()
 
