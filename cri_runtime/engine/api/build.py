@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -71,6 +72,7 @@ def _start_of(request: web.Request) -> pb.BuildStart:
     args = _json(request, "buildargs", Map(Pointer(str))) or {}
     configs = decoded(request.headers.get("X-Registry-Config", ""))
     logins = {registry_of(address): login_of(each) for address, each in configs.items() if isinstance(each, dict)}
+    gateway = engine_of(request).networks.host_gateway([])
     return pb.BuildStart(
         dockerfile_path=query.get("dockerfile") or "Dockerfile",
         tags=[new_name(name, "") for name in query.getall("t", ()) if name],
@@ -82,7 +84,7 @@ def _start_of(request: web.Request) -> pb.BuildStart:
         pull=flag(request, "pull"),
         network="default" if network == "bridge" else network,
         logins={registry: login for registry, login in logins.items() if login},
-        hosts=query.getall("extrahosts", ()),
+        hosts=[re.sub(r"(?<=[:=])host-gateway\Z", gateway, each) for each in query.getall("extrahosts", ())],
         shm_bytes=min(max(number(request, "shmsize") or 0, 0), 1 << 62),
     )
 

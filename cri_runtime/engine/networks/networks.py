@@ -248,7 +248,7 @@ class Networks:
             return {}
         ips = [*dict.fromkeys(ip for network in member.networks for ip in member.ips(network))]
         more = [
-            (name, self._host_gateway(ips) if ip == endpoints.HOST_GATEWAY else ip)
+            (name, self.host_gateway(ips) if ip == endpoints.HOST_GATEWAY else ip)
             for name, ip in endpoints.extra_hosts(container)
         ]
         for alias, target, ip in self._linked(container, is_strict=False):
@@ -259,7 +259,7 @@ class Networks:
         texts = files.hosts(container, base, ips, more), files.resolv_conf(container.host, node, bool(member.dns))
         return dict(zip(files.NAMES, texts, strict=True))
 
-    def _host_gateway(self, ips: list[str]) -> str:
+    def host_gateway(self, ips: list[str]) -> str:
         """The machine's address in the default network, or else the one from which it reaches the container."""
         if pools := self.catalog.find(BRIDGE).pools:
             return str(pools[0]["Gateway"])

@@ -79,6 +79,11 @@ def test_only_the_named_stages_are_built_anew(buildx: Buildx, folder: Path) -> N
     assert f"writing image {(folder / 'id').read_text()}" in said
 
 
+def test_the_gateway_is_the_machines_address(buildx: Buildx) -> None:
+    check = "grep $(ip route | awk '/default/ {print $3}').machine /etc/hosts"
+    buildx("build", "--no-cache", "--add-host=machine:host-gateway", ".", dockerfile=f"FROM busybox\nRUN {check}")
+
+
 def test_a_failure_shows_its_step_and_its_line(buildx: Buildx) -> None:
     said = buildx("build", ".", dockerfile="FROM busybox\nRUN echo why; exit 3", code=1)
     assert " > [2/2] RUN echo why; exit 3:\n" in said

@@ -196,6 +196,7 @@ class _Services:
     async def _workers(self, request: bk.Empty, call: Call) -> bk.Workers:
         host = Platform.host()
         labels = {f"{_WORKER}.snapshotter": "overlayfs"}  # with it, buildx allows several platforms, and OCI archives
+        labels[f"{_WORKER}.moby.host-gateway-ip"] = self._engine.networks.host_gateway([])
         worker = bk.Worker(id="knarr", labels=labels, version=VERSION)
         worker.platforms.add(os=host.os, architecture=host.architecture, variant=host.variant)
         for name in architectures():
