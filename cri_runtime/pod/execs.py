@@ -153,6 +153,9 @@ class Execs:
         InvalidConfig for an unknown user."""
         home = self._world.container_home(container.record.id)
         env = ["TERM=xterm"] if tty and not container.record.tty else []
+        added, command = [*options.env, *command[: options.env_words]], command[options.env_words :]
+        if not command:
+            raise InvalidConfig("cmd", "must name a program")
         process: dict[str, Any] = {"args": command}
         if options.user:
             lower = await self._world.images.lower_dirs(container.record.image_id)
@@ -166,7 +169,7 @@ class Execs:
         if options.privileged:
             process |= dict.fromkeys(("bounding", "effective", "permitted"), self._world.available_capabilities)
             process["apparmor"] = ""
-        return Command(str(home), {**process, "env": [*env, *options.env]}, options.size, options.stays)
+        return Command(str(home), {**process, "env": [*env, *added]}, options.size, options.stays)
 
     async def open(
         self,

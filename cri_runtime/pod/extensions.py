@@ -81,6 +81,8 @@ class ExecOptions:
     """``USER[:GROUP]``, names or numbers."""
     cwd: str = ""
     env: tuple[str, ...] = ()
+    env_words: int = 0
+    """The number of words at the beginning of the command that are further variables. Metadata has room for few."""
     privileged: bool = False
     """It has all capabilities, and no AppArmor profile."""
     stays: bool = False
@@ -103,16 +105,17 @@ def exec_options(metadata: Iterable[tuple[str, Any]]) -> ExecOptions:
     text = dict(metadata).get(EXEC, "{}")
     try:
         given = json.loads(text)
-        switches = {name: given.pop(name, False) is True for name in ("privileged", "stays")}
         options = ExecOptions(given.pop("user", ""), given.pop("cwd", ""), tuple(given.pop("env", ())))
+        switches = {name: given.pop(name, False) is True for name in ("privileged", "stays")}
+        options = replace(options, env_words=max(given.pop("env_words", 0) | 0, 0), **switches)
     except (ValueError, TypeError, AttributeError):
         raise InvalidConfig(EXEC, f"is JSON with user, cwd and env, not {text!r}") from None
     texts = [options.user, options.cwd, *options.env]
     if given or not all(isinstance(value, str) and "\0" not in value for value in texts):
-        raise InvalidConfig(EXEC, "knows user, cwd and env, which are text, and privileged and stays")
+        raise InvalidConfig(EXEC, "knows user, cwd and env, which are text, and env_words, privileged and stays")
     if (options.cwd and not options.cwd.startswith("/")) or not all("=" in value for value in options.env):
         raise InvalidConfig(EXEC, "wants an absolute cwd, and NAME=VALUE in env")
-    return replace(options, privileged=switches["privileged"], stays=switches["stays"], size=terminal_size(metadata))
+    return replace(options, size=terminal_size(metadata))
 
 
 def is_at_once(metadata: Iterable[tuple[str, Any]]) -> bool:

@@ -29,6 +29,8 @@ CONFIG = {
 KEPT_S = 300.0
 """How long a command is remembered that has ended, or was never started."""
 RESIZE_PATIENCE_S = 10.0
+OPTIONS_BYTES_MAX = 6000
+"""The options travel as metadata, and too much of that ends the connection to the runtime."""
 NOT_FOUND, CANNOT_INVOKE, LOST = 127, 126, 255
 
 
@@ -112,6 +114,8 @@ class Execs:
             raise BadRequest("No exec command specified")
         _require_runnable(container)
         parse_keys(config["DetachKeys"])
+        if len(json.dumps(_differences(config))) > OPTIONS_BYTES_MAX:
+            raise BadRequest(f"User and WorkingDir of an exec must have fewer than {OPTIONS_BYTES_MAX} bytes")
         if _differences(config):
             self._runtime.require_ours("The user, environment, working directory or privileges of an exec")
         self._sweep()
@@ -193,7 +197,7 @@ class Execs:
         config, tty = command.config, command.config["Tty"]
         streams = command.streams if tap is not None else []
         has_input = tap is not None and config["AttachStdin"]
-        request = cri.ExecRequest(container_id=command.container.cri_id, cmd=config["Cmd"], tty=tty)
+        request = cri.ExecRequest(container_id=command.container.cri_id, cmd=[*_env(config), *config["Cmd"]], tty=tty)
         request.stdout, request.stderr = tty or STDOUT in streams, not tty and STDERR in streams
         request.stdin = has_input or not (request.stdout or request.stderr)  # CRI wants one stream at least
         metadata = [AT_ONCE, ("knarr-exec", json.dumps({**_differences(config), "stays": stays}))]
@@ -249,9 +253,13 @@ def failure_of(config: dict[str, Any], cause: str, has_run: bool) -> tuple[str, 
 
 def _differences(config: dict[str, Any]) -> dict[str, Any]:
     """Pure: how a command differs from the container's first process. CRI has no fields for that."""
-    env = [each for each in config["Env"] or () if "=" in each]
-    how = {"user": config["User"], "cwd": config["WorkingDir"], "env": env, "privileged": config["Privileged"]}
+    how = {"user": config["User"], "cwd": config["WorkingDir"], "privileged": config["Privileged"]}
+    how["env_words"] = len(_env(config))
     return {name: value for name, value in how.items() if value}
+
+
+def _env(config: dict[str, Any]) -> list[str]:
+    return [each for each in config["Env"] or () if "=" in each]
 
 
 def _line(command: Exec) -> str:

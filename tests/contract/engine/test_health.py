@@ -7,7 +7,7 @@ from typing import Any
 
 import docker
 
-MS = 10**6
+MS, HOUR = 10**6, 3600 * 10**9
 
 
 def health(container: Any) -> dict[str, Any]:
@@ -16,14 +16,18 @@ def health(container: Any) -> dict[str, Any]:
 
 
 def run(client: docker.DockerClient, image: str = "busybox", **check: Any) -> Any:
-    return client.containers.run(image, ["sleep", "600"], detach=True, network_mode="none", healthcheck=check)
+    """A running container. docker-py would drop StartInterval."""
+    config = {"Image": image, "Cmd": ["sleep", "600"], "Healthcheck": check, "HostConfig": {"NetworkMode": "none"}}
+    container = client.containers.get(client.api.create_container_from_config(config)["Id"])
+    container.start()
+    return container
 
 
 def test_the_verdict_follows_the_test_also_with_a_new_engine(
     node: Any, client: docker.DockerClient, eventually: Callable[..., Any]
 ) -> None:
     container = run(
-        client, test="cat /ok", interval=100 * MS, retries=2, start_period=600_000 * MS, start_interval=100 * MS
+        client, Test=["CMD-SHELL", "cat /ok"], Interval=100 * MS, Retries=2, StartPeriod=HOUR, StartInterval=100 * MS
     )
     eventually(lambda: len(health(container)["Log"]) > 2)
     assert (health(container)["Status"], health(container)["FailingStreak"]) == ("starting", 0)
@@ -42,14 +46,7 @@ def test_the_verdict_follows_the_test_also_with_a_new_engine(
 
 
 def test_a_slow_test_is_killed(client: docker.DockerClient, eventually: Callable[..., Any]) -> None:
-    container = run(
-        client,
-        test=["CMD", "sleep", "500"],
-        interval=600_000 * MS,
-        timeout=50 * MS,
-        start_period=1000 * MS,
-        start_interval=500 * MS,
-    )
+    container = run(client, Test=["CMD", "sleep", "500"], Timeout=50 * MS, StartPeriod=HOUR, StartInterval=300 * MS)
     result = eventually(lambda: health(container)["Log"])[0]
     assert (result["ExitCode"], result["Output"]) == (-1, "Health check exceeded timeout (50ms)")
     eventually(lambda: len(container.top()["Processes"]) == 1)
@@ -60,7 +57,7 @@ def test_an_images_check_is_completed_or_turned_off_by_flags(
 ) -> None:
     (tmp_path / "Dockerfile").write_text("FROM busybox\nHEALTHCHECK --interval=1h --retries=1 CMD exit 7\n")
     node.ctl("image", "build", "--tag", "checked", str(tmp_path))
-    checked, unchecked = run(client, "checked", interval=50 * MS), run(client, "checked", test=["NONE"])
+    checked, unchecked = run(client, "checked", Interval=50 * MS), run(client, "checked", Test=["NONE"])
     eventually(lambda: health(checked)["Status"] == "unhealthy")
     assert health(checked)["Log"][0]["ExitCode"] == 7
     assert "Health" not in client.api.inspect_container(unchecked.id)["State"]

@@ -150,8 +150,8 @@ def test_an_exec_has_its_streams_settings_and_exit_code(client: docker.DockerCli
     container = run(client)
     script = "echo $(id -u):$(id -g) $PWD $A ${#LONG}; echo bad >&2; exit 3"
     env = {"A": "ä", "LONG": "x" * 100_000}
-    result = container.exec_run(["sh", "-c", script], user="5:6", workdir="/bin", environment=env, demux=True)
-    assert result == (3, ("5:6 /bin ä 100000\n".encode(), b"bad\n"))
+    result = container.exec_run(["sh", "-c", script], user="5:6", workdir="/dev", environment=env, demux=True)
+    assert result == (3, ("5:6 /dev ä 100000\n".encode(), b"bad\n"))
     assert actions(client, container)[2:] == [f"exec_create: sh -c {script}", f"exec_start: sh -c {script}", "exec_die"]
     connection = container.exec_run("wc -c", stdin=True, socket=True).output
     connection._sock.sendall(b"four")

@@ -366,6 +366,7 @@ def test_an_exec_accepts_options_beyond_cri() -> None:
         '{"user": 1}',
         '{"root": "yes"}',
         '{"env": 1}',
+        '{"env_words": "1"}',
         '{"user": "a\\u0000"}',
     ],
 )
