@@ -107,6 +107,8 @@ class _Program:
                 failures = failures + 1 if code else 0
                 if code:
                     log.warning("aftercare failed", extra={"program": " ".join(self._command), "exit_code": code})
+                if code < 0:  # it was killed, so the next one may well work
+                    failures = 1
                 if failures > 1:
                     self._refuse_waiting()
                     await asyncio.sleep(min(2.0 ** (failures - 2), AGAIN_S_MAX))

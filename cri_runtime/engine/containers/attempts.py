@@ -4,6 +4,7 @@ CRI starts a container only once. So each start is a new attempt: a pod sandbox 
 takes over the writable layer of the attempt before.
 """
 
+import asyncio
 import json
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -115,7 +116,7 @@ class Attempts:
         try:
             places = [(target, await self.volumes.mount(name, container.id)) for target, name in names.items()]
             if empty := [(target, place) for target, place in places if not any(Path(place).iterdir())]:
-                await fill_volumes(spec, empty)
+                await asyncio.to_thread(fill_volumes, spec, empty)
         finally:
             await self._unmount_volumes(container)
 

@@ -224,15 +224,23 @@ class Containers(Lifecycle):
                 await self._runtime.cri.Version(cri.VersionRequest())
                 await asyncio.gather(*map(self.observe, running))
             async for event in self._runtime.cri.GetContainerEvents(cri.GetEventsRequest()):
-                container = self._table.get(event.pod_sandbox_status.metadata.uid)
-                is_end = event.container_event_type == cri.CONTAINER_STOPPED_EVENT
-                if container and is_end and event.container_id == container.cri_id:
-                    self.spawn(container, self.observe(container))
-                elif container and is_end and event.container_id == container.sandbox_id:
-                    container.is_prepared = False  # another client has stopped its sandbox
+                if event.container_event_type in (cri.CONTAINER_STOPPED_EVENT, cri.CONTAINER_DELETED_EVENT):
+                    self._on_end(event.container_id, event.container_event_type == cri.CONTAINER_DELETED_EVENT)
         except CallFailed as err:
+            if err.code == "RESOURCE_EXHAUSTED":
+                raise OSError("events of the runtime were lost; the next engine looks at all containers") from err
             return f"the runtime is gone: {err.details}"
         return "the runtime has stopped"
+
+    def _on_end(self, id: str, is_removed: bool) -> None:
+        """A CRI container or a sandbox has ended or was removed, by the engine or by another client."""
+        for container in self._table.values():
+            if id == container.cri_id:
+                self.spawn(container, self.observe(container))
+            elif id == container.sandbox_id:
+                container.is_prepared = False
+                if is_removed:
+                    self.spawn(container, self.lose(container, id))
 
 
 def is_for(image: dict[str, Any], platform: str) -> bool:

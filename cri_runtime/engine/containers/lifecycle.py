@@ -105,6 +105,7 @@ class Lifecycle:
             await self._attempts.prepare(container)
             for observer in self.observers:
                 await observer.before_start(container)
+            container.save_state()  # the next engine must know ports and restarts of a container that it finds running
             await self._attempts.start(container)
         except FAILURES as err:
             text, state.exit_code = start_failure(str(worded(err)), container.command[0])
@@ -371,7 +372,15 @@ class Lifecycle:
         finally:
             container.is_removing = False
 
+    async def lose(self, container: Container, sandbox_id: str) -> None:
+        """Remove a container whose sandbox another client of the runtime has removed."""
+        await self.observe(container)
+        async with container.lock:
+            if container.id in self._table and container.sandbox_id == sandbox_id:
+                await self._remove(container, container.host["AutoRemove"])
+
     async def _remove(self, container: Container, with_volumes: bool) -> None:
+        self._forget_restart(container)
         await self.discard(container, with_volumes)
         for observer in self.observers:
             observer.removed(container)
