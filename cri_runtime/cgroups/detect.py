@@ -8,6 +8,7 @@ from cri_runtime.cgroups.v2 import V2
 from cri_runtime.cgroups.watched import Watched
 
 V1_CONTROLLERS = ("cpu", "cpuacct", "cpuset", "memory", "devices", "pids", "hugetlb", "freezer")
+TOP = Path("/sys/fs/cgroup")
 NO_CGROUPS = "knarr-no-cgroups"
 """The name of the tmpfs that a cluster without root has on /sys/fs/cgroup, if its user has no cgroup."""
 
@@ -16,7 +17,7 @@ def detect(mountinfo: Path = Path("/proc/self/mountinfo")) -> Cgroups:
     """The host's cgroups, by what is mounted. Raises CgroupError when there are none."""
     mounts = mountinfo.read_text(errors="surrogateescape")
     if f" - tmpfs {NO_CGROUPS} " in mounts:
-        return Watched(Path("/sys/fs/cgroup"))
+        return Watched(TOP)
     tops, unified = parse(mounts)
     if "memory" in tops:
         return V1(tops, unified)
@@ -33,7 +34,9 @@ def parse(mountinfo: str) -> tuple[dict[str, Path], Path | None]:
         before, _, after = line.partition(" - ")
         where = Path(before.split()[4].replace("\\040", " "))
         fstype, _, options = after.split()[:3]
-        if fstype == "cgroup2":
+        if fstype == "cgroup2" and where == TOP:  # it covers all that was mounted there before
+            tops, unified = {}, where
+        elif fstype == "cgroup2":
             unified = unified or where
         elif fstype == "cgroup":
             for controller in V1_CONTROLLERS:

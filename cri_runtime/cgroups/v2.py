@@ -161,6 +161,8 @@ class V2:
 def _is_wanted(file: Path, value: str) -> bool:
     """Whether to write a limit. A user's cgroup may lack the controller: a share or "no limit" is left out then, and
     any other limit raises CgroupError."""
+    if file.name == "memory.oom.group":  # the kubelet sets it for every container, also where memory has no controller
+        return file.exists()
     if not RIGHTS.is_confined or file.exists():
         return True
     if file.name == "cpu.weight" or value.split()[:1] == ["max"] or (file.name.startswith("hugetlb.") and value == "0"):
