@@ -24,8 +24,8 @@ EXEC_START = {"Detach": bool, "Tty": bool, "ConsoleSize": [int]}
 @routes.post("/containers/{name}/attach")
 async def attach(request: web.Request) -> web.StreamResponse:
     """Join a client to a container, which may not have started yet."""
-    container = container_of(request)
     await request.read()
+    container = container_of(request)
     async with (
         engine_of(request).streams.attached(container, _attach_of(request, default=False)) as serve,
         bare(request, container.config["Tty"]) as client,

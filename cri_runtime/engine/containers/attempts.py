@@ -102,7 +102,7 @@ class Attempts:
         mounts = []
         for index, each in enumerate(with_shm(container)):
             if each.kind == "volume":
-                source = _below(Path(await self.volumes.mount(each.name, container.id)), each.subpath)
+                source = part_of_volume(Path(await self.volumes.mount(each.name, container.id)), each.subpath)
             elif not (source := _tmpfs_place(container, index) if each.kind == "tmpfs" else Path(each.source)).exists():
                 source.mkdir(parents=True)
             mounts.append(replace(each, source=str(source)))
@@ -166,7 +166,7 @@ def _group_ids(container: Container, spec: dict[str, Any]) -> list[int]:
     return ids
 
 
-def _below(volume: Path, subpath: str) -> Path:
+def part_of_volume(volume: Path, subpath: str) -> Path:
     """A part of a volume. Containers write its links, so they must not lead out. Raises NotFound, BadRequest."""
     place = (volume / subpath).resolve()
     if not place.is_relative_to(volume.resolve()):

@@ -7,15 +7,13 @@ opens that connection before the program runs, so no byte is lost. Each client w
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Collection
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 
 from cri_runtime.engine.containers.record import Container
 from cri_runtime.engine.errors import FAILURES
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.streams.links import AT_ONCE, linked
-from cri_runtime.engine.streams.logs import Wanted, read_log
 from cri_runtime.engine.streams.taps import Client, Tap, first, pass_input
-from knarr.streams.channels import STDERR, STDOUT
 from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
@@ -73,7 +71,9 @@ class Console:
         """All output from now on, until the end of the run."""
         self._taps.append(tap := Tap(streams))
         try:
-            if self._cri_id:
+            if self._cri_id and not (self._running.is_set() or self._is_open):  # too late to attach before the start
+                await first(self._running.wait(), self.ended.wait())
+            if self._cri_id and not self.ended.is_set():
                 self._open()
                 await self._opened.wait()
             yield tap
@@ -109,8 +109,12 @@ class Console:
 
     # --- the output
 
+    @property
+    def _is_open(self) -> bool:
+        return not (self._feed is None or self._feed.done() or self._unwanted.is_set())
+
     def _open(self) -> None:
-        if self._feed is None or self._feed.done() or self._unwanted.is_set():
+        if not self._is_open:
             self._opened, self._unwanted = asyncio.Event(), asyncio.Event()
             self._feed = asyncio.create_task(self._read(self._opened, self._unwanted), name="output")
 
@@ -118,11 +122,6 @@ class Console:
         """Copy the output to the taps. This task always connects: the container would wait for an unused URL."""
         request = cri.AttachRequest(container_id=self._cri_id, stdout=True, stderr=not self._tty, tty=self._tty)
         try:
-            if not (self._runtime.is_ours or self._running.is_set()):  # containerd attaches only to what runs
-                if not self._container.config["OpenStdin"]:
-                    return await first(self._copy(self._logged(opened), unwanted), unwanted.wait())
-                opened.set()
-                await first(self._running.wait(), unwanted.wait())
             url = (await self._runtime.cri.Attach(request, metadata=[AT_ONCE])).url
             opened.set()
             async with linked(url) as link:
@@ -138,12 +137,3 @@ class Console:
         async for stream, data in output:
             for tap in list(self._taps) if not unwanted.is_set() else ():
                 await tap.put(stream, data)
-
-    async def _logged(self, opened: asyncio.Event) -> AsyncIterator[tuple[int, bytes]]:
-        """The output as the log gets it, line by line."""
-        with suppress(OSError):
-            self._container.log_path.touch(0o640)
-        async for batch in read_log(self._container.log_path, Wanted((STDOUT, STDERR), tail=0), self.ended):
-            opened.set()
-            for entry in batch:
-                yield entry

@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager, AsyncExitStack, ExitStack, asyncc
 from pathlib import Path
 from typing import Any, BinaryIO, TypeVar
 
-from cri_runtime.engine.containers.attempts import _below
+from cri_runtime.engine.containers.attempts import part_of_volume
 from cri_runtime.engine.containers.record import Container
 from cri_runtime.engine.containers.views import timestamp
 from cri_runtime.engine.errors import BadRequest, EngineError, NotFound
@@ -73,7 +73,7 @@ class Files:
             if mount.kind == "volume":
                 volume = await self._volumes.mount(mount.name, holder := f"{container.id}-files")
                 stack.push_async_callback(self._volumes.unmount, mount.name, holder)
-                source = _below(Path(volume), mount.subpath)
+                source = part_of_volume(Path(volume), mount.subpath)
             if mount.kind != "tmpfs" and source.exists():
                 binds.append((str(source), mount.target, mount.readonly))
         return await _entered(stack, merged(spec, binds, writable=not container.host["ReadonlyRootfs"]))

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -19,7 +19,6 @@ from cri_runtime.engine.streams.files import Files
 from cri_runtime.engine.streams.logs import Wanted, read_log
 from cri_runtime.engine.streams.taps import Client, Tap, first
 from cri_runtime.engine.volumes import Volumes
-from knarr.rpc.calls import CallFailed
 
 SAMPLE_S = 1.0
 
@@ -122,11 +121,11 @@ class Streams:
     async def stats_of(self, container: Container) -> AsyncGenerator[dict[str, Any], None]:
         """Docker's stats, now and then each second, until the container is removed."""
         cgroups, has_network = detect(), container.host["NetworkMode"] != "host"
-        before = usage.sample(cgroups, {}, has_network)
+        before = usage.sample(cgroups, "", 0, has_network)
         removed = self._containers.wait(container, "removed")
         try:
             while not removed.done():
-                now = usage.sample(cgroups, await self._info(container), has_network)
+                now = usage.sample(cgroups, container.cgroup, container.pid, has_network)
                 names = {"name": f"/{container.name}", "id": container.id}
                 yield {**now, "preread": before["read"], "precpu_stats": before["cpu_stats"], **names}
                 before = now
@@ -137,12 +136,6 @@ class Streams:
     async def top(self, container: Container, ps_args: str) -> dict[str, Any]:
         """The processes in a container's cgroup. Others may share its process namespace, and do not count."""
         require_running(container)
-        cgroup = usage.cgroup_of(await self._info(container))
-        processes = await usage.top(detect().pids(cgroup) if cgroup else [], ps_args)
+        processes = await usage.top(detect().pids(container.cgroup) if container.cgroup else [], ps_args)
         self._containers.announce(container, "top")
         return processes
-
-    async def _info(self, container: Container) -> dict[str, Any]:
-        with suppress(CallFailed):  # it is being removed
-            return (await self._runtime.status(container.cri_id))[1] if container.is_running else {}
-        return {}

@@ -28,19 +28,9 @@ IO_LISTS = (
 )
 
 
-def cgroup_of(info: dict[str, Any]) -> str:
-    """The cgroup of a running container, from its verbose status; empty if it has ended."""
-    if "cgroup" in info:
-        return str(info["cgroup"])
-    rows = [line.split(":", 2) for line in read(f"/proc/{info.get('pid', 0)}/cgroup").splitlines()]
-    paths = {controllers: path for _, controllers, path in rows}
-    return paths.get("memory") or paths.get("", "")
-
-
-def sample(cgroups: Cgroups, info: dict[str, Any], has_network: bool) -> dict[str, Any]:
-    """Docker's stats of this moment. ``info``: the verbose status; empty for a container that does not run."""
-    cgroup = cgroup_of(info) if info.get("pid") else ""
-    usage = cgroups.usage(cgroup) if cgroup else None
+def sample(cgroups: Cgroups, cgroup: str, pid: int, has_network: bool) -> dict[str, Any]:
+    """Docker's stats of this moment. ``pid``: the container's first process; 0 if it does not run."""
+    usage = cgroups.usage(cgroup) if cgroup and pid else None
     counters = cgroups.counters(cgroup) if usage else {}
     blkio: dict[str, Any] = {f"{name}_recursive": None for name in IO_LISTS}
     stats = {"read": timestamp(time.time_ns() if usage else 0), "pids_stats": {}, "blkio_stats": blkio, "num_procs": 0}
@@ -51,7 +41,7 @@ def sample(cgroups: Cgroups, info: dict[str, Any], has_network: bool) -> dict[st
     blkio |= parse_io(read(f"{directory}/io.stat") if directory else "")
     limit = {"limit": counters["threads_max"]} if "threads_max" in counters else {}
     stats |= {"pids_stats": {"current": usage.pids, **limit}, "memory_stats": _memory(usage, counters)}
-    networks = parse_devices(read(f"/proc/{info['pid']}/net/dev")) if has_network else {}
+    networks = parse_devices(read(f"/proc/{pid}/net/dev")) if has_network else {}
     return stats | ({"networks": networks} if networks else {})
 
 

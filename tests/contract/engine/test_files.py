@@ -86,9 +86,11 @@ def test_changes_and_export_show_the_layers_without_mounts(client: docker.Docker
     assert container.diff() is None
     container.start()
     container.exec_run("sh -c 'rm /bin/wc; touch /new /data/hidden'")
-    changes = [{"Path": "/bin", "Kind": 0}, {"Path": "/bin/wc", "Kind": 2}, {"Path": "/new", "Kind": 1}]
+    changes = [
+        {"Path": path, "Kind": kind} for path, kind in (("/new", 1), ("/usr", 0), ("/usr/bin", 0), ("/usr/bin/wc", 2))
+    ]
     for change in (container.kill, container.remove):
         assert container.diff() == changes
         names = set(opened(container.export()).getnames())
-        assert {"new", "bin/sh"} <= names and not {"bin/wc", "data/hidden", "proc/1"} & names
+        assert {"new", "usr/bin/sh"} <= names and not {"usr/bin/wc", "data/hidden", "proc/1"} & names
         change()
