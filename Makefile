@@ -9,7 +9,7 @@ PROTOS := $(wildcard protos/*/*.proto)
 # Where this is set, every process that is started here would compile its modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo demo-page check test test-versions judges test-guest test-machine test-kernels test-upgrade test-lessons test-browser test-why lint bench sim differential differential-cri chaos chaos-cri soak soak-machines protos clean
+.PHONY: help demo demo-page check test test-versions judges test-guest test-machine test-kernels test-upgrade test-lessons test-browser test-why test-compose lint bench sim differential differential-cri chaos chaos-cri soak soak-machines protos clean
 
 help:
 	@echo 'make demo          install everything and run the demo (root)'
@@ -24,6 +24,7 @@ help:
 	@echo 'make test-lessons  run the commands of all lessons, also of those with several machines (root)'
 	@echo 'make test-browser  test the page of ctl ui in Chromium, and install it if it is missing (root)'
 	@echo 'make test-why      break a cluster in many ways, and check what ctl why says and suggests (root)'
+	@echo 'make test-compose  run twenty Compose projects with ctl compose, and with docker compose if it is installed (root)'
 	@echo 'make sim           simulate Raft clusters, SEEDS=1000 from FROM=0'
 	@echo 'make differential  compare the store with etcd by random requests, SEEDS=1000 times'
 	@echo 'make differential-cri  the same for the node runtime and containerd (root)'
@@ -107,6 +108,11 @@ test-browser: $(VENV)/tests
 # Each answer has to name the cause in its first line, and its first step is run. The steps wait for back-offs: minutes.
 test-why: $(VENV)/tests
 	KNARR_TEST_WHY=1 $(BIN)/python -m pytest -s tests/e2e/cluster/test_why.py
+
+# KNARR_TEST_PLUGINS=DIR names a directory with docker-compose and docker-buildx, if docker does not find them itself.
+test-compose: $(VENV)/tests
+	@tests/judges.sh redis-server:redis-server pg_ctlcluster:postgresql
+	KNARR_TEST_COMPOSE=1 $(BIN)/python -m pytest -v tests/contract/engine/test_compose.py
 
 # Each seed decides one cluster's life; a failing one replays exactly.
 SEEDS ?= 1000

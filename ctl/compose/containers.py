@@ -11,6 +11,7 @@ from ctl.compose.fields import Data
 from ctl.compose.project import Project
 from ctl.container.attached import execute
 from ctl.container.engine import Client
+from ctl.container.listing import name_of
 from ctl.errors import fail
 from ctl.printable import printable
 
@@ -23,7 +24,7 @@ class Container:
     def __init__(self, summary: Data) -> None:
         self.summary, self.labels = summary, summary["Labels"]
         self.id, self.path = summary["Id"], f"/containers/{summary['Id']}"
-        self.name: str = min(summary["Names"], key=lambda name: name.count("/"))[1:]  # the others are links
+        self.name = name_of(summary)
         self.service: str = self.labels.get(SERVICE, "")
         self.number = int(self.labels.get(NUMBER) or 0)
         self.is_up = summary["State"] in UP

@@ -139,7 +139,11 @@ def _listed(value: Any) -> Any:
 
 
 def _words(value: Any) -> Any:
-    return shlex.split(value) if isinstance(value, str) else value
+    if not isinstance(value, str):
+        return value
+    if "\u00a0" in value.partition(" ")[0]:
+        raise ValueError("a no-break space (U+00A0) follows the program's name: replace it by a blank")
+    return shlex.split(value)
 
 
 def _short(key: str) -> Callable[[Any], Any]:

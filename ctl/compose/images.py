@@ -61,7 +61,7 @@ def build(context: Any, project: Project, names: Sequence[str], flags: Sequence[
             names += [other] if other not in names else []
     for name in TopologicalSorter(graph).static_order():
         say(f"Image {project.image_of(name)} Building")
-        for key in services[name]["build"].keys() & {"extra_hosts", "shm_size", "ulimits", "privileged"}:
+        for key in services[name]["build"].keys() & {"shm_size", "ulimits", "privileged"}:
             say(f"Warning: the builder ignores build.{key}")
         with tempfile.TemporaryDirectory() as scratch:
             words = ["build", *_words(project, name, services[name], Path(scratch)), *flags]
@@ -84,6 +84,7 @@ def _words(project: Project, name: str, service: Any, scratch: Path) -> list[str
     words += [f"--label={key}={value}" for key, value in labels.items()]
     words += [f"--{key}={build[key]}" for key in ("target", "network") if build.get(key)]
     words += [f"--{key.replace('_', '-')}" for key in ("no_cache", "pull") if build.get(key)]
+    words += [f"--add-host={host}" for host in build.get("extra_hosts", ())]
     words += [f"--ssh={agent}" for agent in build.get("ssh", ())]
     words += [f"--platform={service.get('platform') or ','.join(build.get('platforms', ()))}"]
     for key, place in build.get("additional_contexts", {}).items():

@@ -12,6 +12,7 @@ from ctl.compose.fields import Data
 from ctl.compose.group import INDEX, SERVICES, Session, compose_command
 from ctl.compose.logs import Logs
 from ctl.compose.project import RESOURCES
+from ctl.container.listing import row_of
 from ctl.errors import fail
 from ctl.parsing import cli
 from ctl.printing import rows
@@ -44,8 +45,6 @@ def ps(
 
 
 def _row(session: Session, container: Container) -> Data:
-    from ctl.container.listing import row_of
-
     state = session.client.get(f"{container.path}/json")["State"]
     publishers = [
         {

@@ -43,7 +43,7 @@ def _closing_brace(text: str, start: int) -> int:
 def _value(expression: str, variables: Mapping[str, str], warn: Warn) -> str:
     """The value of what stands between the braces."""
     if not (match := _BRACED.fullmatch(expression)):
-        raise ValueError(f"invalid interpolation format ${{{expression}}}: write $$ to leave it to the container")
+        raise ValueError("invalid interpolation format: write ${NAME} or ${NAME:-default}, and $$ for a dollar sign")
     name, colon, operator, word = match.groups()
     value = variables.get(name)
     is_set = bool(value) if colon else value is not None

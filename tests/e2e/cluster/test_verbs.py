@@ -331,3 +331,54 @@ def test_the_programs_in_the_docs_run(cluster: Any, tmp_path: Path, language: st
         )
         assert (done.returncode, done.stderr) == (0, "")
         assert f"from-{'node' if language == 'js' else 'python'} greeting\n" in done.stdout
+
+
+COMPOSE_FILE = """
+x-python: &python {image: "python:host", stop_grace_period: 1s}
+services:
+  seed:
+    <<: *python
+    command: sh -c 'echo "$$(echo $$WORD)" > /data/note'
+    environment: {WORD: seeded}
+    volumes: [data:/data]
+  site:
+    <<: *python
+    command: python3 -m http.server 8000 --directory /srv
+    ports: ["8081:8000"]
+    volumes: [data:/srv/data, ./page.txt:/srv/page.txt]
+    secrets: [{source: key, target: /srv/key}]
+    healthcheck: {test: test -s /srv/data/note, interval: 1s}
+    depends_on: {seed: {condition: service_completed_successfully}}
+    networks: {default: {aliases: [backend]}}
+  visitor:
+    <<: *python
+    command: [python3, /visit.py]
+    configs: [{source: visit, target: /visit.py}]
+volumes: {data: }
+secrets: {key: {file: key.txt}}
+configs:
+  visit:
+    content: |
+      import time, urllib.request as web
+      places = "site:8000/data/note", "backend:8000/page.txt", "site-published:8081/key"
+      while True:
+          try:
+              pages = [web.urlopen(f"http://{place}", timeout=2).read() for place in places]
+              print(*b"".join(pages).decode().split(), flush=True)
+          except OSError:
+              pass
+          time.sleep(0.5)
+"""
+
+
+def test_a_converted_compose_project_runs(cluster: Any, eventually: Callable[..., Any], tmp_path: Path) -> None:
+    for name, text in {"compose.yaml": COMPOSE_FILE, "page.txt": "page\n", "key.txt": "key\n"}.items():
+        (tmp_path / name).write_text(text)
+    cluster.ctl("compose", "--project-directory", str(tmp_path), "convert", "-o", str(tmp_path / "app.yaml"))
+    cluster.ctl("create", "namespace", "converted")
+    try:
+        cluster.ctl("-n", "converted", "apply", "-f", str(tmp_path / "app.yaml"))
+        logs = ("-n", "converted", "logs", "deployment/visitor")
+        eventually(lambda: "seeded page key" in cluster.run(*logs).stdout or None, "the visitor's line", 120)
+    finally:
+        cluster.ctl("delete", "namespace", "converted")

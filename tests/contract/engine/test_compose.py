@@ -1,0 +1,136 @@
+"""Compose projects of usual shapes go up and down on the engine, with ``ctl compose`` and with ``docker compose``.
+
+Each file of ``projects/`` has one project: a description, then its files, each after a line ``-- NAME``. The file
+``steps`` has shell commands with their output. A command after ``~`` is repeated until it prints that output.
+
+``make test`` runs a few projects, and ``make test-compose`` all of them.
+"""
+
+import json
+import os
+import re
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+PROJECTS = {path.stem: path.read_text() for path in sorted(Path(__file__).with_name("projects").glob("*.txt"))}
+QUICK = {"ctl": ("changes", "secrets", "tests"), "docker": ("networks",)}
+CASES = [
+    (program, name)
+    for program, quick in QUICK.items()
+    for name in (PROJECTS if os.environ.get("KNARR_TEST_COMPOSE") else quick)
+]
+POSTGRES = max(Path("/usr/lib/postgresql").glob("*/bin/postgres"), default=Path("/no/bin/postgres")).parents[1]
+IMAGES = {
+    "busybox": [],
+    "nginx": ["nginx"],
+    "python": [str(Path(sys.executable).with_name("python"))],
+    "redis": ["redis-server", "redis-cli"],
+    "postgres": [
+        *(f"{POSTGRES}/bin/{name}" for name in ("postgres", "initdb", "psql", "pg_isready")),
+        *(f"--include={POSTGRES}/lib/{name}.so" for name in ("plpgsql", "dict_snowball")),
+        *(f"--include=/usr/share/{name}" for name in (f"postgresql/{POSTGRES.name}", "zoneinfo/UTC")),
+    ],
+}
+"""The arguments of ``ctl image from-host`` for each image ``sample/NAME``. All have busybox, too."""
+
+
+class Shell:
+    """Runs commands in a project's directory. Its command ``compose`` is ``program``."""
+
+    def __init__(self, base: Path, name: str, program: list[str], host: str) -> None:
+        self.directory = base / f"sample-{name}"
+        parts = re.split(r"^-- (\S+)\n", PROJECTS[name], flags=re.MULTILINE)
+        for path, text in zip(parts[1::2], parts[2::2], strict=True):
+            (self.directory / path).parent.mkdir(parents=True, exist_ok=True)
+            (self.directory / path).write_text(text)
+        plugins = os.environ.get("KNARR_TEST_PLUGINS")
+        (base / "config.json").write_text(json.dumps({"cliPluginsExtraDirs": [plugins] if plugins else []}))
+        self.environment = {**os.environ, "DOCKER_HOST": host, "DOCKER_CONFIG": str(base)}
+        self.program = program
+
+    def run(self, command: str) -> subprocess.CompletedProcess[str]:
+        script = f'compose() {{ {shlex.join(self.program)} "$@"; }}; {command}'
+        options = {"cwd": self.directory, "env": self.environment, "stdin": subprocess.DEVNULL}
+        done = subprocess.run(["bash", "-c", script], capture_output=True, text=True, **options)
+        done.stdout = done.stdout.replace("\x1b[2K", "")  # docker compose 2 erases the line before each line of a log
+        return done
+
+    def expect(self, command: str, output: str = "", seconds: float = 0) -> None:
+        deadline = time.monotonic() + seconds
+        while ((done := self.run(command)).returncode or done.stdout != output) and time.monotonic() < deadline:
+            time.sleep(0.2)
+        if (done.returncode, done.stdout) != (0, output):
+            logs = self.run("compose ps --all; compose logs --tail 20").stdout
+            pytest.fail(f"{command}\nexited with {done.returncode}, printed {done.stdout!r}\n{done.stderr}\n{logs}")
+
+    def follow_steps(self) -> None:
+        steps = (self.directory / "steps").read_text()
+        for sign, command, output in re.findall(r"^([$~]) (.*)\n((?:(?![$~] ).*\n)*)", steps, re.MULTILINE):
+            self.expect(command, output, 60 if sign == "~" else 0)
+
+
+def shell_of(node, client, base: Path, program: str, name: str) -> Shell:
+    """Write a project's files and make its images. Skips the test if a program is missing."""
+    ctl = [sys.executable, "-m", "ctl", f"--runtime-endpoint={node.endpoint}", f"--state-dir={node.state_dir}"]
+    shell = Shell(base, name, [*(ctl if program == "ctl" else ["docker"]), "compose"], node.host)
+    if program == "docker" and shell.run("compose version").returncode:
+        pytest.skip("needs docker compose; KNARR_TEST_PLUGINS names a directory with docker-compose")
+    for image in set(re.findall(r"sample/(\w+)", PROJECTS[name])):
+        if not all(map(shutil.which, IMAGES[image][:1])):
+            pytest.skip(f"needs {image}")
+        if not client.images.list(f"sample/{image}"):
+            node.ctl("image", "from-host", *IMAGES[image], "busybox", f"--tag=sample/{image}")
+    return shell
+
+
+def remains_of(client) -> list[str]:
+    filters = {"label": "com.docker.compose.project"}
+    kinds = (
+        client.containers.list(all=True),
+        client.networks.list(filters=filters),
+        client.volumes.list(filters=filters),
+    )
+    return [each.name for kind in kinds for each in kind]
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(("program", "name"), CASES)
+def test_a_project_goes_up_works_and_goes_down(node, client, tmp_path, program, name):
+    shell = shell_of(node, client, tmp_path, program, name)
+    shell.follow_steps()
+    shell.expect("compose down --volumes --remove-orphans --rmi local")
+    assert remains_of(client) == []
+
+
+@pytest.mark.parametrize(("first", "second"), [("ctl", "docker"), ("docker", "ctl")])
+def test_each_program_sees_and_removes_the_project_of_the_other(node, client, tmp_path, first, second):
+    one, other = (shell_of(node, client, tmp_path, program, "volumes") for program in (first, second))
+    one.expect("compose up -d")
+    other.expect("compose ps --format '{{.Name}}'", "sample-volumes-reader-1\nsample-volumes-writer-1\n")
+    other.expect("cd / && compose -p sample-volumes down --volumes")
+    assert remains_of(client) == []
+
+
+def test_ctrl_c_stops_the_containers_of_an_attached_up(node, client, tmp_path):
+    shell = shell_of(node, client, tmp_path, "ctl", "changes")
+    with subprocess.Popen([*shell.program, "up"], cwd=shell.directory, stdout=subprocess.PIPE, text=True) as up:
+        assert up.stdout.readline().split() == ["db-1", "|", "begun"]
+        up.send_signal(signal.SIGINT)
+        assert up.wait(60) == 130
+    assert client.containers.list() == []
+
+
+def test_a_container_goes_on_if_the_engine_refuses_its_replacement(node, client, tmp_path):
+    shell = shell_of(node, client, tmp_path, "ctl", "changes")
+    shell.expect("compose up -d db")
+    before = client.containers.list()
+    done = shell.run("echo 'services: {db: {mem_limit: 1k}}' | compose -f compose.yaml -f - up -d db")
+    assert done.returncode == 1 and "Minimum memory limit" in done.stderr
+    assert client.containers.list() == client.containers.list(all=True) == before
