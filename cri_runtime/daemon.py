@@ -129,7 +129,8 @@ async def serve(config: Config) -> None:
                 running(server, [config.listen], services=[RUNTIME_SERVICE, *IMAGE_SERVICES])
             )
         log.info("serving", extra={"listen": config.listen, "cgroups": world.cgroups.version})
-        world.tasks.create_task(aftercare.serve(), name="aftercare")
+        stack.callback(world.events.close)  # else the server would wait for the streams of events
+        stack.callback(world.tasks.create_task(aftercare.serve(), name="aftercare").cancel)
         if isinstance(world.cgroups, Watched):
             world.tasks.create_task(world.cgroups.watch(), name="memory")
         await asyncio.Event().wait()

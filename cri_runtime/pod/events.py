@@ -38,6 +38,13 @@ class Events:
 
     def __init__(self) -> None:
         self._queues: set[asyncio.Queue[Event | None]] = set()
+        self._is_closed = False
+
+    def close(self) -> None:
+        """End all subscriptions."""
+        self._is_closed = True
+        for queue in self._queues:
+            queue.put_nowait(None)
 
     def publish(self, id: str, sandbox_id: str, kind: Kind) -> None:
         """Send an event to all subscribers."""
@@ -50,12 +57,13 @@ class Events:
                 queue.put_nowait(event)
 
     async def subscribe(self) -> AsyncIterator[Event]:
-        """Events from now on. Raises Lagging."""
+        """Events from now on, until the daemon stops. Raises Lagging."""
         queue: asyncio.Queue[Event | None] = asyncio.Queue()
         self._queues.add(queue)
         try:
             while (event := await queue.get()) is not None:
                 yield event
-            raise Lagging("more than 4096 events waited: subscribe again, and list first")
+            if not self._is_closed:
+                raise Lagging("more than 4096 events waited: subscribe again, and list first")
         finally:
             self._queues.discard(queue)

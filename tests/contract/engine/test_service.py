@@ -1,0 +1,184 @@
+"""When the engine runs, who may connect, and what outlives it."""
+
+import os
+import shutil
+import signal
+import socket
+import ssl
+import stat
+import subprocess
+import sys
+from pathlib import Path
+
+import claims
+import docker
+import pytest
+import requests
+
+from cri_runtime.engine import arguments
+from ctl.local.running import docker as dockers
+from ctl.local.state.layout import Layout
+from ctl.local.state.pki import ensure_docker_pki, ensure_pki
+from ctl.local.state.settings import Settings
+
+SLEEP = ["sleep", "600"]
+UNTIL_TOLD = ["sh", "-c", "trap 'exit 3' USR1; echo ready; while sleep 0.05; do :; done"]
+
+
+def test_the_first_connection_starts_the_engine(node):
+    node.stop()
+    node.start()
+    assert node.engine_pids() == []
+    assert stat.S_IMODE(node.socket.stat().st_mode) == 0o660
+    assert node.client().ping() and len(node.engine_pids()) == 1
+
+
+def test_an_engine_ends_when_nobody_needs_it(node, tmp_path, eventually):
+    path = node.base / "own.sock"
+    command = [sys.executable, *arguments(node.endpoint, node.state_dir, path), "--idle=1"]
+    node.stop()
+    node.start()
+    with subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as engine:
+        try:
+            with socket.socket(socket.AF_UNIX) as idle:
+                eventually(lambda: idle.connect_ex(str(path)) == 0)
+                api = docker.APIClient(f"unix://{path}", version="auto")
+                always = api.create_host_config(restart_policy={"Name": "always"})
+                api.start(container := api.create_container("busybox", SLEEP, host_config=always))
+                api.close()
+            with pytest.raises(subprocess.TimeoutExpired):
+                engine.wait(3)  # it has a policy to watch
+            api.update_container(container, restart_policy={"Name": "no"})
+            api.close()
+            assert engine.wait(60) == 0
+        finally:
+            engine.kill()
+    assert node.client().api.inspect_container(container)["State"]["Running"]
+
+
+@pytest.mark.parametrize("version", ["1.24", "1.51", ""])
+def test_all_versions_are_served_with_and_without_a_prefix(client, version):
+    answer = client.api.get(f"{client.api.base_url}{version and f'/v{version}'}/containers/json")
+    assert (answer.status_code, answer.json(), answer.headers["Api-Version"]) == (200, [], "1.51")
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "body", "status", "words"),
+    [
+        ("get", "/v1.23/info", "", 400, "too old"),
+        ("get", "/v1.99/info", "", 400, "Maximum supported API version is 1.51"),
+        ("get", "/nothing", "", 404, "page not found"),
+        ("post", "/containers/create", "{", 400, "invalid JSON"),
+        ("post", "/containers/create", '{"Image": "busybox", "Env": "A=1"}', 400, "Env must be a list"),
+        ("post", "/containers/create", "[" * 100_000, 400, "invalid JSON"),
+        ("get", "/containers/json?limit=x", "", 400, "limit"),
+    ],
+    ids=lambda value: str(value)[:24],
+)
+def test_a_bad_request_gets_a_message(client, method, path, body, status, words):
+    answer = client.api.request(method, client.api.base_url + path, data=body)
+    assert answer.status_code == status and words in answer.json()["message"]
+
+
+def test_the_end_of_a_container_starts_an_engine_that_does_what_is_due(node, eventually):
+    containers = node.client().containers
+    once = containers.run("busybox", UNTIL_TOLD, auto_remove=True, detach=True)
+    again = containers.run("busybox", UNTIL_TOLD, restart_policy={"Name": "on-failure"}, detach=True)
+    eventually(lambda: once.logs() and again.logs())
+    pids = [containers.get(each.id).attrs["State"]["Pid"] for each in (once, again)]
+    [engine] = node.engine_pids()
+    os.kill(engine, signal.SIGTERM)
+    eventually(lambda: not node.engine_pids())
+    for pid in pids:
+        assert b"USR1" in Path(f"/proc/{pid}/cmdline").read_bytes()
+        os.kill(pid, signal.SIGUSR1)
+    eventually(lambda: not (node.state_dir / "containers" / once.id).exists())  # before any client has connected
+    api = node.client().api
+    eventually(lambda: api.inspect_container(again.id)["RestartCount"] == 1)
+    past = api.events(since=0, filters={"container": once.id, "event": "die"}, decode=True)
+    assert next(past)["Actor"]["Attributes"]["exitCode"] == "3"
+    past.close()
+
+
+def test_containers_go_on_while_engine_and_runtime_are_killed(node):
+    api = node.client().api
+    api.start(running := api.create_container("busybox", SLEEP))
+    api.start(paused := api.create_container("busybox", SLEEP))
+    api.pause(paused)
+    created = api.create_container("busybox", "true")
+    before = [api.inspect_container(each)["State"] for each in (running, paused, created)]
+    node.kill_engine()
+    node.stop(signal.SIGKILL)
+    node.start()
+    api = node.client().api
+    assert [api.inspect_container(each)["State"] for each in (running, paused, created)] == before
+    api.start(created)
+    assert api.wait(created)["StatusCode"] == 0
+
+
+def test_a_new_runtime_starts_containers_as_their_policies_say(node, eventually):
+    api = node.client().api
+    for name, policy in {"no": "no", "up": "unless-stopped", "down": "unless-stopped", "always": "always"}.items():
+        host = api.create_host_config(restart_policy={"Name": policy})
+        api.start(api.create_container("busybox", SLEEP, name=name, host_config=host))
+    for name in ("down", "always"):
+        api.stop(name, 0)
+    assert api.post(f"{api.base_url}/knarr/shutdown").json() == {"Containers": 4}
+    assert api.containers() == []
+    node.stop()
+    node.start()
+    api = node.client().api
+    eventually(lambda: len(api.containers(filters={"status": "running"})) == 2)
+    assert {row["Names"][0] for row in api.containers()} == {"/up", "/always"}
+
+
+def test_tcp_serves_only_clients_with_a_certificate_of_the_engines_own_ca(node, tmp_path):
+    settings = Settings("node", "127.0.0.1", docker_tcp=f"127.0.0.1:{claims.free_port()}")
+    ensure_docker_pki(folder := Layout(node.state_dir).docker_pki, settings)
+    ensure_pki(tmp_path, settings)
+    node.stop()
+    node.command.append(f"--engine-tcp={settings.docker_tcp}")
+    node.start()
+    node.command.pop()
+    variables = {"DOCKER_HOST": f"tcp://{settings.docker_tcp}", "DOCKER_TLS_VERIFY": "1"}
+    client = docker.from_env(environment={**variables, "DOCKER_CERT_PATH": str(folder / "client")})
+    assert client.containers.run("busybox", SLEEP, detach=True).exec_run("echo hello").output == b"hello\n"
+    admin = (str(tmp_path / "admin.crt"), str(tmp_path / "admin.key"))
+    for scheme, certificate in (("http", None), ("https", None), ("https", admin)):
+        with pytest.raises((requests.ConnectionError, ssl.SSLError)):
+            requests.get(f"{scheme}://{settings.docker_tcp}/_ping", verify=folder / "ca.crt", cert=certificate)
+
+
+@pytest.mark.skipif(not shutil.which("systemd-socket-activate"), reason="needs systemd's programs")
+def test_the_service_of_systemds_socket_carries_half_closed_streams(node, tmp_path, eventually):
+    for suffix, text in (units := dockers.units(Layout(node.state_dir))).items():
+        (tmp_path / f"knarr-docker.{suffix}").write_text(text)
+    subprocess.run(["systemd-analyze", "verify", "--man=no", tmp_path / "knarr-docker.socket"], check=True)
+    start = next(line for line in units["service"].splitlines() if line.startswith("ExecStart=")).partition("=")[2]
+    path = node.base / "systemd.sock"
+    with subprocess.Popen(["systemd-socket-activate", "-l", path, *start.split()]) as service:
+        try:
+            eventually(path.exists)
+            api = docker.APIClient(f"unix://{path}", version="auto")
+            api.start(container := api.create_container("busybox", SLEEP))
+            stream = api.exec_start(api.exec_create(container, "wc -c", stdin=True), socket=True)
+            stream._sock.sendall(b"12345")
+            stream._sock.shutdown(socket.SHUT_WR)
+            assert stream.readall()[8:] == b"5\n"
+        finally:
+            service.kill()
+
+
+def test_dockers_path_is_linked_only_where_it_is_free(tmp_path, monkeypatch):
+    layout, settings = Layout(Path("/var/lib/knarr")), Settings("node", "127.0.0.1")
+    monkeypatch.setattr(dockers, "USUAL", usual := tmp_path / "docker.sock")
+    monkeypatch.setenv("PATH", str(tmp_path))
+    dockers.prepare(Layout(tmp_path), settings)
+    assert not usual.is_symlink()
+    dockers.prepare(layout, settings)
+    assert usual.readlink() == Path("/run/knarr/docker.sock")
+    dockers.unlink(layout)
+    usual.write_text("Docker's")
+    dockers.prepare(layout, settings)
+    dockers.unlink(layout)
+    assert usual.read_text() == "Docker's"
