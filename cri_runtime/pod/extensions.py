@@ -106,7 +106,7 @@ def exec_options(metadata: Iterable[tuple[str, Any]]) -> ExecOptions:
     try:
         given = json.loads(text)
         options = ExecOptions(given.pop("user", ""), given.pop("cwd", ""), tuple(given.pop("env", ())))
-        switches = {name: given.pop(name, False) is True for name in ("privileged", "stays")}
+        switches: dict[str, Any] = {name: given.pop(name, False) is True for name in ("privileged", "stays")}
         options = replace(options, env_words=max(given.pop("env_words", 0) | 0, 0), **switches)
     except (ValueError, TypeError, AttributeError):
         raise InvalidConfig(EXEC, f"is JSON with user, cwd and env, not {text!r}") from None
