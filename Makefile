@@ -9,7 +9,7 @@ PROTOS := $(wildcard protos/*/*.proto)
 # Where this is set, every process that is started here would compile its modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo demo-page check test test-versions judges test-guest test-machine test-kernels test-upgrade test-lessons test-browser test-why test-compose lint bench sim differential differential-cri chaos chaos-cri soak soak-machines protos clean
+.PHONY: help demo demo-page check test test-versions judges test-guest test-machine test-kernels test-upgrade test-lessons test-browser test-why test-image test-compose lint bench sim differential differential-cri chaos chaos-cri soak soak-machines protos clean
 
 help:
 	@echo 'make demo          install everything and run the demo (root)'
@@ -25,6 +25,7 @@ help:
 	@echo 'make test-browser  test the page of ctl ui in Chromium, and install it if it is missing (root)'
 	@echo 'make test-why      break a cluster in many ways, and check what ctl why says and suggests (root)'
 	@echo 'make test-compose  run twenty Compose projects with ctl compose, and with docker compose if it is installed (root)'
+	@echo 'make test-image    build the Dockerfile on Debian 13, and run clusters in its containers (root)'
 	@echo 'make sim           simulate Raft clusters, SEEDS=1000 from FROM=0'
 	@echo 'make differential  compare the store with etcd by random requests, SEEDS=1000 times'
 	@echo 'make differential-cri  the same for the node runtime and containerd (root)'
@@ -64,6 +65,9 @@ test: $(VENV)/tests judges
 VERSIONS ?=
 test-versions: $(VENV)/tests judges
 	$(BIN)/python -m tests.versions $(VERSIONS)
+
+test-image: $(VENV)/tests judges
+	KNARR_TEST_IMAGE=1 $(BIN)/python -m pytest -v tests/e2e/test_nested.py
 
 # Machines of an older version are upgraded to this one, while objects are written and a service is used.
 OLD ?= HEAD~1

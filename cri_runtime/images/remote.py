@@ -196,6 +196,12 @@ class Remote:
                 f"{what}: the certificate of registry {self.host} is not trusted ({_certificate_fault(err)}); name its "
                 f"CA in the registries file, or put it into /etc/docker/certs.d/{self.endpoint.registry}/ca.crt",
             )
+        if isinstance(err, aiohttp.ClientConnectorSSLError):  # its number is no errno
+            return RegistryUnavailable(
+                self.host,
+                f"{what}: TLS with registry {self.host} fails ({err.os_error.strerror}); if it has only plain HTTP, "
+                f"give it 'insecure = true' in the registries file",
+            )
         if isinstance(err, aiohttp.ClientConnectorError):
             cause = _cause(err.os_error).lower()  # else: "Cannot connect to host … ssl:default [Connect …"
         return RegistryUnavailable(

@@ -47,7 +47,9 @@ def clusters(facts: Facts) -> Iterator[Finding]:
 def cni(facts: Facts) -> Iterator[Finding]:
     """CNI configurations. A cluster does not use them, because it has its own network, but a runtime that is started by
     hand can."""
-    if facts.cni_files:
+    if facts.user:
+        yield ok("a cluster without root has a network of its own")
+    elif facts.cni_files:
         what = f"/etc/cni/net.d has {', '.join(facts.cni_files)}: a cluster of 'ctl up' has its own network instead"
         yield note(what, "to use it, start the runtime alone: python -m cri_runtime --cni-conf-dir /etc/cni/net.d")
     else:

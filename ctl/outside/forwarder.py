@@ -19,7 +19,7 @@ from ctl.outside.sockets import NETLINK_SOCK_DIAG, Side
 from knarr.files import replace_file
 from knarr.linux import resolver
 from knarr.linux.constants import CLONE_NEWNET
-from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
+from knarr.linux.netlink import Netlink
 from knarr.linux.peers import STRANGER, owner_of
 
 log = logging.getLogger(__name__)
@@ -60,12 +60,12 @@ class Relays:
         """Return the ports on which other programs listen on this side. Raises OSError."""
         return set(sockets.listening(self._diag, {relay.inode for relay in self._open.values()}))
 
-    def follow(self, plan: dict[Port, Port]) -> None:
+    def follow(self) -> None:
         """Close the relays that ``plan`` does not have, and try to open those that are missing."""
-        self.plan, self.refused = plan, {}
-        for port in self._open.keys() - plan.keys():
+        self.refused = {}
+        for port in self._open.keys() - self.plan.keys():
             self._open.pop(port).close()
-        for port in plan:
+        for port in self.plan:
             try:
                 if port not in self._open:
                     self._open[port] = Relay(self._side, port, self._choose, self._tasks)
@@ -84,10 +84,12 @@ class Forwarder:
         self._shared = list(dict.fromkeys(addresses))
         self._machine, self._cluster = Side(), Side(lambda: setns(namespace, CLONE_NEWNET))
         self._gateway = Gateway(self._cluster, namespace, self._shared)
-        self._tables = self._cluster.call(Netlink, NETLINK_NETFILTER)
+        self._published = self._cluster.call(sockets.Published)
         self._inward = Relays(self._machine, self._into_cluster, tasks)
         self._outward = Relays(self._cluster, lambda port, client, local: Hop(self._machine, local), tasks)
         self._outgoing = Relays(self._gateway, self._into_world, tasks)
+        self._outgoing.plan = {port: port for port in gateway.RELAYS}
+        self._seen: object = None
         self._report = report
         self._reported: dict[str, object] = {}
         tasks.create_task(self._gateway.serve_uplink(), name="uplink")
@@ -96,11 +98,14 @@ class Forwarder:
         """Bring the relays and the report up to date. Raises OSError."""
         # A container engine answers on 127.0.0.11:53 without a socket there.
         names = [Port(each, server, 53) for server in resolver.servers(resolver.read()) for each in sockets.STATES]
-        self._outward.follow(plan_outward([*self._inward.others(), *names], self._shared))
-        inside = [*self._outward.others(), *sockets.published(self._tables)]
-        shared = [each for each in self._shared if each != WITHOUT_NETWORK]
-        self._inward.follow(plan_inward(inside, shared, int(LOWEST_PORT.read_text())))
-        self._outgoing.follow({port: port for port in gateway.RELAYS})
+        outside, inside = self._inward.others() | {*names}, self._outward.others() | {*self._published.ports()}
+        lowest = int(LOWEST_PORT.read_text())
+        if (outside, inside, lowest) != self._seen:
+            self._seen = outside, inside, lowest
+            self._outward.plan = plan_outward(outside, self._shared)
+            self._inward.plan = plan_inward(inside, {*self._shared} - {WITHOUT_NETWORK}, lowest)
+        for relays in (self._outward, self._inward, self._outgoing):
+            relays.follow()
         ports = [
             {"machine": str(port), "cluster": str(target), "problem": self._inward.refused.get(port, "")}
             for port, target in self._inward.plan.items()

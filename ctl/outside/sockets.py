@@ -3,19 +3,22 @@
 Source: sock_diag(7). /proc/net/tcp has the same facts, but reading it visits every connection of the machine.
 """
 
+import errno
 import socket
 import struct
 from collections.abc import Callable, Container, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import replace
 from socket import IPPROTO_TCP, IPPROTO_UDP
 from typing import Any, TypeVar
 
 from cri_runtime.network.ruleset import HOSTPORTS, HOSTPORTS_AT, table_of
 from ctl.outside.plan import ANY, Port
 from knarr.linux import nft
+from knarr.linux.firewall.kernel import NFNLGRP_NFTABLES
 from knarr.linux.firewall.ruleset import tables
-from knarr.linux.netlink import NLM_F_DUMP, Netlink, NetlinkError, Request, parse_attrs
+from knarr.linux.netlink import NETLINK_NETFILTER, NLM_F_DUMP, Netlink, Request, parse_attrs
 
 NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, INET_DIAG_SKV6ONLY = 4, 20, 11
 STATES = {IPPROTO_TCP: 1 << 10, IPPROTO_UDP: 1 << 7}
@@ -68,11 +71,34 @@ def _ipv4_of(message: bytes) -> str:
     return "" if any(address) or parse_attrs(message[72:]).get(INET_DIAG_SKV6ONLY) == b"\1" else ANY
 
 
-def published(kernel: Netlink) -> Iterator[Port]:
-    """Yield the host ports of pods and containers. They have no sockets: they are entries of the runtime's maps."""
-    for table in tables(kernel.request(nft.dump(nft.GETTABLE))):
-        for name in (HOSTPORTS, HOSTPORTS_AT) if table.name.startswith(table_of("")) else ():
-            with suppress(NetlinkError):  # the table has no such map
-                for key, _ in nft.counted(kernel.request(nft.dump_elements(table.name, name))):
+class Published:
+    """The host ports of pods and containers. They have no sockets: they are entries of the runtime's maps."""
+
+    def __init__(self) -> None:
+        """Watch the packet filter of the calling thread's namespace. Raises OSError."""
+        self._kernel = Netlink(NETLINK_NETFILTER)
+        self._changes = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, NETLINK_NETFILTER)
+        self._changes.bind((0, NFNLGRP_NFTABLES))
+        self._ports: list[Port] | None = None
+
+    def ports(self) -> list[Port]:
+        """Return them. They are read again only after the kernel has reported a change. Raises OSError."""
+        with suppress(BlockingIOError):
+            while True:
+                try:
+                    self._changes.recv(1)
+                except OSError as err:
+                    if err.errno != errno.ENOBUFS:  # that says that reports are lost
+                        raise
+                self._ports = None
+        if self._ports is None:
+            self._ports = list(self._read())
+        return self._ports
+
+    def _read(self) -> Iterator[Port]:
+        for table in tables(self._kernel.request(nft.dump(nft.GETTABLE))):
+            for name in (HOSTPORTS, HOSTPORTS_AT) if table.name.startswith(table_of("")) else ():
+                request = replace(nft.dump_elements(table.name, name), tolerated=frozenset({errno.ENOENT}))
+                for key, _ in nft.counted(self._kernel.request(request)):
                     if key[-8] in STATES:
                         yield Port(key[-8], socket.inet_ntoa(key[:-8] or bytes(4)), int.from_bytes(key[-4:-2]))

@@ -45,7 +45,7 @@ def find(version: str, shared: Path) -> Interpreter:
     for candidate in candidates:
         if candidate and _version(str(candidate)) == version:
             return Interpreter(version, str(candidate))
-    root = _debian_root(version)
+    root = debian_root(version, SUITE, f"pythons/{version}")
     prefix = ("unshare", "--mount", "--propagation", "private", "sh", "-ec", ENTER, "sh", str(root), str(shared))
     return Interpreter(version, f"/usr/bin/python{version}", prefix)
 
@@ -57,9 +57,9 @@ def _version(path: str) -> str:
     return match[1] if match else ""
 
 
-def _debian_root(version: str) -> Path:
-    """Debian's root file system with that Python, made once below ``.cache``."""
-    root = Path(__file__).parents[2] / ".cache" / "pythons" / version
+def debian_root(version: str, suite: str, name: str, *more: str) -> Path:
+    """Debian's root file system with that Python and ``more`` packages, made once in ``.cache``. Raises Missing."""
+    root = Path(__file__).parents[2] / ".cache" / name
     if (root / "usr/bin" / f"python{version}").exists():
         return root
     if os.geteuid() != 0 or not shutil.which("debootstrap"):
@@ -67,9 +67,9 @@ def _debian_root(version: str) -> Path:
     fresh = root.with_suffix(".new")
     shutil.rmtree(fresh, ignore_errors=True)
     fresh.mkdir(parents=True)
-    packages = f"python{version}-venv,ca-certificates,iproute2"
+    packages = ",".join([f"python{version}-venv", "ca-certificates", "iproute2", *more])
     script = "/usr/share/debootstrap/scripts/sid"  # older debootstraps do not know the suite's name
-    command = ["debootstrap", "--variant=minbase", f"--include={packages}", SUITE, str(fresh), _mirror(), script]
+    command = ["debootstrap", "--variant=minbase", f"--include={packages}", suite, str(fresh), _mirror(), script]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode:
         shutil.rmtree(fresh, ignore_errors=True)

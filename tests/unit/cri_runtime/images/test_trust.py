@@ -89,6 +89,16 @@ async def test_a_certificate_that_is_not_trusted_is_reported_with_its_remedy(
 
 
 @pytest.mark.root
+async def test_a_registry_without_tls_is_reported_with_its_remedy(tmp_path: Path, faulty: Any) -> None:
+    async with faulty(tmp_path / "a", plain) as address, Session() as session:
+        hosts = registries(tmp_path, f'["x.test"]\nmirrors = ["https://{address}"]')
+        remote = Remote(session, hosts.endpoints("x.test")[0], "k")
+        with pytest.raises(RegistryUnavailable, match=r"TLS with registry .* fails .*insecure = true"):
+            async with remote.request("GET", remote.url("manifests/v1"), "x.test/k"):
+                pass
+
+
+@pytest.mark.root
 @pytest.mark.parametrize("layout", ["docker", "containerd", "file"])
 async def test_a_registry_that_knows_its_clients_by_certificate(
     layout: str, add: Make, store: ImageStore, tmp_path: Path, faulty: Any, certificate: Path

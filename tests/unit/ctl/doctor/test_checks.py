@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from control.kubelet.housekeeping import settings as housekeeping
-from ctl.doctor import cgroups, clock, cluster, disk, environment, kernel, limits, neighbours, network, report
+from ctl.doctor import cgroups, clock, cluster, disk, environment, kernel, limits, neighbours, network, place, report
 from ctl.doctor.checks import CHECKS, QUICK
 from ctl.doctor.facts import (
     Certificate,
@@ -21,7 +21,9 @@ from ctl.doctor.facts import (
     mount_of,
     parse_config,
     parse_mounts,
+    trial,
 )
+from ctl.doctor.facts.place import CONTAINER, PI, WSL
 from ctl.doctor.finding import Check, Finding, Level, examine, ok
 from ctl.local.state.errors import AddressTaken, LabError
 from ctl.local.state.layout import Layout
@@ -50,6 +52,11 @@ SETTINGS = Settings("vm", "192.0.2.7")
 RANGES = "10.244.0.0/16,10.96.0.0/16,10.98.0.0/24"
 TAKEN = AddressTaken("apiserver", "127.0.0.1:7443", "python3 (pid 7)")
 DROPS = Obstacle("pods do not reach the world", "chain FORWARD of table ip filter", "Run: nft insert rule x")
+AS_MODULES = dict.fromkeys(kernel.FEATURES, "m")
+NO_MEMORY = Groups("v2", frozenset({"cpu", "pids"}))
+UNLIMITED = {"user": 7, "has_cgroup": False}
+APPARMOR = "kernel.apparmor_restrict_unprivileged_userns"
+REFUSED = {"user": 7, "refusal": (trial.USER, "Operation not permitted")}
 SHORT = Certificate("store", 0, 40 * 86400)
 
 
@@ -109,6 +116,38 @@ def disk_with(**changes: Any) -> Any:
             "no cpu controller",
             "Delegate=yes",
         ),
+        (kernel.version, {"release": "4.4.0-19041-Microsoft"}, ERROR, "WSL 1", "wsl --set-version"),
+        (kernel.version, {"release": "6.6.0", "machine": "aarch64 with 32-bit programs"}, ERROR, "32-bit", "64-bit"),
+        (kernel.modules, NO_MODULES | {"places": [CONTAINER]}, OK, "host", ""),
+        (kernel.features, {"kernel_config": AS_MODULES, **NO_MODULES, "places": [CONTAINER]}, OK, "nftables", ""),
+        (
+            kernel.features,
+            {
+                "kernel_config": dict.fromkeys(kernel.FEATURES, "y") | {"NFT_FIB_INET": "n"},
+                **NO_MODULES,
+                "places": [WSL],
+            },
+            ERROR,
+            "nft_fib_inet",
+            "wsl --update",
+        ),
+        (cgroups.controllers, {"cgroups": NO_MEMORY, "places": [PI]}, WARNING, "memory", "/boot/firmware/cmdline.txt"),
+        (cgroups.version, UNLIMITED | {"cgroups": NO_MEMORY, "places": [PI]}, NOTE, "no control group", "cmdline.txt"),
+        (cgroups.version, UNLIMITED | {"cgroups": Groups("v1 and v2"), "places": [WSL]}, NOTE, "CPU", "wsl.conf"),
+        (cgroups.version, UNLIMITED | {"cgroups": Groups("v1")}, NOTE, "no control group", "cgroup v2"),
+        (
+            cgroups.controllers,
+            {"user": 7, "has_cgroup": True, "cgroups": Groups("v2"), "delegated": {"memory", "pids"}},
+            WARNING,
+            "no cpu controller",
+            "user@.service",
+        ),
+        (cgroups.session, {"user": 7, "has_cgroup": True, "lingers": False}, NOTE, "log out", "enable-linger"),
+        (place.rights, REFUSED | {"closed_switches": [APPARMOR]}, ERROR, "AppArmor", f"sysctl -w {APPARMOR}=0"),
+        (place.rights, REFUSED | {"closed_switches": ["user.max_user_namespaces"]}, ERROR, "off", "namespaces=15000"),
+        (place.rights, REFUSED | {"closed_switches": [], "places": [CONTAINER]}, ERROR, "user", "seccomp=unconfined"),
+        (disk.upper_layer, disk_with(filesystem="overlay") | {"places": [CONTAINER]}, ERROR, "", "-v knarr:/var/lib"),
+        (network.outside, {"user": 7, "is_held": True, "forwarded": None}, ERROR, "has ended", "ctl up"),
         (cgroups.session, {"ends_with_session": True}, WARNING, "KillUserProcesses", "ctl up --boot"),
         (limits.inotify, INOTIFY, OK, "10 of 1024", ""),
         (limits.inotify, INOTIFY | {"inotify_instances_max": 128}, NOTE, "128 inotify", "max_user_instances=1024"),
@@ -282,6 +321,19 @@ def test_facts_lead_to_a_finding_with_its_remedy(check: Any, facts: Any, level: 
 )
 def test_versions_are_compared_by_number(version: str, requirement: str, holds: bool) -> None:
     assert environment.satisfies(version, requirement) is holds
+
+
+def test_ports_that_have_moved_or_are_taken_on_the_machine_are_named() -> None:
+    ports = [
+        {"machine": "0.0.0.0:20080", "cluster": "0.0.0.0:80", "problem": ""},
+        {"machine": "127.0.0.1:8080", "cluster": "10.98.0.1:8080", "problem": "Address already in use"},
+        {"machine": "127.98.0.1:8080", "cluster": "10.98.0.1:8080", "problem": ""},
+    ]
+    moved, taken, way = network.outside(
+        facts_with(user=7, is_held=True, forwarded={"program": "pasta", "ports": ports})
+    )
+    assert (moved.level, taken.level, way.level) == (NOTE, WARNING, OK)
+    assert "0.0.0.0:20080" in moved.text and "127.0.0.1:8080: Address already in use" in taken.text
 
 
 def test_the_eviction_thresholds_are_those_of_the_kubelet() -> None:

@@ -1,0 +1,77 @@
+"""``ctl doctor`` in the places where no container starts, or where a user lacks something."""
+
+import json
+import os
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator
+
+import pytest
+from ordinary import USER, Computer
+
+pytestmark = [pytest.mark.root, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
+
+AS_USER = f"setpriv --reuid={USER} --regid={USER} --clear-groups"
+PLAIN_CHROOT = """mount -t tmpfs new /run; mkdir /run/root
+for each in /*; do
+    if [ -L $each ]; then cp -P $each /run/root; elif [ -d $each -a $each != /run ]; then
+        mkdir /run/root$each; mount --rbind $each /run/root$each
+    fi
+done"""
+
+
+@pytest.fixture(scope="module")
+def computer() -> Iterator[Computer]:
+    with Computer() as computer:
+        yield computer
+
+
+def findings(computer: Computer, setup: str, prefix: str) -> dict[str, str]:
+    """The findings of each check as text, after root has run ``setup`` in a further mount namespace."""
+    doctor = shlex.join(
+        [sys.executable, "-P", "-m", "ctl", "--state-dir", str(computer.home / "x"), "doctor", "-ojson"]
+    )
+    there = ["nsenter", "-t", str(computer.pid), "-n", "-m", "unshare", "--mount", "sh", "-ec"]
+    done = subprocess.run([*there, f"{setup}\nexec {prefix} {doctor}"], capture_output=True, text=True, check=False)
+    assert done.stdout, done.stderr
+    report = json.loads(done.stdout)
+    texts = {"ready": str(report["ready"])}
+    for each in report["findings"]:
+        texts[each["check"]] = texts.get(each["check"], "") + "{level}: {text}; {remedy}\n".format(**each)
+    return texts
+
+
+def test_an_ordinary_user_is_ready_and_every_check_is_made(computer: Computer) -> None:
+    texts = findings(computer, "", AS_USER)
+    assert texts["ready"] == "True" and "needs root" not in str(texts) and "sudo" not in str(texts)
+    assert texts["place-ids"].startswith("ok") and "CPU is not limited" in texts["cgroup-version"]
+    assert not list(computer.home.iterdir())
+
+
+@pytest.mark.parametrize(
+    ("setup", "prefix", "check", "is_ready", "remedy"),
+    [
+        ("mount --bind /dev/null /etc/subuid", AS_USER, "place-ids", True, "/etc/subuid"),
+        ("", f"{AS_USER} --no-new-privs", "place-ids", True, "one user id"),
+        ("", f"{AS_USER} --bounding-set=-sys_admin,-setuid", "place-ids", False, "setcap"),
+        ("", f"{AS_USER} unshare --map-root-user", "place-rights", False, "outside of this user namespace"),
+        (PLAIN_CHROOT, "chroot /run/root", "place-rights", False, "mount --rbind"),
+        (PLAIN_CHROOT, f"chroot /run/root {AS_USER}", "place-kind", False, "outside of the chroot"),
+        ("", "setpriv --bounding-set=-net_admin", "place-rights", False, "change the network"),
+    ],
+    ids=[
+        "no subuid",
+        "no new privileges",
+        "newuidmap fails",
+        "user namespace",
+        "chroot",
+        "user's chroot",
+        "no network",
+    ],
+)
+def test_a_place_gets_its_remedy(
+    computer: Computer, setup: str, prefix: str, check: str, is_ready: bool, remedy: str
+) -> None:
+    texts = findings(computer, setup, prefix)
+    assert texts["ready"] == str(is_ready) and remedy in texts[check]

@@ -1,0 +1,136 @@
+"""knarr in its own containers, of the image that the project's Dockerfile describes.
+
+The image gets knarr by mounts, in place of its step with pip. ``make test-image`` builds it whole, on Debian 13.
+"""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tomllib
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+import surroundings
+from machines import wait_for
+from ordinary import PROJECT, Computer
+from versions.interpreters import debian_root
+
+IS_WHOLE = bool(os.environ.get("KNARR_TEST_IMAGE"))
+PROGRAMS = ["python3", "curl", "newuidmap", "newgidmap", "setcap", "chmod", "chown", "mkdir", "sleep"]
+UNCONFINED = [f"--security-opt={each}=unconfined" for each in ("seccomp", "apparmor", "systempaths")]
+README = """
+ctl image from-host python3 --tag python:host
+ctl image build -t kubia:v1 "$(ctl example)"
+ctl run kubia --image=kubia:v1 --port=8080
+ctl expose rc kubia --type=LoadBalancer --name=kubia-http
+"""
+CURL = "curl -s --fail --retry 90 --retry-all-errors --retry-delay 1 --max-time 10"
+
+pytestmark = [
+    pytest.mark.root,
+    pytest.mark.xdist_group("nested"),
+    pytest.mark.timeout(1800 if IS_WHOLE else 300),
+    pytest.mark.skipif(os.geteuid() != 0 or not all(map(shutil.which, PROGRAMS)), reason=f"needs root and {PROGRAMS}"),
+]
+
+
+class Host:
+    """A computer whose root has the image ``knarr``."""
+
+    def __init__(self, computer: Computer) -> None:
+        self.computer = computer
+        self._mounts: list[str] = []
+
+    def run(self, *words: str, **more: object) -> "subprocess.CompletedProcess[str]":
+        there = ["nsenter", "-t", str(self.computer.pid), "-n", "-m"]
+        ctl = [sys.executable, "-P", "-m", "ctl", "--state-dir", str(self.computer.directory / "x")]
+        return subprocess.run([*there, *ctl, *words], capture_output=True, text=True, check=False, **more)
+
+    def ctl(self, *words: str, **more: object) -> str:
+        done = self.run(*words, **more)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    def build_with_mounts(self) -> None:
+        libraries = ["libstdc++.so.6", "libgcc_s.so.1", "librt.so.1", "libpthread.so.0", "libdl.so.2"]  # for wheels
+        paths = [f"--include={next(Path('/usr/lib').glob(f'*/{name}'))}" for name in libraries]
+        self.ctl("image", "from-host", *PROGRAMS, *paths, "--tag", "base")
+        steps = [line for line in (PROJECT / "Dockerfile").read_text().splitlines() if "pip install" not in line]
+        self.ctl("image", "build", "-t", "knarr", "--build-arg=BASE=base", "-", input="\n".join(steps))
+        self._mounts = [f"--volume={each}:{each}:ro" for each in {str(PROJECT), sys.prefix, sys.base_prefix} - {"/usr"}]
+        self._mounts.append(f"--env=PATH={sys.prefix}/bin:/usr/local/bin:/usr/bin:/bin")
+
+    def build_whole(self) -> None:
+        root = debian_root("3.13", "trixie", "image", "python3-pip", "uidmap", "libcap2-bin", "curl")
+        project = tomllib.loads((PROJECT / "pyproject.toml").read_text())
+        download = [sys.executable, "-m", "pip", "download", "-q", "--python-version=3.13", "--only-binary=:all:"]
+        for needed in (project["project"]["dependencies"], project["build-system"]["requires"]):
+            subprocess.run([*download, "-d", root / "wheels", *needed], check=True, env=surroundings.with_proxies())
+        (root / ".dockerignore").write_text("dev\nvar/cache\n")
+        base = "FROM scratch\nCOPY . /\nENV PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels PIP_BREAK_SYSTEM_PACKAGES=1\n"
+        self.ctl("image", "build", "-t", "base", "-f", "-", str(root), input=base)
+        self.ctl("image", "build", "-t", "knarr", "--build-arg=BASE=base", str(PROJECT))
+
+    @contextmanager
+    def container(self, *flags: str) -> Iterator[str]:
+        """The container ``inner`` with its default command. Its cluster is up in the block."""
+        self.ctl("container", "run", "-d", "--name=inner", *self._mounts, *flags, "knarr")
+        try:
+            yield self.sh("ctl up")  # it waits for that of the default command, or is faster
+        finally:
+            print(self.run("container", "logs", "inner"))
+            self.ctl("container", "rm", "-f", "-v", "inner")
+
+    def sh(self, script: str) -> str:
+        return self.ctl("container", "exec", "inner", "sh", "-ec", script)
+
+    def problems(self) -> dict[str, str]:
+        """The remedy for each error that the doctor finds in the container."""
+        findings = json.loads(self.sh("ctl doctor -o json || true"))["findings"]
+        return {each["check"]: each["remedy"] for each in findings if each["level"] == "error"}
+
+
+@pytest.fixture(scope="module")
+def host() -> Iterator[Host]:
+    with Computer() as computer:
+        host = Host(computer)
+        try:
+            host.build_whole() if IS_WHOLE else host.build_with_mounts()
+            yield host
+        finally:
+            host.ctl("down", "--purge")
+
+
+def test_a_privileged_container_is_a_full_cluster_that_survives_a_restart(host: Host) -> None:
+    with host.container("--privileged", "-p", "30080:30080"):
+        assert not host.problems()
+        host.sh(
+            README + """ctl patch service kubia-http -p '{"spec": {"ports": [{"port": 8080, "nodePort": 30080}]}}'"""
+        )
+        assert "You've hit kubia" in host.computer.run(*CURL.split(), "localhost:30080").stdout
+        host.ctl("container", "restart", "-t", "120", "inner")
+        assert "down; the state stays" in host.ctl("container", "logs", "inner")
+        assert "You've hit kubia" in host.computer.run(*CURL.split(), "localhost:30080").stdout
+
+
+def test_a_user_follows_the_readme_in_a_container_without_privileges(host: Host) -> None:
+    with host.container("--user=knarr", *UNCONFINED):
+        assert not host.problems()
+        assert "You've hit kubia" in host.sh(f"{README}{CURL} localhost:8080")
+        who = "ctl container run --rm --user=999 python:host python3 -c 'import os; print(os.getuid())'"
+        assert host.sh(who).startswith("999\n")
+
+
+def test_a_plain_container_has_images_and_a_control_plane_and_says_why_nothing_runs(host: Host) -> None:
+    with host.container() as printed:
+        wait_for(lambda: "the cluster has no node" in printed + host.ctl("container", "logs", "inner"))
+        assert "--privileged" in host.problems()["place-rights"]
+        assert "Pending" in host.sh(f"{README}ctl wait --for=jsonpath={{.status.replicas}}=1 rc/kubia; ctl get pods")
+        assert "CAP_SYS_ADMIN" in host.sh("! ctl container run --rm kubia:v1")
+        assert "CAP_SYS_ADMIN" in host.sh("! printf 'FROM kubia:v1\\nRUN true' | ctl image build -")
+        host.sh("ctl up --hollow 1; ctl wait --for=create node/hollow-1; ctl status")
+        assert "could not" not in host.sh("ctl down")

@@ -1,0 +1,105 @@
+"""A cluster without root, and with neither pasta nor slirp4netns, as its user and the world see it."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack
+
+import pytest
+from ordinary import ADDRESS, FAR, USER, Computer
+
+pytestmark = [
+    pytest.mark.root,
+    pytest.mark.xdist_group("rootless network"),
+    pytest.mark.timeout(300),
+    pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("curl"), reason="needs root and curl"),
+]
+
+CURL = ["curl", "-s", "--fail", "--retry", "90", "--retry-all-errors", "--retry-delay", "1", "--max-time", "10"]
+NAME_SERVER = f"""
+from dnslib.server import DNSServer
+from dnslib.zoneresolver import ZoneResolver
+DNSServer(ZoneResolver("far.test. 60 A {FAR}"), "127.0.0.53", 53).start()
+"""
+FETCH = ["python3", "-c", "import urllib.request as u; print(u.urlopen('http://far.test:5000/v2/').status)"]
+
+
+def at(pid: int, *command: str) -> list[str]:
+    return ["nsenter", "-t", str(pid), "-n", *command]
+
+
+@pytest.fixture(scope="module")
+def computer() -> Iterator[Computer]:
+    """It has a name server and a registry on its loopback, and the world has the registry ``far.test:5000``."""
+    with Computer() as computer, ExitStack() as stack:
+        registry = [sys.executable, "-m", "cri_runtime.registry", "--pushes=everybody"]
+        for argv in (
+            at(computer.pid, sys.executable, "-c", NAME_SERVER),
+            at(computer.pid, *registry, f"--root={computer.directory}/near", "--listen=127.0.0.1:5001"),
+            at(computer.world, *registry, f"--root={computer.directory}/far", f"--listen={FAR}:5000"),
+        ):
+            stack.callback(stack.enter_context(subprocess.Popen(argv)).kill)
+        stack.callback(computer.ctl, "down", "--purge")
+        computer.ctl("up")
+        with (computer.home / ".local/share/knarr/registries.toml").open("a") as file:
+            file.write('\n["far.test:5000"]\ninsecure = true\n')
+        computer.ctl("image", "from-host", "python3", "--tag", "python:host")
+        computer.ctl("image", "build", "-t", "kubia:v1", computer.ctl("example").strip())
+        for place in ("localhost:5001", f"{FAR}:5000"):
+            computer.run(*CURL, f"{place}/v2/")
+        yield computer
+
+
+def answers_here_and_to_the_world(computer: Computer, port: str) -> bool:
+    far = subprocess.check_output(at(computer.world, *CURL, f"{ADDRESS}:{port}"), text=True)
+    return "You've hit" in far and "You've hit" in computer.run(*CURL, f"localhost:{port}").stdout
+
+
+def test_a_load_balancer_and_its_node_port_answer(computer: Computer) -> None:
+    computer.ctl("run", "kubia", "--image=kubia:v1", "--port=8080")
+    computer.ctl("expose", "rc", "kubia", "--type=LoadBalancer")
+    assert "You've hit kubia" in computer.run(*CURL, "localhost:8080").stdout
+    port = computer.ctl("get", "service", "kubia", "-o", "jsonpath={.spec.ports[0].nodePort}")
+    assert answers_here_and_to_the_world(computer, port)
+
+
+def test_a_published_port_answers_and_one_that_the_machine_has_is_refused(computer: Computer) -> None:
+    computer.ctl("container", "run", "-d", "--stop-timeout=0", "-p", "8081:8080", "kubia:v1")
+    assert answers_here_and_to_the_world(computer, "8081")
+    taken = computer.run("ctl", "container", "run", "-d", "-p", "5001:8080", "kubia:v1", check=False)
+    assert "address already in use" in taken.stderr
+
+
+def test_a_pod_resolves_a_name_by_the_machines_server_and_reaches_the_world(computer: Computer) -> None:
+    run = ["ctl", "run", "fetch", "-i", "--restart=Never", "--image=python:host", "--", *FETCH]
+    assert "200" in computer.run(*run, stdin=subprocess.DEVNULL).stdout
+
+
+@pytest.mark.parametrize("registry", ["localhost:5000", "localhost:5001", "far.test:5000"])
+def test_images_go_to_a_registry_and_back(computer: Computer, registry: str) -> None:
+    name = f"{registry}/kubia:v1"
+    steps = f"ctl image tag kubia:v1 {name}; ctl image push {name}; ctl image rm {name}; ctl image pull {name}"
+    computer.run("sh", "-ec", steps)
+
+
+def test_only_the_clusters_user_may_push_to_its_registry(computer: Computer) -> None:
+    for user, status in ((USER, "202"), (USER + 1, "403")):
+        push = ["curl", "-sI", "-XPOST", "localhost:5000/v2/a/blobs/uploads/"]
+        assert (
+            subprocess.check_output(at(computer.pid, "setpriv", f"--reuid={user}", *push), text=True).split()[1]
+            == status
+        )
+
+
+def test_the_users_browser_signs_in_to_the_page(computer: Computer) -> None:
+    page, _, secret = computer.run("env", "DISPLAY=:0", "BROWSER=true", "ctl", "ui").stdout.split()[0].partition("#")
+    assert json.loads(computer.run("curl", "-s", "--data-raw", secret, f"{page}session").stdout)["token"]
+
+
+@pytest.mark.skipif(not shutil.which("kubectl"), reason="needs kubectl")
+def test_kubectl_works_in_the_users_shell(computer: Computer) -> None:
+    nodes = computer.run("kubectl", f"--kubeconfig={computer.home}/.kube/config", "get", "nodes", "-o", "wide")
+    assert ADDRESS in nodes.stdout
