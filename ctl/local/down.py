@@ -134,7 +134,7 @@ def _sweep(layout: Layout, settings: Settings) -> None:
     everyone = [node.files(layout) for node in nodes(settings)]
     for files in everyone:
         sweep.remove_pod_cgroups(files)
-        sweep.unmount_subpaths(files)
+        sweep.unmount_volumes(files)
     for files in everyone:
         if files.run.exists() and not sweep.mounts_below(layout):
             shutil.rmtree(files.run)

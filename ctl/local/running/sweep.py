@@ -58,10 +58,10 @@ def _pod_cgroups(layout: Layout) -> list[Path]:
     return [top for top in tops if top.is_dir()]
 
 
-def unmount_subpaths(layout: Layout) -> None:
-    """Unmount the sub-paths of volumes that the kubelet bind-mounted in its directory."""
+def unmount_volumes(layout: Layout) -> None:
+    """Unmount the sub-paths that the kubelet has bind-mounted, and the file systems of the engine's volumes."""
     for point in mounts_below(layout):
-        if point.is_relative_to(layout.kubelet.resolve()):
+        if any(point.is_relative_to(top.resolve()) for top in (layout.kubelet, layout.volumes)):
             with suppress(OSError):  # leftovers() reports it if that fails
                 umount2(str(point), MNT_DETACH | UMOUNT_NOFOLLOW)
 
