@@ -148,7 +148,7 @@ def _with_engine(world: World, config: Config, stack: AsyncExitStack) -> Afterca
             listeners.append(stack.enter_context(sockets.listen_tcp(config.engine_tcp)))
     except OSError as err:
         log.error("cannot listen for the container engine", extra={"socket": str(path), "cause": str(err)})
-    return Aftercare(world, engine.arguments(config.listen, config.engine_dir, path), listeners)
+    return Aftercare(world, engine.arguments(config.listen, config.engine_dir), listeners)
 
 
 async def _set_up_network(network: Network) -> None:

@@ -1,5 +1,7 @@
 """The container engine: Docker's Engine API on top of a node's runtime. README.md lists the files."""
 
+import os
+import zlib
 from pathlib import Path
 
 SOCKET = "docker.sock"
@@ -8,12 +10,15 @@ LISTEN_FDS = "KNARR_LISTEN_FDS"
 """The environment variable with the descriptors of the sockets that the runtime holds for the engine."""
 
 
-def arguments(runtime: str, state_dir: Path, socket: Path) -> tuple[str, ...]:
+def arguments(runtime: str, state_dir: Path) -> tuple[str, ...]:
     """Python's arguments that start an engine. The runtime recognizes an engine by them, so they have one spelling."""
-    return (
-        "-m",
-        __name__,
-        f"--runtime={runtime}",
-        f"--state-dir={state_dir.absolute()}",
-        f"--socket={socket.absolute()}",
-    )
+    return "-m", __name__, f"--runtime={_resolved(runtime)}", f"--state-dir={state_dir.resolve()}"
+
+
+def own_socket(runtime: str, state_dir: Path) -> Path:
+    """Where an engine listens if its runtime holds no socket for it. Its lock is beside that in any case."""
+    return state_dir.resolve() / f"{zlib.crc32(os.fsencode(_resolved(runtime))) >> 8:06x}.sock"
+
+
+def _resolved(endpoint: str) -> str:
+    return f"unix://{Path(endpoint.removeprefix('unix://')).resolve()}" if endpoint.startswith("unix://") else endpoint

@@ -8,7 +8,7 @@ import os
 import socket
 from pathlib import Path
 
-from cri_runtime.engine import LISTEN_FDS, arguments
+from cri_runtime.engine import LISTEN_FDS, arguments, own_socket
 from cri_runtime.engine.sockets import listen, tls_of
 from knarr.process import add_flags, configure_logging, run
 
@@ -24,7 +24,7 @@ def parser() -> argparse.ArgumentParser:
     flags.add_argument(
         "--state-dir", type=Path, required=True, metavar="DIR", help="directory for containers, volumes and networks"
     )
-    flags.add_argument("--socket", type=Path, required=True, metavar="FILE", help="Unix socket to serve the API on")
+    flags.add_argument("--socket", type=Path, metavar="FILE", help="Unix socket to serve the API on (one in DIR)")
     flags.add_argument(
         "--idle", type=float, default=IDLE_S, metavar="SECONDS", help="end when not needed for so long (%(default)s)"
     )
@@ -33,9 +33,9 @@ def parser() -> argparse.ArgumentParser:
 
 
 async def _serve(given: argparse.Namespace) -> None:
-    given.socket.parent.mkdir(parents=True, exist_ok=True)
     given.state_dir.mkdir(parents=True, exist_ok=True)
-    lock = os.open(given.socket.with_suffix(".lock"), os.O_RDWR | os.O_CREAT, 0o600)
+    own = own_socket(given.runtime, given.state_dir)
+    lock = os.open(own.with_suffix(".lock"), os.O_RDWR | os.O_CREAT, 0o600)
     while True:  # the engine that has the lock may be about to end
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -43,13 +43,13 @@ async def _serve(given: argparse.Namespace) -> None:
         except BlockingIOError:
             await asyncio.sleep(0.2)
     inherited = [socket.socket(fileno=int(fd)) for fd in os.environ.pop(LISTEN_FDS, "").split()]
-    sockets = inherited or [listen(given.socket)]
+    sockets = inherited or [listen(given.socket or own)]
     from cri_runtime.engine.service import serve  # the first client can connect while this loads
 
     gc.freeze()
     state_dir = given.state_dir.absolute()
     tls = tls_of(state_dir) if any(each.family != socket.AF_UNIX for each in sockets) else None
-    await serve(given.runtime, state_dir, arguments(given.runtime, state_dir, given.socket), sockets, tls, given.idle)
+    await serve(given.runtime, state_dir, arguments(given.runtime, state_dir), sockets, tls, given.idle)
 
 
 def main() -> None:

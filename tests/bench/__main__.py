@@ -12,6 +12,7 @@ sys.path.insert(0, str(Path(__file__).parent.parent))  # the tests are no packag
 from bench import (
     section_controlplane,
     section_ctl,
+    section_docker,
     section_failover,
     section_images,
     section_ingress,
@@ -34,6 +35,7 @@ SECTIONS = {
         section_store,
         section_failover,
         section_pods,
+        section_docker,
         section_scale,
         section_images,
         section_push,

@@ -189,6 +189,8 @@ class Containers(Lifecycle):
         cri_ids = {each.pod_sandbox_id: each.id for each in inside}
         for sandbox in sorted(filter(is_started_again, sandboxes), key=lambda each: -each.metadata.attempt):
             id = sandbox.metadata.uid
+            if not (self._folder / id).is_dir():  # it belongs to an engine with another state directory
+                continue
             try:
                 if id not in self._table:
                     self._table[id] = await self._read(json.loads(sandbox.annotations[CONTAINER]), self._folder / id)
@@ -198,7 +200,6 @@ class Containers(Lifecycle):
             self._table[id].attempts.append(Attempt(sandbox.metadata.attempt, sandbox.id, cri_ids.get(sandbox.id, "")))
 
     async def _read(self, row: Document, folder: Path) -> Container:
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         if "config" not in row and not (folder / record.SETTINGS).exists():
             image: Document = {}
             with suppress(NotFound):

@@ -33,6 +33,9 @@ def alone(layout: Layout, settings: Settings, force: bool = False) -> Iterator[N
 
     Without an answer of the cluster the block runs all the same: an upgrade may be what mends it. Raises LabError.
     """
+    if not layout.admin_tls().ca.exists():  # only the node runtime has run here, so there is no cluster yet
+        yield
+        return
     lock, ended = _Lock(layout, settings), threading.Event()
     lock.take(force)
     renewal = threading.Thread(target=lock.keep, args=(ended,), name="renewal", daemon=True)

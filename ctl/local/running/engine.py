@@ -1,13 +1,12 @@
 """Finds the container engine of a runtime, and starts one if the runtime does not do that itself."""
 
-import hashlib
 import socket
 import subprocess
 import sys
 import time
 from pathlib import Path
 
-from cri_runtime.engine import arguments
+from cri_runtime.engine import SOCKET, arguments, own_socket
 from ctl.connecting.context import listens
 from ctl.errors import unreachable
 from ctl.local.state.errors import LabError, NotWritable
@@ -17,16 +16,14 @@ PATIENCE_S = 60.0
 
 
 def ensure_engine(layout: Layout, endpoint: str) -> Path:
-    """The socket of the engine that keeps its files in ``layout`` and uses the runtime at ``endpoint``. Raises
-    LabError.
+    """The socket of the engine of the runtime at ``endpoint``. Raises LabError.
 
-    A runtime of ``ctl up`` holds that socket. For any other, the engine is started here and makes its own.
+    A runtime of ``ctl up`` holds that socket. For any other, an engine is started here, with its files in ``layout``.
     """
-    if endpoint == layout.runtime_endpoint and _answers(layout.engine_socket):
-        return layout.engine_socket
-    path = layout.state_dir.absolute() / f"{hashlib.sha256(endpoint.encode()).hexdigest()[:6]}.sock"
-    if _answers(path):
-        return path
+    beside, path = Path(endpoint.removeprefix("unix://")).with_name(SOCKET), own_socket(endpoint, layout.state_dir)
+    for each in (beside, path) if endpoint.endswith(f"/{layout.runtime_socket.name}") else (path,):
+        if _answers(each):
+            return each
     if endpoint.startswith("unix://") and not listens(endpoint.removeprefix("unix://")):
         raise LabError(unreachable(endpoint, "nobody listens there"))  # before creating anything
     try:
@@ -36,7 +33,7 @@ def ensure_engine(layout: Layout, endpoint: str) -> Path:
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
     with log:
-        argv = [sys.executable, "-P", *arguments(endpoint, layout.state_dir, path)]
+        argv = [sys.executable, "-P", *arguments(endpoint, layout.state_dir)]
         child = subprocess.Popen(
             argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", start_new_session=True
         )

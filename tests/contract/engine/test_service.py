@@ -35,7 +35,7 @@ def test_the_first_connection_starts_the_engine(node):
 
 def test_an_engine_ends_when_nobody_needs_it(node, tmp_path, eventually):
     path = node.base / "own.sock"
-    command = [sys.executable, *arguments(node.endpoint, node.state_dir, path), "--idle=1"]
+    command = [sys.executable, *arguments(node.endpoint, node.state_dir), f"--socket={path}", "--idle=1"]
     node.stop()
     node.start()
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as engine:

@@ -1,0 +1,133 @@
+"""Docker's own clients on knarr's engine and on dockerd, with the same commands."""
+
+import itertools
+import os
+import shutil
+import subprocess
+import time
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from bench.processes import PYTHON, folder, naming, need, need_root, network_namespace, process, wait_until
+from bench.report import Row, Section, Skip, median
+from bench.section_pods import REST_S, pss_or_none
+
+NAME = "docker"
+HELD, STEPS = 10, 5
+SERVICE = "{image: base, command: [sleep, '600'], stop_signal: SIGKILL, ports: ['80'], volumes: ['data:/data']}"
+PROJECT = "volumes: {data: {}}\nservices:\n" + "".join(f"  s{number}: {SERVICE}\n" for number in range(5))
+DOCKERFILE = "FROM base\nCOPY changes /\n" + "".join(f"RUN echo {step} >/step{step}\n" for step in range(STEPS))
+
+
+@dataclass(frozen=True)
+class Daemon:
+    """A daemon with its files below ``base``. ``word`` is in the command line of the process that serves the API."""
+
+    base: Path
+    word: str
+
+    def run(self, *words: str | Path, **variables: str) -> float:
+        """Run a client's command; its milliseconds. Raises Skip."""
+        env = {**os.environ, "DOCKER_HOST": f"unix://{self.base}/docker.sock", **variables}
+        start = time.perf_counter()
+        done = subprocess.run(words, env=env, cwd=self.base.parent / "project", capture_output=True, text=True)
+        if done.returncode:
+            raise Skip(f"{self.word}: {' '.join(map(str, words))}: {done.stderr.strip()}")
+        return (time.perf_counter() - start) * 1e3
+
+    def clear(self) -> None:
+        """Remove all containers."""
+        with suppress(Skip):
+            self.run("sh", "-c", "docker ps -aq | xargs -r docker rm -f")
+
+
+def run(rounds: int, seconds: float) -> Section:
+    """Measure. Raises Skip."""
+    need_root()
+    need("docker", "dockerd", "containerd", "runc", "iptables", "busybox")
+    for plugin in ("compose", "buildx"):
+        if subprocess.run(["docker", plugin, "version"], capture_output=True).returncode:
+            raise Skip(f"docker has no plugin {plugin}")
+    version = subprocess.run(["dockerd", "--version"], capture_output=True, text=True).stdout.split(",")[0]
+    facts = (
+        f"One `docker` binary against both, in turns, so each time includes the client's own. The peer is {version} "
+        f"with overlay2. Each of the five services has a published port and a volume. The build has a COPY and {STEPS} "
+        f"RUN steps. Memory is measured with {HELD} running containers, before any build."
+    )
+    with folder() as path, ExitStack() as stack:
+        project = path / "project"
+        project.mkdir()
+        (project / "compose.yaml").write_text(PROJECT)
+        (project / "Dockerfile").write_text(DOCKERFILE)
+        daemons = _start_ours(stack, path / "knarr"), _start_dockerd(stack, path / "docker")
+        archive = path / "base.tar"
+        ctl = [PYTHON, "-m", "ctl", f"--runtime-endpoint=unix://{daemons[0].base}/cri.sock", "image"]
+        daemons[0].run(*ctl, "from-host", "busybox", "--tag", "base")
+        daemons[0].run("docker", "save", "-o", archive, "base")
+        daemons[1].run("docker", "load", "-i", archive)
+        memory = _memory(daemons)
+        return Section(NAME, "Docker's API", [*_times(daemons, project, rounds), *memory], facts=facts)
+
+
+def _start_ours(stack: ExitStack, base: Path) -> Daemon:
+    command = [*stack.enter_context(network_namespace()), PYTHON, "-m", "cri_runtime", f"--root={base}/root"]
+    command += [f"--state={base}/state", f"--listen=unix://{base}/cri.sock", f"--engine-dir={base}"]
+    stack.callback(subprocess.run, [*command, "--teardown"], capture_output=True)
+    return _started(stack, command, Daemon(base, "cri_runtime.engine"))
+
+
+def _start_dockerd(stack: ExitStack, base: Path) -> Daemon:
+    command = [*stack.enter_context(network_namespace()), str(shutil.which("dockerd")), f"-Hunix://{base}/docker.sock"]
+    command += [f"--data-root={base}/data", f"--exec-root={base}/exec", f"--pidfile={base}/pid"]
+    stack.callback(subprocess.run, ["umount", f"{base}/exec/netns/default"], capture_output=True)
+    return _started(stack, command, Daemon(base, "dockerd -H"))
+
+
+def _started(stack: ExitStack, command: list[str], daemon: Daemon) -> Daemon:
+    daemon.base.mkdir()
+    child = stack.enter_context(process(command, daemon.base / "log"))
+    wait_until((daemon.base / "docker.sock").exists, daemon.word, child, daemon.base / "log")
+    stack.callback(daemon.clear)
+    return daemon
+
+
+def _memory(daemons: tuple[Daemon, Daemon]) -> list[Row]:
+    alone, together = [], []
+    for daemon in daemons:
+        for number in range(HELD):
+            daemon.run("docker", "run", "-d", "--name", f"held{number}", "base", "sleep", "3600")
+    time.sleep(2)
+    for daemon in daemons:
+        sizes = {pid: (line, pss_or_none(pid)) for pid, line in naming(daemon.base).items()}
+        alone.append(sum(size for line, size in sizes.values() if daemon.word in line))
+        together.append(sum(size for _, size in sizes.values()))
+    return [
+        Row("the API's process, PSS", "MiB", *alone, "dockerd", False),
+        Row("that, the runtime below it, shims and containers, PSS", "MiB", *together, "dockerd", False),
+    ]
+
+
+def _times(daemons: tuple[Daemon, Daemon], project: Path, rounds: int) -> list[Row]:
+    samples: dict[str, tuple[list[float], list[float]]] = {}
+    changes = itertools.count()
+
+    def measure(what: str, *words: str, **variables: str) -> None:
+        for daemon, times in zip(daemons, samples.setdefault(what, ([], [])), strict=True):
+            times.append(daemon.run("docker", *words, **variables))
+            time.sleep(REST_S)
+
+    for _ in range(rounds * 5):
+        measure("docker version, which is the client's own time", "version")
+        measure("docker run --rm of true", "run", "--rm", "base", "true")
+        measure("docker exec of true", "exec", "held0", "true")
+    for _ in range(rounds):
+        measure("docker compose up -d, five services", "compose", "up", "-d")
+        measure("docker compose down", "compose", "down", "-v")
+        for builder, is_buildkit in (("BuildKit", "1"), ("classic", "0")):
+            (project / "changes").write_text(str(next(changes)))
+            for cache in ("without", "with"):
+                measure(
+                    f"docker build, {builder}, {cache} cache", "build", "-t", "built", ".", DOCKER_BUILDKIT=is_buildkit
+                )
+    return [Row(what, "ms", median(ours), median(theirs), "dockerd", False) for what, (ours, theirs) in samples.items()]
