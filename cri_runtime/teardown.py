@@ -35,7 +35,7 @@ log = logging.getLogger(__name__)
 class NoImages:
     """An image store without images: a teardown starts no containers. See :class:`cri_runtime.pod.world.Images`."""
 
-    def get(self, reference: str) -> Any:
+    def get(self, reference: str, removed: bool = False) -> Any:
         """Raises ImageNotFound."""
         raise ImageNotFound(reference)
 

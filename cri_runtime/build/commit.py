@@ -106,7 +106,9 @@ def _copy_archive(store: ImageStore, archive: Path) -> WrittenLayer:
             if not (is_header(head) or head == bytes(BLOCKSIZE)):  # an archive without files has only zeros
                 raise InvalidArchive(_NO_ARCHIVE)
             return writer.copy(reader)
-        except (UnsafeLayer, EOFError, lzma.LZMAError) as err:
+        except (UnsafeLayer, EOFError, lzma.LZMAError, OSError) as err:
+            if getattr(err, "errno", None):  # the disk has failed; bz2 raises OSError without a number
+                raise
             raise InvalidArchive(f"{_NO_ARCHIVE} ({err})") from err
 
 

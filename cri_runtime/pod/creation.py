@@ -40,7 +40,7 @@ async def create_container(world: World, sandbox_name: str, config: cri.Containe
     validate_container(config)
     validate_user_namespace_of(config, sandbox.record.message)
     _require_target(world, sandbox, config.linux.security_context.namespace_options)
-    image = world.images.get(config.image.image)
+    image = world.images.get(config.image.image, removed=True)  # after "rmi --force" a container can still restart
     volumes = _volume_images(world, config)
     apparmor = await world.apparmor.choose(config.linux.security_context)
     container_id = secrets.token_hex(32)

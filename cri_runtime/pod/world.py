@@ -48,8 +48,8 @@ class ImageLike(Protocol):
 class Images(Protocol):
     """The part of :class:`cri_runtime.images.store.ImageStore` that this package needs; see there."""
 
-    def get(self, reference: str) -> Any:
-        """An :class:`ImageLike`. Raises ImageNotFound."""
+    def get(self, reference: str, removed: bool = False) -> Any:
+        """An :class:`ImageLike`. ``removed``: also a removed one that is pinned, by its id. Raises ImageNotFound."""
 
     async def lower_dirs(self, image_id: str) -> Sequence[Path]:
         """The directories of the image's layers, topmost first."""
