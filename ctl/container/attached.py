@@ -9,7 +9,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 
 from ctl.console.terminal import CHUNK_BYTES, raw_terminal, window_size, write_all
-from ctl.container.engine import Client, Response
+from ctl.container.engine import Client, Response, path_of
 from ctl.container.errors import DaemonError
 from ctl.container.flags import parse_detach_keys
 from ctl.errors import CtlError, fail
@@ -45,7 +45,8 @@ def attach(
     ``start`` starts the container once it is attached, so no output is lost. ``proxy`` passes our signals on. If the
     container's program cannot be started, the DaemonError has docker's exit code for that.
     """
-    container = client.get(f"/containers/{name}/json")
+    parse_detach_keys(keys)
+    container = client.get(f"{path_of(name)}/json")
     path, tty = f"/containers/{container['Id']}", container["Config"]["Tty"]
     stdin = stdin and container["Config"]["OpenStdin"]
     start = start and not container["State"]["Running"]
@@ -59,7 +60,8 @@ def attach(
             with _handling(_forwarders(client, path) if proxy and not (tty and stdin) else {}):
                 if start:
                     start_container(client, container["Id"], end if is_removed else None)
-                _carry(client, path, stream, stdin, tty, keys)
+                if start or client.get(f"{path}/json")["State"]["Running"]:  # else the stream waits for the next start
+                    _carry(client, path, stream, stdin, tty, keys)
                 return int(end.json()["StatusCode"])
         except Detached:
             return None
@@ -69,7 +71,7 @@ def start_container(client: Client, name: str, removal: Response | None = None) 
     """Start a container. If that fails, wait for the answer ``removal``, and raise DaemonError with docker's exit
     code."""
     try:
-        client.post(f"/containers/{name}/start")
+        client.post(f"{path_of(name)}/start")
     except DaemonError as err:
         if removal:
             removal.read()
@@ -95,7 +97,7 @@ def execute(client: Client, name: str, config: Mapping[str, Any], detach: bool =
     tty, stdin = bool(config.get("Tty")), bool(config.get("AttachStdin")) and not detach
     terminal = {"Tty": tty, "ConsoleSize": console_size() if tty else None}
     streams = {"AttachStdin": stdin, "AttachStdout": not detach, "AttachStderr": not detach}
-    path = "/exec/" + client.post(f"/containers/{name}/exec", {**config, **terminal, **streams})["Id"]
+    path = "/exec/" + client.post(f"{path_of(name)}/exec", {**config, **terminal, **streams})["Id"]
     if detach:
         client.post(f"{path}/start", {**terminal, "Detach": True})
         return 0

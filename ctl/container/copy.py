@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from ctl.console.writing import write_all
-from ctl.container.engine import CHUNK_BYTES, Client, Response
+from ctl.container.engine import CHUNK_BYTES, Client, Response, path_of
 from ctl.container.errors import DaemonError
 from ctl.container.group import engine_command
 from ctl.errors import fail
@@ -70,7 +70,7 @@ class _Files:
 
     def __init__(self, client: Client, name: str) -> None:
         self.client = client
-        self.url = f"/containers/{client.get(f'/containers/{name}/json')['Id']}/archive"
+        self.url = path_of(client.get(f"{path_of(name)}/json")["Id"]) + "/archive"
 
     def find(self, path: str, follow: bool = True) -> tuple[str, bool | None]:
         """The path, or where its link leads, and whether a directory is there; None if nothing is."""
@@ -168,9 +168,9 @@ def export(client: Client, name: str, output: Path | None) -> None:
     """Write a container's file system to a tar archive, without what is mounted in it."""
     if output is None:
         _require_redirect("use -o FILE, or redirect")
-        _save(client.open("GET", f"/containers/{name}/export"), 1)
+        _save(client.open("GET", f"{path_of(name)}/export"), 1)
         return
-    with client.open("GET", f"/containers/{name}/export") as archive, output.open("wb") as file:
+    with client.open("GET", f"{path_of(name)}/export") as archive, output.open("wb") as file:
         _save(archive, file.fileno())
 
 
@@ -178,7 +178,7 @@ def export(client: Client, name: str, output: Path | None) -> None:
 @cli.argument("name", metavar="CONTAINER")
 def diff(client: Client, name: str) -> None:
     """List what was added (A), changed (C) and deleted (D) in a container's file system."""
-    for change in client.get(f"/containers/{name}/changes") or ():
+    for change in client.get(f"{path_of(name)}/changes") or ():
         cli.echo(f"{'CAD'[change['Kind']]} {change['Path']}")
 
 

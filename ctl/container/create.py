@@ -4,7 +4,7 @@ from pathlib import Path
 from typing import Any
 
 from ctl.container.config import config_of, limits_of
-from ctl.container.engine import Client
+from ctl.container.engine import Client, path_of
 from ctl.container.errors import DaemonError
 from ctl.container.group import engine_command, for_each_named, names_of
 from ctl.errors import Failure, fail
@@ -155,4 +155,4 @@ def update(client: Client, names: tuple[str, ...], **given: Any) -> None:
     if not (changes := limits_of(given)):
         cli.echo("you must provide one or more flags when using this command", err=True)
         raise Failure(1)
-    for_each_named(names, lambda name: client.post(f"/containers/{name}/update", changes))
+    for_each_named(names, lambda name: client.post(f"{path_of(name)}/update", changes))

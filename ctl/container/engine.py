@@ -32,6 +32,13 @@ def connect(context: Context, is_listing: bool = False) -> Client:
     return Client(context.ensure_engine(is_listing))
 
 
+def path_of(container: str) -> str:
+    """The path of a container's name or id. Raises DaemonError for a text that would be the path of something else."""
+    if not (plain := container.removeprefix("/")) or "/" in plain:
+        raise DaemonError(f"No such container: {container}", status=404)
+    return f"/containers/{plain}"
+
+
 class Client:
     """Makes requests. Each method raises DaemonError if the engine refuses, and CtlError if it does not answer.
 

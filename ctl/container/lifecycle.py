@@ -1,6 +1,6 @@
 """``ctl container stop``, ``restart``, ``kill``, ``pause``, ``unpause``, ``wait``, ``rename``, ``rm`` and ``prune``."""
 
-from ctl.container.engine import Client
+from ctl.container.engine import Client, path_of
 from ctl.container.errors import DaemonError
 from ctl.container.group import engine_command, for_each, for_each_named, names_of
 from ctl.container.prompts import agreed, parse_filters, tell_removed
@@ -18,42 +18,42 @@ with_signal = cli.option("-s", "--signal", default="", metavar="SIGNAL", help="S
 @cli.options(names_of, grace, with_signal)
 def stop(client: Client, names: tuple[str, ...], seconds: int | None, signal: str) -> None:
     """Stop running containers: their stop signal, 10 seconds of grace (--stop-timeout), SIGKILL."""
-    for_each_named(names, lambda name: client.post(f"/containers/{name}/stop", t=seconds, signal=signal))
+    for_each_named(names, lambda name: client.post(f"{path_of(name)}/stop", t=seconds, signal=signal))
 
 
 @engine_command("restart")
 @cli.options(names_of, grace, with_signal)
 def restart(client: Client, names: tuple[str, ...], seconds: int | None, signal: str) -> None:
     """Stop containers, and start them again as 'start' does."""
-    for_each_named(names, lambda name: client.post(f"/containers/{name}/restart", t=seconds, signal=signal))
+    for_each_named(names, lambda name: client.post(f"{path_of(name)}/restart", t=seconds, signal=signal))
 
 
 @engine_command("kill")
 @cli.options(names_of, with_signal)
 def kill(client: Client, names: tuple[str, ...], signal: str) -> None:
     """Send a signal to running containers, SIGKILL unless another is named."""
-    for_each_named(names, lambda name: client.post(f"/containers/{name}/kill", signal=signal))
+    for_each_named(names, lambda name: client.post(f"{path_of(name)}/kill", signal=signal))
 
 
 @engine_command("pause")
 @names_of
 def pause(client: Client, names: tuple[str, ...]) -> None:
     """Make all processes of running containers stand still."""
-    for_each_named(names, lambda name: client.post(f"/containers/{name}/pause"))
+    for_each_named(names, lambda name: client.post(f"{path_of(name)}/pause"))
 
 
 @engine_command("unpause")
 @names_of
 def unpause(client: Client, names: tuple[str, ...]) -> None:
     """Let the processes of paused containers go on."""
-    for_each_named(names, lambda name: client.post(f"/containers/{name}/unpause"))
+    for_each_named(names, lambda name: client.post(f"{path_of(name)}/unpause"))
 
 
 @engine_command("wait")
 @names_of
 def wait(client: Client, names: tuple[str, ...]) -> None:
     """Wait until containers stop, and print their exit codes."""
-    for_each(names, lambda name: cli.echo(client.post(f"/containers/{name}/wait")["StatusCode"]))
+    for_each(names, lambda name: cli.echo(client.post(f"{path_of(name)}/wait")["StatusCode"]))
 
 
 @engine_command("rename")
@@ -61,7 +61,7 @@ def wait(client: Client, names: tuple[str, ...]) -> None:
 @cli.argument("new", metavar="NEW_NAME")
 def rename(client: Client, name: str, new: str) -> None:
     """Give a container another name."""
-    client.post(f"/containers/{name}/rename", name=new)
+    client.post(f"{path_of(name)}/rename", name=new)
 
 
 @engine_command("rm")
@@ -73,7 +73,7 @@ def rm(client: Client, names: tuple[str, ...], force: bool, volumes: bool) -> No
 
     def remove(name: str) -> None:
         try:
-            client.delete(f"/containers/{name}", force=force, v=volumes)
+            client.delete(path_of(name), force=force, v=volumes)
             cli.echo(name)
         except DaemonError as err:
             if not (force and err.status == 404):

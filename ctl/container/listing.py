@@ -4,7 +4,7 @@ import json
 from datetime import datetime
 from typing import Any
 
-from ctl.container.engine import Client
+from ctl.container.engine import Client, path_of
 from ctl.container.errors import DaemonError
 from ctl.container.group import engine_command, names_of, show_documents
 from ctl.container.prompts import parse_filters
@@ -26,10 +26,10 @@ FILTERS = (
     *("id", "name", "label", "status", "ancestor", "exited", "before", "since", "volume", "network", "publish"),
     *("expose", "health", "is-task"),
 )
-OMITTED = {
-    "Config": ("ExposedPorts", "Healthcheck", "OnBuild", "StopTimeout"),
-    "HostConfig": ("Init", "Mounts", "Sysctls", "Tmpfs"),
-    "State": ("Health",),
+OMITTED: dict[str, dict[str, Any]] = {
+    "Config": {"StopSignal": "", **dict.fromkeys(("ExposedPorts", "Healthcheck", "OnBuild", "StopTimeout"))},
+    "HostConfig": dict.fromkeys(("Init", "Mounts", "Sysctls", "Tmpfs")),
+    "State": {"Health": None},
 }
 """The fields that the API leaves out when they are unset. A template may ask for them all the same."""
 
@@ -104,7 +104,7 @@ def _address(ip: str, number: int | str) -> str:
 @cli.argument("inside", default="", metavar="[PORT[/PROTO]]")
 def port(client: Client, name: str, inside: str) -> None:
     """List the ports that are published, or where one is."""
-    ports = client.get(f"/containers/{name}/json")["NetworkSettings"]["Ports"] or {}
+    ports = client.get(f"{path_of(name)}/json")["NetworkSettings"]["Ports"] or {}
     wanted = inside if "/" in inside or not inside else f"{inside}/tcp"
     if wanted and not ports.get(wanted):
         raise DaemonError(f"No public port '{wanted}' published for {name}")
@@ -122,9 +122,9 @@ def inspect(client: Client, names: tuple[str, ...], form: str, sizes: bool) -> N
     """Show all about containers, as JSON in docker's form; under Knarr, which pod and which CRI container it is."""
 
     def fetch(name: str) -> Any:
-        document = client.get(f"/containers/{name}/json", size=sizes)
+        document = client.get(f"{path_of(name)}/json", size=sizes)
         for part, fields in OMITTED.items():
-            document[part] |= {field: None for field in fields if field not in document[part]}
+            document[part] |= {field: value for field, value in fields.items() if field not in document[part]}
         return document
 
     show_documents(names, fetch, form, "Error")

@@ -6,7 +6,7 @@ from datetime import datetime
 from typing import Any
 
 from ctl.console.writing import write_all
-from ctl.container.engine import Client
+from ctl.container.engine import Client, path_of
 from ctl.container.group import engine_command
 from ctl.container.prompts import parse_filters, parse_time
 from ctl.errors import fail
@@ -34,9 +34,9 @@ def logs(client: Client, name: str, tail: str, since: str, until: str, details: 
     """Print what a container wrote to its stdout and stderr, to ours."""
     if tail != "all" and not tail.removeprefix("-").isdecimal():
         fail(f'invalid value for "--tail": {tail}: a number or all is expected')
-    tty = client.get(f"/containers/{name}/json")["Config"]["Tty"]
+    tty = client.get(f"{path_of(name)}/json")["Config"]["Tty"]
     query = {"tail": tail, "since": parse_time(since), "until": parse_time(until), **switches}
-    for fd, data in client.open("GET", f"/containers/{name}/logs", stdout=True, stderr=True, **query).frames(tty):
+    for fd, data in client.open("GET", f"{path_of(name)}/logs", stdout=True, stderr=True, **query).frames(tty):
         write_all(fd, data)
 
 

@@ -5,7 +5,7 @@ from typing import Any
 
 from ctl.container import attached, flags
 from ctl.container.create import OPTIONS, create_container
-from ctl.container.engine import Client
+from ctl.container.engine import Client, path_of
 from ctl.container.errors import DaemonError
 from ctl.container.group import REFUSED, engine_command, for_each_named, names_of
 from ctl.errors import Failure, fail
@@ -63,7 +63,7 @@ def run(client: Client, keys: str, sig_proxy: bool, **given: Any) -> None:
 def start(client: Client, names: tuple[str, ...], attach: bool, interactive: bool, keys: str) -> None:
     """Start containers that were created, or have stopped. They keep their files; their addresses may be others."""
     if not (attach or interactive):
-        for_each_named(names, lambda name: client.post(f"/containers/{name}/start"))
+        for_each_named(names, lambda name: client.post(f"{path_of(name)}/start"))
     elif len(names) > 1:
         fail("you cannot start and attach multiple containers at once")
     elif code := attached.attach(client, names[0], interactive, keys, start=True):
@@ -76,7 +76,7 @@ def start(client: Client, names: tuple[str, ...], attach: bool, interactive: boo
 @cli.options(detach_keys, sig_proxy)
 def attach(client: Client, name: str, no_stdin: bool, keys: str, sig_proxy: bool) -> None:
     """Join our streams to a running container's first process; what it said before is in its logs."""
-    container = client.get(f"/containers/{name}/json")
+    container = client.get(f"{path_of(name)}/json")
     if not container["State"]["Running"] or container["State"]["Restarting"]:
         raise DaemonError("You cannot attach to a stopped container, start it first")
     if container["State"]["Paused"]:

@@ -4,7 +4,7 @@ import time
 from datetime import datetime
 from typing import Any
 
-from ctl.container.engine import Client
+from ctl.container.engine import Client, path_of
 from ctl.container.errors import DaemonError
 from ctl.container.group import engine_command
 from ctl.container.listing import name_of
@@ -49,7 +49,7 @@ def stats(client: Client, names: tuple[str, ...], every: bool, no_stream: bool, 
 
 def _samples(client: Client, names: tuple[str, ...], every: bool) -> dict[str, Any]:
     if names:
-        chosen = [(each["Id"], each["Name"][1:]) for each in (client.get(f"/containers/{name}/json") for name in names)]
+        chosen = [(each["Id"], each["Name"][1:]) for each in (client.get(f"{path_of(name)}/json") for name in names)]
     else:
         chosen = [(each["Id"], name_of(each)) for each in client.get("/containers/json", all=every)]
     samples = {}
@@ -100,5 +100,5 @@ def binary_size(size: float) -> str:
 @cli.argument("options", nargs=-1, metavar="[PS OPTIONS]")
 def top(client: Client, name: str, options: tuple[str, ...]) -> None:
     """Show a container's processes, with the host's process ids; with options as the host's ps shows them."""
-    answer = client.get(f"/containers/{name}/top", ps_args=" ".join(options))
+    answer = client.get(f"{path_of(name)}/top", ps_args=" ".join(options))
     cli.echo(table([answer["Titles"], *(answer["Processes"] or ())]), nl=False)

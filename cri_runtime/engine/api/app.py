@@ -24,7 +24,8 @@ HEADERS = {"Api-Version": NEWEST, "Docker-Experimental": "false", "Ostype": "lin
 
 def application(engine: Engine) -> web.Application:
     """The API of an engine."""
-    app = web.Application(middlewares=[_guarded], client_max_size=BODY_BYTES_MAX)
+    merged_slashes = web.normalize_path_middleware(append_slash=False)  # a container's name may begin with a slash
+    app = web.Application(middlewares=[merged_slashes, _guarded], client_max_size=BODY_BYTES_MAX)
     app[ENGINE] = engine
     routes: list[Any] = [web.get("/_ping", _ping), *(route for group in GROUPS for route in group.routes)]
     for prefix in ("", r"/v{version:[0-9][0-9.]*}"):

@@ -109,7 +109,8 @@ def _tmpfs(target: str, options: str) -> Mount:
     for word in words:
         name, equals, _ = word.partition("=")
         if name not in (TMPFS_VALUES if equals else TMPFS_FLAGS):
-            raise BadRequest(f'Invalid tmpfs option "{word}"')
+            known = ", ".join([*(f"{each}=" for each in TMPFS_VALUES), *TMPFS_FLAGS])
+            raise BadRequest(f'Invalid tmpfs option "{word}": use {known}')
     return Mount("tmpfs", _target(target), readonly="ro" in words, options=options)
 
 

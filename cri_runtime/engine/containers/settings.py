@@ -10,6 +10,7 @@ from cri_runtime.engine.containers.restarts import check_policy, has_policy
 from cri_runtime.engine.errors import BadRequest, Unsupported
 from cri_runtime.engine.shapes import Map, Pointer, Words, conform
 from cri_runtime.pod.errors import InvalidConfig
+from cri_runtime.pod.extensions import LIMITS
 from cri_runtime.pod.signals import number_of
 from knarr.units import parse_size
 
@@ -157,6 +158,8 @@ def check_host(host: Document) -> list[str]:
         raise BadRequest(f"unknown or invalid runtime name: {host['Runtime']}")
     for text in host["PortBindings"]:
         parse_port(text)
+    for name in {each["Name"] for each in host["Ulimits"] or ()} - {*LIMITS}:
+        raise BadRequest(f"invalid ulimit type: {name}: it is one of {', '.join(LIMITS)}")
     log_limits(host)
     security_options(host)
     return discarded(host)
@@ -213,6 +216,8 @@ def log_limits(host: Document) -> tuple[int, int]:
         limits = 0 if size == "-1" else parse_size(size), int(files)
     except ValueError as err:
         raise BadRequest(f"invalid log opt max-size={size}, max-file={files}: {err}") from None
+    if not limits[0] and size != "-1":
+        raise BadRequest("max-size must be a positive number")
     if limits[1] < 1:
         raise BadRequest("max-file cannot be less than 1")
     return limits
@@ -225,7 +230,7 @@ def security_options(host: Document) -> dict[str, str]:
         name, value = [*re.split("[=:]", text, maxsplit=1), "true"][:2]
         is_alone = name == text and name != "no-new-privileges"
         if is_alone or name not in ("no-new-privileges", "seccomp", "apparmor", "label", "systempaths"):
-            raise BadRequest(f'invalid --security-opt: "{text}"')
+            raise BadRequest(f'invalid --security-opt: "{text}": use no-new-privileges, seccomp= or apparmor=')
         options[name] = value
     if (profile := options.get("seccomp", "builtin")) not in ("builtin", "unconfined") and not profile.startswith("/"):
         try:

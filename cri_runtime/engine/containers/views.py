@@ -152,7 +152,7 @@ def check_filters(filters: Filters) -> None:
     """Raises BadRequest for a value that no container can have."""
     for name, known in (("status", STATES), ("health", ("starting", "healthy", "unhealthy", "none"))):
         for value in set(filters.get(name)) - set(known):
-            raise BadRequest(f"invalid filter '{name}={value}'")
+            raise BadRequest(f"invalid filter '{name}={value}': it is one of {', '.join(known)}")
     for value in filters.get("exited"):
         if not value.isdecimal():
             raise BadRequest(f"invalid filter 'exited={value}'")

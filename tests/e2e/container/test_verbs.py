@@ -30,6 +30,8 @@ SLEEP = (*B, "sleep", "1000")
         (("--network=mine", "busybox"), 125, "network mine not found"),
         (("--network=container:nosuch", "busybox"), 125, "No such container: nosuch"),
         (("--ulimit=nofile=2:1", "busybox"), 125, "soft limit must be less than or equal to hard limit"),
+        (("--ulimit=fast=1", "busybox"), 125, "invalid ulimit type: fast: it is one of core, "),
+        (("--log-opt=max-size=0", "busybox"), 125, "max-size must be a positive number"),
         (("--user=root:nosuch", *B, "true"), 125, 'no group "nosuch"'),
         (("--platform=linux/s390x", "--pull=never", "busybox"), 125, "does not match the specified platform"),
         (("--pull=always", "localhost:1/nowhere"), 125, "registry localhost:1 does not answer"),
@@ -141,6 +143,7 @@ def test_names_and_prefixes(node: Any) -> None:
     assert done.returncode == 1 and f'The container name "/one" is already in use by container "{first}"' in done.stderr
     assert node.container("inspect", "-f", "{{.Name}}", first[:6]) == "/one\n"
     assert "No such container: two" in node.run("container", "stop", "two").stderr
+    assert node.container("stop", "/one") == "/one\n" and node.container("rm", "-f", "", "one/x") == ""
     assert "Created" in node.container("ps", "-a")
 
 
