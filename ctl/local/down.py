@@ -45,7 +45,7 @@ def down(context: Context, purge: bool) -> None:
     """
     layout = context.layout
     context.note_other_state_dir()
-    stopped = False
+    stopped, lost = False, _containers_and_volumes(layout) if purge else ""
     if layout.settings.exists():
         if purge:
             _check_purge(layout)
@@ -55,7 +55,7 @@ def down(context: Context, purge: bool) -> None:
     for trouble in kubectl.take_back(layout, is_purged=purge):
         cli.echo(f"warning: {trouble}", err=True)
     if purge and layout.state_dir.exists():
-        lost, kept = _containers_and_volumes(layout), _objects_in_etcd(layout)
+        kept = _objects_in_etcd(layout)
         purge_state(layout)
         cli.echo(f"removed {layout.state_dir}{lost}")
         if kept:
