@@ -84,7 +84,7 @@ def container_body(project: Project, name: str, service: Data, aliases: list[str
         bindings.setdefault(f"{port['target']}/{port['protocol']}", []).append(binding)
     endpoints = _endpoints(project, name, service, aliases)
     host = {"NetworkMode": next(iter(endpoints), ""), "PortBindings": bindings} | _host(service)
-    body = _renamed(service, _CONFIG) | {
+    body: Data = _renamed(service, _CONFIG) | {
         "Image": project.image_of(name),
         "Env": variables_of(service),
         "Labels": service.get("labels", {}) | _labels(project, name, service),

@@ -12,7 +12,7 @@ from ctl.compose.project import Project
 from ctl.container.attached import execute
 from ctl.container.engine import Client
 from ctl.container.listing import name_of
-from ctl.errors import fail
+from ctl.errors import CtlError, fail
 from ctl.printable import printable
 
 UP = ("running", "paused", "restarting")
@@ -78,8 +78,11 @@ def in_reverse(containers: Collection[Container], work: Callable[[Container], ob
 
 def stop_container(client: Client, container: Container, timeout: int | None, project: Project | None) -> None:
     """Stop a container, after the ``pre_stop`` hooks of its service."""
-    if project and container.summary["State"] == "running":
-        run_hooks(client, container, project.services.get(container.service, {}), "pre_stop")
+    if project and container.summary["State"] == "running" and not container.is_one_off:
+        try:
+            run_hooks(client, container, project.services.get(container.service, {}), "pre_stop")
+        except CtlError as err:
+            say(f"Warning: {err}")
     if container.is_up:
         client.post(f"{container.path}/stop", t=timeout)
         say(f"Container {container.name} Stopped")

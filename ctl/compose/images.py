@@ -1,7 +1,9 @@
 """Gets the images of a project: builds them with ``ctl image build``, or has the engine pull them."""
 
+import sys
 import tempfile
 from collections.abc import Sequence
+from contextlib import redirect_stdout
 from graphlib import TopologicalSorter
 from pathlib import Path
 from typing import Any
@@ -45,7 +47,8 @@ def provide(context: Any, client: Client, project: Project, builds: bool | None,
         ):
             say(f"Image {reference} Pulling")
             pull(client, reference, service.get("platform", ""))
-    build(context, project, unbuilt)
+    with redirect_stdout(sys.stderr):  # stdout is for the containers
+        build(context, project, unbuilt)
 
 
 def build(context: Any, project: Project, names: Sequence[str], flags: Sequence[str] = ()) -> None:

@@ -95,7 +95,7 @@ def ls(session: Session, every: bool, quiet: bool, form: str) -> None:
 @cli.option(
     "-n",
     "--tail",
-    type=lambda text: text if text == "all" else int(text),
+    type=lambda text: text if text == "all" else cli.at_least(0)(text),
     metavar="N",
     help="Only the last N lines of each.",
 )

@@ -24,6 +24,8 @@ from ctl.errors import fail
 NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 OVERRIDES = tuple(f"{stem}.override.{end}" for stem in ("compose", "docker-compose") for end in ("yml", "yaml"))
 STDIN = Path("-")
+_OWN_VARIABLES = "variables"
+"""The key under which an included service keeps the variables of its project, until its environment is read."""
 _BOOLEAN = "tag:yaml.org,2002:bool"
 
 
@@ -92,9 +94,9 @@ def load(options: Options, cwd: Path, environment: Mapping[str, str], warn: Warn
     chosen = project.choose([*project.services, *names])
     check(chosen)
     for service in chosen.services.values():
-        _read_environment(service, service.pop("x-variables", variables), warn)
+        _read_environment(service, service.pop(_OWN_VARIABLES, variables), warn)
     for service in chosen.inactive.values():
-        service.pop("x-variables", None)
+        service.pop(_OWN_VARIABLES, None)
     return chosen
 
 
@@ -190,7 +192,7 @@ class _Reader:
             if "build" in service:
                 service["build"].setdefault("context", str(self.directory))
             if self.including:
-                service.setdefault("x-variables", self.variables)
+                service.setdefault(_OWN_VARIABLES, self.variables)
         for options in (volume.get("driver_opts", {}) for volume in model.get("volumes", {}).values()):
             if options.get("o") == "bind" and "device" in options:
                 options["device"] = long_form(options["device"], Path, self.directory)

@@ -209,7 +209,7 @@ def _meets(name: str, state: Data, condition: str) -> bool:
 def _differs(wanted: Data, existing: Data) -> bool:
     """Pure: whether a network or volume lacks a setting of the request that would create it."""
     subnets = [{pool.get("Subnet") for pool in each.get("IPAM", {}).get("Config") or ()} for each in (wanted, existing)]
-    options = wanted.get("Options", wanted.get("DriverOpts", {}))
+    options = wanted.get("Options") or wanted.get("DriverOpts") or {}
     return (
         wanted.get("Internal", False) != existing.get("Internal", False)
         or not subnets[0] <= subnets[1]

@@ -97,6 +97,21 @@ cordon node-2
 uncordon node-2
 drain node-2 --ignore-daemonsets
 
+compose up --build --wait
+compose ps
+compose logs -f web
+compose down
+compose config --services
+compose build --no-cache web
+compose pull
+compose create
+compose start db
+compose stop db
+compose restart web
+compose kill -s HUP web
+compose rm -f
+compose port web 80
+compose ls
 container create --name web -p 8080:8080 kubia:v1
 container start web
 container ps -a
