@@ -71,6 +71,11 @@ FAILURES = (EngineError, CallFailed, OSError)
 
 def worded(err: Exception) -> EngineError:
     """One of FAILURES as the error that a client gets."""
+    if isinstance(err, CallFailed) and "unknown service knarr." in err.details:
+        return Unsupported(
+            "the runtime is not ours, so only 'ctl cri' works with it. This needs ours, which ctl starts if you leave "
+            "out --runtime-endpoint and CONTAINER_RUNTIME_ENDPOINT"
+        )
     if isinstance(err, CallFailed):
         return _BY_CODE.get(err.code, EngineError)(err.details)
     return err if isinstance(err, EngineError) else EngineError(str(err))

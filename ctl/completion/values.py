@@ -220,7 +220,8 @@ def _printed(spot: Spot, *words: str) -> list[str]:
     if not Path(endpoint.removeprefix("unix://")).exists():
         return []
     with redirect_stdout(io.StringIO()) as text:
-        command, context, values = read(spot.root, [f"--runtime-endpoint={endpoint}", *words], Context)
+        place = [f"--runtime-endpoint={endpoint}", f"--state-dir={context.layout.state_dir}"]
+        command, context, values = read(spot.root, [*place, *words], Context)
         command.run(context, **values)
     return text.getvalue().split()
 
@@ -244,6 +245,11 @@ def node_containers(*flags: str) -> Source:
                     yield name, ""
 
     return source
+
+
+def node_objects(kind: str) -> Source:
+    """Complete the networks or the volumes of ``ctl container``."""
+    return lambda spot: [(name, "") for name in _printed(spot, "container", kind, "ls", "--format", "{{.Name}}")]
 
 
 def _commands(spot: Spot) -> Iterator[Offer]:
@@ -301,6 +307,8 @@ ARGUMENTS: dict[str, Source] = {
     **dict.fromkeys(("container create", "container run"), images),
     **dict.fromkeys(("container start", "container rm", "container inspect", "container logs"), EVERY),
     **dict.fromkeys(("container rename", "container diff", "container wait", "container cp"), EVERY),
+    **{f"container {kind}": node_objects(kind) for kind in ("network", "volume")},
+    **dict.fromkeys(("container network create", "container volume create", "container system"), _nothing),
     "container": RUNNING,
     "store": _nothing,
     "store snapshot": _files,
@@ -316,8 +324,11 @@ OPTIONS: dict[str, Source] = {
     "--container": containers,
     "--target": _nothing,
     "--image": images,
-    "--volumes-from": EVERY,
-    "--network": lambda spot: [("bridge", ""), ("host", ""), ("none", ""), ("container:", "")],
+    **dict.fromkeys(("--volumes-from", "--link"), EVERY),
+    "--network": lambda spot: [
+        *(node_objects("network")(spot) or [("bridge", ""), ("host", ""), ("none", "")]),
+        ("container:", ""),
+    ],
     "--clusterrole": named("clusterroles"),
     "--role": named("roles"),
     "--serviceaccount": accounts,

@@ -137,6 +137,16 @@ container rm -f old
 container prune -f                  # removes all stopped containers
 container system df
 container system prune -f
+container system info
+container system version
+container socket
+container network create front
+container network connect front web
+container network disconnect front web
+container network ls
+container network inspect front
+container network rm front
+container network prune -f
 container volume create data
 container volume ls
 container volume inspect data
