@@ -162,8 +162,11 @@ def check(project: Project) -> None:
             fail(f'service "{name}" cannot have several containers with one container_name: remove the name')
         if service.get("healthcheck", {}).get("test", [])[:1] not in ([], ["CMD"], ["CMD-SHELL"], ["NONE"]):
             fail(f'service "{name}": healthcheck.test must start with "CMD", "CMD-SHELL" or "NONE"')
-        if not all("target" in port for port in service.get("ports", ())):
-            fail(f'service "{name}" has a port without a target')
+        for port in service.get("ports", ()):
+            if "target" not in port or not re.fullmatch(r"(\d+(-\d+)?)?", port.get("published", "")):
+                fail(f'service "{name}": a port needs a target, and "published" is a number or a range')
+        if not all("path" in file for file in service.get("env_file", ())):
+            fail(f'service "{name}": an item of env_file needs a path')
         for kind, key in project.references(name):
             if key not in project.model[kind]:
                 fail(f'service "{name}" refers to undefined {kind[:-1]} {key}: add it to the top-level {kind}')

@@ -48,6 +48,8 @@ def test_a_short_form_is_written_out(project, field, text, expected):
     [
         (app("enviroment: {}"), "unknown field services.app.enviroment: did you mean environment"),
         (app("command: echo\u00a0a"), "no-break space"),
+        (app("ports: [{target: 1, published: http}]"), "a number or a range"),
+        (app("env_file: [{required: false}]"), "needs a path"),
         (app("ports: 80"), "services.app.ports must be a list"),
         (app("ports: ['80:99999']"), "ports are 1 to 65535"),
         (app("ports: ['1-3:4-5']"), "ranges differ"),
