@@ -25,7 +25,7 @@ from cri_runtime.network.errors import DeviceConflict, KernelRefused, NetworkErr
 from cri_runtime.network.hostports import HostPorts, plan_host_ports
 from cri_runtime.network.ipam import AddressPool
 from cri_runtime.network.node import WITNESS, firewall_of, forward_ipv6, forward_packets, remove_bridge, table_exists
-from cri_runtime.network.types import Attachment, PodIdentity, PortMapping, UserNetwork
+from cri_runtime.network.types import Attachment, PodIdentity, PortMapping, Subnet, UserNetwork
 from knarr.linux import nft
 from knarr.linux.firewall import kernel as firewall
 from knarr.linux.firewall import packets
@@ -37,6 +37,9 @@ INTERFACE = "eth%d"
 """The name of the pod's device: the kernel gives it the first free number."""
 CLUSTER_CIDRS = ("10.244.0.0/16", "10.96.0.0/16", "10.98.0.0/24")
 """The ranges of all nodes' pods, of services and of load balancers. Pods reach them without masquerade."""
+
+POOLS = ("addresses", "addresses6")
+"""The folders with the records of IPv4 and IPv6 addresses."""
 
 LOOK_S = 3.0
 """How often to look at the bridge and the sysctls, seconds. The kernel does not report all their changes."""
@@ -70,8 +73,8 @@ class BridgeNetwork:
         self._bridge = bridge
         self._mtu = mtu
         self._cluster = [IPv4Network(cidr) for cidr in cluster_cidrs]
-        ranges = zip(("addresses", "addresses6"), user.subnets if user else [pod_cidr], strict=False)
-        self._pools = [AddressPool(state_dir / name, subnet) for name, subnet in ranges]
+        subnets: Sequence[str | Subnet] = user.subnets if user else [pod_cidr]
+        self._pools = [AddressPool(state_dir / name, each) for name, each in zip(POOLS, subnets, strict=False)]
         self._pool = self._pools[0]  # that of IPv4
         self._ports = HostPorts(state_dir / "hostports", bridge)
         # Deleting a device is slow. So devices of stopped pods move to the device group ``_deleted``, which another

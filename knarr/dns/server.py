@@ -196,19 +196,18 @@ async def _serve_stream(resolver: Resolver, reader: asyncio.StreamReader, writer
 @asynccontextmanager
 async def serving(resolver: Resolver, tcp: socket.socket, udp: socket.socket) -> AsyncIterator[None]:
     """Serve on two bound sockets for the length of the block, and close them afterwards."""
-    with tcp, udp:
-        streams = await asyncio.start_server(lambda r, w: _serve_stream(resolver, r, w), sock=tcp)
+    streams = await asyncio.start_server(lambda r, w: _serve_stream(resolver, r, w), sock=tcp)
+    try:
+        loop = asyncio.get_running_loop()
+        transport, datagrams = await loop.create_datagram_endpoint(lambda: _Datagrams(resolver), sock=udp)
         try:
-            loop = asyncio.get_running_loop()
-            transport, datagrams = await loop.create_datagram_endpoint(lambda: _Datagrams(resolver), sock=udp)
-            try:
-                yield
-            finally:
-                transport.close()
-                for task in list(datagrams.tasks):
-                    task.cancel()
+            yield
         finally:
-            streams.close()
+            transport.close()
+            for task in list(datagrams.tasks):
+                task.cancel()
+    finally:
+        streams.close()
 
 
 def bound(address: str, port: int) -> tuple[socket.socket, socket.socket]:

@@ -392,7 +392,6 @@ class Lifecycle:
         await self._attempts.remove_all(container)
         remove_tree(container.folder)
         self._table.pop(container.id, None)
-        self._attempts.networks.forget(container)
         for mount in container.mounts if with_volumes else ():
             if mount.kind == "volume" and not mount.is_kept:
                 with suppress(Conflict, NotFound):  # another container has it, too

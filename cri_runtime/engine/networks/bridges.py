@@ -13,9 +13,9 @@ from ipaddress import ip_address, ip_network
 from pathlib import Path
 
 from cri_runtime.engine.errors import Conflict, Forbidden, Unsupported
-from cri_runtime.engine.networks.definition import Network, free_subnet, overlap, parsed, with_gateway
+from cri_runtime.engine.networks.definition import Network, Pool, free_subnet, overlap, parsed, with_gateway
 from cri_runtime.linux import links
-from cri_runtime.network.bridge import BridgeNetwork
+from cri_runtime.network.bridge import POOLS, BridgeNetwork
 from cri_runtime.network.node import FORWARDING_IPV6, remove_user_bridge
 from knarr.linux import resolver
 from knarr.linux.netlink import Netlink
@@ -41,7 +41,7 @@ class Bridges:
 
     def has_members(self, network: Network) -> bool:
         """Whether the records of the network's bridge say that an address is taken."""
-        return not network.is_predefined and any((self._directory / network.bridge).glob("addresses/*"))
+        return not network.is_predefined and any((self._directory / network.bridge).glob(f"{POOLS[0]}/*"))
 
     def place(self, network: Network, others: Iterable[Network]) -> None:
         """Check the subnets of a network that has no bridge, and choose those that are automatic and missing or taken.
@@ -60,7 +60,7 @@ class Bridges:
         avoided = [*used, *(route.destination for route in routes if route.destination.prefixlen >= 8)]
         servers = (parsed(ip_address, server) for server in resolver.servers(resolver.read_for_pods().text))
         avoided += map(ip_network, filter(None, servers))
-        pools = {subnet.version: pool for subnet, pool in zip(network.subnets, network.pools, strict=True)}
+        pools: dict[int, Pool] = {ip_network(pool["Subnet"]).version: pool for pool in network.pools}
         for version in versions:
             subnet = ip_network(pools[version]["Subnet"]) if version in pools else None
             if subnet and version not in network.automatic:

@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict
+from ipaddress import ip_network
 from pathlib import Path
 
 from cri_runtime.engine.containers.record import Document
@@ -25,6 +26,7 @@ from cri_runtime.engine.networks.definition import (
     PREDEFINED,
     Network,
     define,
+    overlap,
     predefined,
     with_gateway,
 )
@@ -46,7 +48,9 @@ class Catalog:
         self._runtime, self._folder, self._events = runtime, folder, events
         config = runtime.config
         self.cluster: list[str] = config["cluster_cidr"].split(",") if config else []
-        """The ranges of the cluster's pods and services."""
+        """The ranges of the cluster: first that of its pods."""
+        if config.get("pod_cidr") and not overlap(ip_network(config["pod_cidr"]), [*map(ip_network, self.cluster)]):
+            self.cluster.insert(0, config["pod_cidr"])
         self.bridges = Bridges(Path(config.get("state", folder)) / USER_BRIDGES, self.cluster)
         self._named = {name: predefined(name) for name in PREDEFINED if name != CLUSTER or runtime.is_ours}
         self._lock = asyncio.Lock()  # held while a bridge is made or removed

@@ -36,7 +36,7 @@ def completed(container: Container) -> dict[str, Document]:
         return {}
     given = {BRIDGE if name == "default" else name: each for name, each in container.endpoints.items()}
     mode = container.host["NetworkMode"]
-    first = {mode: {}} if mode != BRIDGE or mode in given or not given else {}
+    first: Document = {mode: {}} if mode != BRIDGE or mode in given or not given else {}
     endpoints = {name: conform(each, ENDPOINT, "EndpointsConfig") for name, each in (first | given).items()}
     main = next(iter(endpoints.values()))
     main["MacAddress"] = main["MacAddress"] or container.config["MacAddress"]

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import AsyncExitStack
 from ipaddress import ip_address, ip_interface, ip_network
 from pathlib import Path
 
@@ -31,7 +32,8 @@ class Member:
         self.container, self.netns, self._catalog, self._runtime = container, netns, catalog, runtime
         self.networks: list[Network] = []
         """Its networks, also those that it is just joining or leaving. None of them may be removed."""
-        self.dns: asyncio.Task[None] | None = None
+        self.dns: AsyncExitStack | None = None
+        """Its DNS server, which stays until its end: programs may have read resolv.conf."""
         self.is_announced = False
         """Whether events have said that it is connected."""
         self.files: dict[str, str] = {}
@@ -147,8 +149,9 @@ class Member:
             for network, gateway in self._routed.values()
         ]
         if self._pod_ips and self.gateway and self.gateway.name not in OF_PODS:
-            gateway = ip_address(self._catalog.find(BRIDGE).pools[0]["Gateway"])
-            routes += [links.add_route(gateway, mtu, ip_network(cidr)) for cidr in self._catalog.cluster]
+            pool = self._catalog.find(BRIDGE).pools[0]
+            beyond = (ip_network(cidr) for cidr in self._catalog.cluster if cidr != pool["Subnet"])
+            routes += [links.add_route(ip_address(pool["Gateway"]), mtu, destination) for destination in beyond]
         if routes:
             with netns.open("rb") as namespace, links.inside(namespace.fileno()) as kernel:
                 kernel.request(*routes)

@@ -6,8 +6,8 @@ which a rule in that namespace leads: the container may be a DNS server itself.
 
 import asyncio
 import socket
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
@@ -42,7 +42,7 @@ class Host:
 class View:
     """What a container may find: its networks with their members, and the servers for all other names."""
 
-    networks: dict[str, Callable[[], Iterable[Host]]]
+    networks: Mapping[str, Callable[[], Iterable[Host]]]
     servers: Sequence[str] = ()
     """Those of ``--dns``, which are asked from the container's namespace. Without them the machine's own are asked."""
     is_internal: bool = False
@@ -137,25 +137,18 @@ class _Resolver(server.Resolver):
         return find(name, kind, self._view())
 
 
-def start(netns: Path, view: Callable[[], View]) -> "asyncio.Task[None]":
-    """Listen in a network namespace, and return the task that answers until it is cancelled. Raises OSError."""
+async def start(netns: Path, view: Callable[[], View]) -> AsyncExitStack:
+    """Answer in a network namespace until the result is closed. Raises OSError."""
     with netns.open("rb") as namespace, links.entered(namespace.fileno()):
         tables = Netlink(NETLINK_NETFILTER)
-        try:
-            tables.request(*_redirection())
-            sockets = server.bound(DNS_ADDRESS, LISTEN_PORT)
-        except OSError:
-            tables.close()
-            raise
-
-    async def serve() -> None:
-        async with server.serving(_Resolver(netns, view), *sockets):
-            await asyncio.Event().wait()
-
-    asyncio.get_running_loop().run_in_executor(None, tables.close)  # takes the kernel some 10 ms
-    task = asyncio.create_task(serve(), name="DNS of a container")
-    task.add_done_callback(lambda _: [each.close() for each in sockets])  # it may be cancelled before it begins
-    return task
+        sockets = server.bound(DNS_ADDRESS, LISTEN_PORT)
+    stack = AsyncExitStack()
+    try:
+        tables.request(*_redirection())
+        await stack.enter_async_context(server.serving(_Resolver(netns, view), *sockets))
+    finally:
+        asyncio.get_running_loop().run_in_executor(None, tables.close)  # takes the kernel some 10 ms
+    return stack
 
 
 def _redirection() -> list[Request]:

@@ -126,15 +126,12 @@ class Networks:
         self._reserved.release(container.id)
         if member := self._members.get(container.id):
             if member.dns:
-                member.dns.cancel()
+                await member.dns.aclose()
             for network in list(member.networks):
                 await member.leave(network)
                 if member.is_announced:
                     self.catalog.announce(network, "disconnect", container=container.id)
             del self._members[container.id]
-
-    def forget(self, container: Container) -> None:
-        """Do nothing."""
 
     async def recover(self) -> None:
         """Take over the running containers, and free what those that have ended meanwhile had."""
@@ -158,7 +155,7 @@ class Networks:
             with _going_on(member.container.name):
                 member.adopt(list(filter(None, map(self.catalog.get, member.container.endpoints))))
                 if member.netns and files.DNS_ADDRESS in resolver.servers(resolver.read(_file(member, "resolv.conf"))):
-                    self._serve_names(member, member.netns)
+                    await self._serve_names(member, member.netns)
                 member.files = self._texts(member)
                 await self._converge(member, list(member.networks))
 
@@ -188,15 +185,15 @@ class Networks:
             self._choose_ports(container, member.gateway)
         await member.publish(container.state.ports)
         if member.netns and not member.dns and any(map(endpoints.has_names, networks)):
-            self._serve_names(member, member.netns)
+            await self._serve_names(member, member.netns)
         for name, text in self._texts(member).items():
             files.update(_file(member, name), member.files.get(name), text)
             member.files[name] = text
 
-    def _serve_names(self, member: Member, netns: Path) -> None:
+    async def _serve_names(self, member: Member, netns: Path) -> None:
         from cri_runtime.engine.networks import names
 
-        member.dns = names.start(netns, partial(self._view, member))
+        member.dns = await names.start(netns, partial(self._view, member))
 
     def _choose_ports(self, container: Container, gateway: Network | None) -> None:
         asked = ports.wanted(container.config, container.host, gateway.options.get(HOST_BINDING, "") if gateway else "")

@@ -1,0 +1,169 @@
+"""The pure rules of networks: their requests, subnets, published ports, files and names."""
+
+from ipaddress import ip_network
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from cri_runtime.engine.containers import settings
+from cri_runtime.engine.containers.record import Container, Port
+from cri_runtime.engine.errors import BadRequest, EngineError
+from cri_runtime.engine.networks import definition, endpoints, files, ports
+from cri_runtime.engine.shapes import conform
+from ctl.container.network import pools
+from ctl.errors import CtlError
+
+ID = "0123456789ab" * 5 + "cdef"
+
+
+def define(*config: dict[str, Any], **request: Any) -> definition.Network:
+    body = {"Name": "app", "IPAM": {"Config": [*config]}, **request}
+    return definition.define(conform(body, definition.REQUEST), ID, 0)
+
+
+def container(given: dict[str, Any] | None = None, config: dict[str, Any] | None = None, **host: Any) -> Container:
+    full = settings.with_defaults(conform(host, settings.HOST_CONFIG))
+    return Container(ID, "web", 0, "", conform(config, settings.CONFIG), full, given or {}, [], Path())
+
+
+@pytest.mark.parametrize(
+    ("request_", "status", "text"),
+    [
+        ({"Name": "knarr"}, 403, "predefined knarr network"),
+        ({"Name": " "}, 400, "invalid name"),
+        ({"Driver": "null"}, 403, "only one instance"),
+        ({"Driver": "overlay"}, 403, "not a swarm manager"),
+        ({"Driver": "macvlan"}, 501, "use the driver bridge"),
+        ({"IPAM": {"Driver": "dhcp"}}, 404, 'plugin "dhcp" not found'),
+        ({"EnableIPv4": False}, 501, "without IPv4"),
+        ({"Options": {definition.NAME: "../eth0"}}, 400, "bridge.name"),
+        ({"Options": {definition.MTU: "70000"}}, 400, "mtu"),
+        ({"Options": {definition.ICC: "maybe"}}, 400, "enable_icc"),
+        ({"IPAM": {"Config": [{"Subnet": "10.1.0.0/24"}, {"Subnet": "10.2.0.0/24"}]}}, 403, "multiple subnets"),
+        ({"IPAM": {"Config": [{"Gateway": "10.1.0.1"}]}}, 400, "invalid CIDR block notation"),
+        ({"IPAM": {"Config": [{"Subnet": "10.1.0.0/31"}]}}, 400, "at least 4"),
+        ({"IPAM": {"Config": [{"Subnet": "127.0.0.0/24"}]}}, 400, "invalid subnet"),
+        ({"IPAM": {"Config": [{"Subnet": "10.1.0.0/24", "IPRange": "fd00::/64"}]}}, 400, "invalid ip-range"),
+    ],
+)
+def test_a_network_that_cannot_work_is_refused(request_: dict[str, Any], status: int, text: str) -> None:
+    with pytest.raises(EngineError, match=text) as raised:
+        define(**request_)
+    assert raised.value.status == status
+
+
+def test_all_faults_of_a_subnet_are_named_as_docker_names_them() -> None:
+    with pytest.raises(BadRequest) as raised:
+        define({"Subnet": "10.9.0.1/24", "Gateway": "10.8.0.1", "AuxiliaryAddresses": {"a": "x"}})
+    assert str(raised.value).splitlines() == [
+        "invalid network config:",
+        "* invalid subnet 10.9.0.1/24: it should be 10.9.0.0/24",
+        "* invalid gateway 10.8.0.1: parent subnet 10.9.0.1/24 doesn't contain this address",
+        "* invalid auxiliary address a: parent subnet 10.9.0.1/24 doesn't contain this address",
+    ]
+
+
+def test_what_a_request_leaves_open_is_chosen() -> None:
+    reserved = {"Subnet": "10.9.0.0/24", "AuxiliaryAddresses": {"a": "10.9.0.1"}}
+    network = define({"Subnet": "fd00::/64"}, reserved)
+    assert (network.pools, network.automatic) == ([{**reserved, "Gateway": "10.9.0.2"}], [])
+    assert define({"Subnet": "fd00::/64"}, {}, EnableIPv6=True).automatic == [4]
+
+
+def test_default_subnets_avoid_those_in_use() -> None:
+    def free(*used: str, version: int = 4) -> str:
+        return str(definition.free_subnet(version, ID, [*map(ip_network, used)]))
+
+    assert (free(), free("172.18.9.9/32", "fd00::/8")) == ("172.18.0.0/16", "172.19.0.0/16")
+    assert free("172.16.0.0/12", "192.168.1.0/24") == "192.168.16.0/20"
+    assert free(version=6) == "fd01:2345:6789::/64"
+    with pytest.raises(EngineError, match="fully subnetted"):
+        free("172.16.0.0/12", "192.168.0.0/16")
+
+
+@pytest.mark.parametrize(
+    ("mode", "given", "names"),
+    [
+        ("", {}, ["bridge"]),
+        ("default", {"default": None}, ["bridge"]),
+        ("", {"app": {}}, ["app"]),
+        ("b", {"a": {}, "b": {}}, ["b", "a"]),
+        ("container:db", {"a": {}}, []),
+    ],
+)
+def test_the_network_of_the_mode_comes_first(mode: str, given: dict[str, Any], names: list[str]) -> None:
+    assert [*endpoints.completed(container(given, NetworkMode=mode))] == names
+
+
+@pytest.mark.parametrize(
+    ("endpoint", "text"),
+    [
+        ({"IPAMConfig": {"IPv4Address": "fd00::2"}}, "invalid IPv4 address"),
+        ({"IPAMConfig": {"IPv4Address": "10.8.0.2"}}, "no configured subnet"),
+        ({"IPAMConfig": {"IPv6Address": "fd00::2"}}, "no configured subnet"),
+        ({"IPAMConfig": {"LinkLocalIPs": ["10.9.0.2"]}}, "invalid link-local"),
+        ({"MacAddress": "01:00:00:00:00:01"}, "invalid MAC address"),
+        ({"DriverOpts": {endpoints.IFNAME: "a/b"}}, "invalid interface name"),
+        ({"DriverOpts": {endpoints.SYSCTLS: "net.ipv4.conf.IFNAME.../../x=1"}}, "unrecognised"),
+    ],
+)
+def test_an_endpoint_that_cannot_work_is_refused(endpoint: dict[str, Any], text: str) -> None:
+    with pytest.raises(BadRequest, match=text):
+        endpoints.check(conform(endpoint, endpoints.ENDPOINT), define({"Subnet": "10.9.0.0/24"}))
+
+
+@pytest.mark.parametrize(
+    "host",
+    [
+        {"Dns": ["dns.example"]},
+        {"DnsSearch": ["a\nnameserver 192.0.2.1"]},
+        {"ExtraHosts": ["db"]},
+        {"ExtraHosts": ["a\nb:192.0.2.1"]},
+        {"NetworkMode": "host", "Links": ["db"]},
+        {"NetworkMode": "container:db", "PublishAllPorts": True},
+    ],
+)
+def test_settings_that_are_invalid_or_in_conflict_are_refused(host: dict[str, Any]) -> None:
+    with pytest.raises(BadRequest):
+        endpoints.check_settings(container(**host))
+
+
+def test_an_extra_host_may_have_an_ipv6_address() -> None:
+    given = container(ExtraHosts=["a:fd00::1", "b=[fd00::2]"])
+    assert endpoints.extra_hosts(given) == [("a", "fd00::1"), ("b", "fd00::2")]
+
+
+def test_ports_without_a_choice_come_first_and_both_wildcards_are_one() -> None:
+    both = [{"HostIp": ip, "HostPort": "8000"} for ip in ("0.0.0.0", "::")]
+    host = {"PortBindings": {"80": [{"HostPort": "8000-8001"}], "81/tcp": both}, "PublishAllPorts": True}
+    assert ports.wanted({"ExposedPorts": {"80/tcp": {}, "53/udp": {}}}, host, "127.0.0.1") == [
+        (Port(81, 0), range(8000, 8001)),
+        (Port(80, 0, "127.0.0.1"), range(8000, 8002)),
+        (Port(53, 0, "127.0.0.1", "udp"), range(0)),
+    ]
+
+
+@pytest.mark.parametrize("binding", [{"HostPort": "65536"}, {"HostPort": "9-8"}, {"HostIp": "::1"}, {"HostIp": "me"}])
+def test_an_invalid_binding_is_refused(binding: dict[str, str]) -> None:
+    with pytest.raises(BadRequest):
+        ports.wanted({}, {"PortBindings": {"80/tcp": [binding]}})
+
+
+def test_flags_replace_only_their_part_of_resolv_conf() -> None:
+    def text(has_names: bool = False, **host: Any) -> list[str]:
+        node = "nameserver 192.0.2.53\nsearch lan\noptions ndots:2 edns0\n"
+        return files.resolv_conf(container(**host).host, node, has_names).splitlines()
+
+    assert text(Dns=["192.0.2.1"]) == ["search lan", "nameserver 192.0.2.1", "options ndots:2 edns0"]
+    assert text(True, DnsSearch=["."]) == ["nameserver 127.0.0.11", "options edns0 ndots:0"]
+    assert text(True, DnsOptions=["ndots:3"])[-1] == "options ndots:3"
+
+
+def test_ctl_puts_each_address_into_its_subnet() -> None:
+    assert pools(("10.9.0.0/24", "fd00::/64"), ("fd00::/96",), ("10.9.0.9",), {}) == [
+        {"Subnet": "10.9.0.0/24", "Gateway": "10.9.0.9"},
+        {"Subnet": "fd00::/64", "IPRange": "fd00::/96"},
+    ]
+    with pytest.raises(CtlError, match="no matching subnet for --gateway"):
+        pools((), (), ("10.9.0.9",), {})
