@@ -100,16 +100,16 @@ def _with_run_config(config: ImageConfig, run_config: bytes) -> ImageConfig:
 
 
 def _copy_archive(store: ImageStore, archive: Path) -> WrittenLayer:
-    with archive.open("rb") as file, LayerReader(decompressed(file)) as reader, LayerWriter(store.blobs) as writer:
-        try:
+    try:
+        with archive.open("rb") as file, LayerReader(decompressed(file)) as reader, LayerWriter(store.blobs) as writer:
             head = reader.peek(BLOCKSIZE)
             if not (is_header(head) or head == bytes(BLOCKSIZE)):  # an archive without files has only zeros
                 raise InvalidArchive(_NO_ARCHIVE)
             return writer.copy(reader)
-        except (UnsafeLayer, EOFError, lzma.LZMAError, OSError) as err:
-            if getattr(err, "errno", None):  # the disk has failed; bz2 raises OSError without a number
-                raise
-            raise InvalidArchive(f"{_NO_ARCHIVE} ({err})") from err
+    except (UnsafeLayer, EOFError, lzma.LZMAError, OSError) as err:
+        if getattr(err, "errno", None):  # the disk has failed; bz2 raises OSError without a number
+            raise
+        raise InvalidArchive(f"{_NO_ARCHIVE} ({err})") from err
 
 
 async def _add(
