@@ -14,6 +14,7 @@ from cri_runtime.build.context.packing import CHUNK_BYTES, HEAD_BYTES, is_archiv
 from cri_runtime.build.parser import BYTES_MAX
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import BadRequest
+from cri_runtime.finishing import to_its_end
 from knarr.redaction import redacted
 from knarr.rpc.calls import CallFailed
 from protos.knarr import images_pb2 as pb
@@ -39,6 +40,7 @@ async def chunks_of(file: IO[bytes] | None) -> AsyncIterator[bytes]:
         file.seek(0)
         while chunk := file.read(CHUNK_BYTES):
             yield chunk
+            await asyncio.sleep(0)  # else a whole window of the call is collected in memory
 
 
 def new_spool(engine: Engine, opened: ExitStack) -> IO[bytes]:
@@ -84,9 +86,13 @@ async def temporary_tag(engine: Engine) -> AsyncIterator[str]:
     """A name for an image that the user has not asked for. The image goes with it, unless it was there before."""
     tag = f"build-context:{secrets.token_hex(16)}"
     before = {image.id for image in (await engine.images.List(pb.ListRequest())).images if not image.repo_tags}
-    try:
-        yield tag
-    finally:
+
+    async def remove() -> None:
         with suppress(CallFailed):  # the build has failed
             image = (await engine.images.Inspect(pb.InspectRequest(image=tag))).image
             await engine.images.Remove(pb.RemoveRequest(image=tag, untag=image.id in before))
+
+    try:
+        yield tag
+    finally:
+        await to_its_end(remove())  # the client may go away meanwhile

@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -159,6 +160,31 @@ def client(node: Node) -> Iterator[docker.DockerClient]:
     client = node.client()
     yield client
     client.close()
+
+
+@pytest.fixture
+def only_busybox_stays(client: docker.DockerClient) -> Iterator[None]:
+    """After the test its images and the build cache are removed."""
+    yield
+    for container in client.api.containers(all=True):
+        client.api.remove_container(container, force=True)
+    for image in client.api.images():
+        if "busybox:latest" not in image["RepoTags"]:
+            client.api.remove_image(image["Id"], force=True)
+    client.api.prune_builds(all=True)
+
+
+@pytest.fixture(scope="module")
+def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """The address of a registry that wants the user me with the password pass:word."""
+    folder, address = tmp_path_factory.mktemp("registry"), f"127.0.0.1:{claims.free_port()}"
+    (folder / "users").write_text("me:$2y$05$abcdefghijklmnopqrstuuDIEddBSuRWBBEY6g5zv60IAP5bSSfki\n")
+    flags = [f"--root={folder}/root", f"--listen={address}", f"--users={folder}/users"]
+    with subprocess.Popen([sys.executable, "-m", "cri_runtime.registry", *flags], stderr=subprocess.PIPE) as process:
+        assert process.stderr and any(b"serving" in line for line in process.stderr)
+        threading.Thread(target=process.stderr.read, daemon=True).start()
+        yield address
+        process.terminate()
 
 
 @pytest.fixture(name="eventually")

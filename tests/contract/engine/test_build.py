@@ -18,6 +18,8 @@ import pytest
 
 from protos.buildkit import buildkit_pb2 as bk
 
+pytestmark = pytest.mark.usefixtures("only_busybox_stays")
+
 
 def archive(**files: str) -> bytes:
     packed = io.BytesIO()

@@ -1,5 +1,6 @@
 """BuildKit's protocol, with docker buildx as the client."""
 
+import base64
 import http.server
 import io
 import json
@@ -18,7 +19,10 @@ import pytest
 
 PLUGINS = "/usr/libexec/docker/cli-plugins:/usr/lib/docker/cli-plugins:/usr/local/lib/docker/cli-plugins"
 BUILDX = shutil.which("docker-buildx", path=f"{os.environ['PATH']}:{PLUGINS}")
-pytestmark = pytest.mark.skipif(BUILDX is None, reason="needs docker buildx")
+pytestmark = [
+    pytest.mark.skipif(BUILDX is None, reason="needs docker buildx"),
+    pytest.mark.usefixtures("only_busybox_stays"),
+]
 Buildx = Callable[..., str]
 
 
@@ -184,6 +188,23 @@ def test_bake_builds_targets_on_targets_and_directories(
     assert " has a b c\n" in buildx("bake", "top")
     assert client.images.get("top")
     eventually(lambda: not client.images.list("build-context"))
+
+
+def test_pushes_and_pulls_use_the_clients_login(
+    buildx: Buildx, client: docker.DockerClient, folder: Path, registry: str
+) -> None:
+    name = f"{registry}/kit:1"
+    buildx("build", "--push", "-t", name, ".", dockerfile="FROM busybox\nRUN echo pushed >/a", code=1)
+    login = {"auths": {registry: {"auth": base64.b64encode(b"me:pass:word").decode()}}}
+    (folder.parent / "docker/config.json").write_text(json.dumps(login))
+    buildx("build", "--push", "-t", name, ".")
+    client.api.remove_image(name, force=True)
+    assert " pushed\n" in buildx("build", ".", dockerfile=f"FROM {name}\nRUN cat /a")
+    buildx("build", "--pull", ".")
+    answer = client.api.build(str(folder), pull=True, decode=True)
+    assert "error" in list(answer)[-1]
+    client.api.login("me", "pass:word", registry=registry)
+    client.images.build(path=str(folder), pull=True)
 
 
 def test_the_cache_is_listed_and_pruned(buildx: Buildx) -> None:
