@@ -98,7 +98,12 @@ def for_each(names: Iterable[str], work: Callable[[str], object]) -> None:
 
 def for_each_named(names: Iterable[str], work: Callable[[str], object]) -> None:
     """As :func:`for_each`, and print each name whose work is done."""
-    for_each(names, lambda name: (work(name), cli.echo(name)))
+
+    def named(name: str) -> None:
+        work(name)
+        cli.echo(name)
+
+    for_each(names, named)
 
 
 def show_documents(
