@@ -62,7 +62,6 @@ _BY_CODE: dict[str, type[EngineError]] = {
     "NOT_FOUND": NotFound,
     "ALREADY_EXISTS": Conflict,
     "FAILED_PRECONDITION": Conflict,
-    "UNIMPLEMENTED": Unsupported,
 }
 
 FAILURES = (EngineError, CallFailed, OSError)
@@ -77,5 +76,7 @@ def worded(err: Exception) -> EngineError:
             "out --runtime-endpoint and CONTAINER_RUNTIME_ENDPOINT"
         )
     if isinstance(err, CallFailed):
+        if err.code == "UNIMPLEMENTED":
+            return Unsupported(f"{err.details}: if the runtime is older than the installed knarr, run 'ctl upgrade'")
         return _BY_CODE.get(err.code, EngineError)(err.details)
     return err if isinstance(err, EngineError) else EngineError(str(err))

@@ -9,7 +9,6 @@ from typing import Any
 from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
-from cri_runtime.engine.errors import Unsupported
 from knarr.rpc.calls import CallFailed, failure_of
 from knarr.rpc.http2.channel import Channel, Stream
 from protos.cri import runtime_pb2 as cri
@@ -17,7 +16,7 @@ from protos.knarr import images_pb2, pods_pb2
 
 
 class Runtime:
-    """A runtime: ours, or another that speaks CRI."""
+    """The node's runtime, with the extensions of ``cri_runtime/pod/extensions.py``."""
 
     def __init__(self, endpoint: str) -> None:
         self.endpoint = endpoint
@@ -26,34 +25,23 @@ class Runtime:
         self.cri_images = Stub(self._channel, cri.DESCRIPTOR.services_by_name["ImageService"])
         self.images = Stub(self._channel, images_pb2.DESCRIPTOR.services_by_name["Images"])
         self.pods = Stub(self._channel, pods_pb2.DESCRIPTOR.services_by_name["Pods"])
-        self.name = ""
         self.config: dict[str, Any] = {}
-        """The flags of our runtime; empty for another."""
+        """The runtime's flags."""
 
     async def connect(self) -> None:
-        """Learn which runtime it is. Raises CallFailed."""
-        self.name = (await self.cri.Version(cri.VersionRequest())).runtime_name
-        if self.is_ours:
-            self.config = json.loads((await self.cri.Status(cri.StatusRequest(verbose=True))).info["config"])
+        """Read the runtime's flags. Raises CallFailed, and OSError for a runtime that is not knarr's."""
+        if (name := (await self.cri.Version(cri.VersionRequest())).runtime_name) != "knarr":
+            raise OSError(f"Docker's containers need more than CRI, and {self.endpoint} is {name}: use 'ctl cri' there")
+        self.config = json.loads((await self.cri.Status(cri.StatusRequest(verbose=True))).info["config"])
 
     async def aclose(self) -> None:
         """End all calls."""
         await self._channel.close()
 
     @property
-    def is_ours(self) -> bool:
-        """Whether it has the extensions of ``cri_runtime/pod/extensions.py``."""
-        return self.name == "knarr"
-
-    @property
     def started_at(self) -> int:
-        """When the runtime's daemon started, in nanoseconds; 0 if it does not say."""
+        """When the runtime's daemon started, in nanoseconds; 0 if it is too old to say."""
         return int(self.config.get("started_at", 0))
-
-    def require_ours(self, feature: str) -> None:
-        """Raises Unsupported for another runtime, which would ignore what CRI has no field for."""
-        if not self.is_ours:
-            raise Unsupported(f"{feature} is beyond CRI, and this runtime is {self.name}: only ours can do it")
 
     async def status(self, cri_id: str) -> tuple[cri.ContainerStatus, dict[str, Any]]:
         """The status of a CRI container, and its verbose info: pid, cgroup, spec. Raises CallFailed."""

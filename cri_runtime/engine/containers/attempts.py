@@ -65,19 +65,23 @@ class Attempts:
         await self.networks.attach(container)
 
     async def _renew(self, container: Container) -> None:
-        """Replace all attempts by a new one. The layer moves by one rename, so it always belongs to one attempt. After
-        a crash in between, the next start completes the move."""
-        older = list(container.attempts)
-        specs = [await self._spec(attempt) for attempt in older]
-        groups = _group_ids(container, next(filter(None, specs), {}))
+        groups = _group_ids(container, await self._spec(container.attempts[0]) if container.host["GroupAdd"] else {})
         await self._cri.StopPodSandbox(cri.StopPodSandboxRequest(pod_sandbox_id=container.sandbox_id))
         await self._make(container, await self.networks.wiring(container), await self._sources(container), groups)
-        target = (await self._spec(container.attempts[0])).get("upper")
-        uppers = [Path(spec["upper"]) for spec in specs if spec.get("upper")]
-        if target and (source := next((upper for upper in reversed(uppers) if upper.is_dir()), None)):
-            source.rename(target)  # over an empty directory
-        for attempt in older:
-            await self._remove(container, attempt)
+        await self.hand_over(container)
+
+    async def hand_over(self, container: Container) -> None:
+        """Leave a container one attempt: the newest that is complete, with the writable layer. Idempotent.
+
+        The layer moves by one rename, so it belongs to one attempt whenever the engine is killed.
+        """
+        while len(attempts := container.attempts) > 1:
+            if not attempts[0].cri_id:
+                await self._remove(container, attempts[0])
+                continue
+            if (source := (await self._spec(attempts[-1])).get("upper")) and Path(source).is_dir():
+                Path(source).rename((await self._spec(attempts[0]))["upper"])  # over an empty directory
+            await self._remove(container, attempts[-1])
 
     async def _make(self, container: Container, wiring: Wiring, mounts: list[Mount], groups: list[int]) -> None:
         number = container.attempts[0].number + 1 if container.attempts else 0
@@ -94,12 +98,13 @@ class Attempts:
             raise
 
     async def _spec(self, attempt: Attempt) -> dict[str, Any]:
-        """The runtime's spec of an attempt, which names its layers; empty for another runtime."""
+        """The runtime's spec of an attempt, which names its layers; empty if it has no container."""
         return (await self._runtime.status(attempt.cri_id))[1].get("spec") or {} if attempt.cri_id else {}
 
     async def _sources(self, container: Container) -> list[Mount]:
         """A container's mounts, each with a source that exists on the node. Missing directories are made."""
-        mounts = []
+        (sign := container.folder / "dockerenv").touch()
+        mounts = [Mount("bind", "/.dockerenv", str(sign), readonly=True)]  # by this file programs detect a container
         for index, each in enumerate(with_shm(container)):
             if each.kind == "volume":
                 source = part_of_volume(Path(await self.volumes.mount(each.name, container.id)), each.subpath)
@@ -111,12 +116,10 @@ class Attempts:
     async def _fill_volumes(self, container: Container) -> None:
         """Copy into empty volumes what the image has at their targets."""
         names = {each.target: each.name for each in container.mounts if each.kind == "volume" and not each.nocopy}
-        if not names or not (spec := await self._spec(container.attempts[0])):
-            return
         try:
             places = [(target, await self.volumes.mount(name, container.id)) for target, name in names.items()]
             if empty := [(target, place) for target, place in places if not any(Path(place).iterdir())]:
-                await asyncio.to_thread(fill_volumes, spec, empty)
+                await asyncio.to_thread(fill_volumes, await self._spec(container.attempts[0]), empty)
         finally:
             await self._unmount_volumes(container)
 
@@ -147,8 +150,6 @@ class Attempts:
         await self._unmount_volumes(container)
 
     async def _remove(self, container: Container, attempt: Attempt) -> None:
-        if not self._runtime.is_ours:  # CRI lets a runtime refuse to remove a sandbox that is ready
-            await self._cri.StopPodSandbox(cri.StopPodSandboxRequest(pod_sandbox_id=attempt.sandbox_id))
         await self._cri.RemovePodSandbox(cri.RemovePodSandboxRequest(pod_sandbox_id=attempt.sandbox_id))
         container.attempts.remove(attempt)
 

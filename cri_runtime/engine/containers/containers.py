@@ -30,9 +30,6 @@ from protos.knarr import images_pb2
 
 log = logging.getLogger(__name__)
 
-POLL_S = 0.1
-"""How often another runtime is asked whether containers have ended. Its events, if it has any, are its kubelet's."""
-
 
 class Containers(Lifecycle):
     """All operations on containers. ``table`` has them by id, also for the other parts of the engine."""
@@ -61,10 +58,9 @@ class Containers(Lifecycle):
 
     @property
     def is_needed(self) -> bool:
-        """Whether containers need an engine. Our runtime starts one when a container ends, but a restart should not
+        """Whether containers need an engine. The runtime starts one when a container ends, but a restart should not
         wait for that."""
-        watched = (each for each in self._table.values() if has_policy(each.host) or not self._runtime.is_ours)
-        return self.has_work or any(each.is_running for each in watched)
+        return self.has_work or any(each.is_running and has_policy(each.host) for each in self._table.values())
 
     # --- create and change
 
@@ -77,8 +73,6 @@ class Containers(Lifecycle):
         warnings = settings.check_host(host)
         if config["Hostname"] and host["UTSMode"]:
             raise BadRequest("conflicting options: hostname and the UTS mode")
-        for feature in settings.beyond_cri(config, host):
-            self._runtime.require_ours(feature)
         image_id, image = await self._image(config["Image"])
         if not is_for(image, platform):
             raise NotFound(
@@ -210,20 +204,19 @@ class Containers(Lifecycle):
     async def converge(self) -> None:
         """Do what became due while no engine ran."""
         for container in list(self._table.values()):
-            if any(attempt.cri_id for attempt in container.attempts):
-                self.spawn(container, self.observe(container, is_news=True))
-            else:  # its creation was interrupted, so no client knows it
-                self.spawn(container, self.discard(container, with_volumes=True))
+            self.spawn(container, self._converge(container))
         await asyncio.gather(*self._tasks)
+
+    async def _converge(self, container: Container) -> None:
+        async with container.lock:
+            await self._attempts.hand_over(container)
+            if not (container.cri_id or container.state.started_at):  # its creation was interrupted
+                await self.discard(container, with_volumes=True)
+        await self.observe(container, is_news=True)
 
     async def watch(self) -> str:
         """Observe each container that ends, until the runtime is gone; returns the reason."""
         try:
-            while not self._runtime.is_ours:
-                await asyncio.sleep(POLL_S)
-                running = [each for each in self._table.values() if each.is_running]
-                await self._runtime.cri.Version(cri.VersionRequest())
-                await asyncio.gather(*map(self.observe, running))
             async for event in self._runtime.cri.GetContainerEvents(cri.GetEventsRequest()):
                 if event.container_event_type in (cri.CONTAINER_STOPPED_EVENT, cri.CONTAINER_DELETED_EVENT):
                     self._on_end(event.container_id, event.container_event_type == cri.CONTAINER_DELETED_EVENT)

@@ -115,8 +115,6 @@ class Lifecycle:
         self._began(container, status, info)
         container.save_state()
         self.announce(container, "start", status.started_at)
-        if status.state != cri.CONTAINER_RUNNING:  # a runtime without events would leave it unnoticed
-            self.spawn(container, self.observe(container))
 
     def _began(self, container: Container, status: cri.ContainerStatus, info: dict[str, Any]) -> None:
         state = container.state
@@ -324,7 +322,6 @@ class Lifecycle:
             raise (Conflict if frozen else EngineError)(
                 f"Container {container.id} is {'already' if frozen else 'not'} paused"
             )
-        self._runtime.require_ours("pause")
         detect().freeze(container.cgroup, frozen)
         container.state.status = "paused" if frozen else "running"
         self.announce(container, "pause" if frozen else "unpause")

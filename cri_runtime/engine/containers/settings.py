@@ -188,20 +188,6 @@ def check_resources(host: Document) -> None:
         raise BadRequest(f"invalid CPU shares ({host['CpuShares']}): value must be a positive integer")
 
 
-def beyond_cri(config: Document, host: Document) -> list[str]:
-    """The flags that only our runtime supports."""
-    group = config["User"].partition(":")[2]
-    asked = {
-        "--network": host["NetworkMode"] not in ("bridge", "host"),
-        "--ulimit": host["Ulimits"],
-        "--init": host["Init"],
-        "--uts": host["UTSMode"],
-        "--log-opt": "max-size" in host["LogConfig"]["Config"],
-        "a group's name in --user": group and not group.isdecimal(),
-    }
-    return [flag for flag, wanted in asked.items() if wanted]
-
-
 def log_limits(host: Document) -> tuple[int, int]:
     """The size at which the log is rotated (0: never), and how many files are kept. Raises BadRequest."""
     driver, options = host["LogConfig"]["Type"], host["LogConfig"]["Config"]

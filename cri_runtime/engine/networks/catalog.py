@@ -20,7 +20,6 @@ from cri_runtime.engine.errors import BadRequest, Conflict, EngineError, Forbidd
 from cri_runtime.engine.events import Events
 from cri_runtime.engine.networks.bridges import Bridges, choosing
 from cri_runtime.engine.networks.definition import (
-    CLUSTER,
     NAME,
     OF_PODS,
     PREDEFINED,
@@ -52,12 +51,12 @@ class Catalog:
         if config.get("pod_cidr") and not overlap(ip_network(config["pod_cidr"]), [*map(ip_network, self.cluster)]):
             self.cluster.insert(0, config["pod_cidr"])
         self.bridges = Bridges(Path(config.get("state", folder)) / USER_BRIDGES, self.cluster)
-        self._named = {name: predefined(name) for name in PREDEFINED if name != CLUSTER or runtime.is_ours}
+        self._named = {name: predefined(name) for name in PREDEFINED}
         self._lock = asyncio.Lock()  # held while a bridge is made or removed
 
     async def load(self) -> None:
         """Read the records, and remove the bridges that have none."""
-        for path in self._folder.glob("*.json") if self._runtime.is_ours else ():
+        for path in self._folder.glob("*.json"):
             try:
                 network = from_stored(Network, json.loads(path.read_text()))
                 self._named[network.name] = network
@@ -93,7 +92,6 @@ class Catalog:
     async def create(self, request: Document) -> Network:
         """Create a network with its bridge, from a request in the shape ``definition.REQUEST``."""
         network = define(request, secrets.token_hex(32), time.time_ns())
-        self._runtime.require_ours("a network")
         async with self._lock:
             if network.name in self._named:
                 raise Conflict(f"network with name {network.name} already exists")

@@ -22,8 +22,8 @@ from protos.knarr import pods_pb2
 class Member:
     """A container from just before its start to its end. The caller of a method holds the container's lock.
 
-    ``netns`` is None if the engine cannot change the container's network: it is shared, or another runtime or CNI
-    plugins made it. ``pod_ips`` are the sandbox's addresses in the pod network.
+    ``netns`` is None if the engine cannot change the container's network: it is shared, or CNI plugins made it.
+    ``pod_ips`` are the sandbox's addresses in the pod network.
     """
 
     def __init__(

@@ -38,8 +38,8 @@ class Networks:
         self.catalog = Catalog(runtime, state_dir / "networks", events)
         self._members: dict[str, Member] = {}  # by the id of the container
         self._reserved = ports.Reservations()
-        # Another runtime, or CNI plugins, cannot change a sandbox's network: it gets its ports when it is made.
-        self._is_fixed = not runtime.is_ours or bool(runtime.config["cni_conf_dir"])
+        # CNI plugins cannot change a sandbox's network: it gets its ports when it is made.
+        self._is_fixed = bool(runtime.config["cni_conf_dir"])
 
     # --- the lifecycle of containers
 
@@ -81,7 +81,6 @@ class Networks:
             self._refuse_fixed(f"network {name} with these settings")
 
     def _refuse_fixed(self, feature: str) -> None:
-        self._runtime.require_ours(feature)
         raise Unsupported(f"{feature} needs the runtime's own bridge, and this one uses CNI plugins")
 
     def is_late(self, container: Container) -> bool:
@@ -165,7 +164,7 @@ class Networks:
         return any(member.dns for member in self._members.values())
 
     async def _member(self, container: Container) -> Member:
-        request = cri.PodSandboxStatusRequest(pod_sandbox_id=container.sandbox_id, verbose=self._runtime.is_ours)
+        request = cri.PodSandboxStatusRequest(pod_sandbox_id=container.sandbox_id, verbose=True)
         answer = await self._runtime.cri.PodSandboxStatus(request)
         is_shared = container.joined or HOST in container.endpoints
         netns = None if self._is_fixed or is_shared else Path(json.loads(answer.info["info"])["state"], NETNS)

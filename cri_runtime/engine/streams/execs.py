@@ -116,8 +116,6 @@ class Execs:
         parse_keys(config["DetachKeys"])
         if len(json.dumps(_differences(config))) > OPTIONS_BYTES_MAX:
             raise BadRequest(f"User and WorkingDir of an exec must have fewer than {OPTIONS_BYTES_MAX} bytes")
-        if _differences(config):
-            self._runtime.require_ours("The user, environment, working directory or privileges of an exec")
         self._sweep()
         command = Exec(container, config)
         self._execs[command.id] = command

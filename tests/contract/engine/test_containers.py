@@ -150,6 +150,11 @@ def test_gpus_are_the_devices_of_a_cdi_spec(client, node):
     )
 
 
+def test_programs_can_detect_their_container_by_a_file_that_is_no_change(client):
+    container = client.containers.run("busybox", "test -f /.dockerenv", read_only=True, detach=True)
+    assert container.wait()["StatusCode"] == 0 and not container.diff()
+
+
 def test_groups_are_found_by_name_in_the_image(client):
     assert b"65534" in client.containers.run("busybox", "id -G", group_add=["nogroup"]).split()
     refused(400, "Unable to find group none", client.containers.run, "busybox", "id", group_add=["none"])

@@ -1,6 +1,7 @@
 """When the engine runs, who may connect, and what outlives it."""
 
 import os
+import random
 import shutil
 import signal
 import socket
@@ -8,6 +9,7 @@ import ssl
 import stat
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import claims
@@ -21,6 +23,7 @@ from ctl.local.state.layout import Layout
 from ctl.local.state.pki import ensure_docker_pki, ensure_pki
 from ctl.local.state.settings import Settings
 
+KILLS = 6
 SLEEP = ["sleep", "600"]
 UNTIL_TOLD = ["sh", "-c", "trap 'exit 3' USR1; echo ready; while sleep 0.05; do :; done"]
 
@@ -114,6 +117,24 @@ def test_containers_go_on_while_engine_and_runtime_are_killed(node):
     assert [api.inspect_container(each)["State"] for each in (running, paused, created)] == before
     api.start(created)
     assert api.wait(created)["StatusCode"] == 0
+
+
+def test_no_kill_of_the_engine_during_a_start_loses_a_containers_files(node):
+    api, chance = node.client().api, random.Random(1)
+    container = api.create_container("busybox", ["sh", "-c", "echo x >>/count; wc -l </count"], name="counter")
+    for _ in range(KILLS):
+        with socket.socket(socket.AF_UNIX) as client:
+            client.connect(str(node.socket))
+            client.sendall(b"POST /containers/counter/start HTTP/1.1\r\nHost: engine\r\n\r\n")
+            time.sleep(chance.uniform(0, 0.08))
+            node.kill_engine()
+        api = node.client().api
+        api.wait(container)
+    api.start(container)
+    api.wait(container)
+    counts = [*map(int, api.logs(container).split())]
+    assert counts == [*range(1, len(counts) + 1)]
+    assert len(node.ctl("cri", "pods", "-q").split()) == 1
 
 
 def test_a_new_runtime_starts_containers_as_their_policies_say(node, eventually):
