@@ -19,7 +19,7 @@ from cri_runtime.images.xattrs import kept_xattrs
 def fingerprint(items: Iterable[Item], notes: int = 0) -> tuple[Digest, dict[str, Digest]]:
     """Hash everything that a layer has of the items but their times. Reads every file. Blocks.
 
-    Returns the digest of all items, and the digests of the first ``notes`` items by path.
+    Returns the digest of all items, and the digests of the first ``notes`` items by path, as valid UTF-8.
     """
     hasher = Hasher()
     noted: dict[str, Digest] = {}
@@ -27,10 +27,10 @@ def fingerprint(items: Iterable[Item], notes: int = 0) -> tuple[Digest, dict[str
         path, kind = "/".join(item.target), item.kind
         content = f"link to {linked}" if linked else _content_digest(item, kind)
         what = f"{kind}\0{item.uid}\0{item.gid}\0{item.mode}\0{content}"
-        digest = _digest_of(what.encode())
+        digest = _digest_of(os.fsencode(what))
         hasher.update(f"{path}\0{digest}\n".encode("utf-8", "surrogateescape"))
         if len(noted) < notes:
-            noted[path] = Digest(digest)
+            noted[os.fsencode(path).decode(errors="backslashreplace")] = Digest(digest)
     return hasher.digest(), noted
 
 

@@ -35,3 +35,9 @@ async def test_a_build_says_why(build: Any) -> None:
     changed = await build(text, {**files, "b": "2"})
     assert reasons(changed) == ["/b changed", "a step before it, or its base image, changed"]
     assert reasons(await build(text, files, use_cache=False)) == ["the cache was not to be used"] * 2
+
+
+async def test_a_file_name_need_not_be_utf8(build: Any) -> None:
+    text, name = "FROM scratch\nCOPY . /", "caf\udce9"
+    assert await (await build(text, {name: "1"})).files() == {name: "1"}
+    assert ("2/2", "missed", "/caf\\xe9 changed") in (await build(text, {name: "2"})).steps
