@@ -173,15 +173,10 @@ class Context(GlobalFlags):
 
         return ensure_runtime(self.layout)
 
-    def ensure_engine(self, is_listing: bool = False) -> str:
-        """The socket of the Docker Engine API for the runtime of ``ensure_runtime``. Starts what does not run."""
+    def held_engine(self) -> str:
+        """The socket of the Docker Engine API if the state directory's runtime is meant and holds it; else empty."""
         path = f"{self._run}/docker.sock"
-        if self._named_runtime in ("", f"unix://{self._run}/cri.sock") and listens(path):
-            return path
-        endpoint = self.ensure_runtime(is_listing)
-        from ctl.local.running.engine import ensure_engine
-
-        return os.fspath(ensure_engine(self.layout, endpoint))
+        return path if self._named_runtime in ("", f"unix://{self._run}/cri.sock") and listens(path) else ""
 
     def note_other_state_dir(self) -> bool:
         """Tell the user if the current context belongs to a cluster in another state directory. Returns whether."""

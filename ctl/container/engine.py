@@ -29,7 +29,12 @@ PLAIN = frozenset(b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ01234567
 def connect(context: Context, is_listing: bool = False) -> Client:
     """The client of the engine that the global flags select. Starts the runtime and the engine if they do not run, with
     the exceptions of ``Context.ensure_runtime``."""
-    return Client(context.ensure_engine(is_listing))
+    if path := context.held_engine():
+        return Client(path)
+    endpoint = context.ensure_runtime(is_listing)
+    from ctl.local.running.engine import ensure_engine
+
+    return Client(os.fspath(ensure_engine(context.layout, endpoint)))
 
 
 def path_of(container: str) -> str:

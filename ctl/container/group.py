@@ -57,7 +57,7 @@ names_of = cli.argument("names", nargs=-1, required=True, metavar="CONTAINER..."
 def engine_command(
     name: str, fails_with: int = 1, is_listing: bool = False, **attributes: Any
 ) -> Callable[[Callable[..., None]], cli.Command]:
-    """Make ``def f(client, ...)`` a command. The engine is started (see ``Context.ensure_engine``).
+    """Make ``def f(client, ...)`` a command. The engine is started (see ``engine.connect``).
 
     A refusal of the engine is printed as docker does. The command then exits with the error's own code, if it has one,
     else with ``fails_with``, as it does after a wrong command line.

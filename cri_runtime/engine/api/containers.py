@@ -80,7 +80,7 @@ async def sizes(engine: Engine, container: Container) -> Document:
 async def inspect(request: web.Request) -> web.Response:
     engine, container, spec = engine_of(request), container_of(request), {}
     with suppress(CallFailed):  # its attempt is being replaced
-        spec = (await engine.runtime.status(container.cri_id))[1].get("spec") or {}
+        spec = await engine.runtime.spec(container.cri_id)
     document = views.inspected(
         container, spec, engine.networks.settings(container), engine.streams.execs.ids_in(container)
     )

@@ -99,7 +99,7 @@ class Attempts:
 
     async def _spec(self, attempt: Attempt) -> dict[str, Any]:
         """The runtime's spec of an attempt, which names its layers; empty if it has no container."""
-        return (await self._runtime.status(attempt.cri_id))[1].get("spec") or {} if attempt.cri_id else {}
+        return await self._runtime.spec(attempt.cri_id) if attempt.cri_id else {}
 
     async def _sources(self, container: Container) -> list[Mount]:
         """A container's mounts, each with a source that exists on the node. Missing directories are made."""

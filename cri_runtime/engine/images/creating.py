@@ -10,7 +10,6 @@ from cri_runtime.engine.containers.record import Container, Document
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import BadRequest, Conflict
 from cri_runtime.engine.images.names import announce, find, publish, reference_of, share
-from cri_runtime.engine.streams.roots import layers_of
 from cri_runtime.finishing import to_its_end
 from cri_runtime.images.dockers import familiar
 from knarr.redaction import redacted
@@ -28,7 +27,7 @@ async def commit(engine: Engine, container: Container, new: pb.NewImage, config:
 
     async def work() -> str:
         async with engine.containers.changing(container):  # a start would move its layer
-            spec = await layers_of(engine.runtime, container.cri_id)
+            spec = await engine.runtime.spec(container.cri_id)
             request = pb.CommitRequest(
                 image=new,
                 base=container.image_id,

@@ -15,7 +15,7 @@ from cri_runtime.engine.containers.record import Container
 from cri_runtime.engine.containers.views import timestamp
 from cri_runtime.engine.errors import BadRequest, EngineError, NotFound
 from cri_runtime.engine.runtime import Runtime
-from cri_runtime.engine.streams.roots import Bind, layers_of, merged, root_of_running
+from cri_runtime.engine.streams.roots import Bind, merged, root_of_running
 from cri_runtime.engine.volumes import Volumes
 from cri_runtime.finishing import to_its_end
 from cri_runtime.images.errors import UnsafeLayer
@@ -66,7 +66,7 @@ class Files:
             yield root
 
     async def _merged(self, container: Container, stack: AsyncExitStack) -> int:
-        spec = await layers_of(self._runtime, container.cri_id)
+        spec = await self._runtime.spec(container.cri_id)
         binds: list[Bind] = []
         for mount in container.mounts:
             source = Path(mount.source)
@@ -102,16 +102,16 @@ class Files:
 
     @asynccontextmanager
     async def layers(self, container: Container) -> AsyncIterator[int]:
-        """The container's root without its mounts, read-only. Raises Unsupported, OSError."""
+        """The container's root without its mounts, read-only. Raises CallFailed, OSError."""
         async with AsyncExitStack() as stack:
             async with container.lock:
-                root = await _entered(stack, merged(await layers_of(self._runtime, container.cri_id)))
+                root = await _entered(stack, merged(await self._runtime.spec(container.cri_id)))
             yield root
 
     async def changes(self, container: Container) -> list[dict[str, Any]]:
-        """What the container has changed in its image. Raises Unsupported, OSError."""
+        """What the container has changed in its image. Raises CallFailed, OSError."""
         async with container.lock:
-            changes = await asyncio.to_thread(changes_in, await layers_of(self._runtime, container.cri_id))
+            changes = await asyncio.to_thread(changes_in, await self._runtime.spec(container.cri_id))
         return [{"Path": path, "Kind": KINDS.index(kind)} for kind, path in changes]
 
 

@@ -9,7 +9,6 @@ from contextlib import ExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any
 
-from cri_runtime.engine.errors import Unsupported
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.linux.namespace import unshare
 from knarr.linux.archives import pack, unpack
@@ -36,14 +35,6 @@ async def root_of_running(runtime: Runtime, cri_id: str) -> AsyncIterator[int | 
                 pid = 0
         is_same = pid and (await runtime.status(cri_id))[1].get("pid") == pid  # so the pid was not reused
         yield root if is_same else None
-
-
-async def layers_of(runtime: Runtime, cri_id: str) -> dict[str, Any]:
-    """The runtime's spec of a container, which names its layers. Raises Unsupported, CallFailed."""
-    spec: dict[str, Any] = (await runtime.status(cri_id))[1].get("spec") or {}
-    if not spec.get("upper"):
-        raise Unsupported("this runtime does not say where a container's layers are")
-    return spec
 
 
 @contextmanager
