@@ -2,8 +2,8 @@
 
 import asyncio
 import json
-from collections.abc import AsyncIterable, AsyncIterator, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterator
+from contextlib import aclosing, contextmanager
 from typing import Any
 
 from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
@@ -21,10 +21,10 @@ class Runtime:
     def __init__(self, endpoint: str) -> None:
         self.endpoint = endpoint
         self._channel = Channel(endpoint)
-        self.cri = Stub(self._channel, cri.DESCRIPTOR.services_by_name["RuntimeService"])
-        self.cri_images = Stub(self._channel, cri.DESCRIPTOR.services_by_name["ImageService"])
-        self.images = Stub(self._channel, images_pb2.DESCRIPTOR.services_by_name["Images"])
-        self.pods = Stub(self._channel, pods_pb2.DESCRIPTOR.services_by_name["Pods"])
+        self.cri = Stub(endpoint, self._channel, cri.DESCRIPTOR.services_by_name["RuntimeService"])
+        self.cri_images = Stub(endpoint, self._channel, cri.DESCRIPTOR.services_by_name["ImageService"])
+        self.images = Stub(endpoint, self._channel, images_pb2.DESCRIPTOR.services_by_name["Images"])
+        self.pods = Stub(endpoint, self._channel, pods_pb2.DESCRIPTOR.services_by_name["Pods"])
         self.config: dict[str, Any] = {}
         """The runtime's flags."""
 
@@ -48,6 +48,10 @@ class Runtime:
         answer = await self.cri.ContainerStatus(cri.ContainerStatusRequest(container_id=cri_id, verbose=True))
         return answer.status, json.loads(answer.info.get("info", "{}"))
 
+    async def spec(self, cri_id: str) -> dict[str, Any]:
+        """The spec of a CRI container, which names its layers and mounts. Raises CallFailed."""
+        return (await self.status(cri_id))[1]["spec"] or {}
+
 
 class Stub:
     """The rpcs of a service, as ``await stub.Method(request)``, or ``async for`` with a stream of responses.
@@ -56,8 +60,8 @@ class Stub:
     raises CallFailed.
     """
 
-    def __init__(self, channel: Channel, service: ServiceDescriptor) -> None:
-        self._channel, self._service = channel, service
+    def __init__(self, endpoint: str, channel: Channel, service: ServiceDescriptor) -> None:
+        self._endpoint, self._channel, self._service = endpoint, channel, service
 
     def __getattr__(self, name: str) -> Any:
         method: MethodDescriptor = self._service.methods_by_name[name]
@@ -70,16 +74,25 @@ class Stub:
             with _converted():
                 return await self._channel.unary_unary(path, *coding)(request, **options)
 
+        async def uploading(requests: AsyncIterable[Any], **options: Any) -> AsyncIterator[Any]:
+            async with (
+                Channel(self._endpoint) as own,  # the runtime limits the unread bytes of each connection
+                aclosing(_responses(Stream(own, path, *coding, None, **options), requests)) as responses,
+            ):
+                async for response in responses:
+                    yield response
+
         def streamed(request: Any, **options: Any) -> AsyncIterator[Any]:
-            only, many = (None, request) if method.client_streaming else (request, None)
-            return _responses(Stream(self._channel, path, *coding, only, **options), many)
+            if method.client_streaming:
+                return uploading(request, **options)
+            return _responses(Stream(self._channel, path, *coding, request, **options), None)
 
         call = streamed if method.server_streaming else unary
         setattr(self, name, call)
         return call
 
 
-async def _responses(stream: Stream, requests: AsyncIterable[Any] | None) -> AsyncIterator[Any]:
+async def _responses(stream: Stream, requests: AsyncIterable[Any] | None) -> AsyncGenerator[Any, None]:
     """Send the requests while the responses are read. An error of ``requests`` ends the call, and is raised."""
     sending = None
     try:

@@ -8,7 +8,7 @@ import inspect
 import logging
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Collection, Coroutine, Iterable
 from typing import Any, NoReturn, TypeVar
 
 import grpc
@@ -61,6 +61,9 @@ def prompt(attempt: Callable[[Any, Any, bytes, "UnaryCall"], bool]) -> Callable[
 class Call(Stream, ABC):
     """One call, which is one stream of the connection. Subclasses run the handler."""
 
+    _inbox: Collection[bytes] = ()
+    """Messages that the handler has not read yet. While there are any, the client gets no more credit."""
+
     def __init__(self, connection: ConnectionLike, id: int, head: Head, handler: Any) -> None:
         Stream.__init__(self, id, connection.sender.initial_window)
         self.connection = connection
@@ -92,7 +95,7 @@ class Call(Stream, ABC):
             del self._buffer[: _PREFIX_BYTES + size]
             self.connection.hold(-_PREFIX_BYTES - size)
             self.on_message(message)
-        if self._buffer and self.received > self.connection.server.stream_window_bytes // 2:
+        if self._buffer and self.received > self.connection.server.stream_window_bytes // 2 and not self._inbox:
             self.connection.sender.credit(self)  # a message may be larger than the window
 
     def _next_size(self) -> int | None:
@@ -320,7 +323,7 @@ class StreamCall(Call):
             await self._wanted
         message = self._inbox.popleft()
         self.connection.hold(-len(message))
-        if self.received >= _STREAM_CREDIT_BYTES and not self.has_ended:
+        if self.received >= _STREAM_CREDIT_BYTES and not self.has_ended and not self._inbox:
             self.connection.sender.credit(self)
         try:
             return self.handler.request_deserializer(message)

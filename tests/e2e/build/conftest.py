@@ -98,7 +98,7 @@ async def build(world: World, base: Path) -> Build:
                 info.size, info.mtime = len(data), 1_700_000_000
                 tar.addfile(info, io.BytesIO(data))
 
-        def report(step: str, status: str, line: str, **more: object) -> None:
+        def report(step: str, status: str, line: str, /, **more: object) -> None:
             if lines is not None and status in ("output", "cached"):
                 lines.append(line or status)
 

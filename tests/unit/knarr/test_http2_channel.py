@@ -8,7 +8,7 @@ import grpc
 import pytest
 
 from knarr.rpc.calls import NOT_CONNECTED
-from knarr.rpc.http2 import Channel, Server
+from knarr.rpc.http2 import Channel, Server, connection
 
 SIZES = [0, 1, 16_379, 16_380, 65_531, 300_000]
 
@@ -67,6 +67,25 @@ async def test_messages_of_all_sizes_come_back(channel: Channel) -> None:
         assert await call.read() == each
     await call.done_writing()
     assert await call.read() is grpc.aio.EOF
+
+
+async def test_a_fast_writer_waits_for_a_slow_handler(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def count(requests: AsyncIterator[bytes], context: Any) -> AsyncIterator[bytes]:
+        yield b"%d" % len([await asyncio.sleep(0.002) async for _ in requests])
+
+    monkeypatch.setattr(connection, "HELD_BYTES_MAX", 1 << 20)
+    server = Server(200_000, 60, 20)
+    handlers = {"Count": grpc.stream_stream_rpc_method_handler(count, bytes, bytes)}
+    server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("test", handlers)])
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    async with Channel(f"127.0.0.1:{port}") as channel:
+        call = channel.stream_stream("/test/Count", bytes, bytes)()
+        for _ in range(100):
+            await call.write(bytes(50_000))
+        await call.done_writing()
+        assert await call.read() == b"100"
+    await server.stop(0)
 
 
 async def test_errors_have_their_code_text_and_metadata(channel: Channel) -> None:

@@ -34,11 +34,13 @@ from protos.knarr import images_pb2 as pb
 
 VERSION = bk.Version(package="knarr", version="v0.13.0")
 """The oldest BuildKit that has all the calls here."""
-ERRORS = (*FAILURES, ImageError, grpc.aio.AioRpcError)
+_ERRORS = (*FAILURES, ImageError, grpc.aio.AioRpcError)
 """What a build may raise without being wrong itself."""
 _CONTROL, _GATEWAY = "moby.buildkit.v1.Control", "moby.buildkit.v1.frontend.LLBBridge"
-_GATEWAY_CAPS = ("solve.base", "return", "returnmap", "proto.refarray", "reference.output", "frontend.inputs")
-_GATEWAY_CAPS += ("importcaches", "readfile", "statfile", "gateway.evaluate", "gateway.solve.evaluate")
+_GATEWAY_CAPS = (
+    *("solve.base", "return", "returnmap", "proto.refarray", "reference.output", "frontend.inputs"),
+    *("importcaches", "readfile", "statfile", "gateway.evaluate", "gateway.solve.evaluate"),
+)
 _WORKER = "org.mobyproject.buildkit.worker"
 
 
@@ -260,7 +262,7 @@ def _method(kind: Any, handler: Any, request: Any) -> Any:
     async def guarded(message: Any, call: Call) -> Any:
         try:
             return await handler(message, call)
-        except ERRORS as err:
+        except _ERRORS as err:
             raise _refusal(call, _error(err)) from err
 
     return kind(guarded, request.FromString, lambda response: response.SerializeToString())

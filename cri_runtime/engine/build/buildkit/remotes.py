@@ -13,9 +13,11 @@ from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import NotFound, Unsupported
 from protos.buildkit import buildkit_pb2 as bk
 
-CAPABILITIES = ("constraints", "platform", "meta.description", "meta.exportcache", "file.base", "source.http")
-CAPABILITIES += tuple(f"source.git{each}" for each in ("", ".fullurl", ".httpauth", ".subdir", ".keepgitdir"))
-CAPABILITIES += ("source.git.knownsshhosts", "source.git.mountsshsock", "source.git.checksum")
+CAPABILITIES = (
+    *("constraints", "platform", "meta.description", "meta.exportcache", "file.base", "source.http", "source.git"),
+    *("source.git.fullurl", "source.git.httpauth", "source.git.subdir", "source.git.keepgitdir"),
+    *("source.git.knownsshhosts", "source.git.mountsshsock", "source.git.checksum"),
+)
 """What a client requires of the engine before it sends such LLB."""
 
 
