@@ -5,6 +5,7 @@ capabilities, seccomp filters, AppArmor, masked paths.
 """
 
 import os
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -34,8 +35,7 @@ def steps() -> Iterator[str]:
         yield NETWORK
         machine.request(dump(GETTABLE))
     if os.fork():  # only a child is in the new pid namespace
-        os.wait()
-        return
+        sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
     yield MOUNT
     mount("", "/", "", linux.MS_REC | linux.MS_PRIVATE)
     yield SYSTEM
@@ -47,8 +47,8 @@ def steps() -> Iterator[str]:
     mount("trial", "/sys", "tmpfs", inert)
     for name in ("lower", "upper", "work"):
         Path("/sys", name).mkdir()
-    layers = "lowerdir=/sys/lower,upperdir=/sys/upper,workdir=/sys/work"
-    mount("trial", "/sys/lower", "overlay", 0, layers + read_rights().overlay_options)
+    marks = ",userxattr" if read_rights().is_confined else ""  # RIGHTS is that of the namespace before
+    mount("trial", "/sys/lower", "overlay", 0, f"lowerdir=/sys/lower,upperdir=/sys/upper,workdir=/sys/work{marks}")
 
 
 def main() -> None:

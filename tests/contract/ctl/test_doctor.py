@@ -33,7 +33,9 @@ def findings(computer: Computer, setup: str, prefix: str) -> dict[str, str]:
         [sys.executable, "-P", "-m", "ctl", "--state-dir", str(computer.home / "x"), "doctor", "-ojson"]
     )
     there = ["nsenter", "-t", str(computer.pid), "-n", "-m", "unshare", "--mount", "sh", "-ec"]
-    done = subprocess.run([*there, f"{setup}\nexec {prefix} {doctor}"], capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        [*there, f"{setup}\nHOME={computer.home} exec {prefix} {doctor}"], capture_output=True, text=True, check=False
+    )
     assert done.stdout, done.stderr
     report = json.loads(done.stdout)
     texts = {"ready": str(report["ready"])}
@@ -44,7 +46,7 @@ def findings(computer: Computer, setup: str, prefix: str) -> dict[str, str]:
 
 def test_an_ordinary_user_is_ready_and_every_check_is_made(computer: Computer) -> None:
     texts = findings(computer, "", AS_USER)
-    assert texts["ready"] == "True" and "needs root" not in str(texts) and "sudo" not in str(texts)
+    assert texts["ready"] == "True" and not [text for text in texts.values() if "not checked" in text or "sudo" in text]
     assert texts["place-ids"].startswith("ok") and "CPU is not limited" in texts["cgroup-version"]
     assert not list(computer.home.iterdir())
 
