@@ -21,6 +21,7 @@ FEATURES = {
     "NF_CONNTRACK": ("nf_conntrack", "published ports, and pods' way to the world"),
 }
 """Options of the kernel's configuration: the module of each, and what a cluster needs it for."""
+WITHOUT_ROOT = {"INET_DIAG": ("inet_diag", "the ports of a cluster without root")}
 
 
 def version(facts: Facts) -> Iterator[Finding]:
@@ -70,10 +71,11 @@ def seccomp(facts: Facts) -> Iterator[Finding]:
 
 def features(facts: Facts) -> Iterator[Finding]:
     """Whether the network features exist. Distributions for small devices leave some out."""
-    state = {option: facts.kernel_config.get(option, "n") for option in FEATURES}
+    needed = FEATURES | (WITHOUT_ROOT if facts.user else {})
+    state = {option: facts.kernel_config.get(option, "n") for option in needed}
     absent = {
         module: purpose
-        for option, (module, purpose) in FEATURES.items()
+        for option, (module, purpose) in needed.items()
         if state[option] == "n" or (state[option] == "m" and not _can_load(module, facts))
     }
     for module, purpose in absent.items():

@@ -25,6 +25,7 @@ STATES = {IPPROTO_TCP: 1 << 10, IPPROTO_UDP: 1 << 7}
 """The state of a TCP socket that listens, and of a UDP socket that is not connected."""
 FIRST_EPHEMERAL = 32768
 """UDP sockets from this port on count as clients."""
+MISSING = frozenset({errno.ENOENT})
 MAPPED = bytes(10) + b"\xff\xff"
 
 T = TypeVar("T")
@@ -54,7 +55,8 @@ def listening(kernel: Netlink, but: Container[int]) -> Iterator[Port]:
     for protocol, states in STATES.items():
         for family in (socket.AF_INET, socket.AF_INET6):
             body = struct.pack("=BBxxI48x", family, protocol, states)
-            for answer in kernel.request(Request(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, body, "list the sockets")):
+            tolerated = MISSING if protocol == IPPROTO_UDP else frozenset()  # small kernels lack udp_diag
+            for answer in kernel.request(Request(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, body, "list the sockets", tolerated)):
                 number, (inode,) = int.from_bytes(answer.payload[4:6]), struct.unpack_from("=I", answer.payload, 68)
                 is_server = inode not in but and (protocol == IPPROTO_TCP or number < FIRST_EPHEMERAL)
                 if is_server and (address := _ipv4_of(answer.payload)):
@@ -98,7 +100,7 @@ class Published:
     def _read(self) -> Iterator[Port]:
         for table in tables(self._kernel.request(nft.dump(nft.GETTABLE))):
             for name in (HOSTPORTS, HOSTPORTS_AT) if table.name.startswith(table_of("")) else ():
-                request = replace(nft.dump_elements(table.name, name), tolerated=frozenset({errno.ENOENT}))
+                request = replace(nft.dump_elements(table.name, name), tolerated=MISSING)
                 for key, _ in nft.counted(self._kernel.request(request)):
                     if key[-8] in STATES:
                         yield Port(key[-8], socket.inet_ntoa(key[:-8] or bytes(4)), int.from_bytes(key[-4:-2]))

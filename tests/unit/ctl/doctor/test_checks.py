@@ -118,6 +118,13 @@ def disk_with(**changes: Any) -> Any:
         ),
         (kernel.version, {"release": "4.4.0-19041-Microsoft"}, ERROR, "WSL 1", "wsl --set-version"),
         (kernel.version, {"release": "6.6.0", "machine": "aarch64 with 32-bit programs"}, ERROR, "32-bit", "64-bit"),
+        (
+            kernel.features,
+            {"kernel_config": dict.fromkeys(kernel.FEATURES, "y"), **NO_MODULES, "user": 7},
+            ERROR,
+            "no inet_diag",
+            "reboot",
+        ),
         (kernel.modules, NO_MODULES | {"places": [CONTAINER]}, OK, "host", ""),
         (kernel.features, {"kernel_config": AS_MODULES, **NO_MODULES, "places": [CONTAINER]}, OK, "nftables", ""),
         (
