@@ -9,10 +9,10 @@ PROTOS := $(wildcard protos/*/*.proto)
 # Where this is set, every process that is started here would compile its modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo demo-page check test test-versions judges test-guest test-machine test-kernels test-upgrade test-lessons test-browser test-why test-image test-compose lint bench sim differential differential-cri chaos chaos-cri soak soak-machines protos clean
+.PHONY: help demo demo-page check test test-versions judges test-guest test-machine test-kernels test-upgrade test-lessons test-browser test-why test-image test-rootless test-compose lint bench sim differential differential-cri chaos chaos-cri soak soak-machines protos clean
 
 help:
-	@echo 'make demo          install everything and run the demo (root)'
+	@echo 'make demo          install everything and run the demo'
 	@echo 'make check         lint and test the files that changed since main, or FILE=..., in about a minute'
 	@echo 'make test          run all tests (root)'
 	@echo 'make test-versions run the demo with Python 3.11 to 3.14, and with the oldest and newest dependencies (root)'
@@ -26,6 +26,7 @@ help:
 	@echo 'make test-why      break a cluster in many ways, and check what ctl why says and suggests (root)'
 	@echo 'make test-compose  run twenty Compose projects with ctl compose, and with docker compose if it is installed (root)'
 	@echo 'make test-image    build the Dockerfile on Debian 13, and run clusters in its containers (root)'
+	@echo 'make test-rootless let a user without root install knarr and follow the README, on Debian 12 and 13 (root)'
 	@echo 'make sim           simulate Raft clusters, SEEDS=1000 from FROM=0'
 	@echo 'make differential  compare the store with etcd by random requests, SEEDS=1000 times'
 	@echo 'make differential-cri  the same for the node runtime and containerd (root)'
@@ -68,6 +69,9 @@ test-versions: $(VENV)/tests judges
 
 test-image: $(VENV)/tests judges
 	KNARR_TEST_IMAGE=1 $(BIN)/python -m pytest -v tests/e2e/test_nested.py
+
+test-rootless: $(VENV)/tests judges
+	KNARR_TEST_ROOTLESS=1 $(BIN)/python -m pytest -v tests/e2e/test_rootless.py
 
 # Machines of an older version are upgraded to this one, while objects are written and a service is used.
 OLD ?= HEAD~1

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 from control.api import meta
-from control.api.nodes import TUNNEL, machine_of
+from control.api.nodes import ROOTLESS, TUNNEL, machine_of
 from control.client import Client, Informer
 from protos.k8s.core_v1_pb2 import Node
 from proxy.lan import LanAddresses
@@ -34,7 +34,8 @@ def split(nodes: Iterable[Node], is_local: Callable[[str], bool], own: str = "")
     for node in nodes:
         address = machine_of(node)
         if address and node.spec.podCIDR:
-            machine = Machine(address, node.spec.podCIDR, node.metadata.annotations.get(TUNNEL, ""))
+            key, is_rootless = node.metadata.annotations.get(TUNNEL, ""), ROOTLESS in node.metadata.labels
+            machine = Machine(address, node.spec.podCIDR, key, is_rootless)
             (here if address == home or is_local(address) else others).append(machine)
     return here, others
 
@@ -126,9 +127,10 @@ def _site(node: Node) -> Site:
     return Site(node.metadata.name, zone_of(node), node.spec.podCIDR)
 
 
-def _facts(node: Node | None) -> tuple[str, str, str, str, bool] | None:
+def _facts(node: Node | None) -> tuple[str | bool, ...] | None:
     """The fields of a node that the routes depend on; None for a node that is gone, or has no machine."""
     if node is None or not (machine := machine_of(node)):
         return None
     is_ready = meta.condition_is(node.status.conditions, "Ready")
-    return machine, node.spec.podCIDR, zone_of(node), node.metadata.annotations.get(TUNNEL, ""), is_ready
+    key, is_rootless = node.metadata.annotations.get(TUNNEL, ""), ROOTLESS in node.metadata.labels
+    return machine, node.spec.podCIDR, zone_of(node), key, is_rootless, is_ready

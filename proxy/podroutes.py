@@ -1,14 +1,18 @@
 """The kernel's routes to the pods on other machines.
 
 A machine on the same link is the next hop for its pods. Packets to any other machine go through a VXLAN tunnel, whose
-addresses follow from the ranges of the nodes, so that the machines need not tell each other.
+addresses follow from the ranges of the nodes, so that the machines need not tell each other. So do all packets
+from and to a machine without root.
 
 In a cluster that encrypts, all packets go through the tunnel of ``wireguard.py`` instead.
 Source: ip-route(8), ip-link(8) vxlan; flannel's page "Backends" for the addresses of the tunnel.
 """
 
+import array
+import fcntl
 import logging
 import socket
+import struct
 import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -24,6 +28,7 @@ log = logging.getLogger(__name__)
 VXLAN_PORT = 8472
 NTF_SELF = 2
 """The forwarding entry is one of the tunnel, not of a bridge that it may be in."""
+SIOCETHTOOL, ETHTOOL_STXCSUM = 0x8946, 0x17
 OVERHEAD_BYTES = 50
 """VXLAN adds so many bytes to each packet."""
 
@@ -36,6 +41,7 @@ class Machine:
     address: str
     pod_cidr: str
     wireguard: str = ""
+    is_rootless: bool = False
 
     @property
     def tunnel_ip(self) -> str:
@@ -101,13 +107,15 @@ class PodRoutes:
         far = []
         for machine in others:
             with self._trying(machine.address):
-                if self._is_far(kernel, machine.address):
+                if any(each.is_rootless for each in (machine, *here)) or self._is_far(kernel, machine.address):
                     far.append(machine)
                 else:
                     kernel.route("replace", dst=machine.pod_cidr, gateway=machine.address, proto=RTPROT_PODS)
         if not far or not here:
             return self._remove(kernel, self._device)
         tunnel = self._tunnel(kernel, here[0], far[0])
+        if any(each.is_rootless for each in (*here, *far)):
+            _complete_checksums(self._device)
         for machine in far:
             with self._trying(machine.address):
                 self._lead_through(kernel, tunnel, machine)
@@ -165,3 +173,14 @@ class PodRoutes:
             cidr = f"{route.get_attr('RTA_DST')}/{route['dst_len']}"
             if route["proto"] == RTPROT_PODS and cidr not in wanted:
                 kernel.route("del", dst=cidr, proto=RTPROT_PODS)
+
+
+def _complete_checksums(device: str) -> None:
+    """``ethtool -K DEVICE tx off``. Raises OSError.
+
+    The kernel leaves the checksums of wrapped packets to the network card. A packet that a user's socket forwards may
+    never pass one.
+    """
+    off = array.array("I", [ETHTOOL_STXCSUM, 0])
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:
+        fcntl.ioctl(control, SIOCETHTOOL, struct.pack("16sP16x", device.encode(), off.buffer_info()[0]))

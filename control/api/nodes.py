@@ -12,6 +12,8 @@ RESTRICTED = "knarr.dev/restricted"
 """Annotation of a node: its kubelet and proxy need no more than the node authorizer gives. A node cannot remove it."""
 LEFT = "knarr.dev/left"
 """Annotation of a node: its machine has left the cluster. A node may not delete itself, so a controller does."""
+ROOTLESS = "knarr.dev/rootless"
+"""Label of a node that runs without root. Its machine routes no packets for its pods, so others use the tunnel."""
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 """Label of the nodes whose machines are control planes, as with kubeadm."""
 

@@ -160,6 +160,8 @@ def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Compone
 
     Returns False if everything was up already. Raises LabError, and then leaves what ran before unchanged.
     """
+    if settings.wireguard and layout.rootless.exists():
+        raise LabError("a machine without root cannot encrypt traffic: use root here, or a cluster without --encrypt")
     if settings.wireguard:
         wireguard.check_kernel()
     moving.make_way(layout, settings, say)

@@ -1,4 +1,4 @@
-"""Tests of an app on a real cluster, of as many nodes as pytest.ini says: ``pytest examples/pytest``, as root."""
+"""Tests of an app on a real cluster, of as many nodes as pytest.ini says: ``pytest examples/pytest``."""
 
 import json
 

@@ -12,13 +12,14 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from control.api import meta, quantity, times
-from control.api.nodes import LEASE_NAMESPACE, MACHINE, RELEASE, RESTRICTED, TUNNEL
+from control.api.nodes import LEASE_NAMESPACE, MACHINE, RELEASE, RESTRICTED, ROOTLESS, TUNNEL
 from control.client import Client, errors
 from control.kubelet.cri.podnetwork import PodNetwork
 from control.kubelet.cri.runtime import Runtime, RuntimeFailed, RuntimeSilent
 from control.kubelet.decisions.hugepages import PREFIX
 from control.kubelet.housekeeping.thresholds import DISK, MEMORY, PIDS
 from control.kubelet.node.machine import Machine
+from knarr.linux.rights import RIGHTS
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.coordination_v1_pb2 import Lease
@@ -79,6 +80,7 @@ def node_labels(identity: Identity, machine: Machine) -> dict[str, str]:
         "kubernetes.io/hostname": identity.name,
         "kubernetes.io/os": "linux",
         "kubernetes.io/arch": machine.architecture,
+        **({ROOTLESS: "true"} if RIGHTS.is_confined else {}),
         **dict(identity.labels),
     }
 
@@ -295,6 +297,7 @@ class NodeReporter:
         except errors.AlreadyExists:
             existing = await self.client.get(core.Node, self.identity.name)
         wanted: core.Node = meta.copy_of(existing)
+        wanted.metadata.labels.pop(ROOTLESS, None)
         wanted.metadata.labels.update(labels)
         wanted.metadata.annotations.pop(TUNNEL, None)
         wanted.metadata.annotations.update(node.metadata.annotations)

@@ -10,6 +10,7 @@ import fcntl
 import functools
 import json
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -20,7 +21,6 @@ from typing import Any
 
 from cri_runtime.cgroups.detect import NO_CGROUPS
 from cri_runtime.linux.namespace import loopback_up, setns
-from ctl.connecting.context import Context
 from ctl.defaults import USER_VARIABLE, rootless_user
 from ctl.local.rootless import ids, limits
 from ctl.local.running import boot, processes
@@ -53,11 +53,18 @@ class Record:
     started_ticks: int = 0
     has_cgroup: bool = False
     ranges: dict[str, ids.Ranges] = field(default_factory=dict)
+    run: str = ""
+    """The directory of the cluster's sockets. Another shell of the user may have another $XDG_RUNTIME_DIR."""
 
     @property
     def holder(self) -> Process:
-        """The process that keeps the namespaces."""
-        return Process(self.pid, self.started_ticks)
+        """The process that keeps the namespaces. After a reboot, another program may have its pid and start time."""
+        is_ours = any(word.endswith(f"/{HOLDER.name}") for word in processes.command_line(self.pid))
+        return Process(self.pid if is_ours else 0, self.started_ticks)
+
+    def has_sockets(self) -> bool:
+        """Whether the directory of the sockets exists, as it does from the cluster's start to ``ctl down``."""
+        return bool(self.run) and Path(self.run).exists()
 
 
 def as_root(what: str, begins: bool = False) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
@@ -68,7 +75,7 @@ def as_root(what: str, begins: bool = False) -> Callable[[Callable[..., Any]], C
 
     def decorate(command: Callable[..., Any]) -> Callable[..., Any]:
         @functools.wraps(command)
-        def run(context: Context, *arguments: Any, **values: Any) -> Any:
+        def run(context: Any, *arguments: Any, **values: Any) -> Any:
             if not begins and not (context.layout.settings.exists() or context.layout.rootless.exists()):
                 return command(context, *arguments, **values)
             with inside(context.layout, what):
@@ -91,7 +98,7 @@ def inside(layout: Layout, what: str, is_used: Callable[[], bool] | None = None)
             raise LabError(f"the cluster in {layout.state_dir} runs without root: use it as its user, without sudo")
         yield
         return
-    if layout.settings.exists() and not layout.rootless.exists():
+    if layout.settings.exists() and layout.settings.stat().st_uid != os.geteuid():
         raise NotRoot(what)
     is_new = not layout.state_dir.exists()
     try:
@@ -99,31 +106,50 @@ def inside(layout: Layout, what: str, is_used: Callable[[], bool] | None = None)
         file = os.open(layout.rootless, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
-    record = Record()
+    is_needed = is_used or (lambda: layout.settings.exists() and (layout.run.exists() or record.has_sockets()))
     with Held(file), Held(os.open(layout.state_dir, os.O_RDONLY | os.O_CLOEXEC)) as directory:
+        fcntl.flock(directory, fcntl.LOCK_EX)  # one command at a time starts or ends the holder
+        record = read_record(layout)
         try:
-            fcntl.flock(directory, fcntl.LOCK_EX)  # one command at a time starts or ends the holder
-            fcntl.flock(file, fcntl.LOCK_SH)  # all commands inside have this lock
-            record = before = read_record(layout)
-            member = 0 if record.holder.alive() else _member(layout)
-            is_fresh = not member and not record.holder.alive()
-            if is_fresh:
-                _end_stranded_pods(layout)
-            if not record.holder.alive():
-                record = _hold(layout, before, member)
-            layout.logs.mkdir(mode=0o755, exist_ok=True)
-            outside.ensure(record.pid, layout.logs, layout.log("outside"))
-            _enter(record, is_fresh)
-            if record != before:
-                os.ftruncate(file, os.pwrite(file, json.dumps(asdict(record)).encode(), 0))
+            if _is_alone(file) and not is_needed():  # a logout has removed the sockets of a cluster that ran
+                _end_namespaces(record.holder)
+            fcntl.flock(file, fcntl.LOCK_SH)
+            record = _enter(layout, record)
+            os.ftruncate(file, os.pwrite(file, json.dumps(asdict(record)).encode(), 0))
             fcntl.flock(directory, fcntl.LOCK_UN)
             yield
         finally:
             fcntl.flock(directory, fcntl.LOCK_EX)
-            with suppress(BlockingIOError):
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                if not (is_used() if is_used else layout.settings.exists() and layout.run.exists()):
-                    _leave(layout, record, is_new or is_used is not None)
+            if _is_alone(file) and not is_needed():
+                _end_namespaces(record.holder)
+                _tidy(layout, is_new or is_used is not None)
+
+
+def _is_alone(file: int) -> bool:
+    """Whether no other command is inside. Each has a shared lock on the record."""
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
+def _enter(layout: Layout, before: Record) -> Record:
+    """Join the cluster's namespaces, and first make them if there are none. Raises LabError."""
+    record, is_fresh = before, False
+    if not before.holder.alive():
+        if is_fresh := not (member := _member(layout)):
+            _end_stranded_pods(layout)
+        record = _hold(layout, before, member)
+    try:
+        layout.logs.mkdir(mode=0o755, exist_ok=True)
+        outside.ensure(record.pid, layout.logs, layout.log("outside"))
+        _join(record, is_fresh)
+    except BaseException:
+        if record is not before:
+            asyncio.run(processes.stop(record.holder, 0))
+        raise
+    return record
 
 
 def read_record(layout: Layout) -> Record:
@@ -173,7 +199,7 @@ def _hold(layout: Layout, before: Record, member: int) -> Record:
         raise _refusal(err) if isinstance(err, OSError) else err from None
     holder = processes.identify(child.pid) or Process(0, 0)
     has_cgroup = before.has_cgroup if member else bool(scope) and limits.can_join(child.pid)
-    return Record(holder.pid, holder.started_ticks, has_cgroup, ranges)
+    return Record(holder.pid, holder.started_ticks, has_cgroup, ranges, str(layout.run.absolute()))
 
 
 def _refusal(cause: OSError) -> LabError:
@@ -183,7 +209,7 @@ def _refusal(cause: OSError) -> LabError:
     )
 
 
-def _enter(record: Record, is_fresh: bool) -> None:
+def _join(record: Record, is_fresh: bool) -> None:
     """Join the holder's namespaces, and set them up if they are fresh. Raises LabError."""
     user, home = os.geteuid(), Path.home()
     if record.has_cgroup:
@@ -214,10 +240,26 @@ def _furnish(has_cgroup: bool) -> None:
     mount("", "/", "", linux.MS_REC | linux.MS_SHARED)  # for volumes with mount propagation
 
 
-def _leave(layout: Layout, record: Record, owns_directory: bool) -> None:
-    """End the holder. If no cluster came to be, remove what :func:`inside` has made."""
-    if record.pid:
-        asyncio.run(processes.stop(record.holder, 0))
+def _end_namespaces(holder: Process) -> None:
+    """Kill the holder and all other processes in its mount namespace, but this one. Containers end with their pods."""
+    if not holder.alive():
+        return
+    with Path(f"/proc/{holder.pid}/ns/mnt").open("rb") as held:  # while it is open, no other gets its number
+        while left := list(_members_of(os.fstat(held.fileno()))):  # the supervisor restarts others until it is killed
+            for process in left:
+                asyncio.run(processes.stop(process, 10, signal.SIGKILL))
+
+
+def _members_of(namespace: os.stat_result) -> Iterator[Process]:
+    for pid in processes.pids():
+        with suppress(OSError):
+            process = processes.identify(pid)
+            if process and pid != os.getpid() and os.path.samestat(Path(f"/proc/{pid}/ns/mnt").stat(), namespace):
+                yield process
+
+
+def _tidy(layout: Layout, owns_directory: bool) -> None:
+    """If no cluster came to be, remove what :func:`inside` has made."""
     if not layout.settings.exists():
         for file in (layout.rootless, layout.log("outside"), layout.logs / outside.REPORT):
             file.unlink(missing_ok=True)

@@ -1,0 +1,287 @@
+"""A user without any right follows the README, with subordinate ids and with one id.
+
+Usually the user finds knarr installed. ``make test-rootless`` lets them install it with pip, on Debian 12 and 13.
+"""
+
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import tomllib
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+import surroundings
+from machines import wait_for
+from ordinary import PROJECT, ROUTER, USER, Computer
+from versions.__main__ import NO_SOURCE
+from versions.interpreters import debian_root
+
+IS_WHOLE = bool(os.environ.get("KNARR_TEST_ROOTLESS"))
+DEBIANS = {"bookworm": "3.11", "trixie": "3.13"}
+CURL = "curl -s --fail --retry 90 --retry-all-errors --retry-delay 1 --max-time 10"
+STATE = ".local/share/knarr"
+TOKEN = "/var/run/secrets/kubernetes.io/serviceaccount/token"
+
+pytestmark = [
+    pytest.mark.root,
+    pytest.mark.serial,
+    pytest.mark.timeout(1800 if IS_WHOLE else 400),
+    pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("newuidmap"), reason="needs root and newuidmap"),
+]
+
+
+class User(Computer):
+    """A computer, and what its user does there."""
+
+    def sh(self, script: str) -> str:
+        done = self.run("sh", "-ec", f"cd\n{script}")
+        return done.stdout + done.stderr
+
+    def start(self, name: str, program: str, container: dict | None = None, **spec: object) -> None:
+        """Create a pod that runs a Python program."""
+        first = {"name": "c", "image": "python:host", "command": ["python3", "-c", program], **(container or {})}
+        spec = {"containers": [first], "restartPolicy": "Never", "terminationGracePeriodSeconds": 0, **spec}
+        pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}
+        self.run("ctl", "create", "-f", "-", input=json.dumps(pod))
+
+    def output(self, name: str, program: str, container: dict | None = None, **spec: object) -> str:
+        """The output of a pod that runs a Python program to its end."""
+        self.start(name, program, container, **spec)
+        self.ctl(
+            "wait", f"pod/{name}", "--for=jsonpath={.status.containerStatuses[0].state.terminated}", "--timeout=90s"
+        )
+        return self.ctl("logs", name).strip()
+
+    def why(self, name: str) -> str:
+        return self.run("ctl", "why", f"pod/{name}", check=False).stdout
+
+    def processes(self) -> list[str]:
+        """The command lines of all processes of the user, on any computer, that name this one."""
+        listed = subprocess.run(["ps", "-ww", "-o", "args=", "-u", str(USER)], capture_output=True, text=True)
+        return [line for line in listed.stdout.splitlines() if str(self.home) in line]
+
+
+class OnDebian(User):
+    """The computer's root file system is Debian's, and the user has the source and the wheels of the dependencies."""
+
+    def __init__(self, suite: str, has_ids: bool) -> None:
+        super().__init__(has_ids=has_ids)
+        self._root = debian_root(DEBIANS[suite], suite, f"rootless-{suite}", "uidmap", "curl")
+        project = tomllib.loads((PROJECT / "pyproject.toml").read_text())
+        download = [sys.executable, "-m", "pip", "download", "-q", f"--python-version={DEBIANS[suite]}"]
+        for needed in (project["project"]["dependencies"], project["build-system"]["requires"]):
+            words = [*download, "--only-binary=:all:", "-d", self._root / "wheels", *needed]
+            subprocess.run(words, check=True, env=surroundings.with_proxies())
+
+    def _passages(self) -> list[str]:
+        shutil.copytree(PROJECT, self.home / "source", ignore=NO_SOURCE)
+        here = self.directory
+        return [
+            f"chown -R {USER}:{USER} {self.home}; cd {here}; mkdir root upper work; cp -r etc upper",
+            f"mount -t overlay -o lowerdir={self._root},upperdir=upper,workdir=work debian root; cd root",
+            f"mkdir -p .before .{self.home}; mount --bind {self.home} .{self.home}",
+            'for place in dev proc sys run; do mount --rbind "/$place" "$place"; done',
+            "pivot_root . .before; cd /; umount -l /.before",
+        ]
+
+    @property
+    def as_user(self) -> list[str]:
+        return [*super().as_user, f"PATH={self.home}/venv/bin:/usr/bin"]
+
+
+@contextmanager
+def following_the_readme(user: User) -> Iterator[User]:
+    """Run the README's commands. ``curl`` is left to a test that waits, and ``ctl down`` comes after the block."""
+    block = (PROJECT / "README.md").read_text().partition("**Run** a cluster")[2].split("```")[1]
+    *first, last = [line for line in block.strip().splitlines() if not line.startswith(("ctl ui", "curl"))]
+    assert last.startswith("ctl down")
+    with user:
+        if isinstance(user, OnDebian):
+            user.sh("python3 -m venv venv; venv/bin/pip install -q --no-index --find-links /wheels ./source")
+        try:
+            user.told = user.sh("\n".join(first))
+            yield user
+            user.sh(last)
+            wait_for(lambda: not user.processes())
+        finally:
+            user.ctl("down", "--purge")
+        assert not (user.home / STATE).exists()
+
+
+@pytest.fixture(scope="module", params=DEBIANS if IS_WHOLE else ["here"])
+def system(request: pytest.FixtureRequest) -> str:
+    return request.param
+
+
+@pytest.fixture(scope="module")
+def many(system: str) -> Iterator[User]:
+    """A user with subordinate ids."""
+    with following_the_readme(OnDebian(system, True) if IS_WHOLE else User()) as user:
+        yield user
+
+
+@pytest.fixture(scope="module")
+def one(system: str) -> Iterator[User]:
+    """A user without them."""
+    with following_the_readme(OnDebian(system, False) if IS_WHOLE else User(has_ids=False)) as user:
+        yield user
+
+
+def test_the_readmes_service_answers_on_localhost(many: User, one: User) -> None:
+    for user in (many, one):
+        assert "You've hit kubia" in user.sh(f"{CURL} localhost:8080")
+
+
+def test_the_differences_are_told_once(many: User, one: User) -> None:
+    assert "runs without root" in many.told and "Limits are best effort" in many.told
+    assert "one user id" in one.told and "one user id" not in many.told
+    assert "note:" not in one.sh("ctl up; ctl status")
+
+
+def test_a_command_in_the_namespaces_reaches_a_pods_address(one: User) -> None:
+    one.ctl("wait", "rc/kubia", "--for=jsonpath={.status.readyReplicas}=3", "--timeout=90s")
+    address = one.ctl("get", "pods", "-l", "run=kubia", "-o", "jsonpath={.items[0].status.podIP}")
+    assert "You've hit kubia" in one.sh(f"ctl enter {CURL} {address}:8080")
+    assert one.run("ctl", "enter", "sh", "-c", "exit 7", check=False).returncode == 7
+
+
+def test_a_pod_has_its_user_and_reads_its_volumes(many: User, one: User) -> None:
+    program = f"import os; open('{TOKEN}'); open('/dev/stdout', 'w'); print(os.getuid(), os.getgid(), *os.getgroups())"
+    context = {"runAsUser": 1000, "runAsGroup": 3000, "fsGroup": 2000}
+    assert many.output("user", program, securityContext=context) == "1000 3000 2000 3000"
+    assert one.output("user", program, securityContext=context) == "1000 3000"
+
+
+def test_a_user_beyond_the_ids_is_refused_with_the_remedy(many: User) -> None:
+    many.start("beyond", "", securityContext={"runAsUser": 1_000_000})
+    wait_for(lambda: "/etc/subuid" in many.why("beyond"))
+
+
+def test_a_pod_with_users_of_its_own_has_a_range_of_the_subordinate_ids(many: User, one: User) -> None:
+    program = f"open('{TOKEN}'); open('/usr/new', 'w'); print(*open('/proc/self/uid_map').read().split())"
+    context = {"runAsUser": 0}  # the token's file is for this user alone
+    assert many.output("first", program, hostUsers=False, securityContext=context) == "0 1 65536"
+    assert many.output("second", program, hostUsers=False, securityContext=context) == "0 65537 65536"
+    one.start("first", program, hostUsers=False)
+    wait_for(lambda: "/etc/subuid" in one.why("first"))
+
+
+def test_a_container_above_its_memory_limit_is_killed(one: User) -> None:
+    limits = {"resources": {"limits": {"memory": "60Mi"}}}
+    one.start("modest", "import time; data = b'x' * 20_000_000; time.sleep(999)", limits)
+    one.output("greedy", "import time; data = b'x' * 100_000_000; time.sleep(999)", limits)
+    pods = one.ctl("get", "pods")
+    assert re.search(r"greedy +0/1 +OOMKilled", pods) and not re.search("modest.*OOMKilled", pods)
+
+
+def test_no_process_outlives_a_container_that_shares_the_machines_processes(one: User) -> None:
+    program = "import os, time\nif pid := os.fork(): print(pid)\nelse: os.setsid(); time.sleep(999)"
+    orphan = one.output("host", program, hostPID=True, hostNetwork=True)
+    wait_for(lambda: not Path("/proc", orphan).exists())
+
+
+def test_a_build_removes_directories_of_lower_layers_and_gives_files_to_any_user(many: User, one: User) -> None:
+    steps = [
+        "import os; os.makedirs('/a/b'); open('/a/b/old', 'w')",
+        "import os, shutil; shutil.rmtree('/a'); os.makedirs('/a/new')",
+        "import os; print('has', os.listdir('/a'), os.stat('/app').st_uid)",
+    ]
+    lines = [
+        "FROM python:host",
+        "COPY --chown=77 app.py /app",
+        *(f"RUN {json.dumps(['python3', '-c', each])}" for each in steps),
+    ]
+    for user, owner in ((many, 77), (one, 0)):
+        done = user.run("sh", "-c", 'ctl image build -f - "$(ctl example)"', input="\n".join(lines))
+        assert f"has ['new'] {owner}" in done.stdout + done.stderr
+
+
+def test_a_container_of_the_engine_publishes_a_port_and_pauses(many: User) -> None:
+    many.sh("ctl container run -d --name web -p 8081:8080 kubia:v1")
+    assert "You've hit" in many.sh(f"{CURL} localhost:8081")
+    many.sh("ctl container pause web")
+    assert many.run("curl", "-s", "--max-time", "1", "localhost:8081", check=False).returncode
+    assert "You've hit" in many.sh(f"ctl container unpause web; {CURL} localhost:8081; ctl container rm -f web")
+
+
+@pytest.mark.skipif(IS_WHOLE or not shutil.which("docker"), reason="needs docker's command")
+def test_docker_runs_a_container(one: User) -> None:
+    script = """eval "$(ctl env)"; docker -H "${DOCKER_HOST:?}" run --rm -u 33 python:host python3 -c '%s'"""
+    assert one.sh(script % "import os; print(os.getuid())").startswith("33\n")
+
+
+@pytest.mark.skipif(not IS_WHOLE, reason="make test-rootless")
+def test_the_demo_and_a_cluster_of_a_program_run_beside_the_users_own(one: User) -> None:
+    assert "All 10 steps passed" in one.sh("ctl demo")
+    program = "import knarr\nwith knarr.Cluster(nodes=2) as cluster: print(len(cluster.get('nodes')['items']))"
+    assert one.run("python", "-c", program).stdout == "2\n"
+
+
+def test_the_cluster_goes_on_when_the_holder_of_its_namespaces_is_killed(one: User) -> None:
+    holder = json.loads((one.home / STATE / "rootless.json").read_text())["pid"]
+    assert str(one.home).encode() in Path(f"/proc/{holder}/cmdline").read_bytes()
+    os.kill(holder, signal.SIGKILL)
+    wait_for(lambda: not any("ctl.outside" in line for line in one.processes()))
+    assert "already up" in one.ctl("up")
+    assert "You've hit kubia" in one.sh(f"{CURL} localhost:8080")
+
+
+def test_a_cluster_whose_sockets_were_removed_starts_anew_without_its_old_processes(one: User) -> None:
+    before = re.findall(r'"pid": ([1-9]\d+)', one.sh("ctl cri inspect $(ctl cri ps -q)"))
+    one.sh(f"rm -r {STATE}/run; ctl up")
+    assert before and "You've hit kubia" in one.sh(f"{CURL} localhost:8080")
+    assert not any(Path("/proc", pid).exists() for pid in before)
+
+
+def test_root_is_kept_from_the_users_cluster(one: User) -> None:
+    ctl = ["nsenter", "-t", str(one.pid), "-n", sys.executable, "-m", "ctl", f"--state-dir={one.home / STATE}"]
+    done = subprocess.run([*ctl, "down"], capture_output=True, text=True, check=False)
+    assert done.returncode == 1 and "use it as its user" in done.stderr
+
+
+@pytest.mark.skipif(IS_WHOLE, reason="Debian has no knarr for root")
+def test_a_machine_without_root_joins_roots_cluster_on_its_link_and_their_pods_reach_each_other() -> None:
+    with User() as user:
+        other = user.hold(["nsenter", "-t", str(user.world), "-n", "unshare", "--mount"], "mount -t tmpfs run /run")
+        there = [
+            "nsenter",
+            "-t",
+            str(other),
+            "-n",
+            "-m",
+            sys.executable,
+            "-m",
+            "ctl",
+            f"--state-dir={user.directory}/x",
+        ]
+
+        def ctl(*words: str) -> str:
+            return subprocess.run([*there, *words], stdout=subprocess.PIPE, text=True, check=True).stdout
+
+        try:
+            ctl("up", "--node-name=root", f"--node-ip={ROUTER}")
+            user.sh(f"{ctl('token', 'create').strip()} --node-name=user")
+            ctl("image", "from-host", "python3", "--tag", "python:host")
+            user.ctl("image", "from-host", "python3", "--tag", "python:host")
+            assert ctl("get", "nodes", "-l", "knarr.dev/rootless", "-o", "name") == "node/user\n"
+            for node in ("root", "user"):
+                placed = json.dumps({"spec": {"nodeName": node}})
+                server = ["--command", "--", "python3", "-m", "http.server"]
+                ctl("run", node, "--image=python:host", "--restart=Never", f"--overrides={placed}", *server)
+            ctl("wait", "pod/root", "pod/user", "--for=condition=Ready", "--timeout=90s")
+            for client, server in (("root", "user"), ("user", "root")):
+                address = ctl("get", "pod", server, "-o", "jsonpath={.status.podIP}")
+                get = f"import urllib.request as u; u.urlopen('http://{address}:8000' + u.__file__, timeout=5).read()"
+                call = [*there, "exec", client, "--", "python3", "-c", get]
+                wait_for(lambda call=call: not subprocess.run(call, check=False).returncode)
+            user.ctl("leave")
+            wait_for(lambda: not user.processes())
+        finally:
+            user.ctl("down", "--purge")
+            ctl("down", "--purge")

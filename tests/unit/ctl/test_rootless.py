@@ -1,0 +1,48 @@
+"""The directories, ids and unit of a user's cluster."""
+
+from pathlib import Path
+
+import pytest
+
+from ctl.defaults import directories
+from ctl.local.rootless.ids import mapping, ranges_in
+from ctl.local.running import boot
+from ctl.local.state.layout import Layout
+
+NO_LOGIN = 987_654
+"""A user without a directory in /run/user."""
+
+
+def test_roots_directories_ignore_the_variables(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    assert directories(0) == ("/var/lib/knarr", "/run/knarr")
+
+
+def test_a_users_sockets_are_in_the_runtime_directory_unless_the_cluster_began_without(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    state = tmp_path / "data/knarr"
+    monkeypatch.setenv("XDG_DATA_HOME", f"{tmp_path}/data/")
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
+    assert directories(NO_LOGIN) == (str(state), f"{tmp_path}/knarr")
+    (state / "run").mkdir(parents=True)
+    assert directories(NO_LOGIN) == (str(state), f"{state}/run")
+
+
+def test_relative_and_missing_directories_do_not_count(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("XDG_DATA_HOME", "data")
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path / "absent"))
+    assert directories(NO_LOGIN) == (f"{tmp_path}/.local/share/knarr", f"{tmp_path}/.local/share/knarr/run")
+
+
+def test_the_users_ranges_follow_their_own_id_without_damaged_and_repeated_lines() -> None:
+    text = "bob:100000:65536\nann:200000:65536\n# note\nann:x:1\n1000:200000:65536\nann:5:0\n1000:400000:10\n"
+    assert mapping(1000, ranges_in(text, {"ann", "1000"})) == [0, 1000, 1, 1, 200000, 65536, 65537, 400000, 10]
+
+
+def test_a_users_unit_starts_and_stops_the_cluster_by_commands(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(boot, "IS_USERS", True)
+    lines = boot.unit_text(Layout(Path("/home/ann/x")), ["/the/supervisor"]).splitlines()
+    commands = [line.split()[-2:] for line in lines if line.startswith("Exec")]
+    assert commands == [["start", "/home/ann/x"], ["stop", "/home/ann/x"]] and "WantedBy=default.target" in lines
