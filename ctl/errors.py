@@ -61,11 +61,11 @@ def unreachable(endpoint: str, details: str | None) -> str:
 
 
 class WordedErrors:
-    """Context manager that converts errors of gRPC calls: if no runtime answers, into a CtlError that names the remedy,
-    else into ``refusal`` with the runtime's message."""
+    """Context manager that converts errors of gRPC calls into CtlError: with the remedy if no runtime answers, else
+    with the runtime's message."""
 
-    def __init__(self, endpoint: str = "", refusal: type[CtlError] = CtlError) -> None:
-        self._endpoint, self._refusal = endpoint, refusal
+    def __init__(self, endpoint: str = "") -> None:
+        self._endpoint = endpoint
 
     def __enter__(self) -> None:
         pass
@@ -83,7 +83,7 @@ class WordedErrors:
                 f"{self._endpoint} is not our runtime, so only 'ctl cri' works with it. This command needs ours, and "
                 "starts it if you leave out --runtime-endpoint and CONTAINER_RUNTIME_ENDPOINT"
             ) from err
-        raise self._refusal(failure.details or failure.code) from err
+        raise CtlError(failure.details or failure.code) from err
 
 
 def report(err: BaseException) -> int:
