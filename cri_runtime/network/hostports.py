@@ -19,7 +19,7 @@ from cri_runtime.network.ruleset import HOSTPORTS, HOSTPORTS_AT, ISOLATE, table_
 from cri_runtime.network.types import PortMapping
 from knarr.files import DRAFT_SUFFIX, replace_file
 from knarr.linux import nft
-from knarr.linux.conntrack import UDP, forget_pod, forget_port
+from knarr.linux.conntrack import UDP, connections, forget, forget_pod, forget_port
 from knarr.linux.firewall.plan import OUR_TABLES
 from knarr.linux.firewall.ruleset import chains
 from knarr.linux.netlink import Netlink, NetlinkError, Request
@@ -129,9 +129,13 @@ class HostPorts:
             if err.errno == errno.EEXIST:
                 raise HostPortTaken(f"one of the host ports {', '.join(map(str, ports))} is mapped already") from err
             raise
-        for port in ports:
-            if port.protocol == UDP:
-                forget_port(kernel, port.host_port)
+        numbers = {port.host_port for port in ports if port.protocol == UDP}
+        if len(numbers) == 1:
+            forget_port(kernel, *numbers)
+        elif numbers:  # each search takes the kernel some 15 ms, and a range may have thousands of ports
+            forget(
+                kernel, (each for each in connections(kernel) if each.protocol == UDP and each.asked_port in numbers)
+            )
 
     def release(self, owner: str, kernel: Netlink) -> None:
         """Close the host ports of ``owner``, which may have none."""
@@ -143,8 +147,8 @@ class HostPorts:
             except NetlinkError as err:
                 if err.errno != errno.ENOENT:  # somebody flushed the table, so the port is closed
                     raise
-            if port.protocol == UDP:
-                forget_pod(kernel, IPv4Address(port.pod_ip))
+        for address in {port.pod_ip for port in self._held[owner] if port.protocol == UDP}:
+            forget_pod(kernel, IPv4Address(address))
         self._forget(owner)
 
     def reconcile(self, live: set[str], kernel: Netlink) -> None:

@@ -46,11 +46,11 @@ class Catalog:
     def __init__(self, runtime: Runtime, folder: Path, events: Events) -> None:
         self._runtime, self._folder, self._events = runtime, folder, events
         config = runtime.config
-        self.cluster: list[str] = config["cluster_cidr"].split(",") if config else []
+        self.cluster: list[str] = config["cluster_cidr"].split(",")
         """The ranges of the cluster: first that of its pods."""
-        if config.get("pod_cidr") and not overlap(ip_network(config["pod_cidr"]), [*map(ip_network, self.cluster)]):
+        if config["pod_cidr"] and not overlap(ip_network(config["pod_cidr"]), [*map(ip_network, self.cluster)]):
             self.cluster.insert(0, config["pod_cidr"])
-        self.bridges = Bridges(Path(config.get("state", folder)) / USER_BRIDGES, self.cluster)
+        self.bridges = Bridges(Path(config["state"]) / USER_BRIDGES, self.cluster)
         self._named = {name: predefined(name) for name in PREDEFINED}
         self._lock = asyncio.Lock()  # held while a bridge is made or removed
 
@@ -71,7 +71,7 @@ class Catalog:
     def get(self, name: str) -> Network | None:
         """The network with exactly this name."""
         network, config = self._named.get(name), self._runtime.config
-        if network and name in OF_PODS and not network.pools and config and not config["cni_conf_dir"]:
+        if network and name in OF_PODS and not network.pools and not config["cni_conf_dir"]:
             # The control plane may give the runtime its range at any time.
             cidr = config["pod_cidr"] or files.read(f"{config['root']}/pod-cidr").strip()
             network.pools = [with_gateway({"Subnet": cidr})] if cidr else []

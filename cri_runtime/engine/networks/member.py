@@ -65,8 +65,11 @@ class Member:
     def gateways(self) -> list[Network]:
         """The networks that lead out, in order of preference."""
         priorities = {name: endpoint["GwPriority"] for name, endpoint in self.container.endpoints.items()}
-        usable = [each for each in self.networks if self.ips(each) and not each.is_internal]
-        return sorted(usable, key=lambda each: (-priorities.get(each.name, 0), each.name not in OF_PODS, each.name))
+
+        def rank(network: Network) -> tuple[int, bool, int, str]:
+            return -priorities.get(network.name, 0), network.name not in OF_PODS, -len(network.pools), network.name
+
+        return sorted((each for each in self.networks if self.ips(each) and not each.is_internal), key=rank)
 
     @property
     def gateway(self) -> Network | None:

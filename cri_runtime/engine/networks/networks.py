@@ -78,7 +78,7 @@ class Networks:
         endpoints.check(endpoint, self.catalog.get(name))
         is_tuned = endpoint["MacAddress"] or endpoints.sysctls(endpoint) or any((endpoint["IPAMConfig"] or {}).values())
         if self._is_fixed and (is_tuned or name not in (BRIDGE, HOST, NONE)):
-            self._refuse_fixed(f"network {name} with these settings")
+            self._refuse_fixed(f"network {name}" + (" with these settings" if is_tuned else ""))
 
     def _refuse_fixed(self, feature: str) -> None:
         raise Unsupported(f"{feature} needs the runtime's own bridge, and this one uses CNI plugins")
@@ -168,10 +168,9 @@ class Networks:
         answer = await self._runtime.cri.PodSandboxStatus(request)
         is_shared = container.joined or HOST in container.endpoints
         netns = None if self._is_fixed or is_shared else Path(json.loads(answer.info["info"])["state"], NETNS)
-        ips = (
-            [] if is_shared else [answer.status.network.ip, *(each.ip for each in answer.status.network.additional_ips)]
-        )
-        return Member(container, netns, [*filter(None, ips)], self.catalog, self._runtime)
+        pod = answer.status.network
+        ips = [] if is_shared or not pod.ip else [pod.ip, *(each.ip for each in pod.additional_ips)]
+        return Member(container, netns, ips, self.catalog, self._runtime)
 
     async def _converge(self, member: Member, networks: list[Network]) -> None:
         """Give a running container exactly these networks, with the ports, names and files that follow from them."""
@@ -259,9 +258,10 @@ class Networks:
         """The machine's address in the default network, or else the one from which it reaches the container."""
         if pools := self.catalog.find(BRIDGE).pools:
             return str(pools[0]["Gateway"])
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        with suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
             probe.connect((ips[0] if ips else "127.0.0.1", 9))  # sends nothing
             return str(probe.getsockname()[0])
+        return ""
 
     def _view(self, asking: Member) -> "View":
         from cri_runtime.engine.networks import names
@@ -320,7 +320,8 @@ class Networks:
         if name == HOST:
             raise BadRequest(endpoints.HOST_IS_FIXED)
         if name not in container.endpoints:
-            raise EngineError(f"container {container.id} is not connected to the network {name}")
+            article = "" if container.is_running else "the "  # clients compare Docker's two texts
+            raise EngineError(f"container {container.id} is not connected to {article}network {name}")
         rest = {other: endpoint for other, endpoint in container.endpoints.items() if other != name}
         await self._change(container, rest, network, "disconnect")
 
@@ -357,9 +358,10 @@ class Networks:
         member, shown = self._members.get(container.id), {}
         for name, endpoint in container.endpoints.items():
             network = self.catalog.get(name)
-            shown[name] = endpoints.shown(
-                container, endpoint, network, member.ips(network) if member and network else ()
-            )
+            ips = member.ips(network) if member and network else []
+            shown[name] = endpoints.shown(container, endpoint, network, ips)
+            if ips and self._is_fixed:
+                shown[name]["Gateway"] = self.host_gateway(ips)
         if not (member and any(map(member.ips, member.networks))):
             return endpoints.network_settings(shown, [], [], "")
         exposed = ports.exposed([*(container.config["ExposedPorts"] or ()), *container.host["PortBindings"]])

@@ -24,6 +24,8 @@ from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 ANYWHERE = "0.0.0.0"
 TRIES = 100
 """How often the kernel is asked for a free port. It does not know which are published."""
+SOCKETS_MAX = 32
+"""How many sockets are kept for one container. A range of ports would use up the engine's descriptors."""
 
 
 def in_kernel(port: Port) -> HostPort:
@@ -91,8 +93,10 @@ class Reservations:
         held = self._held[owner] = {}
         try:
             for port, choice in asked:
-                chosen, held_by = _first_free(port, choice or [0] * TRIES, taken)
-                held[chosen] = held_by
+                chosen, bound = _first_free(port, choice or [0] * TRIES, taken)
+                if bound and len(held) >= SOCKETS_MAX:
+                    bound.close()
+                held[chosen] = bound
                 taken.setdefault(chosen.host_port, []).append(in_kernel(chosen))
         except EngineError:
             self.release(owner)
@@ -102,7 +106,7 @@ class Reservations:
     def restore(self, owner: str, ports: Iterable[Port]) -> None:
         """Reserve the ports that an earlier engine has published, as far as possible."""
         held = self._held[owner] = dict.fromkeys(ports)
-        for port in held:
+        for port in list(held)[:SOCKETS_MAX]:
             with suppress(EngineError):
                 held[port] = _bind(port)
 

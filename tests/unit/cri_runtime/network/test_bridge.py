@@ -145,11 +145,12 @@ async def test_a_udp_host_port_on_one_address_is_open_only_there(
             elsewhere.recv(100)
 
 
+@pytest.mark.parametrize("count", [1, 1000])
 async def test_a_udp_client_that_never_stops_follows_the_port_to_the_next_pod(
-    network: BridgeNetwork, make_pod: Callable[[], Pod]
+    network: BridgeNetwork, make_pod: Callable[[], Pod], count: int
 ) -> None:
     first, second = make_pod(), make_pod()
-    mapping = Mapping(53, 5353, protocol=1)
+    mappings = [Mapping(53 + offset, 5353 + offset, protocol=1) for offset in range(count)]
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
         client.settimeout(5)
         client.connect(("127.0.0.1", 5353))
@@ -157,7 +158,7 @@ async def test_a_udp_client_that_never_stops_follows_the_port_to_the_next_pod(
         with pytest.raises(ConnectionRefusedError):
             client.recv(100)
         for pod in (first, second):
-            await network.attach(pod.sandbox_id, pod.netns, POD, [mapping])
+            await network.attach(pod.sandbox_id, pod.netns, POD, mappings)
             with pod.socket(socket.SOCK_DGRAM) as server:
                 server.bind(("", 53))
                 client.send(b"question")
