@@ -72,7 +72,8 @@ class OnDebian(User):
 
     def __init__(self, suite: str, has_ids: bool) -> None:
         super().__init__(has_ids=has_ids)
-        self._root = debian_root(DEBIANS[suite], suite, f"rootless-{suite}", "uidmap", "curl")
+        more = ["python3-distutils"] if suite == "bookworm" else []  # debootstrap misses this dependency of venv
+        self._root = debian_root(DEBIANS[suite], suite, f"rootless-{suite}", "uidmap", "curl", *more)
         project = tomllib.loads((PROJECT / "pyproject.toml").read_text())
         download = [sys.executable, "-m", "pip", "download", "-q", f"--python-version={DEBIANS[suite]}"]
         for needed in (project["project"]["dependencies"], project["build-system"]["requires"]):

@@ -137,7 +137,7 @@ def test_without_a_cluster_every_verb_says_what_to_run(ctl: Ctl, tmp_path: Path)
     assert outcome.code == 1
     assert outcome.stderr == (
         f"error: no cluster is up: {tmp_path}/state/config does not exist; start one with "
-        f"'ctl --state-dir {tmp_path}/state up' as root, or name one with --config\n"
+        f"'ctl --state-dir {tmp_path}/state up', or name one with --config\n"
     )
 
 
@@ -290,11 +290,13 @@ def test_a_snapshot_replaces_no_device(ctl: Ctl, tmp_path: Path) -> None:
     assert (tmp_path / "null").is_fifo()
 
 
-def test_up_needs_root(ctl: Ctl, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+def test_up_needs_root_for_roots_cluster(ctl: Ctl, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    (tmp_path / "state").mkdir()
+    (tmp_path / "state/up.json").touch()
+    monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
     outcome = ctl("up")
     assert outcome.code == 1 and "ctl up needs root" in outcome.stderr and "sudo" in outcome.stderr
-    assert not (tmp_path / "state").exists()
+    assert [each.name for each in (tmp_path / "state").iterdir()] == ["up.json"]
 
 
 @pytest.mark.root

@@ -15,7 +15,7 @@ import pytest
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from ctl.connecting.context import RUNTIME_SOCKET
+from ctl.connecting.context import DEFAULT_STATE_DIR, RUNTIME_SOCKET
 from ctl.lab.offset import free_offset, give_back
 from ctl.local.down import purge_state
 from ctl.local.running.converge import prepare
@@ -43,7 +43,7 @@ def attribute(cert: x509.Certificate, oid: x509.ObjectIdentifier) -> list[str | 
 
 
 def test_the_default_cluster_keeps_its_sockets_in_run() -> None:
-    assert Layout(Path("/var/lib/knarr")).runtime_endpoint == f"unix://{RUNTIME_SOCKET}"
+    assert Layout(Path(DEFAULT_STATE_DIR)).runtime_endpoint == f"unix://{RUNTIME_SOCKET}"
 
 
 def test_any_other_cluster_lives_below_its_directory() -> None:

@@ -30,5 +30,7 @@ def test_an_end_noticed_before_the_start_leaves_the_exit_on_disk(tmp_path: Path)
 def container_in(directory: Path, **cgroup: Any) -> Container:
     """One of which no more is known than its cgroup."""
     known = {"directory": "", "tasks": [], "oom_file": str(directory / "none"), **cgroup}
-    (directory / "spec.json").write_text(json.dumps({"cgroup": known, "tty": False, "log_path": ""}))
+    (directory / "spec.json").write_text(
+        json.dumps({"cgroup": known, "pid": "container", "tty": False, "log_path": ""})
+    )
     return Container(Loop(), str(directory))

@@ -15,6 +15,12 @@ from ctl.local.state.layout import DEFAULT_STATE_DIR, Layout
 ODD = '/tmp/a dir/o\'dd $HOME 100%n "x"'
 
 
+@pytest.fixture(autouse=True)
+def of_root(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The units here are root's, whoever runs the tests."""
+    monkeypatch.setattr(boot, "IS_USERS", False)
+
+
 def test_a_unit_is_named_after_its_cluster_as_systemd_escapes_paths() -> None:
     assert boot.unit_name(Layout(DEFAULT_STATE_DIR)) == "knarr.service"
     assert boot.unit_name(Layout(Path("/srv/my-lab_1"))) == r"knarr-srv-my\x2dlab_1.service"

@@ -149,6 +149,7 @@ def test_systemd_starts_the_cluster_only_if_ctl_did_not_start_the_supervisor(
     layout: Layout, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("MAINPID", str(os.getpid()))
+    monkeypatch.setattr(service, "IS_USERS", False)
     started: list[Layout] = []
     monkeypatch.setattr(service, "bring_up", lambda layout, *_: started.append(layout))
     service.start(layout)
