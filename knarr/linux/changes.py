@@ -12,7 +12,7 @@ from typing import Any
 
 from knarr.linux.rights import RIGHTS
 
-OPAQUE = f"{RIGHTS.overlay_marks}opaque"
+OPAQUE = f"{'user.overlay.' if os.geteuid() else RIGHTS.overlay_marks}opaque"  # a user reads only their own cluster
 RUNTIME_MOUNTS = ("/dev", "/proc", "/sys")
 """The runtime makes these mount points when the image has none; docker has them in a layer of its own."""
 
