@@ -99,9 +99,11 @@ async def _responses(stream: Stream, requests: AsyncIterable[Any] | None) -> Asy
         with _converted():
             if requests is not None:
                 each = aiter(requests)
-                if (first := await anext(each, None)) is not None:
+                if (first := await anext(each, None)) is None:
+                    await stream.done_writing()
+                else:
                     await stream.write(first)  # begins the call before two tasks use it
-                sending = asyncio.create_task(_send(stream, each))
+                    sending = asyncio.create_task(_send(stream, each))
             async for response in stream:
                 yield response
     except CallFailed as err:

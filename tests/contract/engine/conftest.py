@@ -103,8 +103,9 @@ class Node:
             except docker.errors.APIError as err:  # it has removed itself
                 assert err.status_code in (404, 409), err
         eventually(lambda: not api.containers(all=True))
-        for path in ("/networks/prune", '/volumes/prune?filters={"all":["true"]}'):
-            api.post(api.base_url + path)
+        api.prune_networks()
+        for volume in api.volumes()["Volumes"]:  # a prune leaves those with options
+            api.delete(f"{api.base_url}/volumes/{volume['Name']}")
         api.close()
         eventually(lambda: not self._traces())
         said = self.log.read_text()

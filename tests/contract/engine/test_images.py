@@ -159,8 +159,9 @@ def test_saved_images_load_again_with_their_tags(client: DockerClient) -> None:
         client.api.remove_image(name)
     assert [*client.api.load_image(nameless)] == [{"stream": f"Loaded image ID: {first}\n"}]
     assert {image.id: image.tags for image in client.images.load(data)} == {first: ["one:1"], second: ["one:2"]}
-    with pytest.raises(ImageLoadError, match="no archive of images"):
-        client.images.load(b"text")
+    for wrong in (b"text", b""):
+        with pytest.raises(ImageLoadError, match="no archive of images"):
+            client.images.load(wrong)
     with pytest.raises(ImageNotFound):
         next(client.api.get_image("none"))
     events = client.events(since=since, until=time.time(), filters={"image": second}, decode=True)
