@@ -115,7 +115,8 @@ def _older(schema: dict[str, Any]) -> dict[str, Any]:
 def _nested(schema: dict[str, Any], depth: int = 0) -> dict[str, Any]:
     """A schema without what Swagger 2.0 does not have.
 
-    A schema that allows null or unknown fields loses its members, because kubectl would refuse all others.
+    A schema that allows null or unknown fields loses its type and members. kubectl would refuse other members and
+    null values, and the whole document for an array without items.
     """
     if depth > DEPTH_MAX:
         return {}
@@ -125,11 +126,9 @@ def _nested(schema: dict[str, Any], depth: int = 0) -> dict[str, Any]:
     left = {name: value for name, value in schema.items() if name not in JUNCTORS}
     if referred:
         return {**_nested(referred[0]), **left}
-    if left.pop("nullable", False):
-        left.pop("type", None)
-    if schema.get("nullable") or schema.get(UNKNOWN_FIELDS):
-        left.pop("items", None)
-        left.pop("properties", None)
+    if left.pop("nullable", False) or (left.get(UNKNOWN_FIELDS) and left.get("type") in (None, "object", "array")):
+        for name in ("type", "items", "properties"):
+            left.pop(name, None)
     for name in ("items", "additionalProperties"):
         if isinstance(left.get(name), dict):
             left[name] = _nested(left[name], depth + 1)

@@ -57,7 +57,10 @@ def test_kubectl_finds_no_members_where_others_are_allowed() -> None:
     inner = {"open": {"type": "object", **unknown, **members}, "null": {"type": "object", "nullable": True, **members}}
     junctors = {"type": "string", "anyOf": [{"minLength": 1}], "not": {"enum": ["x"]}}
     schema = with_tabs(Kinds(), {"type": "object", "properties": {**inner, "either": junctors}})[TAB]["properties"]
-    assert (schema["open"], schema["null"], schema["either"]) == ({"type": "object", **unknown}, {}, {"type": "string"})
+    assert (schema["open"], schema["null"], schema["either"]) == (unknown, {}, {"type": "string"})
+    inner = {"list": {"type": "array", "items": {"type": "string"}, **unknown}, "text": {"type": "string", **unknown}}
+    schema = with_tabs(Kinds(), {"type": "object", "properties": inner})[TAB]["properties"]
+    assert (schema["list"], schema["text"]) == (unknown, inner["text"])
     schema = with_tabs(Kinds(), {"type": "object", **unknown, **members})[TAB]
     assert schema.keys() == {"type", "x-kubernetes-group-version-kind"}
 
