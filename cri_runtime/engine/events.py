@@ -5,7 +5,7 @@ import json
 import logging
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -80,7 +80,7 @@ class Events:
         except OSError as err:  # a full disk must not keep containers from ending
             log.warning("cannot write an event", extra={"cause": str(err)})
 
-    async def follow(self, since_ns: int | None, until_ns: int | None) -> AsyncIterator[Event | None]:
+    async def follow(self, since_ns: int | None, until_ns: int | None) -> AsyncGenerator[Event | None, None]:
         """Yield None once subscribed, then the past from ``since_ns`` on if it is given, then new events until
         ``until_ns``. Raises Unavailable if the client does not keep up."""
         queue: asyncio.Queue[Event | None] = asyncio.Queue()

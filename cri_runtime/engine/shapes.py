@@ -49,8 +49,9 @@ def conform(value: Any, shape: Any, path: str = "the body") -> Any:
 
 
 def _checked(value: Any, kind: type, path: str) -> Any:
-    if type(value) is not kind or (kind is int and not -(1 << 63) <= value < 1 << 63):
+    is_right = type(value) is kind
+    if not is_right or (isinstance(value, int) and not -(1 << 63) <= value < 1 << 63):
         raise BadRequest(f"invalid JSON: {path} must be {_KINDS[kind]}, not {value!r:.60}")
-    if kind is str and not value.isascii():
+    if isinstance(value, str) and not value.isascii():
         return value.encode(errors="surrogatepass").decode(errors="replace")  # JSON can spell half a character
     return value

@@ -185,7 +185,8 @@ class Volumes:
         """
         for left in self._folder.glob(f"{_REMOVED}*"):  # an engine was killed while it removed a volume
             await asyncio.to_thread(remove_tree, left)
-        names, freed = [], 0
+        names: list[str] = []
+        freed = 0
         for volume in self.all():
             is_meant = (with_named or ANONYMOUS in volume.labels) and filters.has_labels(volume.labels)
             if is_meant and not volume.options and not self.users(volume.name):

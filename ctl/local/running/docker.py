@@ -2,14 +2,13 @@
 
 import asyncio
 import grp
-import os
 import shutil
 import socket
 import sys
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
-from ctl.connecting.context import Context, listens
 from ctl.defaults import rootless_user
 from ctl.local.running import boot
 from ctl.local.state.errors import LabError
@@ -68,7 +67,7 @@ def unlink(layout: Layout) -> None:
 
 @cli.command("socket")
 @cli.option("--remove", "is_removed", is_flag=True, help="Remove the units again.")
-def service(context: Context, is_removed: bool) -> None:
+def service(context: Any, is_removed: bool) -> None:
     """Let systemd listen on Docker's socket, so that the first docker command starts the node runtime.
 
     The socket is /var/run/docker.sock, and without root $XDG_RUNTIME_DIR/docker.sock. Whoever may open it has the
@@ -126,10 +125,12 @@ async def pass_on(layout: Layout) -> None:
     async def carry(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         clients.add(writer)
         try:
-            async with starting:
-                if not listens(os.fspath(layout.engine_socket)):
+            try:
+                await join(layout.engine_socket, reader, writer)
+            except (FileNotFoundError, ConnectionRefusedError):  # nothing was copied yet
+                async with starting:
                     await programs.ended(programs.start(_action("runtime", layout)))
-            await join(layout.engine_socket, reader, writer)
+                await join(layout.engine_socket, reader, writer)
         except OSError as err:
             print(f"a connection has failed: {err}", file=sys.stderr)
         finally:
