@@ -159,16 +159,20 @@ class V2:
 
 
 def _is_wanted(file: Path, value: str) -> bool:
-    """Whether to write a limit. A user's cgroup may lack the controller: a share or "no limit" is left out then, and
-    any other limit raises CgroupError."""
+    """Whether to write a limit. The controller may be off, or not delegated: a share or "no limit" is left out then,
+    and any other limit raises CgroupError."""
     if file.name == "memory.oom.group":  # the kubelet sets it for every container, also where memory has no controller
         return file.exists()
-    if not RIGHTS.is_confined or file.exists():
+    controller = file.name.partition(".")[0]
+    if (
+        file.exists()
+        or controller not in CONTROLLERS
+        or controller in read(file.with_name("cgroup.controllers")).split()
+    ):
         return True
     if file.name == "cpu.weight" or value.split()[:1] == ["max"] or (file.name.startswith("hugetlb.") and value == "0"):
         return False
-    controller = file.name.partition(".")[0]
-    text = f"your cgroup lacks the controller {controller}: drop the limit, or add it to user@.service's Delegate"
+    text = f"the cgroup lacks the controller {controller}: drop the limit, or follow 'ctl doctor'"
     raise CgroupError(errno.ENOTSUP, text, str(file))
 
 

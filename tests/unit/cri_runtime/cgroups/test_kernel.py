@@ -12,6 +12,7 @@ from cri_runtime.cgroups import Limits, detect
 from cri_runtime.cgroups.base import CgroupError, Cgroups
 from cri_runtime.cgroups.detect import parse
 from cri_runtime.cgroups.v1 import V1
+from cri_runtime.cgroups.v2 import V2
 
 pytestmark = [pytest.mark.root, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
 
@@ -119,6 +120,16 @@ def test_a_later_limit_applies_to_running_processes(cgroups: Cgroups, path: str)
     assert os.sched_getaffinity(process.pid) == {0}
     cgroups.kill(path)
     assert process.wait(10) == -9
+
+
+def test_a_limit_without_its_controller_is_refused_by_name_and_a_share_is_left_out(path: str) -> None:
+    _, unified = parse(Path("/proc/self/mountinfo").read_text())
+    if unified is None or "memory" in (unified / "cgroup.controllers").read_text():
+        pytest.skip("this host's version 2 has the memory controller")
+    cgroups = V2(unified)
+    cgroups.create(path, Limits(cpu_shares=2))
+    with pytest.raises(CgroupError, match="lacks the controller memory"):
+        cgroups.apply(path, Limits(memory_bytes=64 << 20))
 
 
 def test_huge_pages_are_limited_where_version_1_does_not_know_them(cgroups: Cgroups, path: str) -> None:
