@@ -28,6 +28,7 @@ from ctl.local.running.processes import Process
 from ctl.local.state.errors import LabError, NotRoot, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.outside import start as outside
+from ctl.outside.plan import SHIFT
 from ctl.parsing import cli
 from knarr.linux import constants as linux
 from knarr.linux.mount import mount, mount_sysfs
@@ -274,6 +275,7 @@ def tell_differences(layout: Layout) -> None:
         return
     record = read_record(layout)
     lines = ["This cluster runs without root, in a network of its own (docs/rootless.md)."]
+    lines.append(f"Load balancers answer on localhost. Ports below 1024 open {SHIFT} higher.")
     if not record.ranges:
         lines.append(f"All containers and files have one user id. For more, {ids.REMEDY}.")
     if not record.has_cgroup:
