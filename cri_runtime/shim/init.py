@@ -89,7 +89,7 @@ def run(spec: "Spec", given: Given, step: Steps) -> None:
 
     # 4. Two namespaces come late: process ids, of which only children get new ones, and users, where we lose all rights
     # on the node.
-    if given.processes >= 0:
+    if given.processes >= 0 and spec["pid"] != "host":  # we are in the node's, and only its root may enter it again
         step("enter the process namespace")
         setns(given.processes, linux.CLONE_NEWPID)
     if given.users >= 0:

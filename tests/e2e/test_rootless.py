@@ -187,6 +187,13 @@ def test_no_process_outlives_a_container_that_shares_the_machines_processes(one:
     wait_for(lambda: not Path("/proc", orphan).exists())
 
 
+def test_an_exec_runs_in_a_container_that_shares_the_machines_processes(many: User) -> None:
+    many.start("shared", "import time; time.sleep(999)", hostPID=True)
+    many.ctl("wait", "pod/shared", "--for=condition=Ready", "--timeout=90s")
+    seen = many.ctl("exec", "shared", "--", "python3", "-c", "import os; print(os.readlink('/proc/self/ns/pid'))")
+    assert Path(seen.strip()) == Path("/proc/self/ns/pid").readlink()
+
+
 def test_a_build_removes_directories_of_lower_layers_and_gives_files_to_any_user(many: User, one: User) -> None:
     steps = [
         "import os; os.makedirs('/a/b'); open('/a/b/old', 'w')",
