@@ -13,6 +13,10 @@ from control.apiserver.rest import answers, discovery, openapi, swagger
 from control.apiserver.rest.aggregation import Aggregator
 from control.apiserver.rest.negotiation import JSON, NotAcceptable, wants_aggregated
 from control.apiserver.rpc.service import KUBERNETES
+from knarr.release import release
+
+COMMIT = release().partition("+")[2]
+"""The commit of the code that runs. It is read once, because an upgrade replaces the files first."""
 
 
 class Documents:
@@ -86,7 +90,7 @@ def version() -> dict[str, str]:
         "major": major,
         "minor": minor,
         "gitVersion": f"{KUBERNETES}.0+knarr",
-        "gitCommit": "",
+        "gitCommit": COMMIT,
         "gitTreeState": "clean",
         "buildDate": "1970-01-01T00:00:00Z",
         "goVersion": "none",

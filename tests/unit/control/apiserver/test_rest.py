@@ -16,6 +16,7 @@ from control.apiserver.rest import bodies, negotiation, paths, swagger
 from control.apiserver.rest.health import Health
 from control.client import Client
 from control.client.http.login import Login
+from knarr.release import release
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.batch_v1_pb2 import Job
 from protos.k8s.meta_v1_pb2 import DeleteOptions
@@ -408,7 +409,8 @@ async def test_discovery_in_both_forms_and_openapi(http: aiohttp.ClientSession) 
     async with http.get("/openapi/v2", headers={"Accept": swagger.PROTOBUF_NAMES[1]}) as response:
         assert response.content_type == swagger.PROTOBUF and (await response.read()).startswith(b"\n\x032.0")
     assert (await call(http, "GET", "/openapi/v2", Accept="text/html"))[0] == 406
-    assert (await call(http, "GET", "/version"))[1]["minor"].isdigit()
+    version = (await call(http, "GET", "/version"))[1]
+    assert version["minor"].isdigit() and len(version["gitCommit"]) == len(release().partition("+")[2])
     async with http.get("/readyz") as response:
         assert await response.text() == "ok"
 
