@@ -187,11 +187,14 @@ def test_no_process_outlives_a_container_that_shares_the_machines_processes(one:
     wait_for(lambda: not Path("/proc", orphan).exists())
 
 
-def test_an_exec_runs_in_a_container_that_shares_the_machines_processes(many: User) -> None:
+def test_exec_and_debug_work_in_a_pod_that_shares_the_machines_processes(many: User) -> None:
     many.start("shared", "import time; time.sleep(999)", hostPID=True)
     many.ctl("wait", "pod/shared", "--for=condition=Ready", "--timeout=90s")
-    seen = many.ctl("exec", "shared", "--", "python3", "-c", "import os; print(os.readlink('/proc/self/ns/pid'))")
-    assert Path(seen.strip()) == Path("/proc/self/ns/pid").readlink()
+    command = ["--", "python3", "-c", "import os; print(os.readlink('/proc/self/ns/pid'))"]
+    machines = f"{Path('/proc/self/ns/pid').readlink()}\n"
+    assert many.ctl("exec", "shared", *command) == machines
+    many.ctl("debug", "shared", "--image=python:host", "--target=c", "-c", "debugger", *command)
+    wait_for(lambda: many.run("ctl", "logs", "shared", "-c", "debugger", check=False).stdout == machines)
 
 
 def test_a_build_removes_directories_of_lower_layers_and_gives_files_to_any_user(many: User, one: User) -> None:
