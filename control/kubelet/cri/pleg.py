@@ -54,6 +54,8 @@ class Listener:
                 async for event in self._runtime.events():
                     retry_s = RETRY_S
                     status = event.pod_sandbox_status
+                    if status.labels and POD_UID not in status.labels:  # a container of Docker's API
+                        continue
                     uid = status.metadata.uid or next(
                         (c.labels.get(POD_UID, "") for c in event.containers_statuses), ""
                     )
