@@ -14,6 +14,13 @@ if command -v npm >/dev/null 2>&1 && [ ! -d "$modules/node_modules/@grpc/proto-l
     npm install --silent --no-audit --no-fund --prefix "$modules" @grpc/grpc-js @grpc/proto-loader >/dev/null ||
         echo "tests: npm could not install @grpc/grpc-js, the test that needs it will skip"
 fi
+# Docker's plugins judge the engine, where docker is installed. Debian 12 has none, but conda-forge does.
+plugins=$(dirname "$0")/../.venv/docker
+if command -v docker >/dev/null 2>&1 && command -v micromamba >/dev/null 2>&1 && [ ! -d "$plugins/bin" ]; then
+    micromamba create --yes --quiet --no-deps --prefix "$(realpath -m "$plugins")" --channel conda-forge \
+        docker-buildx docker-compose >/dev/null ||
+        echo "tests: micromamba could not install docker's plugins, the tests that need them will skip"
+fi
 
 packages=""
 for pair in $wanted; do

@@ -60,6 +60,7 @@ class Host:
         paths = [f"--include={next(Path('/usr/lib').glob(f'*/{name}'))}" for name in libraries]
         self.ctl("image", "from-host", *PROGRAMS, *paths, "--tag", "base")
         steps = [line for line in (PROJECT / "Dockerfile").read_text().splitlines() if "pip install" not in line]
+        steps.append("RUN chmod o+x /root")  # Python or the project may be mounted there
         self.ctl("image", "build", "-t", "knarr", "--build-arg=BASE=base", "-", input="\n".join(steps))
         self._mounts = [f"--volume={each}:{each}:ro" for each in {str(PROJECT), sys.prefix, sys.base_prefix} - {"/usr"}]
         self._mounts.append(f"--env=PATH={sys.prefix}/bin:/usr/local/bin:/usr/bin:/bin")

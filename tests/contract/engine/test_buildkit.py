@@ -18,7 +18,9 @@ import docker
 import pytest
 
 PLUGINS = "/usr/libexec/docker/cli-plugins:/usr/lib/docker/cli-plugins:/usr/local/lib/docker/cli-plugins"
-BUILDX = shutil.which("docker-buildx", path=os.environ.get("KNARR_TEST_PLUGINS") or f"{os.environ['PATH']}:{PLUGINS}")
+BUILDX = shutil.which(
+    "docker-buildx", path=os.pathsep.join((os.environ.get("KNARR_TEST_PLUGINS", PLUGINS), os.environ["PATH"], PLUGINS))
+)
 pytestmark = [
     pytest.mark.skipif(BUILDX is None, reason="needs docker buildx; KNARR_TEST_PLUGINS names its directory"),
     pytest.mark.usefixtures("only_busybox_stays"),

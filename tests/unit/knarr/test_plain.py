@@ -25,7 +25,7 @@ SCALARS: dict[int, st.SearchStrategy[Any]] = {
 def values_of(message: Descriptor) -> st.SearchStrategy[dict[str, Any]]:
     """Some fields of a message by name; a message among them is a dict again."""
     return st.fixed_dictionaries({}, optional={field.name: _values(field) for field in message.fields}).map(
-        _one_of_each
+        lambda values: _one_of_each(message, values)
     )
 
 
@@ -37,9 +37,10 @@ def _values(field: FieldDescriptor) -> st.SearchStrategy[Any]:
     return st.lists(one, max_size=3) if field.is_repeated else one
 
 
-def _one_of_each(values: dict[str, Any]) -> dict[str, Any]:
+def _one_of_each(message: Descriptor, values: dict[str, Any]) -> dict[str, Any]:
     """Only one field of a oneof can be set."""
-    return {name: value for name, value in values.items() if name != "context" or "start" not in values}
+    given = [[field.name for field in oneof.fields if field.name in values] for oneof in message.oneofs]
+    return {name: value for name, value in values.items() if not any(name in names[1:] for names in given)}
 
 
 def plain(message: Descriptor, values: dict[str, Any]) -> Any:
