@@ -17,6 +17,7 @@ from aiohttp import web
 from cri_runtime.engine.api.app import application
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.runtime import Runtime
+from cri_runtime.engine.tls import Connection
 from knarr.rpc.calls import CallFailed
 
 log = logging.getLogger(__name__)
@@ -51,7 +52,11 @@ async def serve(
         assert server is not None
         loop = asyncio.get_running_loop()
         for each in sockets:
-            listening = await loop.create_server(server, sock=each, ssl=None if each.family == socket.AF_UNIX else tls)
+            if each.family == socket.AF_UNIX:
+                listening = await loop.create_server(server, sock=each)
+            else:
+                assert tls is not None
+                listening = await asyncio.start_server(lambda *ends: Connection(tls, *ends).serve(server), sock=each)
             stack.callback(listening.close)
         log.info("serving", extra={"runtime": endpoint, "containers": len(engine.containers.all())})
         requests, used_at = 0, time.monotonic()

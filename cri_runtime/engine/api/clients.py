@@ -3,7 +3,6 @@
 import asyncio
 import fcntl
 import select
-import socket
 import struct
 import termios
 from collections.abc import AsyncIterator
@@ -33,7 +32,7 @@ class Bare:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, tty: bool) -> None:
         self._reader, self._writer, self._tty = reader, writer, tty
         self._socket = writer.get_extra_info("socket")
-        self._is_head_read = self._socket.family != socket.AF_UNIX
+        self._is_head_read = False
 
     async def read(self) -> bytes:
         """See :class:`Client`."""

@@ -164,6 +164,11 @@ def test_tcp_serves_only_clients_with_a_certificate_of_the_engines_own_ca(node, 
     variables = {"DOCKER_HOST": f"tcp://{settings.docker_tcp}", "DOCKER_TLS_VERIFY": "1"}
     client = docker.from_env(environment={**variables, "DOCKER_CERT_PATH": str(folder / "client")})
     assert client.containers.run("busybox", SLEEP, detach=True).exec_run("echo hello").output == b"hello\n"
+    if shutil.which("docker"):  # it ends its input by closing its half of TLS
+        env = {**os.environ, **variables, "DOCKER_CERT_PATH": str(folder / "client")}
+        command = ["docker", "run", "--rm", "-i", "busybox", "wc", "-c"]
+        done = subprocess.run(command, env=env, input=bytes(1 << 20), capture_output=True, timeout=60)
+        assert (done.returncode, done.stdout) == (0, b"1048576\n"), done.stderr
     admin = (str(tmp_path / "admin.crt"), str(tmp_path / "admin.key"))
     for scheme, certificate in (("http", None), ("https", None), ("https", admin)):
         with pytest.raises((requests.ConnectionError, ssl.SSLError)):
