@@ -23,7 +23,8 @@ class Connection:
 
     async def serve(self, protocol: Callable[[], asyncio.Protocol]) -> None:
         """Check the client, and then carry its bytes to a new ``protocol`` and back, until one of the two is gone."""
-        with closing(self._writer), suppress(OSError):
+        # The engine's end cancels this task, which asyncio's server would log as a failure.
+        with closing(self._writer), suppress(OSError, asyncio.CancelledError):
             await asyncio.wait_for(self._done(self._tls.do_handshake), HANDSHAKE_S)
             ours, theirs = socket.socketpair()
             await asyncio.get_running_loop().connect_accepted_socket(protocol, theirs)

@@ -173,6 +173,8 @@ def test_tcp_serves_only_clients_with_a_certificate_of_the_engines_own_ca(node, 
     for scheme, certificate in (("http", None), ("https", None), ("https", admin)):
         with pytest.raises((requests.ConnectionError, ssl.SSLError)):
             requests.get(f"{scheme}://{settings.docker_tcp}/_ping", verify=folder / "ca.crt", cert=certificate)
+    node.stop()  # with a client connected; the fixture checks that the log has no traceback
+    node.start()
 
 
 @pytest.mark.skipif(not shutil.which("systemd-socket-activate"), reason="needs systemd's programs")

@@ -1,7 +1,6 @@
 """Each system call wrapper, on the real kernel, in a child that is thrown away."""
 
 import os
-import signal
 import socket
 import subprocess
 import sys
@@ -29,17 +28,21 @@ if pid == 0:
 sys.exit(os.waitpid(pid, 0)[1] != 0)
 """
 """In an interpreter of its own: a forked child may have threads of gRPC, and clone3 is for who has one."""
+CLONE_PID = """
+import os, signal, sys
+from cri_runtime.linux import namespace
+from knarr.linux.constants import CLONE_NEWPID
+
+pid, pidfd = namespace.clone3(CLONE_NEWPID)
+if pid == 0:
+    os._exit(7 if os.getpid() == 1 else 8)
+signal.pidfd_send_signal(pidfd, 0)
+sys.exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+"""
 
 
 def test_clone3_makes_namespaces_and_a_pidfd() -> None:
-    def work() -> None:
-        pid, pidfd = namespace.clone3(c.CLONE_NEWPID)
-        if pid == 0:
-            os._exit(7 if os.getpid() == 1 else 8)
-        signal.pidfd_send_signal(pidfd, 0)
-        assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 7
-
-    in_child(work)
+    assert subprocess.run([sys.executable, "-c", CLONE_PID], timeout=60).returncode == 7
 
 
 def test_clone3_begins_in_a_cgroup() -> None:
