@@ -43,10 +43,13 @@ def refusal(
             return RegistryUnavailable(
                 registry,
                 f"{what}: registry {registry} answers 429, too many requests{said}; try later{_after(wait_s)}{hint}",
+                wait_s or 0.0,
             )
         case _ if status in RETRIED:
             return RegistryUnavailable(
-                registry, f"{what}: registry {registry} answers {status}{said}; try later{_after(wait_s)}"
+                registry,
+                f"{what}: registry {registry} answers {status}{said}; try later{_after(wait_s)}",
+                wait_s or 0.0,
             )
         case _:
             return RegistryError(registry, f"{what}: registry {registry} answers {status}{said}")

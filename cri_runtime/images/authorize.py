@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import base64
 import json
+import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlencode, urlsplit
 
-from cri_runtime.images.answers import refusal
+from cri_runtime.images.answers import refusal, retry_after_s
 from cri_runtime.images.bodies import read_bounded
 from cri_runtime.images.challenges import Challenge, scopes
 from cri_runtime.images.errors import RegistryError
@@ -21,10 +22,14 @@ from cri_runtime.images.manifest import MANIFEST_BYTES_MAX
 from cri_runtime.images.session import absolute
 
 if TYPE_CHECKING:
+    import aiohttp
+
     from cri_runtime.images.hosts import Auth, Endpoint
     from cri_runtime.images.session import Session
 
 _CLIENT = "knarr"
+_Response = tuple[int, bytes, float | None]
+"""The status, body and Retry-After of a token service's response."""
 
 
 async def authorization(
@@ -65,15 +70,15 @@ async def _fetch_token(
     fields = [("service", challenge.parameters["service"])] if challenge.parameters.get("service") else []
     if auth.identity_token:
         grant = {"grant_type": "refresh_token", "refresh_token": auth.identity_token}
-        status, body = await _post(session, endpoint, realm, fields, wanted, grant)
+        status, body, wait_s = await _post(session, endpoint, realm, fields, wanted, grant)
     else:
-        status, body = await _get(session, endpoint, realm, fields, wanted)
+        status, body, wait_s = await _get(session, endpoint, realm, fields, wanted)
         if status in (404, 405, 501) and auth.username:  # the service supports only OAuth2
             grant = {"grant_type": "password", "username": auth.username, "password": auth.password}
-            status, body = await _post(session, endpoint, realm, fields, wanted, grant)
+            status, body, wait_s = await _post(session, endpoint, realm, fields, wanted, grant)
     if status != 200:
         place = "/".join(filter(None, (endpoint.registry, repository)))
-        raise refusal(status, body, "a token", host, place, auth.username)
+        raise refusal(status, body, "a token", host, place, auth.username, wait_s)
     answer = _object(body)
     token = answer.get("token") or answer.get("access_token")
     if not isinstance(token, str):
@@ -104,7 +109,7 @@ def _realm(endpoint: Endpoint, realm: str) -> str:
 
 async def _get(
     session: Session, endpoint: Endpoint, realm: str, fields: Sequence[tuple[str, str]], wanted: Sequence[str]
-) -> tuple[int, bytes]:
+) -> _Response:
     """Request a token by GET, with the login in a header."""
     auth = endpoint.auth
     query = [*fields, *(("scope", scope) for scope in wanted)]
@@ -117,7 +122,7 @@ async def _get(
         return {"Authorization": basic(auth)} if auth.username and _origin(url) == origin else {}
 
     async with await session.send("GET", url, headers=headers, tls=endpoint.tls_to) as response:
-        return response.status, await read_bounded(response, MANIFEST_BYTES_MAX)
+        return await _read(response)
 
 
 async def _post(
@@ -127,7 +132,7 @@ async def _post(
     fields: Sequence[tuple[str, str]],
     wanted: Sequence[str],
     grant: dict[str, str],
-) -> tuple[int, bytes]:
+) -> _Response:
     """Request a token by POST, with the login in the body. Redirects are not followed: they would receive the login."""
     scope = [("scope", " ".join(wanted))] if wanted else []
     body = urlencode([*fields, ("client_id", _CLIENT), *scope, *grant.items()])
@@ -135,7 +140,12 @@ async def _post(
     async with await session.send(
         "POST", realm, headers=headers, data=body.encode(), tls=endpoint.tls_to, follow=False
     ) as response:
-        return response.status, await read_bounded(response, MANIFEST_BYTES_MAX)
+        return await _read(response)
+
+
+async def _read(response: aiohttp.ClientResponse) -> _Response:
+    body = await read_bounded(response, MANIFEST_BYTES_MAX)
+    return response.status, body, retry_after_s(response.headers, time.time())
 
 
 def _origin(url: str) -> tuple[str, str]:

@@ -4,15 +4,18 @@ On disk below ``root``::
 
     blobs/<algorithm>/<hex>    whole, verified blobs, never changed
     ingest/<random>            blobs that are being written; emptied at start
-    partial/<algorithm>-<hex>  the beginning of a blob that is being downloaded. It survives a kill, and the next
-                               download of that blob continues from it. A sweep removes it if nobody downloads the blob
+    partial/<algorithm>-<hex>  the beginning of a blob that is being downloaded. It survives a kill or a failed pull,
+                               and the next download of that blob continues from it. Without a writer, it is removed by
+                               a sweep, or when it exceeds the limits of age and total size
 
 Invariant: a file in ``blobs`` has the digest in its name and is on stable storage. A blob is written to ``ingest`` and
 hashed at the same time, then fsynced, then renamed. So a kill at any moment leaves a whole blob or none.
 """
 
 import os
+import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
@@ -23,14 +26,20 @@ from cri_runtime.images.manifest import MANIFEST_BYTES_MAX
 from knarr.files import sync_directory
 
 ALGORITHMS = ("sha256", "sha512")
+PARTIAL_AGE_S_MAX = 24 * 3600
+PARTIAL_BYTES_MAX = 10 << 30
 
 
 class BlobWriter:
     """Writes one blob. Use it as a context manager: leaving without :meth:`commit` discards the blob."""
 
-    def __init__(self, store: "BlobStore", path: Path, algorithm: str) -> None:
-        """Write to the file ``path``. If it exists, read and hash its content and continue after it."""
+    def __init__(self, store: "BlobStore", path: Path, algorithm: str, is_resumable: bool = False) -> None:
+        """Write to the file ``path``. If it exists, read and hash its content and continue after it.
+
+        ``is_resumable``: keep the file if the block is left by an error other than wrong content or a disk error.
+        """
         self._store = store
+        self._is_resumable = is_resumable
         self.path = path
         self._hasher = Hasher(algorithm)
         self.size = 0
@@ -44,10 +53,17 @@ class BlobWriter:
     def __enter__(self) -> "BlobWriter":
         return self
 
-    def __exit__(self, *exc: object) -> None:
+    def __exit__(self, kind: object = None, error: BaseException | None = None, traceback: object = None) -> None:
         self._file.close()
-        self.path.unlink(missing_ok=True)
+        is_interrupted = error is not None and not isinstance(error, ContentMismatch | OSError)
+        if not (self._is_resumable and is_interrupted and self.size):
+            self.path.unlink(missing_ok=True)
         self._store.writing.discard(self.path)
+
+    def restart(self) -> None:
+        """Discard the bytes written so far."""
+        self._file.truncate(0)
+        self._hasher, self.size = Hasher(self._hasher.algorithm), 0
 
     def write(self, data: bytes | memoryview) -> int:
         """Append ``data``. Raises OSError when the disk is full."""
@@ -101,6 +117,7 @@ class BlobStore:
         """Blobs stored since the owner last cleared this set. :meth:`sweep` keeps them."""
         leftovers.clear(self._ingest)
         self._partial.mkdir(exist_ok=True, mode=0o700)
+        self._expire_partial()
         for algorithm in ALGORITHMS:
             (self._blobs / algorithm).mkdir(parents=True, exist_ok=True, mode=0o700)
 
@@ -137,13 +154,28 @@ class BlobStore:
         return BlobWriter(self, self.scratch(), algorithm)
 
     def resume(self, digest: Digest) -> BlobWriter:
-        """Start writing the blob ``digest``, or continue with the part that a killed process left.
+        """Start writing the blob ``digest``, or continue with the part that an earlier download left.
 
         That part is not verified. Blocks while hashing it. Only one writer per digest at a time.
         """
         path = self._partial / f"{digest.algorithm}-{digest.hex}"
         self.writing.add(path)
-        return BlobWriter(self, path, digest.algorithm)
+        self._expire_partial()
+        return BlobWriter(self, path, digest.algorithm, is_resumable=True)
+
+    def _expire_partial(self) -> None:
+        """Remove the partial blobs without a writer that are too old, and the oldest of those that exceed the size."""
+        idle = []
+        for path in self._partial.iterdir():
+            with suppress(FileNotFoundError):  # another download has just ended
+                if path not in self.writing:
+                    status = path.stat()
+                    idle.append((abs(time.time() - status.st_mtime), status.st_size, path))
+        total = 0
+        for age_s, size, path in sorted(idle):
+            total += size
+            if (age_s > PARTIAL_AGE_S_MAX or total > PARTIAL_BYTES_MAX) and path not in self.writing:
+                path.unlink(missing_ok=True)
 
     def scratch(self) -> Path:
         """A new path in ``ingest``, where the caller may create a file or directory."""

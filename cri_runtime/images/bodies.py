@@ -39,10 +39,25 @@ async def chunks(
 
     Raises ContentMismatch for broken data or an unknown encoding.
     """
-    sent = response.content.iter_chunked(chunk_bytes)
+    sent = _received(response.content, chunk_bytes)
     encoding = encoding_of(response, size)
     async for data in unwrapped(sent, encoding) if encoding else sent:
         yield data
+
+
+async def _received(content: aiohttp.StreamReader, chunk_bytes: int) -> AsyncIterator[bytes]:
+    """Yield a body as it arrives. If the connection is lost, yield all that did arrive before raising the error."""
+    import aiohttp
+
+    try:
+        async for data in content.iter_chunked(chunk_bytes):
+            yield data
+    except aiohttp.ClientError:
+        # aiohttp's public methods raise at once and withhold the buffer. Over short-lived connections, a download
+        # would then make no progress.
+        if buffered := b"".join(content._buffer)[content._buffer_offset :]:
+            yield buffered
+        raise
 
 
 async def unwrapped(sent: AsyncIterable[bytes], encoding: str) -> AsyncIterator[bytes]:

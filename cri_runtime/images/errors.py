@@ -98,6 +98,11 @@ class RegistryError(ImageError):
 class RegistryUnavailable(RegistryError):
     """The registry does not respond, or asks to try later. Trying again may help."""
 
+    def __init__(self, registry: str, message: str, retry_after_s: float = 0.0) -> None:
+        super().__init__(registry, message)
+        self.retry_after_s = retry_after_s
+        """How long the registry asks its clients to wait."""
+
 
 class RegistryDenied(RegistryError):
     """The registry does not permit this login to do that."""

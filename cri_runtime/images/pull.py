@@ -7,14 +7,12 @@ byte is hashed as it arrives, and the store never refers to unverified content.
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
-from cri_runtime.finishing import to_its_end
 from cri_runtime.images.authorize import basic
-from cri_runtime.images.blobs import BlobWriter
-from cri_runtime.images.bodies import chunks, encoding_of
 from cri_runtime.images.content import content_of
 from cri_runtime.images.digest import Digest
+from cri_runtime.images.download import download
 from cri_runtime.images.errors import (
     ContentMismatch,
     ImageError,
@@ -43,18 +41,15 @@ from cri_runtime.images.manifest import (
 )
 from cri_runtime.images.reference import Reference, normalize
 from cri_runtime.images.referrers import list_referrers
-from cri_runtime.images.remote import Remote, Session, read_bounded
+from cri_runtime.images.remote import ATTEMPTS, Remote, Retries, Session, read_bounded
 from cri_runtime.images.store import Hold, ImageStore
 from cri_runtime.images.transfer import Progress, Report, silent
 
-if TYPE_CHECKING:
-    import aiohttp
-
 _Done = TypeVar("_Done")
 _ACCEPT = ", ".join((*INDEXES, *MANIFESTS))
-_CHUNK_BYTES = 1 << 18
 _PARALLEL = 3
-_ATTEMPTS = 4
+OUTAGE_S = 60.0
+"""How long a pull waits for a registry that stops responding. Docker waits for 50 seconds."""
 
 _ANSWERS_TO_HEAD = (200, 400, 404, 405, 406, 415, 501)
 """Accepted status codes of a HEAD request for a manifest. After all but 200 a GET follows, whose error has a reason."""
@@ -234,7 +229,7 @@ class Puller:
             def tell(text: str) -> None:
                 report(Progress("", "waiting", text=text))
 
-            remote = Remote(self._session, endpoint, reference.path, tell)
+            remote = Remote(self._session, endpoint, reference.path, tell, OUTAGE_S)
             try:
                 return await work(remote)
             except (RegistryError, ContentMismatch) as err:
@@ -311,10 +306,8 @@ class Puller:
         if expected is not None and expected in self._store.blobs:
             data = await asyncio.to_thread(self._store.blobs.read, expected)
             return Descriptor(_media_type(data, ""), expected, len(data)), data
-        headers = {"Accept": _ACCEPT}
-        async with remote.request("GET", remote.url(f"manifests/{selector}"), what, headers=headers) as response:
-            data = await read_bounded(response, MANIFEST_BYTES_MAX)
-            media_type = _media_type(data, response.content_type)
+        data, content_type = await _read_manifest(remote, selector, what)
+        media_type = _media_type(data, content_type)
         digest = Digest.of(data, expected.algorithm if expected else "sha256")
         if expected is not None and digest != expected:
             raise ContentMismatch(f"{what}: the registry sent the manifest {digest} for {expected}")
@@ -375,98 +368,37 @@ class Puller:
                 report(Progress(wanted.digest, "exists", wanted.size, wanted.size))
                 return
             try:
-                await self._download(remote, wanted, report)
+                await download(self._store.blobs, remote, remote.url(f"blobs/{wanted.digest}"), wanted, report)
             except NotInRegistry:
                 if not wanted.urls:
                     raise
-                await self._download_elsewhere(remote, wanted, report)
+                await self._download_elsewhere(wanted, report)
             report(Progress(wanted.digest, "done", wanted.size, wanted.size))
 
-    async def _download(self, remote: Remote, wanted: Descriptor, report: Report) -> None:
-        """Download a blob, continuing after the part that a killed process left. If that part is wrong, start over."""
-        with await asyncio.to_thread(self._store.blobs.resume, wanted.digest) as writer:
-            begun = writer.size
-            try:
-                await self._download_into(remote, wanted, writer, report)
-                return
-            except _NoContinuation:
-                pass
-            except ContentMismatch:
-                if not begun:
-                    raise
-        with self._store.blobs.writer(wanted.digest.algorithm) as writer:
-            await self._download_into(remote, wanted, writer, report)
-
-    async def _download_elsewhere(self, remote: Remote, wanted: Descriptor, report: Report) -> None:
+    async def _download_elsewhere(self, blob: Descriptor, report: Report) -> None:
         """Download a blob that the registry does not have from the URLs in its descriptor."""
-        import aiohttp
-
-        for number, url in enumerate(wanted.urls):
-            place = Remote(self._session, self._registries.upstream(url), "")
+        for number, url in enumerate(blob.urls):
+            server = Remote(self._session, self._registries.upstream(url), "", outage_s=OUTAGE_S)
             try:
-                async with place.request("GET", url, wanted.digest) as response:
-                    with self._store.blobs.writer(wanted.digest.algorithm) as writer:
-                        await self._receive(response, wanted, writer, report)
-                        await to_its_end(asyncio.to_thread(writer.commit, wanted.digest, wanted.size))
-                        return
-            except (RegistryError, ContentMismatch, TimeoutError, aiohttp.ClientError):
-                if number + 1 == len(wanted.urls):
+                return await download(self._store.blobs, server, url, blob, report)
+            except (RegistryError, ContentMismatch):
+                if number + 1 == len(blob.urls):
                     raise
 
-    async def _download_into(self, remote: Remote, wanted: Descriptor, writer: BlobWriter, report: Report) -> None:
-        """Download the rest of a blob into ``writer``, and continue after lost connections."""
-        import aiohttp
 
-        for attempt in range(_ATTEMPTS):
-            if writer.size >= wanted.size > 0:
-                break
-            try:
-                await self._download_rest(remote, wanted, writer, report)
-                break
-            except (aiohttp.ClientError, ConnectionError, TimeoutError) as err:
-                if attempt + 1 == _ATTEMPTS:
-                    raise RegistryUnavailable(
-                        remote.host, f"{wanted.digest}: registry {remote.host} keeps breaking off: {err}"
-                    ) from err
-        # Wait for the thread even if cancelled: it would otherwise commit the file of the next download at this path.
-        await to_its_end(asyncio.to_thread(writer.commit, wanted.digest, wanted.size))
+async def _read_manifest(remote: Remote, selector: str, what: str) -> tuple[bytes, str]:
+    """The body and content type of a manifest or index. Requests it again if the connection is lost."""
+    import aiohttp
 
-    async def _download_rest(self, remote: Remote, wanted: Descriptor, writer: BlobWriter, report: Report) -> None:
-        begun = writer.size
-        headers = {"Range": f"bytes={begun}-"} if begun else {}
-        url = remote.url(f"blobs/{wanted.digest}")
-        async with remote.request(
-            "GET", url, wanted.digest, headers=headers, accept_status=(200, 206, 416)
-        ) as response:
-            if response.status == 416 or (begun and not _goes_on(response, begun)):
-                raise _NoContinuation(f"{wanted.digest}: registry {remote.host} does not go on after {begun} bytes")
-            skip = begun if response.status == 200 else 0  # the server ignores ranges and sends the whole blob
-            await self._receive(response, wanted, writer, report, skip)
-
-    @staticmethod
-    async def _receive(
-        response: "aiohttp.ClientResponse", wanted: Descriptor, writer: BlobWriter, report: Report, skip: int = 0
-    ) -> None:
-        """Write the body of a response, without its first ``skip`` bytes."""
-        async for data in chunks(response, _CHUNK_BYTES, wanted.size):
-            chunk = data[skip:]
-            skip -= min(skip, len(data))
-            if writer.size + len(chunk) > wanted.size:
-                raise ContentMismatch(f"{wanted.digest}: more than the promised {wanted.size} bytes arrive")
-            await asyncio.to_thread(writer.write, chunk)
-            report(Progress(wanted.digest, "downloading", writer.size, wanted.size))
-
-
-class _NoContinuation(ContentMismatch):
-    """The registry or a proxy does not send the rest of a blob. Download it from the start."""
-
-
-def _goes_on(response: "aiohttp.ClientResponse", begun: int) -> bool:
-    """Whether a response has the whole blob, or exactly the requested rest without added compression."""
-    if response.status == 200:
-        return True
-    said = response.headers.get("Content-Range", "").lower().removeprefix("bytes").strip()
-    return not encoding_of(response) and (not said or said.startswith(f"{begun}-"))
+    url, retries = remote.url(f"manifests/{selector}"), Retries(ATTEMPTS)
+    while True:
+        try:
+            async with remote.request("GET", url, what, headers={"Accept": _ACCEPT}) as response:
+                return await read_bounded(response, MANIFEST_BYTES_MAX), response.content_type
+        except (TimeoutError, aiohttp.ClientError):
+            if (wait_s := retries.next_wait_s()) is None:
+                raise
+            await remote.wait(wait_s, "interrupted the download")
 
 
 def _media_type(data: bytes, content_type: str) -> str:

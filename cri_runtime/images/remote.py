@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlsplit
 
-from cri_runtime.images.answers import RETRIED, duration, refusal, retry_after_s
+from cri_runtime.images.answers import duration, refusal, retry_after_s
 from cri_runtime.images.authorize import authorization
 from cri_runtime.images.bodies import chunks, read_bounded
 from cri_runtime.images.challenges import parse_challenges
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from cri_runtime.images.hosts import Endpoint
 
-_ATTEMPTS = 4
+ATTEMPTS = 4
 _PAGES_MAX = 1000
 _BACKOFF_S = 0.25
 _BACKOFF_S_MAX = 8.0
@@ -38,16 +38,50 @@ _PROBE_TIMEOUT_S = 10.0
 _ERROR_BODY_BYTES_MAX = 8 << 10
 
 
+class Retries:
+    """Counts the consecutive failures of one operation, and decides whether it gets another attempt."""
+
+    def __init__(self, attempts: int) -> None:
+        self._attempts = attempts
+        self._failures = 0
+        self._first_failure_s = 0.0
+
+    def next_wait_s(self, outage_s: float = 0.0) -> float | None:
+        """Record a failure, and return the back-off before the next attempt.
+
+        Returns None once all attempts are used up and the failures have lasted for ``outage_s`` seconds.
+        """
+        if not self._failures:
+            self._first_failure_s = time.monotonic()
+        self._failures += 1
+        if self._failures >= self._attempts and time.monotonic() - self._first_failure_s >= outage_s:
+            return None
+        return backoff_s(self._failures - 1)
+
+
 class Remote:
-    """One repository at one endpoint. ``tell`` is called with a sentence when a request must wait."""
+    """One repository at one endpoint. ``tell`` is called with a sentence when a request must wait.
+
+    Requests are retried for ``outage_s`` seconds if the endpoint stops responding after a successful request, or
+    responds with temporary errors after a download has begun. An endpoint that never worked fails without that wait.
+    """
 
     def __init__(
-        self, session: Session, endpoint: Endpoint, repository: str, tell: Callable[[str], None] | None = None
+        self,
+        session: Session,
+        endpoint: Endpoint,
+        repository: str,
+        tell: Callable[[str], None] | None = None,
+        outage_s: float = 0.0,
     ) -> None:
         self._session = session
         self.endpoint = endpoint
         self.repository = repository
         self._tell = tell
+        self.outage_s = outage_s
+        self._has_responded = False
+        self.is_downloading = False
+        """Whether the endpoint has begun to send a blob."""
 
     @property
     def host(self) -> str:
@@ -82,7 +116,7 @@ class Remote:
         headers: Mapping[str, str] | None = None,
         data: Any = None,
         accept_status: tuple[int, ...] = (200,),
-        attempts: int = _ATTEMPTS,
+        attempts: int = ATTEMPTS,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         """Send a request and yield the response, whose status is in ``accept_status``. Its body is still unread.
 
@@ -92,33 +126,45 @@ class Remote:
             sources: other repositories that the token must permit to read.
             data: the body, or a function that creates it for each attempt.
 
-        Retries temporary failures (lost connections, 429, 5xx), and waits as long as the registry asks, within limits.
-        Raises NotInRegistry, RegistryDenied, RegistryUnavailable, RegistryError.
+        Retries temporary failures (lost connections, 429, 5xx) of the registry and its token service, and waits as long
+        as they ask, within limits. Raises NotInRegistry, RegistryDenied, RegistryUnavailable, RegistryError.
         """
         import aiohttp
 
         await self._find_scheme()
-        url = self._reached(url)
-        for attempt in range(attempts):
-            wait_s = None
+        url, retries = self._reached(url), Retries(attempts)
+        while True:
             try:
                 response = await self._authorized(method, url, actions, sources, headers, data)
             except aiohttp.TooManyRedirects as err:
                 raise RegistryError(self.host, f"{what}: registry {self.host} redirects without end") from err
             except (TimeoutError, aiohttp.ClientError, OSError) as err:
-                if attempt + 1 == attempts or isinstance(err, aiohttp.ClientConnectorError):
+                is_outage = self._has_responded and self.outage_s > 0 and not isinstance(err, aiohttp.ClientSSLError)
+                wait_s = retries.next_wait_s(self.outage_s if is_outage else 0.0)
+                if wait_s is None or (isinstance(err, aiohttp.ClientConnectorError) and not is_outage):
                     self._session.schemes.pop(self.host, None)  # the server may have changed its scheme
                     raise self._unreachable(err, what) from err
+                await self.wait(wait_s, "does not respond")
+                continue
+            except RegistryUnavailable as err:  # from the token service
+                refused: RegistryError = err
             else:
                 async with response:
                     if response.status in accept_status:
+                        self._has_responded = True
                         yield response
                         return
-                    wait_s = retry_after_s(response.headers, time.time())
-                    is_late = wait_s is not None and wait_s > _WAIT_S_MAX
-                    if response.status not in RETRIED or attempt + 1 == attempts or is_late:
-                        raise await self._refusal(response, what, wait_s)
-            await self._wait(max(backoff_s(attempt), wait_s or 0.0))
+                    refused = await self._refusal(response, what, retry_after_s(response.headers, time.time()))
+            await self._wait_or_raise(refused, retries)
+
+    async def _wait_or_raise(self, refused: RegistryError, retries: Retries) -> None:
+        """Wait for the next attempt after an error response, or raise ``refused`` if there is to be none."""
+        if not isinstance(refused, RegistryUnavailable) or refused.retry_after_s > _WAIT_S_MAX:
+            raise refused
+        wait_s = retries.next_wait_s(self.outage_s if self.is_downloading else 0.0)
+        if wait_s is None:
+            raise refused
+        await self.wait(max(wait_s, refused.retry_after_s), "is busy")
 
     async def tags(self) -> list[str]:
         """The tags of the repository, from all pages of the list. Raises as :meth:`request`."""
@@ -138,9 +184,10 @@ class Remote:
             url = self.absolute(str(links["next"]["url"]))
         raise RegistryError(self.host, f"{self.repository}: the list of tags has more than {_PAGES_MAX} pages")
 
-    async def _wait(self, wait_s: float) -> None:
+    async def wait(self, wait_s: float, reason: str) -> None:
+        """Sleep before another attempt. A long wait is reported as "registry HOST ``reason``"."""
         if self._tell is not None and wait_s >= _REPORTED_WAIT_S_MIN:
-            self._tell(f"registry {self.host} is busy: trying again in {duration(wait_s)}")
+            self._tell(f"registry {self.host} {reason}: trying again in {duration(wait_s)}")
         await asyncio.sleep(wait_s)
 
     async def _find_scheme(self) -> None:
@@ -300,7 +347,7 @@ def _certificate_fault(err: aiohttp.ClientConnectorCertificateError) -> str:
 
 def backoff_s(attempt: int) -> float:
     """How long to wait after a failed attempt. The first attempt is 0."""
-    return min(_BACKOFF_S * 2.0**attempt, _BACKOFF_S_MAX) * random.uniform(0.5, 1)
+    return min(_BACKOFF_S * 2.0 ** min(attempt, 16), _BACKOFF_S_MAX) * random.uniform(0.5, 1)
 
 
 async def _head(response: aiohttp.ClientResponse) -> bytes:
@@ -318,4 +365,4 @@ async def _head(response: aiohttp.ClientResponse) -> bytes:
     return data[:_ERROR_BODY_BYTES_MAX]
 
 
-__all__ = ["Remote", "Session", "backoff_s", "read_bounded"]
+__all__ = ["ATTEMPTS", "Remote", "Retries", "Session", "backoff_s", "read_bounded"]
