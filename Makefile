@@ -59,10 +59,13 @@ check: $(VENV)/tests
 	@$(BIN)/python -m tests.check $(FILE)
 
 # Four at a time on two processors, since they wait much. Whole clusters come after the others, a file at a time each;
-# bugs are planted in the consensus core by make sim.
+# bugs are planted in the consensus core by make sim. Both phases always run, unless the first is interrupted (status 2).
 test: $(VENV)/tests judges
-	$(BIN)/python -m pytest -n 4 --dist loadgroup -m 'not serial' -k 'not planted_bug' tests
-	$(BIN)/python -m pytest -n 4 --dist loadfile -m serial tests/e2e
+	$(BIN)/python -m pytest -n 4 --dist loadgroup -m 'not serial' -k 'not planted_bug' tests; first=$$?; \
+	[ $$first != 2 ] || exit 2; \
+	$(BIN)/python -m pytest -n 4 --dist loadfile -m serial tests/e2e; second=$$?; \
+	[ $$first = 0 ] || echo 'make test: the first phase failed; its summary is above that of the second' >&2; \
+	[ $$first = 0 ] && [ $$second = 0 ]
 
 # A Python that this machine lacks comes from Debian's packages, where there is debootstrap; VERSIONS=3.12 runs one.
 VERSIONS ?=

@@ -1,6 +1,7 @@
 """The ``compose`` group, and what its commands share: the project that its flags select, and the engine."""
 
 import os
+import signal
 from collections.abc import Callable, Sequence
 from functools import cache, cached_property
 from pathlib import Path
@@ -27,6 +28,7 @@ TIMEOUT = cli.option("-t", "--timeout", type=int, metavar="SECONDS", help="How l
 
 def _begin(context: Any, ansi: str, progress: str, parallel: str, **flags: Any) -> None:
     context.of_compose = flags
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # as Ctrl-C: changes in progress are completed
 
 
 compose = cli.Group(

@@ -6,8 +6,9 @@ Pure, but for reading these files. The caller passes the environment.
 import os
 import re
 import sys
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ import yaml
 
 from control.api import yamltext
 from ctl.compose.fields import FILE, Data, long_form
+from ctl.compose.limits import DEPTH_MAX, TEXT_MAX, Budget
 from ctl.compose.merging import Place, merge
 from ctl.compose.project import RESOURCES, Project, check, complete
 from ctl.compose.variables import Warn, interpolate, parse_env_file
@@ -24,8 +26,8 @@ from ctl.errors import fail
 NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 OVERRIDES = tuple(f"{stem}.override.{end}" for stem in ("compose", "docker-compose") for end in ("yml", "yaml"))
 STDIN = Path("-")
-_OWN_VARIABLES = "variables"
-"""The key under which an included service keeps the variables of its project, until its environment is read."""
+_READER = "reader"
+"""The key under which an included service keeps the reader of its project, until its environment is read."""
 _BOOLEAN = "tag:yaml.org,2002:bool"
 
 
@@ -71,15 +73,15 @@ def load(options: Options, cwd: Path, environment: Mapping[str, str], warn: Warn
     start = _absolute(cwd, options.project_directory)
     if options.files and not options.project_directory:
         start = _absolute(cwd, options.files[0]).parent
-    variables = _with_env_files(environment, [cwd / name for name in named], start, warn)
-    listed = variables.get("COMPOSE_FILE", "").split(variables.get("COMPOSE_PATH_SEPARATOR", ":"))
+    reader = _Reader(start, dict(environment), warn, Budget()).with_env_files(start, [cwd / name for name in named])
+    listed = reader.variables.get("COMPOSE_FILE", "").split(reader.variables.get("COMPOSE_PATH_SEPARATOR", ":"))
     files = [STDIN if name == "-" else _absolute(cwd, name) for name in options.files or listed if name]
     files = files or _find_files(start)
     directory = start if options.project_directory or files[0] == STDIN else files[0].parent
     if directory != start and not named:
-        variables = _with_env_files(variables, [], directory, warn)
-    reader = _Reader(directory, variables, warn)
-    documents = [(file, document) for file in files for document in _documents(file)]
+        reader = reader.with_env_files(directory)
+    reader, variables = replace(reader, directory=directory), reader.variables
+    documents = reader.documents(files)
     name = _name(options.project_name or variables.get("COMPOSE_PROJECT_NAME", ""), documents, reader)
     variables["COMPOSE_PROJECT_NAME"] = name
     model = reader.merged(documents)
@@ -93,11 +95,21 @@ def load(options: Options, cwd: Path, environment: Mapping[str, str], warn: Warn
     project = Project(name, directory, files, variables, model, inactive)
     chosen = project.choose([*project.services, *names])
     check(chosen)
-    for service in chosen.services.values():
-        _read_environment(service, service.pop(_OWN_VARIABLES, variables), warn)
+    for key, service in chosen.services.items():
+        with _reported(f'service "{key}"'):
+            _read_environment(service, service.pop(_READER, reader))
     for service in chosen.inactive.values():
-        service.pop(_OWN_VARIABLES, None)
+        service.pop(_READER, None)
     return chosen
+
+
+@contextmanager
+def _reported(where: object) -> Iterator[None]:
+    """Turn a ValueError into a CtlError that says where it occurred."""
+    try:
+        yield
+    except ValueError as err:
+        fail(f"{where}: {err}")
 
 
 def _absolute(cwd: Path, name: str) -> Path:
@@ -124,26 +136,9 @@ def _name(given: str, documents: Sequence[tuple[Path, Any]], reader: "_Reader") 
     return name or fail(f"{reader.directory} gives the project no name: name it with -p")
 
 
-def _with_env_files(variables: Mapping[str, str], files: Sequence[Path], directory: Path, warn: Warn) -> dict[str, str]:
-    """``variables``, and what ``files`` add to them. Without files, the directory's ``.env`` adds to them."""
-    added: dict[str, str] = {}
-    for file in files or [path for path in [directory / ".env"] if path.is_file()]:
-        added |= _read_env_file(file, {**added, **variables}, warn)
-    return {**added, **variables}
-
-
-def _read_env_file(file: Path, variables: Mapping[str, str], warn: Warn, is_raw: bool = False) -> dict[str, str]:
-    text = read_text(file)
-    if is_raw:
-        return dict(re.findall(r"^[ \t]*([^#=\s][^=\n]*)=(.*)", text, re.MULTILINE))
-    try:
-        return parse_env_file(text, variables, warn)
-    except ValueError as err:
-        fail(f"{file}: {err}")
-
-
-def _read_environment(service: Data, variables: Mapping[str, str], warn: Warn) -> None:
+def _read_environment(service: Data, reader: "_Reader") -> None:
     """Replace ``env_file`` and ``label_file`` by their content, and give values to the names that have none."""
+    variables = reader.variables
     own = {
         name: variables.get(name) if value is None else value for name, value in service.get("environment", {}).items()
     }
@@ -151,22 +146,15 @@ def _read_environment(service: Data, variables: Mapping[str, str], warn: Warn) -
     for file in service.pop("env_file", ()):
         if file.get("required", True) or Path(file["path"]).exists():
             known = {**environment, **{name: value for name, value in own.items() if value is not None}, **variables}
-            environment |= _read_env_file(Path(file["path"]), known, warn, "format" in file)
+            environment |= reader.env_file(Path(file["path"]), known, "format" in file)
     if environment or own:
         service["environment"] = environment | own
     for file in reversed(service.pop("label_file", ())):
-        service["labels"] = _read_env_file(Path(file), variables, warn) | service.get("labels", {})
+        service["labels"] = reader.env_file(Path(file), variables) | service.get("labels", {})
     if arguments := service.get("build", {}).get("args"):
         values = {name: variables.get(name) if value is None else value for name, value in arguments.items()}
         service["build"]["args"] = {name: value for name, value in values.items() if value is not None}
-
-
-def _documents(file: Path) -> list[Any]:
-    text = text_of("stdin", sys.stdin.buffer.read()) if file == STDIN else read_text(file)
-    try:
-        return yamltext.load(text, _Yaml) or fail(f"{file} is empty")
-    except ValueError as err:
-        fail(f"{file}: {err}")
+    reader.budget.charge(own, service.get("build", {}).get("args"))
 
 
 @dataclass(frozen=True)
@@ -174,37 +162,75 @@ class _Reader:
     """Reads Compose files whose relative paths begin at ``directory``."""
 
     directory: Path
-    variables: Mapping[str, str]
+    variables: dict[str, str]
     warn: Warn
+    budget: Budget
     including: tuple[Path, ...] = ()
     """The files that include these."""
+    _bases: dict[Path, tuple[Data, list[Place]]] = field(default_factory=dict)
+    """The parsed files that ``extends`` has named."""
+
+    def __deepcopy__(self, memo: object) -> "_Reader":
+        return self  # services that refer to their reader are copied when they are merged
+
+    def with_env_files(self, directory: Path, files: Sequence[Path] = ()) -> "_Reader":
+        """A reader for ``directory`` that also has the variables of ``files``, or else of the directory's ``.env``."""
+        added: dict[str, str] = {}
+        for file in files or [path for path in [directory / ".env"] if path.is_file()]:
+            added |= self.env_file(file, added | self.variables)
+        return replace(self, directory=directory, variables=added | self.variables, _bases={})
+
+    def env_file(self, file: Path, variables: Mapping[str, str], is_raw: bool = False) -> dict[str, str]:
+        """The variables that an env file sets."""
+        text = read_text(file, TEXT_MAX)
+        with _reported(file):
+            if is_raw:
+                values = dict(re.findall(r"^[ \t]*([^#=\s][^=\n]*)=(.*)", text, re.MULTILINE))
+            else:
+                values = parse_env_file(text, variables, self.warn)
+            self.budget.charge(text, values)
+        return values
+
+    def documents(self, files: Sequence[Path]) -> list[tuple[Path, Any]]:
+        """The YAML documents of Compose files, each with its file."""
+        documents = []
+        for file in files:
+            text = text_of("stdin", sys.stdin.buffer.read()) if file == STDIN else read_text(file, TEXT_MAX)
+            with _reported(file):
+                self.budget.charge_file()
+                self.budget.charge(text)
+                documents += [(file, document) for document in yamltext.load(text, _Yaml) or fail(f"{file} is empty")]
+        return documents
 
     def merged(self, documents: Sequence[tuple[Path, Any]]) -> Data:
         """The documents as one model, with what they extend and include."""
         model: Data = {}
         for file, document in documents:
             later, resets = self.parse(file, document)
-            later["services"] = {key: self._extended(file, later, resets, key) for key in later.get("services", {})}
-            for include in later.pop("include", ()):
-                self._include(file, include, later)
-            model = merge(model, later, resets)
+            with _reported(file):
+                later["services"] = {key: self._extended(file, later, resets, key) for key in later.get("services", {})}
+                for include in later.pop("include", ()):
+                    self._include(file, include, later)
+                model = self._merge(model, later, resets)
         for service in model["services"].values():
             if "build" in service:
                 service["build"].setdefault("context", str(self.directory))
             if self.including:
-                service.setdefault(_OWN_VARIABLES, self.variables)
+                service.setdefault(_READER, self)
         for options in (volume.get("driver_opts", {}) for volume in model.get("volumes", {}).values()):
             if options.get("o") == "bind" and "device" in options:
                 options["device"] = long_form(options["device"], Path, self.directory)
         return {key: value for key, value in model.items() if key not in ("name", "version")}
 
+    def _merge(self, base: Data, later: Data, resets: Sequence[Place] = ()) -> Data:
+        self.budget.charge(base, later)
+        return merge(base, later, resets)
+
     def parse(self, file: Path, document: Any) -> tuple[Data, list[Place]]:
         """A document in its long form, and the places of its ``!reset`` and ``!override``."""
         resets: list[Place] = []
-        try:
+        with _reported(file):
             return long_form(self._interpolated(document, (), resets), FILE, self.directory), resets
-        except ValueError as err:
-            fail(f"{file}: {err}")
 
     def _interpolated(self, value: Any, at: Place, resets: list[Place]) -> Any:
         if isinstance(value, _Tagged):
@@ -216,14 +242,20 @@ class _Reader:
         if isinstance(value, list):
             return [self._interpolated(item, (*at, "[]"), resets) for item in value if item != _Tagged(None)]
         try:
-            return interpolate(value, self.variables, self.warn) if isinstance(value, str) else value
+            value = interpolate(value, self.variables, self.warn) if isinstance(value, str) else value
+            self.budget.charge(value)
+            if at[-2:] == ("ports", "[]"):
+                self.budget.charge_port_range(str(value))
         except ValueError as err:
             raise ValueError(f"{'.'.join(at)}: {err}") from None
+        return value
 
     def _extended(self, file: Path, model: Data, resets: list[Place], key: str, way: Place = ()) -> Data:
         """A service of ``model``, merged into the one that it extends. ``way`` has the services that extend it."""
         if (step := f"{key} in {file}") in way:
             fail(f"circular reference of extends: {' -> '.join((*way, step))}")
+        if len(way) > DEPTH_MAX:
+            fail(f"{way[0]}: extends is nested more than {DEPTH_MAX} levels deep: combine some of the services")
         if key not in model.get("services", {}):
             fail(f'{way[-1]} extends the service "{key}", which {file} does not have')
         service = dict(model["services"][key])
@@ -234,18 +266,24 @@ class _Reader:
         if "file" in extends:
             file = Path(extends["file"])
             reader = replace(self, directory=file.parent)
-            model, resets = reader.parse(file, _documents(file)[0])
+            if file not in self._bases:
+                self._bases[file] = reader.parse(*reader.documents([file])[0])
+            model, resets = self._bases[file]
         base = reader._extended(file, model, resets, extends.get("service", ""), (*way, step))
-        return merge(base, service, own_resets)
+        return self._merge(base, service, own_resets)
 
     def _include(self, file: Path, include: Data, model: Data) -> None:
         """Add the services and resources of another project to ``model``, whose own values override them."""
         files = [Path(path) for path in include.get("path", ())] or fail(f"{file}: an include has no path")
-        if files[0] in (way := (*self.including, file)):
-            fail(f"include cycle detected: {' -> '.join(map(str, (*way, files[0])))}")
+        way = (*self.including, file)
+        if again := next((path for path in files if path in way), None):
+            fail(f"include cycle detected: {' -> '.join(map(str, (*way, again)))}")
+        if len(way) > DEPTH_MAX:
+            fail(f"{way[0]}: include is nested more than {DEPTH_MAX} levels deep: look for a file that includes itself")
         directory = Path(include.get("project_directory", files[0].parent))
-        variables = _with_env_files(self.variables, [*map(Path, include.get("env_file", ()))], directory, self.warn)
-        reader = _Reader(directory, variables, self.warn, way)
-        included = reader.merged([(each, document) for each in files for document in _documents(each)])
+        reader = replace(self.with_env_files(directory, [*map(Path, include.get("env_file", ()))]), including=way)
+        included = reader.merged(reader.documents(files))
         for kind in ("services", *RESOURCES):
-            model[kind] = merge(included.get(kind, {}), model.get(kind, {}))
+            theirs, ours = included.get(kind, {}), model.get(kind, {})
+            overridden = {key: self._merge({key: theirs[key]}, {key: ours[key]})[key] for key in theirs if key in ours}
+            model[kind] = theirs | ours | overridden

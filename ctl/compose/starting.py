@@ -1,7 +1,6 @@
 """The commands that build images and start programs: up, create, start, restart, run, exec, build and pull."""
 
 import os
-import signal
 import threading
 from collections.abc import Sequence
 from contextlib import suppress
@@ -16,7 +15,7 @@ from ctl.compose.logs import Logs
 from ctl.compose.merging import merge
 from ctl.compose.project import Project, check
 from ctl.compose.up import Up
-from ctl.container.attached import attach, console_size, execute
+from ctl.container.attached import attach, console_size, execute, removed_if_interrupted
 from ctl.container.errors import DaemonError
 from ctl.container.flags import parse_env
 from ctl.errors import fail
@@ -96,9 +95,8 @@ def up(
         return 0
     logs = Logs(session.client, not no_log_prefix, not no_color, follow=True)
     shown = [name for name in creation["names"] or project.services if project.services[name].get("attach", True)]
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     code = 130
-    with suppress(KeyboardInterrupt):
+    try:
         steps.start(lambda container, since: logs.add(container, since, container.service in shown))
         for container, code in logs.ends():
             cli.echo(f"{container.name.removeprefix(f'{project.name}-')} exited with code {code}")
@@ -106,7 +104,8 @@ def up(
                 break
         else:
             return 0
-    steps.cancelled.set()
+    except KeyboardInterrupt:
+        code = 130
     _stop(session, project, creation["timeout"])
     for container in containers_of(session.client, project.name, judge)[:1] if judge and code != 130 else ():
         code = session.client.get(f"{container.path}/json")["State"]["ExitCode"]
@@ -242,10 +241,11 @@ def run(session: Session, name: str, command: Sequence[str], no_deps: bool, **fl
     body["Labels"] |= {bodies.ONE_OFF: "True", f"{bodies.LABEL}.slug": slug}
     body["HostConfig"] |= {"AutoRemove": flags["rm"], "ConsoleSize": console_size() if tty else None}
     body |= dict.fromkeys(("AttachStdin", "StdinOnce"), flags["interactive"] and not flags["detach"])
-    created = steps.create_container(own, service, body)
-    if not flags["detach"]:
-        return attach(session.client, created, flags["interactive"], start=True) or 0
-    session.client.post(f"/containers/{created}/start")
+    with removed_if_interrupted(session.client, flags["rm"]) as create:
+        created = create(lambda: steps.create_container(own, service, body))
+        if not flags["detach"]:
+            return attach(session.client, created, flags["interactive"], start=True) or 0
+        session.client.post(f"/containers/{created}/start")
     cli.echo(own)
     return 0
 

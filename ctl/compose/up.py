@@ -5,7 +5,8 @@ import re
 import tarfile
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 from ctl.compose import bodies
 from ctl.compose.containers import Container, containers_of, in_order, remove_container, run_hooks, say, stop_container
@@ -30,7 +31,35 @@ class Up:
         self._replaced: set[str] = set()
         """The services that have got new containers in the place of old ones."""
         self.cancelled = threading.Event()
-        """Ends all waiting, and keeps further containers from starting."""
+        """Ends all waiting, and keeps further containers from being created or started."""
+        self._changes, self._changed = 0, threading.Condition()
+        """How many threads are in ``_changing``."""
+
+    def _in_order(self, work: Callable[[str], object]) -> None:
+        """Call ``work`` for each service. After an interrupt no change is in progress, and none begins: the engine
+        completes a request without its client, so the caller would miss a container that is just starting. A second
+        interrupt does not wait."""
+        try:
+            in_order(self._graph, work)
+        except KeyboardInterrupt:
+            with self._changed:
+                self.cancelled.set()
+                self._changed.wait_for(lambda: not self._changes)
+            raise
+
+    @contextmanager
+    def _changing(self, name: str) -> Iterator[None]:
+        """A change of a service's containers that an interrupt waits for."""
+        with self._changed:
+            if self.cancelled.is_set():
+                fail(f"service {name} was not started in time: see 'ctl compose ps --all'")
+            self._changes += 1
+        try:
+            yield
+        finally:
+            with self._changed:
+                self._changes -= 1
+                self._changed.notify_all()
 
     def create_resources(self) -> None:
         """Create the networks and volumes that are missing."""
@@ -52,11 +81,16 @@ class Up:
 
         ``recreates`` says of a service that its containers are replaced always (True) or never (False).
         """
-        in_order(self._graph, lambda name: self._converge(name, recreates(name), renews_volumes))
+
+        def converge(name: str) -> None:
+            with self._changing(name):
+                self._converge(name, recreates(name), renews_volumes)
+
+        self._in_order(converge)
 
     def _converge(self, name: str, recreates: bool | None, renews_volumes: bool) -> None:
         service = self._project.services[name]
-        existing, wanted = self._containers(name), replicas_of(service)
+        existing, wanted = self._without_replacements(name), replicas_of(service)
         for surplus in existing[wanted:]:
             stop_container(self._client, surplus, self._timeout, self._project)
             remove_container(self._client, surplus)
@@ -76,6 +110,18 @@ class Up:
                 if not renews_volumes:
                     body["HostConfig"]["Mounts"] = _with_volumes_of(old, body)
                 self._replace(old, own, service, body)
+
+    def _without_replacements(self, name: str) -> list[Container]:
+        """The containers of a service, after undoing or completing each ``_replace`` whose process was killed."""
+        containers = self._containers(name)
+        names = {container.name for container in containers}
+        unfinished = [(c, match[1]) for c in containers if (match := re.fullmatch(r"[0-9a-f]{12}_(.+)", c.name))]
+        for container, own in unfinished:
+            if own in names:
+                self._client.delete(container.path, force=True)
+            elif container.name != self._project.services[name].get("container_name"):
+                self._client.post(f"{container.path}/rename", name=own)
+        return self._containers(name) if unfinished else containers
 
     def _replace(self, old: Container, name: str, service: Data, body: Data) -> None:
         """The new container is created first, so the old one goes on if the engine refuses the new settings."""
@@ -145,17 +191,17 @@ class Up:
             service = self._project.services[name]
             self.wait_for_dependencies(service)
             restarts = name in self._project.restarted_with(self._replaced)
-            for container in self._containers(name) if not self.cancelled.is_set() else ():
-                since = time.time()
-                if restarts or not container.is_up:
-                    self._client.post(f"{container.path}/{'restart' if container.is_up else 'start'}")
-                    say(f"Container {container.name} Started")
+            for container in self._containers(name):
+                since, starts = time.time(), restarts or not container.is_up
+                with self._changing(name):
+                    if starts:
+                        self._client.post(f"{container.path}/{'restart' if container.is_up else 'start'}")
+                    say(f"Container {container.name} {'Started' if starts else 'Running'}")
+                    follow(container, since)
+                if starts:
                     run_hooks(self._client, container, service, "post_start")
-                else:
-                    say(f"Container {container.name} Running")
-                follow(container, since)
 
-        in_order(self._graph, start_service)
+        self._in_order(start_service)
 
     def wait_for_dependencies(self, service: Data) -> None:
         """Wait until the chosen services that ``service`` depends on meet their conditions."""

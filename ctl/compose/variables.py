@@ -4,14 +4,18 @@ import re
 from collections import ChainMap
 from collections.abc import Callable, Mapping
 
+from ctl.compose.limits import DEPTH_MAX, TEXT_MAX
+
 Warn = Callable[[str], None]
 
 _REFERENCE = re.compile(r"\$(?:(\$)|([A-Za-z_]\w*)|\{)", re.ASCII)
+_BRACE = re.compile("[{}]")
 _BRACED = re.compile(r"([A-Za-z_]\w*)(?:(:?)([-+?])(.*))?", re.ASCII | re.DOTALL)
 _NOTHING = re.compile(r"(?:\s+|#.*)*")
 _NAME = re.compile(r"(?:export[ \t]+)?([\w.\[\]-]+)[^\S\n]*(?:([=:])[^\S\n]*|$)", re.MULTILINE)
 _VALUE = re.compile(r"""'((?:\\.|[^\\'])*)'|"((?:\\.|[^\\"])*)"|(?!['"])([^\n]*)""", re.DOTALL)
 _ESCAPES = dict(zip('abfnrtv\\"', '\a\b\f\n\r\t\v\\"', strict=True)) | {"$": "$$"}
+_TOO_LONG = f"variables expand to more than {TEXT_MAX >> 20} MiB: look for variables that repeat each other"
 
 
 def interpolate(text: str, variables: Mapping[str, str], warn: Warn) -> str:
@@ -28,15 +32,19 @@ def interpolate(text: str, variables: Mapping[str, str], warn: Warn) -> str:
             end = _closing_brace(text, at)
             result += _value(text[at:end], variables, warn)
             at = end + 1
+        if len(result) > TEXT_MAX:
+            raise ValueError(_TOO_LONG)
     return result + text[at:]
 
 
 def _closing_brace(text: str, start: int) -> int:
     depth = 1
-    for at in range(start, len(text)):
-        depth += {"{": 1, "}": -1}.get(text[at], 0)
+    for brace in _BRACE.finditer(text, start):
+        depth += 1 if brace[0] == "{" else -1
         if not depth:
-            return at
+            return brace.start()
+        if depth > DEPTH_MAX:
+            raise ValueError(f"'${{' is nested more than {DEPTH_MAX} levels deep: move a part to a variable of its own")
     raise ValueError("'${' has no '}': write $$ for a dollar sign")
 
 
@@ -64,7 +72,7 @@ def parse_env_file(text: str, variables: Mapping[str, str], warn: Warn) -> dict[
     """
     result: dict[str, str] = {}
     known = ChainMap(dict(variables), result)
-    at = 0
+    at = size = 0
     while (at := _skip(text, at)) < len(text):
         try:
             if not (name := _NAME.match(text, at)):
@@ -75,6 +83,8 @@ def parse_env_file(text: str, variables: Mapping[str, str], warn: Warn) -> dict[
                 result[name[1]] = _unquote(value, known, warn)
             elif name[1] in variables:
                 result[name[1]] = variables[name[1]]
+            if (size := size + len(result.get(name[1], ""))) > TEXT_MAX:
+                raise ValueError(_TOO_LONG)
         except ValueError as err:
             number = text.count("\n", 0, at) + 1
             raise ValueError(f"line {number}: {err}") from None

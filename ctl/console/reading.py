@@ -11,12 +11,16 @@ TIMEOUT_S = 30.0
 """How long a server of manifests may be silent."""
 
 
-def read_text(path: Path) -> str:
-    """The text of a file. Raises CtlError naming it."""
+def read_text(path: Path, size_max: int | None = None) -> str:
+    """The text of a file, of at most ``size_max`` bytes. Raises CtlError naming it."""
     try:
-        return text_of(str(path), path.read_bytes())
+        with path.open("rb") as file:
+            data = file.read(-1 if size_max is None else size_max + 1)
     except OSError as err:
         raise CtlError(f"cannot read {path}: {err.strerror}") from err
+    if size_max is not None and len(data) > size_max:
+        raise CtlError(f"{path} is larger than {size_max >> 20} MiB: check that it is the right file")
+    return text_of(str(path), data)
 
 
 def text_of(name: str, data: bytes) -> str:

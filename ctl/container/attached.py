@@ -17,6 +17,7 @@ from ctl.parsing import cli
 
 DETACH_KEYS = "ctrl-p,ctrl-q"
 PROXIED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
+INTERRUPTS = (signal.SIGINT, signal.SIGTERM)
 FORCED_AFTER = 3
 """After so many SIGINTs or SIGTERMs we detach from the container."""
 
@@ -57,14 +58,41 @@ def attach(
         client.open("POST", f"{path}/wait", condition=condition) as end,
     ):
         try:
-            with _handling(_forwarders(client, path) if proxy and not (tty and stdin) else {}):
+            forwarder = _Forwarder(client, path)
+            with _handling(dict.fromkeys(PROXIED, forwarder.handle) if proxy and not (tty and stdin) else {}):
                 if start:
                     start_container(client, container["Id"], end if is_removed else None)
+                forwarder.release()
                 if start or client.get(f"{path}/json")["State"]["Running"]:  # else the stream waits for the next start
                     _carry(client, path, stream, stdin, tty, keys)
                 return int(end.json()["StatusCode"])
         except Detached:
             return None
+
+
+@contextmanager
+def removed_if_interrupted(client: Client, is_temporary: bool) -> Iterator[Callable[[Callable[[], str]], str]]:
+    """For a block that creates and starts a container. It passes the creation, which returns the ID, to the function
+    that it gets. SIGINT and SIGTERM wait for that creation. They remove a temporary container (``--rm``), since the
+    engine removes only one that has run."""
+    created: list[str] = []
+
+    def create(request: Callable[[], str]) -> str:
+        interrupts: list[int] = []
+        with _handling(dict.fromkeys(INTERRUPTS, lambda number, _: interrupts.append(number))):
+            created.append(request())
+        if interrupts:
+            raise KeyboardInterrupt
+        return created[-1]
+
+    try:
+        with _handling({signal.SIGTERM: signal.default_int_handler}):
+            yield create
+    except KeyboardInterrupt:
+        if created and is_temporary:
+            with suppress(DaemonError):  # it has run, and the engine removes it
+                client.delete(f"/containers/{created[-1]}", force=True, v=True)
+        raise
 
 
 def start_container(client: Client, name: str, removal: Response | None = None) -> None:
@@ -141,20 +169,35 @@ def _send_input(connection: socket.socket, keys: bytes, detached: threading.Even
         connection.shutdown(socket.SHUT_WR)
 
 
-def _forwarders(client: Client, path: str) -> dict[int, Callable[..., None]]:
-    """Handlers that pass signals on to a container. They raise Detached at the third SIGINT or SIGTERM."""
-    insisted = 0
+class _Forwarder:
+    """Passes signals on to a container. Until ``release`` it holds them back: the engine would refuse a signal for a
+    container that is still starting, and the container would run on."""
 
-    def forward(number: int, _frame: object) -> None:
-        nonlocal insisted
-        insisted += number in (signal.SIGINT, signal.SIGTERM)
-        with suppress(CtlError):  # it has ended meanwhile
-            client.post(f"{path}/kill", signal=number)
-        if insisted == FORCED_AFTER:
+    def __init__(self, client: Client, path: str) -> None:
+        self._client, self._path = client, path
+        self._held: list[int] = []
+        self._is_released, self._interrupts = False, 0
+
+    def handle(self, number: int, _frame: object) -> None:
+        """The signal handler. Raises Detached at the third SIGINT or SIGTERM."""
+        self._interrupts += number in INTERRUPTS
+        if self._is_released:
+            self._send(number)
+        else:
+            self._held.append(number)
+        if self._interrupts == FORCED_AFTER:
             cli.echo(f"got {FORCED_AFTER} SIGTERM/SIGINTs, leaving the container to itself", err=True)
             raise Detached
 
-    return dict.fromkeys(PROXIED, forward)
+    def release(self) -> None:
+        """Send the signals that arrived before the container ran."""
+        self._is_released = True
+        for number in self._held:
+            self._send(number)
+
+    def _send(self, number: int) -> None:
+        with suppress(CtlError):  # it has exited meanwhile
+            self._client.post(f"{self._path}/kill", signal=number)
 
 
 @contextmanager

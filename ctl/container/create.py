@@ -1,5 +1,7 @@
 """``ctl container create`` and ``update``, and what ``run`` shares with them: docker's flags, and the new container."""
 
+from collections.abc import Callable
+from operator import call
 from pathlib import Path
 from typing import Any
 
@@ -114,8 +116,11 @@ def create(client: Client, **given: Any) -> None:
     cli.echo(create_container(client, given))
 
 
-def create_container(client: Client, given: dict[str, Any]) -> str:
-    """Create the container that the values of OPTIONS describe, and return its id. Pulls as ``--pull`` says."""
+def create_container(client: Client, given: dict[str, Any], guard: Callable[[Callable[[], str]], str] = call) -> str:
+    """Create the container that the values of OPTIONS describe, and return its id. Pulls as ``--pull`` says.
+
+    ``guard`` calls the function that makes the request: see ``removed_if_interrupted``.
+    """
     config = config_of(given)
     cidfile: Path | None = given["cidfile"]
     if cidfile and cidfile.exists():
@@ -124,19 +129,22 @@ def create_container(client: Client, given: dict[str, Any]) -> str:
         fail(f"--cidfile {cidfile}: there is no directory {cidfile.parent}")
     if given["pull"] == "always":
         _pull(client, given)
-    query = {"name": given["name"], "platform": given["platform"]}
+
+    def request() -> str:
+        created = client.post("/containers/create", config, name=given["name"], platform=given["platform"])
+        for warning in created["Warnings"] or ():
+            cli.echo(f"WARNING: {warning}", err=True)
+        if cidfile:
+            cidfile.write_text(created["Id"])
+        return str(created["Id"])
+
     try:
-        created = client.post("/containers/create", config, **query)
+        return guard(request)
     except DaemonError as err:
         if given["pull"] != "missing" or not str(err).startswith(("No such image", "image with reference")):
             raise
-        _pull(client, given)
-        created = client.post("/containers/create", config, **query)
-    for warning in created["Warnings"] or ():
-        cli.echo(f"WARNING: {warning}", err=True)
-    if cidfile:
-        cidfile.write_text(created["Id"])
-    return str(created["Id"])
+    _pull(client, given)
+    return guard(request)
 
 
 def _pull(client: Client, given: dict[str, Any]) -> None:

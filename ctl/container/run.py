@@ -47,12 +47,13 @@ def run(client: Client, keys: str, sig_proxy: bool, **given: Any) -> None:
     """
     flags.parse_detach_keys(keys)
     attached.require_terminal(given["interactive"] and not given["detach"], given["tty"])
-    container_id = create_container(client, {**given, "console_size": attached.console_size()})
-    if given["detach"]:
-        attached.start_container(client, container_id)
-        cli.echo(container_id)
-    elif code := attached.attach(client, container_id, given["interactive"], keys, sig_proxy, start=True):
-        raise Failure(code)
+    with attached.removed_if_interrupted(client, given["auto_remove"]) as create:
+        container_id = create_container(client, {**given, "console_size": attached.console_size()}, create)
+        if given["detach"]:
+            attached.start_container(client, container_id)
+            cli.echo(container_id)
+        elif code := attached.attach(client, container_id, given["interactive"], keys, sig_proxy, start=True):
+            raise Failure(code)
 
 
 @engine_command("start")

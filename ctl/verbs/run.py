@@ -111,15 +111,18 @@ def run(
 
 
 async def _create_and_attach(client: Client, obj: Any, stdin: bool, tty: bool, remove: bool, quiet: bool) -> None:
+    import asyncio
+
     from ctl.console.streams import wait_until_running
     from ctl.verbs.joining import join
 
-    stored = await client.create(obj)
+    creation = asyncio.ensure_future(client.create(obj))
     try:
-        running = await wait_until_running(client, stored)
+        running = await wait_until_running(client, await asyncio.shield(creation))
         code = await join(client, running, running.spec.containers[0].name, stdin=stdin, tty=tty)
     finally:
         if remove:
+            stored = await creation  # an interrupt may have come before the response
             await client.delete(type(stored), stored.metadata.name, namespace=stored.metadata.namespace)
             if not quiet:
                 cli.echo(f'pod "{stored.metadata.name}" deleted')

@@ -56,7 +56,11 @@ class Node:
             *(f"--pod-cidr=10.242.{self._number.value}.0/24", f"--cdi-spec-dirs={self.base}/cdi", *flags),
         ]
         self.start()
-        self.ctl("image", "from-host", "busybox", "--tag", IMAGE)
+        try:
+            self.ctl("image", "from-host", "busybox", "--tag", IMAGE)
+        except BaseException:
+            self.close()
+            raise
 
     def start(self) -> None:
         """Start the runtime, again after it was stopped."""

@@ -9,12 +9,17 @@ Each file of ``projects/`` has one project: a description, then its files, each 
 import json
 import os
 import re
+import select
 import shlex
 import shutil
 import signal
+import socket
+import socketserver
 import subprocess
 import sys
+import threading
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -125,6 +130,75 @@ def test_ctrl_c_stops_the_containers_of_an_attached_up(node, client, tmp_path):
         up.send_signal(signal.SIGINT)
         assert up.wait(60) == 130
     assert client.containers.list() == []
+
+
+def interrupt(node, request: bytes, command: list[str], number: int = signal.SIGINT, **options) -> int:
+    """Run ``ctl command`` through a relay that delays the first request with the text ``request``, and signal the
+    process while that request is on its way. Returns the exit code."""
+    arrived, path = threading.Event(), node.base / "relay/run/docker.sock"
+
+    class Relay(socketserver.BaseRequestHandler):
+        def handle(self):
+            with socket.socket(socket.AF_UNIX) as engine, suppress(OSError):
+                data = self.request.recv(1 << 16)
+                if request in data.partition(b"\r\n")[0] and not arrived.is_set():
+                    arrived.set()
+                    time.sleep(1)
+                engine.connect(str(node.socket))
+                engine.sendall(data)
+                peers = {engine: self.request, self.request: engine}
+                while (source := select.select([*peers], [], [])[0][0]) and (data := source.recv(1 << 16)):
+                    peers[source].sendall(data)
+
+    path.parent.mkdir(parents=True, exist_ok=True)
+    ctl = [sys.executable, "-m", "ctl", f"--state-dir={path.parents[1]}"]
+    with socketserver.ThreadingUnixStreamServer(str(path), Relay) as relay:
+        threading.Thread(target=relay.serve_forever, daemon=True).start()
+        process = subprocess.Popen([*ctl, *command], stdin=subprocess.DEVNULL, **options)
+        try:
+            assert arrived.wait(60)
+            process.send_signal(number)
+            return process.wait(60)
+        finally:
+            process.kill()
+            relay.shutdown()
+            path.unlink()
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_an_interrupted_up_stops_a_container_that_was_just_starting(node, client, tmp_path, number):
+    shell = shell_of(node, client, tmp_path, "ctl", "changes")
+    assert interrupt(node, b"/start", ["compose", "up", "--pull=never"], number, cwd=shell.directory) == 130
+    assert client.containers.list() == []
+    assert "exited" in [container.status for container in client.containers.list(all=True)]
+
+
+@pytest.mark.parametrize("request_text", [b"/create", b"/attach"])
+@pytest.mark.parametrize(
+    "command", ["compose run --pull=never --rm db", "container run --pull=never --rm busybox sleep 600"]
+)
+def test_an_interrupted_run_removes_its_temporary_container(node, client, tmp_path, command, request_text):
+    shell = shell_of(node, client, tmp_path, "ctl", "changes")
+    shell.expect("compose create && compose rm -f")  # the network exists
+    assert interrupt(node, request_text, command.split(), cwd=shell.directory) == 130
+    assert client.containers.list(all=True) == []
+
+
+def test_a_signal_during_the_start_reaches_the_container(node, client):
+    command = ["container", "run", "--pull=never", "--init", "busybox", "sleep", "600"]
+    assert interrupt(node, b"/start", command, signal.SIGTERM) == 128 + signal.SIGTERM
+
+
+@pytest.mark.parametrize("old_exists", [True, False])
+def test_up_repairs_a_replacement_that_was_killed_half_way(node, client, tmp_path, old_exists):
+    shell = shell_of(node, client, tmp_path, "ctl", "changes")
+    shell.expect("compose create db")
+    old = client.containers.get("sample-changes-db-1")
+    new = client.containers.create("sample/busybox", "true", name=f"{old.id[:12]}_{old.name}", labels=old.labels)
+    if not old_exists:
+        old.remove()
+    shell.expect("compose create db")
+    assert [(c.name, c.id) for c in client.containers.list(all=True)] == [(old.name, (old if old_exists else new).id)]
 
 
 def test_a_container_goes_on_if_the_engine_refuses_its_replacement(node, client, tmp_path):

@@ -1,0 +1,57 @@
+"""Limits on the size of a project, so that a few small files cannot expand to gigabytes. Pure.
+
+``include``, ``extends``, variables and port ranges all multiply their input. The loader charges everything that it
+reads or copies to one ``Budget``.
+"""
+
+import re
+from typing import Any
+
+FILES_MAX = 1000
+"""Compose files that one project reads. A file counts each time that it is included."""
+DEPTH_MAX = 50
+"""Levels of ``include``, of ``extends``, and of ``${...}`` inside ``${...}``."""
+TEXT_MAX = 4 << 20
+"""Bytes of one file; characters of one value, or of one env file, after expansion."""
+VALUES_MAX = 500_000
+"""Values that the loader reads and copies in total."""
+CHARACTERS_PER_VALUE = 100
+"""Long text counts as several values."""
+
+
+class Budget:
+    """What loading one project may still cost. Each method raises ValueError if a limit is exceeded."""
+
+    def __init__(self) -> None:
+        self._files, self._values = FILES_MAX, VALUES_MAX
+
+    def charge_file(self) -> None:
+        """Count a Compose file."""
+        self._files -= 1
+        if self._files < 0:
+            raise ValueError(
+                f"the project reads more than {FILES_MAX} Compose files: look for files that are included repeatedly"
+            )
+
+    def charge(self, *data: Any) -> None:
+        """Count all values in mappings, lists and scalars."""
+        pending, count = list(data), 0
+        for value in pending:  # the list grows meanwhile
+            if isinstance(value, dict | list):
+                pending += value.values() if isinstance(value, dict) else value
+            elif isinstance(value, str):
+                count += len(value) // CHARACTERS_PER_VALUE
+        self._spend(count + len(pending))
+
+    def charge_port_range(self, text: str) -> None:
+        """Count the ports of a range such as ``8000-8100:8000-8100/udp``, before they are written out."""
+        if match := re.search(r"(?:^|:)(\d{1,5})-(\d{1,5})(?:/\w+)?$", text):
+            self._spend(max(int(match[2]) - int(match[1]), 0) * 4)
+
+    def _spend(self, count: int) -> None:
+        self._values -= count
+        if self._values < 0:
+            raise ValueError(
+                f"the project expands to more than {VALUES_MAX:,} values: "
+                "use fewer includes, extends, large variables or port ranges, or split it"
+            )
