@@ -31,7 +31,7 @@ def architectures() -> list[str]:
 def can_run(architecture: str) -> bool:
     """Whether a container can run programs of an architecture, by its name in images."""
     machine = platform.machine()
-    if architecture == _OURS.get(machine, machine):
+    if architecture == _OURS.get(machine, machine) or (architecture, machine) == ("386", "x86_64"):
         return True
     try:
         rules = [path.read_text() for path in _REGISTERED.iterdir() if path.name not in ("register", "status")]

@@ -5,16 +5,17 @@ number, the architecture and six arguments. The result decides about the call: a
 The machine has one register of 32 bits. LD loads a word of the input into it, AND masks it, jumps compare it with a
 constant and skip instructions, and RET ends the program.
 
-Layout: refuse foreign architectures, refuse x32 numbers, then a binary search for the call's number, then per call an
-answer or the tests of its arguments. So a call costs some eight comparisons, however many rules there are.
+Layout: one section per ABI of the profile, such as x86_64, x86 and x32; a call through any other ABI kills the process.
+A section is a binary search for the call's number, then per call a result or the tests of its arguments. So a call
+costs some eight comparisons, however many rules there are.
 Source: seccomp(2), ``struct seccomp_data``; linux/bpf_common.h.
 """
 
 import struct
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 
-from knarr.linux.syscalls import number_of
+from cri_runtime.linux.syscalls32 import FIRST_SPECIAL, IPC, SOCKETCALL, numbers_of, parse_numbers
 
 KILL_PROCESS = 0x80000000
 KILL_THREAD = 0x00000000
@@ -27,7 +28,10 @@ ALLOW = 0x7FFF0000
 EPERM = 1
 ENOSYS = 38
 
-AUDIT_ARCH = {"x86_64": 0xC000003E, "aarch64": 0xC00000B7}
+AUDIT_ARCH = {"x86_64": 0xC000003E, "aarch64": 0xC00000B7, "x86": 0x40000003, "arm": 0x40000028}
+COMPAT_ABIS = {"x86_64": ("x86", "x32"), "aarch64": ("arm",)}
+"""The 32-bit ABIs of each machine."""
+WORD = 0xFFFFFFFF
 X32_BIT = 0x40000000
 
 # Opcodes: BPF_LD|W|ABS, BPF_JMP|{JA,JEQ,JGT,JGE,JSET}|K, BPF_ALU|AND|K, BPF_RET|K
@@ -73,6 +77,8 @@ class Profile:
 
     default_action: int
     rules: tuple[Rule, ...] = ()
+    abis: tuple[str, ...] = ()
+    """The 32-bit ABIs that programs may use. The rules apply to them, too."""
 
 
 Instruction = tuple[int, int, int, int]
@@ -85,81 +91,119 @@ def assemble(profile: Profile, machine: str) -> bytes:
     Names that the machine does not have are skipped. Among rules for one call those with arguments are tried first,
     in their order. Raises ValueError when the program would exceed the kernel's 4096 instructions.
     """
-    program = _prologue(machine) + _bisect(_ranges(profile, machine))
+    program = _sections(profile, machine)
     if len(program) > 4096:
         raise ValueError(f"the seccomp profile needs {len(program)} instructions; the kernel allows 4096")
     return b"".join(struct.pack("<HBBI", *instruction) for instruction in program)
 
 
-def _prologue(machine: str) -> list[Instruction]:
-    """Refuse foreign architectures and x32, and load the call's number."""
-    refuse = (_RET, 0, 0, ERRNO | ENOSYS)
-    program = [(_LD, 0, 0, _ARCH), (_JEQ, 1, 0, AUDIT_ARCH[machine]), refuse, (_LD, 0, 0, _NR)]
+def _sections(profile: Profile, machine: str) -> list[Instruction]:
+    """Choose the section for the ABI of the call. x32 has the architecture of x86_64, and a flag in its numbers."""
+    kill: _Body = ((_RET, 0, 0, KILL_PROCESS),)
+    abis = [machine, *(abi for abi in COMPAT_ABIS[machine] if abi in profile.abis)]
+    ranges = {abi: _ranges(profile, abi) for abi in abis}
     if machine == "x86_64":
-        program += [(_JGE, 0, 1, X32_BIT), refuse]
-    return program
+        x32 = [(X32_BIT + first, body) for first, body in ranges.pop("x32", [(0, kill)])]
+        # A tracer skips a call by setting its number to -1, which is not a call of x32.
+        ranges[machine] += [*x32, (2 * X32_BIT, ranges[machine][-1][1])]
+    program = [(_LD, 0, 0, _ARCH)]
+    for abi, numbers in ranges.items():
+        section = [(_LD, 0, 0, _NR), *_bisect(numbers)]
+        program += [(_JEQ, 1, 0, AUDIT_ARCH[abi]), (_JA, 0, 0, len(section)), *section]
+    return [*program, *kill]
 
 
 _Body = tuple[Instruction, ...]
 
 
-def _ranges(profile: Profile, machine: str) -> list[tuple[int, _Body]]:
+def _ranges(profile: Profile, abi: str) -> list[tuple[int, _Body]]:
     """Ranges of calls, ``(first number, instructions)``, in ascending order from 0. Each range extends to the next, and
-    neighbours differ."""
-    default: _Body = ((_RET, 0, 0, profile.default_action),)
-    bodies = {number: _body(rules, profile.default_action) for number, rules in _by_number(profile, machine).items()}
-    ranges: list[tuple[int, _Body]] = [(0, default)]
-    for number in range(max(bodies, default=-1) + 2):
-        body = bodies.get(number, default)
-        if body != ranges[-1][1]:
+    neighbours differ.
+
+    If the profile refuses calls by default, those that are unknown or newer than all that it names get ENOSYS, as with
+    runc: a C library then falls back to an older call.
+    """
+    numbers, rules = numbers_of(abi), _rules_by_name(profile, abi)
+    default = profile.default_action
+    is_permissive = default in (ALLOW, LOG) or default & ~0xFFFF == TRACE
+    refused: _Body = ((_RET, 0, 0, default),)
+    unknown: _Body = refused if is_permissive else ((_RET, 0, 0, ERRNO | ENOSYS),)
+    newest = max((numbers[name] for name in rules if numbers[name] < FIRST_SPECIAL), default=FIRST_SPECIAL)
+    bodies = {number: refused for number in numbers.values() if not newest < number < FIRST_SPECIAL}
+    bodies |= {numbers[name]: _body(named, default, abi in COMPAT_ABIS) for name, named in rules.items()}
+    ranges: list[tuple[int, _Body]] = []
+    for number in sorted({0, *bodies, *(number + 1 for number in bodies)}):
+        body = bodies.get(number, unknown)
+        if not ranges or body != ranges[-1][1]:
             ranges.append((number, body))
-    return ranges if len(ranges) == 1 or ranges[1][0] != 0 else ranges[1:]
+    return ranges
 
 
-def _by_number(profile: Profile, machine: str) -> dict[int, list[Rule]]:
-    by_number: dict[int, list[Rule]] = {}
+def _rules_by_name(profile: Profile, abi: str) -> dict[str, list[Rule]]:
+    """The rules for each call of an ABI that has any."""
+    rules: dict[str, list[Rule]] = {}
     for rule in profile.rules:
         for name in rule.names:
-            number = number_of(name, machine)
-            if number is not None:
-                by_number.setdefault(number, []).append(rule)
-    return by_number
+            rules.setdefault(name, []).append(rule)
+    for name, operations, mask in (("socketcall", SOCKETCALL, WORD), ("ipc", IPC, 0xFFFF)) if abi == "x86" else ():
+        if derived := _multiplexed(rules, name, parse_numbers(operations), mask):
+            rules[name] = derived + rules.get(name, [])
+    return {name: named for name, named in rules.items() if name in numbers_of(abi)}
 
 
-def _body(rules: list[Rule], default_action: int) -> _Body:
+def _multiplexed(rules: dict[str, list[Rule]], multiplexer: str, operations: dict[str, int], mask: int) -> list[Rule]:
+    """The rules for socketcall or ipc that follow from the rules for their operations.
+
+    A filter cannot see the arguments of an operation. So a rule that tests them refuses the whole operation, or does
+    not allow it, unless the profile has a rule for the multiplexer itself.
+    """
+    own = rules.get(multiplexer, [])
+    derived = []
+    for name, number in operations.items():
+        plain = [rule for rule in rules.get(name, ()) if not rule.args]
+        refusals = [rule for rule in rules.get(name, ()) if rule.args and rule.action not in (ALLOW, LOG)]
+        deciding = [rule for rule in plain[:1] if rule.action != ALLOW] if own else [*refusals, *plain][:1]
+        derived += [replace(rule, args=(Arg(0, Op.MASKED_EQ, mask, number),)) for rule in deciding]
+    return derived
+
+
+def _body(rules: list[Rule], default_action: int, is_64_bit: bool) -> _Body:
     program: list[Instruction] = []
     for rule in rules:
         if rule.args:
-            program += _conjunction(rule)
+            program += _conjunction(rule, is_64_bit)
     plain = [rule.action for rule in rules if not rule.args]
     return (*program, (_RET, 0, 0, plain[0] if plain else default_action))
 
 
-def _conjunction(rule: Rule) -> list[Instruction]:
+def _conjunction(rule: Rule, is_64_bit: bool) -> list[Instruction]:
     """The instructions of a rule with arguments: its tests, then the answer. A failed test jumps behind the answer."""
     tail: list[Instruction] = [(_RET, 0, 0, rule.action)]
     for arg in reversed(rule.args):
-        tail = _resolve(_test(arg), len(tail)) + tail
+        high, low = _test(arg)
+        # A 32-bit call ignores the upper half of a register, which a 64-bit process can fill with anything.
+        tail = _resolve(high + low if is_64_bit else low, len(tail)) + tail
     return tail
 
 
 _PASS, _FAIL = -1, -2
 
 
-def _test(arg: Arg) -> list[tuple[int, int, int, int]]:
-    """Compare an argument of 64 bits in two halves. Jumps to _PASS and _FAIL are symbolic until :func:`_resolve`."""
-    low, high = arg.value & 0xFFFFFFFF, arg.value >> 32
+def _test(arg: Arg) -> tuple[list[Instruction], list[Instruction]]:
+    """Compare the upper and the lower half of an argument. Jumps to _PASS and _FAIL are symbolic until
+    :func:`_resolve`."""
+    low, high = arg.value & WORD, arg.value >> 32
     load_high, load_low = (_LD, 0, 0, _ARGS + 8 * arg.index + 4), (_LD, 0, 0, _ARGS + 8 * arg.index)
     if arg.op is Op.MASKED_EQ:
-        low_two, high_two = arg.value_two & 0xFFFFFFFF, arg.value_two >> 32
-        halves = [load_high, (_AND, 0, 0, high), (_JEQ, 0, _FAIL, high_two)]
-        return [*halves, load_low, (_AND, 0, 0, low), (_JEQ, _PASS, _FAIL, low_two)]
+        low_two, high_two = arg.value_two & WORD, arg.value_two >> 32
+        upper = [load_high, (_AND, 0, 0, high), (_JEQ, 0, _FAIL, high_two)]
+        return upper, [load_low, (_AND, 0, 0, low), (_JEQ, _PASS, _FAIL, low_two)]
     if arg.op in (Op.EQ, Op.NE):
         yes, no = (_PASS, _FAIL) if arg.op is Op.EQ else (_FAIL, _PASS)
-        return [load_high, (_JEQ, 0, no, high), load_low, (_JEQ, yes, no, low)]
+        return [load_high, (_JEQ, 0, no, high)], [load_low, (_JEQ, yes, no, low)]
     yes, no = (_PASS, _FAIL) if arg.op in (Op.GT, Op.GE) else (_FAIL, _PASS)
     compare = _JGT if arg.op in (Op.GT, Op.LE) else _JGE
-    return [load_high, (_JGT, yes, 0, high), (_JEQ, 0, no, high), load_low, (compare, yes, no, low)]
+    return [load_high, (_JGT, yes, 0, high), (_JEQ, 0, no, high)], [load_low, (compare, yes, no, low)]
 
 
 def _resolve(test: list[tuple[int, int, int, int]], behind: int) -> list[Instruction]:

@@ -22,6 +22,7 @@ FIELD = "config.linux.security_context"
 PROFILE = f"""
 profile {DEFAULT} flags=(attach_disconnected,mediate_deleted) {{
   network,
+  deny network alg,  # seccomp cannot refuse it to 32-bit programs
   capability,
   file,
 

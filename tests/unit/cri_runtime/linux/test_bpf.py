@@ -1,6 +1,7 @@
 """The seccomp assembler, judged by an interpreter of classic BPF that only knows the kernel's rules."""
 
 import json
+import re
 import struct
 from pathlib import Path
 
@@ -9,10 +10,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cri_runtime.linux import bpf, profiles
-from cri_runtime.linux.bpf import ALLOW, ENOSYS, EPERM, ERRNO, Arg, Op, Profile, Rule
+from cri_runtime.linux.bpf import ALLOW, ENOSYS, EPERM, ERRNO, KILL_PROCESS, Arg, Op, Profile, Rule
+from cri_runtime.linux.syscalls32 import numbers_of
 from knarr.linux.syscalls import NUMBERS, number_of
 
 MACHINES = ("x86_64", "aarch64")
+ABIS = {"x86_64": "x86_64", "x86": "x86_64", "x32": "x86_64", "aarch64": "aarch64", "arm": "aarch64"}
+"""The machine of each ABI."""
 
 
 def run(program: bytes, number: int, args: tuple[int, ...] = (), arch: int = bpf.AUDIT_ARCH["x86_64"]) -> int:
@@ -37,13 +41,27 @@ def run(program: bytes, number: int, args: tuple[int, ...] = (), arch: int = bpf
             at += yes if holds else no
 
 
+def call(program: bytes, abi: str, name: str | int, *args: int) -> int:
+    """The verdict for a call through an ABI, by name or number."""
+    number = numbers_of(abi)[name] if isinstance(name, str) else name
+    if abi == "x32":
+        return run(program, number | bpf.X32_BIT, args)
+    return run(program, number, args, bpf.AUDIT_ARCH[abi])
+
+
+def compiled(*rules: dict, capabilities: tuple[str, ...] = (), **fields: object) -> bytes:
+    """The program of a JSON profile for x86-64 and Linux 6.1, which allows calls by default."""
+    text = json.dumps({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": rules, **fields})
+    return bpf.assemble(profiles.parse_profile(text, set(capabilities), "x86_64", "6.1.0-amd64"), "x86_64")
+
+
 @pytest.mark.parametrize("machine", MACHINES)
 def test_the_default_profile_answers_each_call_as_its_list_says(machine: str) -> None:
     program = profiles.default_program(frozenset(), machine)
     always = set(profiles.ALWAYS.split())
     for name in NUMBERS:
         number = number_of(name, machine)
-        if number is None or name in ("personality", "socket", "clone", "clone3"):
+        if number is None or name in ("personality", "socket", "clone", "clone3", "open_tree_attr"):
             continue
         expected = ALLOW if name in always else ERRNO | EPERM
         assert run(program, number, arch=bpf.AUDIT_ARCH[machine]) == expected, name
@@ -56,20 +74,32 @@ CONTAINERD = [
 ]
 
 
-@pytest.mark.parametrize("machine", MACHINES)
-@pytest.mark.parametrize("capability", ["", *profiles.BY_CAPABILITY])
-def test_containerd_allows_every_call_that_the_default_profile_allows(machine: str, capability: str) -> None:
-    program = profiles.default_program(frozenset({capability} - {""}), machine)
-    theirs = {row[1] for row in CONTAINERD if row[0] in ("always", capability)}
-    by_argument = {"personality", "socket", *({"clone"} if capability != "SYS_ADMIN" else ())}
-    numbers = {name: number_of(name, machine) for name in NUMBERS.keys() - by_argument}
-    ours = {
-        name
-        for name, number in numbers.items()
-        if number is not None and run(program, number, arch=bpf.AUDIT_ARCH[machine]) == ALLOW
-    }
-    assert len(ours) > 250
-    assert ours <= theirs
+@pytest.mark.parametrize("abi", ABIS)
+def test_the_default_profile_allows_the_same_calls_as_containerds(abi: str) -> None:
+    names = numbers_of(abi).keys() - {"personality", "socket", "clone"}
+    only_arm = {"arm_fadvise64_64", "arm_sync_file_range", "breakpoint", "cacheflush", "set_tls"}
+    for capability in {row[0] for row in CONTAINERD} | profiles.BY_CAPABILITY.keys():
+        program = profiles.default_program(frozenset({capability}), ABIS[abi])
+        theirs = {row[1] for row in CONTAINERD if row[0] in ("always", capability)} | only_arm
+        assert {name for name in names if call(program, abi, name) == ALLOW} == theirs & names, capability
+
+
+@pytest.mark.parametrize("abi", ABIS)
+def test_unknown_calls_are_enosys_and_refused_ones_eperm(abi: str) -> None:
+    program = profiles.default_program(frozenset(), ABIS[abi])
+    assert {call(program, abi, name) for name in ("open_tree_attr", 500, 999, 1 << 24)} == {ERRNO | ENOSYS}
+    assert {call(program, abi, name) for name in ("kexec_load", "unshare", "io_uring_setup")} == {ERRNO | EPERM}
+    assert call(program, abi, "clone", 0x10000000) == call(program, abi, "socket", 1 << 32 | 40) == ERRNO | EPERM
+
+
+@pytest.mark.parametrize(("abi", "header"), [("x86", "unistd_32.h"), ("x32", "unistd_x32.h")])
+def test_32_bit_numbers_are_those_of_the_kernels_headers(abi: str, header: str) -> None:
+    path = Path("/usr/include/x86_64-linux-gnu/asm", header)
+    if not path.exists():
+        pytest.skip("needs the kernel's headers")
+    rows = re.findall(r"__NR_(\w+) (?:\(__X32_SYSCALL_BIT \+ )?(\d+)", path.read_text())
+    old = {name: int(number) for name, number in rows if not 424 <= int(number) < 512 and int(number) not in (335, 336)}
+    assert len(old) > 300 and old.items() <= numbers_of(abi).items()
 
 
 @pytest.mark.parametrize("machine", MACHINES)
@@ -91,8 +121,8 @@ def test_personalities_are_those_that_containerd_allows(machine: str) -> None:
 
 
 def test_names_of_the_default_profile_exist() -> None:
-    named = {*profiles.ALWAYS.split(), *" ".join(profiles.BY_CAPABILITY.values()).split()}
-    assert named <= NUMBERS.keys()
+    named = " ".join([profiles.ALWAYS, profiles.ALWAYS_32_BIT, *profiles.BY_CAPABILITY.values()]).split()
+    assert set(named) <= {name for abi in ABIS for name in numbers_of(abi)}
 
 
 def test_new_namespaces_need_a_capability() -> None:
@@ -106,10 +136,80 @@ def test_new_namespaces_need_a_capability() -> None:
     assert run(admin, clone, (0x10000000,)) == run(admin, clone3) == run(admin, unshare) == ALLOW
 
 
-def test_foreign_architectures_and_x32_are_refused() -> None:
-    program = profiles.default_program(frozenset(), "x86_64")
-    assert run(program, 0, arch=0x40000003) == ERRNO | ENOSYS
-    assert run(program, 0x40000000) == ERRNO | ENOSYS
+@pytest.mark.parametrize(
+    ("fields", "allowed"),
+    [
+        ({}, set()),
+        ({"architectures": ["SCMP_ARCH_X86", "SCMP_ARCH_ARM"]}, {"x86"}),
+        ({"archMap": [{"architecture": "SCMP_ARCH_X86_64", "subArchitectures": ["SCMP_ARCH_X32"]}]}, {"x32"}),
+        ({"archMap": [{"architecture": "SCMP_ARCH_AARCH64", "subArchitectures": ["SCMP_ARCH_X86"]}]}, set()),
+    ],
+)
+def test_rules_apply_to_the_abis_of_a_profile_and_others_are_killed(fields: dict, allowed: set[str]) -> None:
+    program = compiled({"names": ["ptrace"], "action": "SCMP_ACT_ERRNO"}, **fields)
+    for abi in ABIS:
+        expected = (ALLOW, ERRNO | EPERM) if abi in {"x86_64", *allowed} else (KILL_PROCESS, KILL_PROCESS)
+        assert (call(program, abi, "read"), call(program, abi, "ptrace")) == expected
+    assert run(program, -1) == ALLOW
+
+
+def test_socketcall_and_ipc_follow_the_rules_for_their_operations() -> None:
+    vsock = {"names": ["socket"], "action": "SCMP_ACT_ERRNO", "args": [{"index": 0, "op": "SCMP_CMP_EQ", "value": 40}]}
+    refusals = {"names": ["connect", "shmget", "accept"], "action": "SCMP_ACT_ERRNO"}
+    program = compiled(vsock, refusals, architectures=["SCMP_ARCH_X86"])
+    assert [number for number in range(25) if call(program, "x86", "socketcall", number) != ALLOW] == [1, 3, 5]
+    assert call(program, "x86", "socketcall", 1 << 32 | 3) == call(program, "x86", "ipc", 1 << 16 | 23) == ERRNO | EPERM
+    assert call(program, "x86", "ipc", 21) == ALLOW
+    allowed = {"names": ["bind"], "action": "SCMP_ACT_ALLOW"}
+    program = compiled(allowed, architectures=["SCMP_ARCH_X86"], defaultAction="SCMP_ACT_ERRNO")
+    assert [number for number in range(25) if call(program, "x86", "socketcall", number) == ALLOW] == [2]
+    assert call(profiles.default_program(frozenset(), "x86_64"), "x86", "socketcall", 1) == ALLOW
+
+
+@pytest.mark.parametrize(
+    ("conditions", "included", "excluded"),
+    [
+        ({"caps": ["CAP_KILL"]}, True, True),
+        ({"caps": ["CAP_BPF"]}, False, False),
+        ({"caps": ["CAP_KILL", "CAP_BPF"]}, False, True),
+        ({"arches": ["arm64", "amd64"]}, True, True),
+        ({"arches": ["x86"]}, False, False),
+        ({"minKernel": "5.15"}, True, True),
+        ({"minKernel": "6.1"}, True, True),
+        ({"minKernel": "6.10"}, False, False),
+        ({"minKernel": "4.8", "arches": ["s390"]}, False, True),
+        ({}, True, False),
+    ],
+)
+def test_includes_need_all_conditions_and_excludes_any(conditions: dict, included: bool, excluded: bool) -> None:
+    program = compiled(
+        {"names": ["read"], "action": "SCMP_ACT_LOG", "includes": conditions},
+        {"names": ["write"], "action": "SCMP_ACT_LOG", "excludes": conditions},
+        capabilities=("KILL",),
+    )
+    assert (call(program, "x86_64", "read") != ALLOW, call(program, "x86_64", "write") == ALLOW) == (included, excluded)
+
+
+def test_two_tests_of_one_argument_are_alternatives() -> None:
+    args = [{"index": 0, "op": "SCMP_CMP_EQ", "value": value} for value in (1, 2)]
+    program = compiled({"names": ["read"], "action": "SCMP_ACT_ERRNO", "args": args})
+    assert [call(program, "x86_64", "read", value) for value in (1, 2, 3)] == [ERRNO | EPERM, ERRNO | EPERM, ALLOW]
+
+
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [
+        ({"names": "read"}, "names must be a list"),
+        ({"name": "write"}, "both name and names"),
+        ({"action": "SCMP_ACT_NOTIFY"}, "SCMP_ACT_NOTIFY is not supported"),
+        ({"errnoRet": ALLOW}, "errnoRet must be"),
+        ({"args": [{"index": 6, "op": "SCMP_CMP_EQ", "value": 1}]}, "index must be"),
+        ({"includes": {"minKernel": "new"}}, "minKernel must"),
+    ],
+)
+def test_an_invalid_rule_is_explained(change: dict, message: str) -> None:
+    with pytest.raises(profiles.InvalidProfile, match=message):
+        compiled({"names": ["read"], "action": "SCMP_ACT_ERRNO", **change})
 
 
 HOLDS = {
