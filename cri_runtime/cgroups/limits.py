@@ -42,6 +42,8 @@ class Limits:
     unified: Mapping[str, str] = field(default_factory=dict)
     """Files of v2 and their values, verbatim."""
     devices: tuple[DeviceRule, ...] | None = None
+    is_writable: bool = False
+    """Its processes may write to /sys/fs/cgroup, so it must exist in every hierarchy that is mounted there."""
 
     def merged(self, change: "Limits") -> "Limits":
         """These limits with those that ``change`` sets. Its zero fields change nothing."""

@@ -28,6 +28,8 @@ from cri_runtime.cgroups.v2 import V2
 
 ALWAYS = ("cpu", "cpuacct", "memory", "pids", "devices")
 """Controllers for which every container has a cgroup. cpuset and hugetlb get one only when they are limited."""
+SHOWN = (*ALWAYS, "cpuset")
+"""Controllers that are mounted in a container."""
 
 GATHER_ROUNDS = 5
 
@@ -122,7 +124,7 @@ class V1:
 
     def mounts(self) -> list[tuple[str, str, str]]:
         """See the protocol. v2 is not among them: programs that find it mounted look for their limits there."""
-        shown = [c for c in (*ALWAYS, "cpuset") if c in self._tops]
+        shown = [c for c in SHOWN if c in self._tops]
         by_top: dict[str, list[str]] = {}
         for controller in shown:
             by_top.setdefault(self._tops[controller], []).append(controller)
@@ -165,14 +167,18 @@ class V1:
             "memory_max_bytes": read_int(f"{memory}/memory.max_usage_in_bytes"),
             "memory_failures": read_int(f"{memory}/memory.failcnt"),
             "oom_kills": read_table(f"{memory}/memory.oom_control").get("oom_kill"),
-            "threads": len(read(f"{pids}/tasks").split()),
+            "threads": read_int(f"{pids}/pids.current") or 0,
             "threads_max": read_int(f"{pids}/pids.max"),
         }
         return {name: value for name, value in counters.items() if value is not None}
 
     def _wanted(self, limits: Limits) -> list[str]:
         freezer = () if self._unified else ("freezer",)  # v2 can freeze too
-        wanted = {*ALWAYS, *freezer, *(controller for controller, _, _ in v1_writes(limits))}
+        wanted = {
+            *(SHOWN if limits.is_writable else ALWAYS),
+            *freezer,
+            *(controller for controller, _, _ in v1_writes(limits)),
+        }
         return [controller for controller in self._tops if controller in wanted]
 
     def _dir(self, controller: str, path: str) -> str:

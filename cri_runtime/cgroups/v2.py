@@ -128,7 +128,7 @@ class V2:
             "memory_max_bytes": read_int(home / "memory.peak"),
             "memory_failures": events.get("max"),
             "oom_kills": events.get("oom_kill"),
-            "threads": len(read(home / "cgroup.threads").split()),
+            "threads": read_int(home / "pids.current") or len(read(home / "cgroup.threads").split()),
             "threads_max": read_int(home / "pids.max"),
         }
         return {name: value for name, value in counters.items() if value is not None}

@@ -109,6 +109,7 @@ async def _make(
     # The record comes before the cgroup, so that recovery finds everything that exists.
     durable = world.records.create(record, functools.partial(take_room, str(home)))
     limits = replace(spec.limits_of(config.linux.resources), devices=spec.device_rules(config, document["devices"]))
+    limits = replace(limits, is_writable=document["privileged"])
     try:
         document["cgroup"] = spec.joining(world.ancestors.create(record.cgroup, limits))
     except CgroupError as err:

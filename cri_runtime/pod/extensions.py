@@ -6,7 +6,7 @@ Other runtimes ignore them. A client that relies on one must first ask Version w
 import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, Literal
 
 from cri_runtime.pod.errors import InvalidConfig
 from cri_runtime.shim.reaper import MACHINES
@@ -29,6 +29,12 @@ EXACT_LOG = "dev.knarr/exact-log"
 LATE = "dev.knarr/late"
 """Container annotation: ``true`` if its writable layer or its mounts may still change before its start. The runtime
 then creates the root file system only at the start."""
+CGROUPNS = "dev.knarr/cgroupns"
+"""Container annotation: ``private`` or ``host``, its cgroup namespace. Without it, only a privileged container is in
+the node's."""
+SUBMOUNTS = "dev.knarr/submounts"
+"""Container annotation: a JSON object that says, by the path of a mount in the container, what happens to the mounts
+below its source. ``readonly`` is CRI's recursive_read_only with any propagation, and ``disabled`` leaves them out."""
 
 CONTAINER = "dev.knarr/container-spec"
 """Sandbox annotation: the settings of a container of the engine. Its user may start the container again
@@ -71,6 +77,27 @@ def has_nodes_name(config: cri.PodSandboxConfig) -> bool:
     """True if the pod is in the node's UTS namespace."""
     is_asked = config.annotations.get(UTS) == "host" and KUBELETS_LABEL not in config.labels
     return is_asked or config.linux.security_context.namespace_options.network == cri.NODE
+
+
+def cgroup_namespace(config: cri.ContainerConfig, sandbox: cri.PodSandboxConfig) -> Literal["private", "host"]:
+    """The cgroup namespace of a container. Raises InvalidConfig."""
+    default = "host" if config.linux.security_context.privileged else "private"
+    mode = default if KUBELETS_LABEL in sandbox.labels else config.annotations.get(CGROUPNS, default)
+    if mode not in ("private", "host"):
+        raise InvalidConfig(f'config.annotations["{CGROUPNS}"]', f'must be private or host, not "{mode}"')
+    return "host" if mode == "host" else "private"
+
+
+def submounts(config: cri.ContainerConfig, sandbox: cri.PodSandboxConfig) -> dict[str, str]:
+    """The value of the annotation SUBMOUNTS. Raises InvalidConfig."""
+    text = "{}" if KUBELETS_LABEL in sandbox.labels else config.annotations.get(SUBMOUNTS, "{}")
+    try:
+        modes = json.loads(text)
+    except ValueError:
+        modes = None
+    if not isinstance(modes, dict) or any(mode not in ("readonly", "disabled") for mode in modes.values()):
+        raise InvalidConfig(f'config.annotations["{SUBMOUNTS}"]', "must map paths to readonly or disabled, in JSON")
+    return modes
 
 
 @dataclass(frozen=True)

@@ -92,10 +92,11 @@ def build(
         "target": security.namespace_options.target_id,
         "oom_score_adj": resources.oom_score_adj if config.linux.HasField("resources") else None,
         "privileged": security.privileged,
+        "cgroupns": extensions.cgroup_namespace(config, sandbox),
         "lower": [str(path) for path in places.lower],
         "upper": f"{places.container}/upper",
         "work": f"{places.container}/work",
-        "mounts": _mounts(config, places, security.readonly_rootfs),
+        "mounts": _mounts(config, places, security.readonly_rootfs, extensions.submounts(config, sandbox)),
         "volumes": [os.path.normpath("/" + path.lstrip("/")) for path in image.volumes],
         "devices": _device_nodes(config),
         "userns": user_namespace(options),
@@ -193,7 +194,7 @@ def _process(
         "inheritable": raised,
         "ambient": raised,
         "no_new_privs": security.no_new_privs,
-        "seccomp": seccomp_program(security, names, machine).hex(),
+        "seccomp": seccomp_program(security, names | ambient, machine).hex(),
         "rlimits": extensions.rlimits(config.annotations),
     }
 
@@ -212,7 +213,7 @@ def seccomp_program(security: cri.LinuxContainerSecurityContext, names: frozense
         return b""
     try:
         text = decode_text(Path(reference).read_bytes())
-        return bpf.assemble(profiles.parse_profile(text), machine)
+        return bpf.assemble(profiles.parse_profile(text, names, machine, os.uname().release), machine)
     except (OSError, ValueError) as err:
         raise InvalidConfig(f"{SECURITY}.seccomp.localhost_ref", f'cannot use "{reference}": {reason(err)}') from err
 
@@ -233,9 +234,13 @@ def _pid_mode(options: cri.NamespaceOption, pod: cri.NamespaceOption) -> PidMode
     return PID_MODES[options.pid if options.pid != cri.POD else pod.pid]  # POD means: as the sandbox has it
 
 
-def _mounts(config: cri.ContainerConfig, places: Places, readonly_root: bool) -> list[Mount]:
+def _mounts(
+    config: cri.ContainerConfig, places: Places, readonly_root: bool, submounts: Mapping[str, str]
+) -> list[Mount]:
     given = [
-        _image_mount(mount, index, places) if mount.image.image else _mount(mount, index)
+        _image_mount(mount, index, places)
+        if mount.image.image
+        else _mount(mount, index, submounts.get(mount.container_path, ""))
         for index, mount in enumerate(config.mounts)
     ]
     taken = {mount["target"].rstrip("/") for mount in given}
@@ -263,7 +268,7 @@ def _image_mount(mount: cri.Mount, index: int, places: Places) -> Mount:
     return {**row, "lower": [str(layer) for layer in layers], "sub_path": mount.image_sub_path or "."}
 
 
-def _mount(mount: cri.Mount, index: int) -> Mount:
+def _mount(mount: cri.Mount, index: int, submounts: str) -> Mount:
     try:
         source = Path(mount.host_path).resolve(strict=True)
     except (OSError, RuntimeError) as err:
@@ -279,7 +284,8 @@ def _mount(mount: cri.Mount, index: int) -> Mount:
     return {
         "source": str(source),
         "target": target,
-        "readonly": "rro" if mount.recursive_read_only else "ro" if mount.readonly else "",
+        "readonly": "rro" if mount.recursive_read_only or submounts == "readonly" else "ro" if mount.readonly else "",
+        "recursive": submounts != "disabled",
         "propagation": PROPAGATION[mount.propagation],
         "idmap": bool(mount.uidMappings),
     }

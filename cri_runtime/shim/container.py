@@ -30,7 +30,7 @@ from knarr.linux.paths import Held, openat2
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from cri_runtime.shim.spec import Cgroup
+    from cri_runtime.shim.spec import Cgroup, Spec
 
 
 class Container:
@@ -108,12 +108,23 @@ class Container:
             given.container = given.processes = self.pidfd
             given.users = self.pidfd if spec["userns"] else -1
             try:
-                pid, pidfd = fork(spec, given)
+                pid, pidfd = self._fork_exec(spec, given)
             except OSError:
                 ours.close()
                 raise
         os.close(pidfd)
         return pid, ours
+
+    def _fork_exec(self, spec: "Spec", given: init.Given) -> tuple:
+        """Fork into the container's cgroup, or else into that of its first process, as runc does. A cgroup of v2 takes
+        no processes once it has enabled controllers for its children, which systemd and dockerd do. Raises OSError."""
+        try:
+            return fork(spec, given)
+        except OSError as err:
+            if err.errno not in (errno.EBUSY, errno.EOPNOTSUPP):
+                raise
+        spec["cgroup"]["directory"] = _nested_cgroup(spec["cgroup"]["directory"], self.pid)
+        return fork(spec, given)
 
     def open_terminal(self) -> tuple:
         """Open a terminal for a further process, from the container's own devpts: (master, slave). Raises OSError."""
@@ -260,16 +271,30 @@ class Container:
         return int(counts.get("oom_kill", 0)) > 0
 
 
+def _nested_cgroup(directory: str, pid: int) -> str:
+    """The directory of a process's v2 cgroup if that is below ``directory``, else ``directory``. Raises OSError."""
+    with open(f"/proc/{pid}/cgroup", "rb") as file:
+        path = os.fsdecode(file.read()).removesuffix("\n").rpartition("\n")[2]  # v2 is the last line
+    return f"{directory}/{path.partition(f'/{os.path.basename(directory)}/')[2]}"
+
+
 def _kill_all(cgroup: "Cgroup") -> None:
-    """SIGKILL all processes of a cgroup. Raises OSError."""
+    """SIGKILL all processes of a cgroup, and of the cgroups below it. Raises OSError."""
     if cgroup["directory"] and os.path.exists(cgroup["directory"] + "/cgroup.kill"):
         with open(cgroup["directory"] + "/cgroup.kill", "w") as file:
             file.write("1")
         return
-    for tasks in cgroup["tasks"][:1]:
-        with open(tasks[: -len("tasks")] + "cgroup.procs") as file:
-            for pid in file.read().split():
-                kill(int(pid))
+    top = os.path.dirname(cgroup["tasks"][0]) if cgroup["tasks"] else cgroup["directory"]
+    for directory, _, _ in os.walk(top):
+        try:
+            with open(f"{directory}/cgroup.procs") as file:
+                pids = file.read().split()
+        except OSError as err:
+            if err.errno not in (errno.ENOENT, errno.ENODEV, errno.EOPNOTSUPP):  # removed, or it has only threads
+                raise
+            continue
+        for pid in pids:
+            kill(int(pid))
     for tasks in cgroup["tasks"]:
         state = tasks[: -len("tasks")] + "freezer.state"
         if os.path.exists(state):  # a frozen process dies only when it is thawed

@@ -73,7 +73,7 @@ def run(spec: "Spec", given: Given, step: Steps) -> None:
     if is_exec:
         step("enter the container's namespaces")
         setns(given.container, linux.CLONE_NEWNS | linux.CLONE_NEWCGROUP)
-    elif not spec["privileged"]:
+    elif spec.get("cgroupns", "host" if spec["privileged"] else "private") == "private":
         step("make a cgroup namespace")
         unshare(linux.CLONE_NEWCGROUP)
 

@@ -11,9 +11,11 @@ import stat
 from collections.abc import Callable
 from contextlib import suppress
 
+from cri_runtime.linux.namespace import setns, unshare
 from cri_runtime.shim.stages import Steps
 from cri_runtime.shim.volumes import map_ids, taken_by, terminals
 from knarr.linux.constants import (
+    CLONE_NEWCGROUP,
     MNT_DETACH,
     MS_BIND,
     MS_NODEV,
@@ -106,16 +108,25 @@ def _mount_layers(spec: "Spec", user_namespace: int, step: Steps) -> int:
 
 
 def _mount_cgroups(root: int, mounts: list, flags: int) -> None:
-    """Mount the cgroup hierarchies, each ``(type, data, directory)``. One that cannot be mounted is left out."""
+    """Mount the cgroup hierarchies, each ``(type, data, directory)``. One that cannot be mounted is left out.
+
+    As with runc, v2 shows the root of the container's cgroup namespace, which may be the node's, and each hierarchy of
+    v1 shows only the container's own cgroup. A mount does that if it is made in a new cgroup namespace.
+    """
     with Held(openat2(root, "/sys/fs/cgroup", os.O_PATH)) as place:
         if len(mounts) == 1 and not mounts[0][2]:
             return mount(mounts[0][0], _here(place), mounts[0][0], flags)
         mount("tmpfs", _here(place), "tmpfs", INERT, "mode=755,size=64k")
-    with Held(openat2(root, "/sys/fs/cgroup", os.O_PATH)) as top:
+    with (
+        Held(openat2(root, "/sys/fs/cgroup", os.O_PATH)) as top,
+        Held(os.open("/proc/self/ns/cgroup", os.O_RDONLY)) as namespace,
+    ):
+        unshare(CLONE_NEWCGROUP)
         for fstype, data, directory in mounts:
             os.mkdir(directory, 0o755, dir_fd=top)
             with suppress(OSError):
                 mount(fstype, f"{_here(top)}/{directory}", fstype, flags, data)
+        setns(namespace, CLONE_NEWCGROUP)
         mount("", _here(top), "", MS_BIND | MS_REMOUNT | flags)
 
 

@@ -30,6 +30,8 @@ class Mount(TypedDict):
     readonly: Literal["", "ro", "rro"]
     """``rro``: with all mounts below it."""
     propagation: Propagation
+    recursive: NotRequired[bool]
+    """False: leave out the mounts below the source."""
     idmap: NotRequired[bool]
     """Map the ids of the files to those of the pod's user namespace."""
     lower: NotRequired[list[str]]
@@ -94,6 +96,8 @@ class Spec(TypedDict):
     oom_score_adj: int | None
     """None: leave it."""
     privileged: bool
+    cgroupns: NotRequired[Literal["private", "host"]]
+    """Whether it has a cgroup namespace of its own. If absent, it has one unless it is privileged."""
     lower: list[str]
     """The layers of its image, topmost first."""
     upper: str

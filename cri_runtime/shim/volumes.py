@@ -29,6 +29,7 @@ from knarr.linux.constants import (
 )
 from knarr.linux.mount import (
     detached,
+    make_all_readonly,
     make_readonly,
     mount,
     mount_setattr,
@@ -190,9 +191,15 @@ class Bind(Tree):
     """A file or directory of the host, mounted on a path of the container."""
 
     def __init__(
-        self, source: str, target: str, readonly: str = "", propagation: str = "private", idmap: bool = False
+        self,
+        source: str,
+        target: str,
+        readonly: str = "",
+        propagation: str = "private",
+        idmap: bool = False,
+        recursive: bool = True,
     ) -> None:
-        self.idmap = idmap
+        self.idmap, self.recursive = idmap, recursive
         self.source, self.target, self.readonly, self.propagation = source, target, readonly, propagation
 
     def describe(self) -> str:
@@ -204,7 +211,7 @@ class Bind(Tree):
         """Open the source in the host's peer group, and map the node's ids to the container's if it asks for that.
         Raises OSError: ELOOP when the source has become a link, EINVAL when its file system cannot map ids."""
         with Held(open_plain(self.source)) as source:
-            self.tree = open_tree(source)
+            self.tree = open_tree(source, self.recursive)
         if self.idmap and not RIGHTS.is_confined:
             mount_setattr(self.tree, MOUNT_ATTR_IDMAP, recursive=True, userns=user_namespace, subject=self.source)
 
@@ -216,7 +223,7 @@ class Bind(Tree):
         if self.readonly == "ro":
             make_readonly(self.tree)
         elif self.readonly == "rro":
-            mount_setattr(self.tree, MOUNT_ATTR_RDONLY, recursive=True, subject=self.target)
+            make_all_readonly(self.tree)
 
     def check(self, root: int, target: int) -> None:
         """See Tree."""
@@ -332,7 +339,8 @@ def _depth(wanted: Tree) -> int:
 def _wanted(row: "Mount") -> Tree:
     if "lower" in row:
         return ImageVolume(row["lower"], row["sub_path"], row["source"], row["target"])
-    return Bind(row["source"], row["target"], row["readonly"], row["propagation"], row.get("idmap", False))
+    idmap, recursive = row.get("idmap", False), row.get("recursive", True)
+    return Bind(row["source"], row["target"], row["readonly"], row["propagation"], idmap, recursive)
 
 
 def add(root: int, operations: list, step: Steps) -> None:

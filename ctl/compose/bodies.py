@@ -11,6 +11,7 @@ from typing import Any
 
 from ctl.compose.fields import Data
 from ctl.compose.project import Project
+from ctl.container.config import BIND_RECURSIVE
 from ctl.errors import fail
 from knarr.units import parse_duration
 
@@ -195,19 +196,25 @@ def _host(service: Data) -> Data:
     }
 
 
+def _recursion(bind: Data) -> Data:
+    """The BindOptions of a bind with ``recursive``."""
+    creates = {"CreateMountpoint": True} if bind.get("create_host_path") else {}
+    return BIND_RECURSIVE[bind.get("recursive", "enabled")] | creates
+
+
 def _mounts(project: Project, service: Data) -> Data:
-    """``Binds`` and ``Mounts``. Only ``Binds`` creates a missing directory of the host."""
+    """``Binds`` and ``Mounts``. A bind that creates its source is in ``Binds``, unless it needs ``recursive``."""
     binds, mounts = [], []
     for mount in service.get("volumes", ()):
         source, bind, volume = mount.get("source", ""), mount.get("bind", {}), mount.get("volume", {})
-        if bind.get("create_host_path"):
+        if bind.get("create_host_path") and "recursive" not in bind:
             options = ["ro" if mount.get("read_only") else "rw", bind.get("selinux"), bind.get("propagation")]
             binds.append(f"{source}:{mount['target']}:{','.join(filter(None, options))}")
             continue
         if mount["type"] == "volume" and source:
             source = project.model["volumes"][source]["name"]
         groups = {
-            "BindOptions": _renamed(bind, _table("propagation")),
+            "BindOptions": _renamed(bind, _table("propagation")) | _recursion(bind),
             "VolumeOptions": _renamed(volume, _table("nocopy:NoCopy subpath labels")),
             "TmpfsOptions": _renamed(mount.get("tmpfs", {}), _table("size:SizeBytes mode"), int),
         }

@@ -294,7 +294,11 @@ _MOUNT = {
     "read_only": _flag,
     "tmpfs": {"size": _size, "mode": _mode},
     "image": {"subpath": _text},
-    "bind": {"create_host_path": _flag, **_all(_text, "propagation selinux recursive")},
+    "bind": {
+        "create_host_path": _flag,
+        "recursive": _one_of("enabled", "disabled", "writable", "readonly"),
+        **_all(_text, "propagation selinux"),
+    },
     "volume": {"nocopy": _flag, "subpath": _text, "labels": _LABELS},
 }
 _ENDPOINT = {

@@ -43,6 +43,13 @@ HOST_CONFIG = {
     "cap_add": "CapAdd",
     "cap_drop": "CapDrop",
 }
+BIND_RECURSIVE: dict[str, dict[str, bool]] = {
+    "enabled": {},
+    "disabled": {"NonRecursive": True},
+    "writable": {"ReadOnlyNonRecursive": True},
+    "readonly": {"ReadOnlyForceRecursive": True},
+}
+"""The BindOptions for each value of ``bind-recursive``."""
 LIMITS = {
     "cpu_shares": "CpuShares",
     "cpu_period": "CpuPeriod",
@@ -199,8 +206,8 @@ def parse_mount(text: str) -> dict[str, Any]:
                 options[MOUNT_OPTIONS[key]] = _boolean(key, value)
             case "bind-propagation" | "volume-subpath" | "image-subpath":
                 options[MOUNT_OPTIONS[key]] = value
-            case "bind-recursive" if value in ("enabled", "disabled"):
-                options["NonRecursive"] = value == "disabled"
+            case "bind-recursive" if value in BIND_RECURSIVE:
+                options |= BIND_RECURSIVE[value]
             case "volume-label":
                 options.setdefault("Labels", {}).update(flags.parse_pairs([value], f"--mount {text}"))
             case "volume-driver":

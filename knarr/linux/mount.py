@@ -1,6 +1,7 @@
 """mount(2) and its newer relatives, by descriptor."""
 
 import ctypes
+import errno
 import os
 
 from knarr.linux.constants import (
@@ -11,6 +12,7 @@ from knarr.linux.constants import (
     FSCONFIG_SET_STRING,
     FSMOUNT_CLOEXEC,
     FSOPEN_CLOEXEC,
+    MOUNT_ATTR_RDONLY,
     MOVE_MOUNT_F_EMPTY_PATH,
     MOVE_MOUNT_T_EMPTY_PATH,
     MS_BIND,
@@ -94,6 +96,40 @@ def make_readonly(tree: int) -> None:
     have = os.fstatvfs(tree).f_flag
     kept = sum(flag for flag in (MS_NOSUID, MS_NODEV, MS_NOEXEC) if have & flag)  # a remount would lose them
     mount("", f"/proc/self/fd/{tree}", "", MS_BIND | MS_REMOUNT | MS_RDONLY | kept)
+
+
+def make_all_readonly(tree: int) -> None:
+    """Make the attached mount ``tree`` and all mounts below it read-only. Raises OSError."""
+    try:
+        mount_setattr(tree, MOUNT_ATTR_RDONLY, recursive=True)
+    except OSError as err:
+        if err.errno != errno.ENOSYS:
+            raise
+        _remount_all_readonly(tree)
+
+
+def _remount_all_readonly(tree: int) -> None:
+    """Before Linux 5.12: remount each mount that can be reached below ``tree``."""
+    make_readonly(tree)
+    top = os.readlink(b"/proc/self/fd/%d" % tree) + b"/"
+    with open("/proc/thread-self/mountinfo", "rb") as lines:
+        points = [line.split(b" ")[4] for line in lines]
+    for point in points:
+        for character in b" \t\n\\":
+            point = point.replace(b"\\%03o" % character, bytes([character]))
+        if not point.startswith(top):
+            continue
+        try:
+            submount = os.open(point, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
+        except (FileNotFoundError, NotADirectoryError, PermissionError):
+            continue
+        try:
+            make_readonly(submount)
+        except OSError as err:
+            if err.errno != errno.EINVAL:  # another mount covers it, so this path is not a mount point
+                raise
+        finally:
+            os.close(submount)
 
 
 class _MountAttr(ctypes.Structure):

@@ -9,9 +9,11 @@ import socket
 import time
 from contextlib import suppress
 from dataclasses import replace
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
+from cri_runtime.cgroups import detect
 from cri_runtime.engine.containers import record, settings, takeover, translate
 from cri_runtime.engine.containers.attempts import Attempts
 from cri_runtime.engine.containers.lifecycle import Lifecycle
@@ -64,11 +66,15 @@ class Containers(Lifecycle):
 
     # --- create and change
 
+    @cached_property
+    def _cgroup_version(self) -> str:
+        return detect().version
+
     async def create(
         self, name: str, config: Document, host: Document, endpoints: dict[str, Document], platform: str = ""
     ) -> tuple[Container, list[str]]:
         """Create a container; returns it, and warnings. Raises EngineError, CallFailed, OSError."""
-        host = settings.with_defaults(host)
+        host = settings.with_defaults(host, self._cgroup_version)
         settings.check_config(config)
         warnings = settings.check_host(host)
         if config["Hostname"] and host["UTSMode"]:

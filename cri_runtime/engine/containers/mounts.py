@@ -87,8 +87,8 @@ def _parse_mount(given: Document) -> Wanted:
     if kind == "bind":
         if (propagation := options.get("Propagation") or "rprivate") not in PROPAGATIONS:
             raise BadRequest(f"{invalid}invalid propagation mode: {propagation}")
-        if options.get("NonRecursive"):
-            raise Unsupported(f"{invalid}mounts below a bind mount always come along: leave bind-recursive out")
+        if options.get("ReadOnlyNonRecursive") and options.get("ReadOnlyForceRecursive"):
+            raise BadRequest(f"{invalid}ReadOnlyNonRecursive and ReadOnlyForceRecursive conflict: set only one")
         if not source.startswith("/"):
             raise BadRequest(f"{invalid}invalid mount path: '{source}' mount path must be absolute")
         if not (options.get("CreateMountpoint") or Path(source).exists()):

@@ -42,10 +42,11 @@ RESOURCES = {
 """The fields that an update may change, besides the restart policy."""
 RESTART_POLICY = {"Name": str, "MaximumRetryCount": int}
 _DRIVER = {"Name": str, "Options": Map(str)}
+_BIND = {"Propagation": str, **_all(bool, "NonRecursive CreateMountpoint ReadOnlyNonRecursive ReadOnlyForceRecursive")}
 _MOUNT = {
     **_all(str, "Type Source Target Consistency"),
     "ReadOnly": bool,
-    "BindOptions": Pointer({"Propagation": str, **_all(bool, "NonRecursive CreateMountpoint")}),
+    "BindOptions": Pointer(_BIND),
     "VolumeOptions": Pointer({"NoCopy": bool, "Labels": Map(str), "Subpath": str, "DriverConfig": Pointer(_DRIVER)}),
     "TmpfsOptions": Pointer({"SizeBytes": int, "Mode": int, "Options": [[str]]}),
 }
@@ -102,9 +103,10 @@ def completed(config: Document, image: Document, id: str) -> Document:
     return {**config, **inherited, **own, "Labels": labels, "Hostname": config["Hostname"] or id[:12]}
 
 
-def with_defaults(host: Document) -> Document:
+def with_defaults(host: Document, cgroup_version: str = "v2") -> Document:
     """A HostConfig with Docker's defaults in the fields that are empty."""
-    defaults = {"IpcMode": "private", "CgroupnsMode": "private", "ShmSize": SHM_BYTES, "Runtime": "knarr"}
+    cgroupns = "host" if cgroup_version in ("v1", "hybrid") else "private"
+    defaults = {"IpcMode": "private", "CgroupnsMode": cgroupns, "ShmSize": SHM_BYTES, "Runtime": "knarr"}
     defaults |= {"PortBindings": {}, "ConsoleSize": [0, 0], "MemorySwap": 2 * host["Memory"]}
     return {
         **host,

@@ -1,5 +1,7 @@
 """Translates a container's settings to CRI's messages. Pure."""
 
+import json
+import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -78,7 +80,7 @@ def container_config(
         envs=[cri.KeyValue(key=name, value=value.encode()) for name, equals, value in pairs if equals],
         CDI_devices=[cri.CDIDevice(name=name) for each in host["DeviceRequests"] or () for name in cdi_names(each)],
         labels=_labels(container),
-        annotations=_annotations(host),
+        annotations=_annotations(host, mounts),
         log_path="" if host["LogConfig"]["Type"] == "none" else LOG_NAME,
         stdin=settings["OpenStdin"],
         stdin_once=settings["StdinOnce"],
@@ -114,7 +116,7 @@ def _namespaces(host: Document, wiring: Wiring) -> cri.NamespaceOption:
     )
 
 
-def _annotations(host: Document) -> dict[str, str]:
+def _annotations(host: Document, mounts: Sequence[Mount]) -> dict[str, str]:
     size, files = log_limits(host)
     annotations = {
         **(host["Annotations"] or {}),
@@ -122,9 +124,23 @@ def _annotations(host: Document) -> dict[str, str]:
         extensions.INIT: "true" if host["Init"] else "",
         extensions.LATE: "true",  # the last attempt's layer, a tmpfs and copied files arrive before the start
         extensions.EXACT_LOG: "true",
+        extensions.CGROUPNS: host["CgroupnsMode"],
+        extensions.SUBMOUNTS: json.dumps(_submounts(host, mounts)),
         extensions.LOG_LIMITS: f"{size}:{files}" if size else "",
     }
     return {key: value for key, value in annotations.items() if value}
+
+
+def _submounts(host: Document, mounts: Sequence[Mount]) -> dict[str, str]:
+    """The annotation SUBMOUNTS. The mounts below a read-only mount are read-only, unless its BindOptions opt out."""
+    modes = {mount.target: "readonly" for mount in mounts if mount.readonly}
+    for given in host["Mounts"] or ():
+        options, target = given["BindOptions"] or {}, os.path.normpath("/" + given["Target"].lstrip("/"))
+        if options.get("NonRecursive"):
+            modes[target] = "disabled"
+        elif options.get("ReadOnlyNonRecursive"):
+            modes.pop(target, None)
+    return modes
 
 
 def cdi_names(request: Document) -> list[str]:

@@ -13,7 +13,7 @@ from cri_runtime.engine.runtime import Runtime
 from cri_runtime.linux.namespace import unshare
 from knarr.linux.archives import pack, unpack
 from knarr.linux.constants import CLONE_NEWNS, MS_PRIVATE, MS_REC
-from knarr.linux.mount import make_readonly, mount, move_mount, open_tree
+from knarr.linux.mount import make_all_readonly, make_readonly, mount, move_mount, open_tree
 from knarr.linux.overlay import mount_layers, mount_overlay
 from knarr.linux.paths import Held, ensure, openat2
 from knarr.linux.trees import remove_tree
@@ -79,7 +79,7 @@ def _bind(root: int, source: str, target: str, readonly: bool) -> None:
         with Held(ensure(root, target, is_file=is_file)) as point:
             move_mount(tree, point, target)
         if readonly:
-            make_readonly(tree)
+            make_all_readonly(tree)
 
 
 def fill_volumes(spec: dict[str, Any], volumes: Sequence[tuple[str, str]]) -> None:

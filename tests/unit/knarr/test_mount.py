@@ -61,3 +61,23 @@ def test_pivot_root_leaves_nothing_of_the_old_root(tmp_path: Path) -> None:
         assert not any(Path("/").iterdir())
 
     in_child(work)
+
+
+@pytest.mark.parametrize("has_mount_setattr", [True, False])
+def test_make_all_readonly_reaches_every_mount_below(tmp_path: Path, has_mount_setattr: bool) -> None:
+    def missing(*args: object, **options: object) -> None:
+        raise OSError(errno.ENOSYS, "before Linux 5.12")
+
+    def work() -> None:
+        private_mounts()
+        if not has_mount_setattr:
+            mount.mount_setattr = missing
+        for name in ("top", "top/hidden/below", "top/hidden", "top/a b\\040", "top/a b\\040/deep", "topmost"):
+            (tmp_path / name).mkdir(parents=True, exist_ok=True)
+            mount.mount("tmpfs", str(tmp_path / name), "tmpfs", c.MS_NOEXEC, "size=64k")
+        mount.make_all_readonly(os.open(tmp_path / "top", os.O_PATH))
+        for path in (tmp_path / "top", *(tmp_path / "top").rglob("*")):
+            assert os.statvfs(path).f_flag & (os.ST_RDONLY | os.ST_NOEXEC) == os.ST_RDONLY | os.ST_NOEXEC, path
+        (tmp_path / "topmost/file").touch()
+
+    in_child(work)

@@ -1,0 +1,174 @@
+"""Cgroup namespaces, and containers that create cgroups of their own. Most need cgroup v2: ``make test-guest``."""
+
+import io
+import os
+import shutil
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from cri_runtime.cgroups import detect
+
+TOP = Path("/sys/fs/cgroup")
+IS_V2 = (TOP / "cgroup.subtree_control").exists()
+needs_v2 = pytest.mark.skipif(not IS_V2, reason="needs cgroup v2 as the only hierarchy")
+PATIENCE_S = 60 * int(os.environ.get("KNARR_TEST_PATIENCE", "1"))
+SECOND = 10**9
+SLEEP = ["sleep", "6000"]
+NESTING = """
+cd /sys/fs/cgroup
+for top in $(test -e cgroup.procs && echo . || echo cpu* memory pids); do
+    mkdir -p $top/first $top/other/deep
+    case $top in cpuset) continue; esac
+    echo $$ >$top/first/cgroup.procs
+done
+test -e cgroup.procs && echo +memory +pids >cgroup.subtree_control
+move='for top in . cpu cpuacct memory pids; do echo $$ >$top/other/deep/cgroup.procs; done'
+sh -c "$move; : >/ready; exec sleep 6001" &
+exec sleep 6000
+"""
+"""Moves both of its processes into nested cgroups. On v2 it then enables controllers, so its own takes no process."""
+
+
+def output(container, *command):
+    code, text = container.exec_run(list(command))
+    assert code == 0, text
+    return text.decode().strip()
+
+
+def health(container):
+    container.reload()
+    assert container.status == "running", container.logs()
+    return container.attrs["State"]["Health"]["Status"]
+
+
+def check(*command):
+    return {"test": ["CMD", *command], "interval": SECOND // 5, "timeout": PATIENCE_S * SECOND, "retries": 10**6}
+
+
+def cgroup_of(container):
+    """The path of a container's cgroup, from that of its first process."""
+    container.reload()
+    lines = Path(f"/proc/{container.attrs['State']['Pid']}/cgroup").read_text().splitlines()
+    return "/".join(
+        lines[-1 if IS_V2 else [":pids:" in line for line in lines].index(True)].split(":")[2].split("/")[:3]
+    )
+
+
+@pytest.mark.parametrize("privileged", [False, True])
+@pytest.mark.parametrize("mode", [None, "private", "host"])
+def test_cgroup_namespace_modes(client, mode, privileged):
+    container = client.containers.run(
+        "busybox", SLEEP, cgroupns=mode, privileged=privileged, network_mode="none", detach=True
+    )
+    expected = mode or ("private" if IS_V2 else "host")
+    assert container.attrs["HostConfig"]["CgroupnsMode"] == expected
+    namespaces = output(container, "sh", "-c", "readlink /proc/1/ns/cgroup; readlink /proc/self/ns/cgroup").split()
+    assert namespaces[0] == namespaces[1]
+    assert (namespaces[0] == str(Path("/proc/self/ns/cgroup").readlink())) == (expected == "host")
+    directory = "/sys/fs/cgroup" if IS_V2 else "/sys/fs/cgroup/pids"
+    if IS_V2 and expected == "host":
+        assert cgroup_of(container).split("/")[1] in output(container, "ls", directory).split()
+        return
+    assert output(container, "find", "/sys/fs/cgroup", "-path", f"{directory}/*", "-type", "d") == ""
+    assert "1" in output(container, "cat", f"{directory}/cgroup.procs").split()
+    assert (container.exec_run(["mkdir", f"{directory}/inner"]).exit_code == 0) == privileged
+    assert detect().children(cgroup_of(container)) == ["inner"] * privileged
+
+
+@pytest.mark.parametrize("pid_mode", [None, "host"])
+def test_the_lifecycle_covers_nested_cgroups(client, eventually, pid_mode):
+    options = {"privileged": True, "cgroupns": "private", "network_mode": "none", "pid_mode": pid_mode, "detach": True}
+    container = client.containers.run("busybox", ["sh", "-c", NESTING], **options)
+    eventually(lambda: any(change["Path"] == "/ready" for change in container.diff() or ()), PATIENCE_S)
+    cgroups, path = detect(), cgroup_of(container)
+    assert cgroups.children(path) == ["first", "other"]
+    assert not [*TOP.glob("first"), *TOP.glob("*/first")]
+    assert output(container, "cat", "/proc/self/cgroup").endswith("0::/first" if IS_V2 else ":/")
+    pids = cgroups.pids(path)
+    assert sorted(int(row[1]) for row in container.top()["Processes"]) == sorted(pids)
+    assert container.stats(stream=False, one_shot=True)["pids_stats"]["current"] == 2 == len(pids)
+    container.update(mem_limit="200m", memswap_limit="200m")
+    container.pause()
+    assert cgroups.is_frozen(path)
+    if IS_V2:
+        eventually(lambda: "frozen 1" in Path(f"{TOP}{path}/other/deep/cgroup.events").read_text())
+    container.unpause()
+    container.stop(timeout=0)
+    eventually(lambda: not cgroups.pids(path))
+    container.remove()
+    assert not [*TOP.glob(path[1:]), *TOP.glob(f"*{path}")]
+
+
+@pytest.fixture
+def host_programs(client, only_busybox_stays):
+    """Options for a privileged container that runs the host's programs. The host's root cgroup must stay as it is."""
+    archive = io.BytesIO()
+    with tarfile.open(fileobj=archive, mode="w") as tar:
+        for name in ("/bin", "/sbin", "/lib", "/lib64", "/etc/passwd", "/etc/group", "/etc/os-release"):
+            if os.path.lexists(name):
+                tar.add(name, recursive=False)
+    client.api.import_image_from_data(archive.getvalue(), repository="programs")
+    client.containers.run("busybox", "true", network_mode="none")  # the runtime has set up its own cgroup now
+
+    def root_cgroup():
+        children = {child.name for child in TOP.iterdir() if child.is_dir()}
+        own = [Path(f"/proc/{pid}/cgroup").read_text() for pid in (1, 2, os.getpid())]
+        return children, own, (TOP / "cgroup.subtree_control").read_text()
+
+    before = root_cgroup()
+    yield {
+        "image": "programs",
+        "volumes": ["/usr:/usr:ro"],
+        "tmpfs": {"/run": "exec", "/tmp": "", "/var/lib/docker": "exec,dev"},
+        "environment": {"container": "docker"},
+        "privileged": True,
+        "network_mode": "none",
+        "detach": True,
+    }
+    assert root_cgroup() == before
+
+
+@needs_v2
+@pytest.mark.skipif(not Path("/usr/lib/systemd/systemd").exists(), reason="needs systemd")
+def test_systemd_in_a_container(client, host_programs, eventually):
+    unit = "[Unit]\\nDefaultDependencies=no\\n[Service]\\nExecStart=sleep 6000\\nMemoryMax=64M\\n"
+    script = f"""mkdir -p /etc/systemd/system; printf '{unit}' >/etc/systemd/system/idle.service
+        exec /usr/lib/systemd/systemd --unit=idle.service"""
+    is_active = check("systemctl", "is-active", "idle.service")
+    container = client.containers.run(command=["sh", "-c", script], healthcheck=is_active, **host_programs)
+    eventually(lambda: health(container) == "healthy", PATIENCE_S)
+    path = cgroup_of(container)
+    assert Path(f"{TOP}{path}/system.slice/idle.service/memory.max").read_text() == f"{64 << 20}\n"
+    assert output(container, "cat", "/proc/self/cgroup") == "0::/init.scope"
+    container.kill()
+    container.remove()
+    assert not Path(f"{TOP}{path}").exists()
+
+
+@needs_v2
+@pytest.mark.skipif(not shutil.which("dockerd"), reason="needs dockerd: make test-machine")
+def test_dockerd_in_a_container(client, host_programs, eventually):
+    script = """cd /sys/fs/cgroup; mkdir init
+        until xargs -rn1 <cgroup.procs >init/cgroup.procs; echo +cpu +memory +pids >cgroup.subtree_control; do :; done
+        exec dockerd --iptables=false --bridge=none --storage-driver=vfs"""
+    container = client.containers.run(
+        command=["sh", "-c", script], healthcheck=check("test", "-S", "/var/run/docker.sock"), **host_programs
+    )
+    eventually(lambda: health(container) == "healthy", PATIENCE_S)
+    output(container, "sh", "-c", "tar -c /bin /lib /lib64 | docker import - inner")
+    flags = [
+        "--detach",
+        "--volume=/usr:/usr:ro",
+        "--network=none",
+        "--memory=64m",
+        "--security-opt=apparmor=unconfined",
+    ]
+    inner = output(container, "docker", "run", *flags, "inner", *SLEEP).split()[-1]
+    path = cgroup_of(container)
+    assert Path(f"{TOP}{path}/docker/{inner}/memory.max").read_text() == f"{64 << 20}\n"
+    assert output(container, "cat", "/proc/self/cgroup") == "0::/init"
+    assert output(container, "docker", "exec", inner, "echo", "inside") == "inside"
+    container.remove(force=True)
+    assert not Path(f"{TOP}{path}").exists()
