@@ -1,5 +1,6 @@
-"""Replaces files atomically: a reader, or a restart after a crash, finds the old content or the new."""
+"""Replaces files atomically and durably: after a crash or a power cut, a reader finds the old content or the new."""
 
+import errno
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -10,10 +11,11 @@ DRAFT_SUFFIX, SHARED_DRAFT_PREFIX = ".new", ".new-"
 
 
 @contextmanager
-def replacing(path: Path, mode: int = 0o666, *, durable: bool = False, shared: bool = False) -> Iterator[BinaryIO]:
+def replacing(path: Path, mode: int = 0o666, *, durable: bool = True, shared: bool = False) -> Iterator[BinaryIO]:
     """Open a draft beside ``path``, and rename it to ``path`` if the block succeeds. Raises OSError.
 
-    The umask applies to ``mode``. ``durable``: the new file survives a power failure, which takes two fsyncs.
+    The umask applies to ``mode``. ``durable``: the new file survives a power cut, which takes two fsyncs. Turn it off
+    only for a file that means nothing after a reboot, and whose readers accept that it is empty or truncated then.
     ``shared``: others may write into the directory at the same time, so the draft gets a hidden, random name.
     """
     draft = path.with_name(SHARED_DRAFT_PREFIX + os.urandom(8).hex()) if shared else path.with_suffix(DRAFT_SUFFIX)
@@ -23,7 +25,7 @@ def replacing(path: Path, mode: int = 0o666, *, durable: bool = False, shared: b
             yield file
             if durable:
                 file.flush()
-                os.fsync(fd)
+                fsync(fd)
         draft.replace(path)
     except BaseException:
         with suppress(OSError):
@@ -34,7 +36,7 @@ def replacing(path: Path, mode: int = 0o666, *, durable: bool = False, shared: b
 
 
 def replace_file(
-    path: Path, content: str | bytes, mode: int = 0o666, *, durable: bool = False, shared: bool = False
+    path: Path, content: str | bytes, mode: int = 0o666, *, durable: bool = True, shared: bool = False
 ) -> None:
     """Replace ``path`` by ``content``; text becomes UTF-8. See ``replacing``. Raises OSError."""
     with replacing(path, mode, durable=durable, shared=shared) as file:
@@ -53,10 +55,31 @@ def remove_durably(path: Path) -> None:
     sync_directory(path.parent)
 
 
+def make_directory(path: Path, mode: int = 0o777) -> None:
+    """Create a directory and its missing parents durably, unless it exists. Raises OSError."""
+    if not path.is_dir():
+        if not path.parent.exists():
+            make_directory(path.parent)
+        path.mkdir(mode, exist_ok=True)
+        sync_directory(path.parent)
+
+
 def sync_directory(path: Path) -> None:
     """Make new, renamed and removed names in a directory durable. Raises OSError."""
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(fd)
+        fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    except PermissionError:  # a drop box: the user may write to it, but not open it
+        return
+    try:
+        fsync(fd)
     finally:
         os.close(fd)
+
+
+def fsync(fd: int) -> None:
+    """fsync(2), where the file system has it: some shared directories of virtual machines do not. Raises OSError."""
+    try:
+        os.fsync(fd)
+    except OSError as err:
+        if err.errno not in (errno.EINVAL, errno.ENOTSUP):
+            raise

@@ -7,6 +7,24 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 
+class NewerFormat(Exception):
+    """A record has a format that only a later release can read. It is intact, so it must not be treated as damaged."""
+
+
+def check_version(row: Any, supported: int, source: object) -> None:
+    """Check the field ``version`` of a record from ``source``. Without it, a record has version 1.
+
+    Raises NewerFormat, and TypeError if ``row`` is not a record.
+    """
+    if not isinstance(row, Mapping):
+        raise TypeError("not a JSON object")
+    if (version := row.get("version", 1)) > supported:
+        raise NewerFormat(
+            f"{source} was written by a newer release of knarr (format version {version}; this release reads up to "
+            f"{supported}): install that release again. Nothing was changed or deleted"
+        )
+
+
 def from_stored(cls: type[T], row: Mapping[str, Any]) -> T:
     """An instance of a dataclass. Fields that only a later version has are ignored, so that users can go back.
 

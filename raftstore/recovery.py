@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
+from knarr.files import make_directory
 from raftstore.config import Config
 from raftstore.errors import MemberRemoved, StorageError
 from raftstore.membership import encode_context
@@ -31,7 +32,7 @@ def lock_directory(data_dir: Path, resources: ExitStack) -> Path:
         )
     try:
         for part in ("wal", "db"):
-            (directory / part).mkdir(parents=True, exist_ok=True, mode=0o700)
+            make_directory(directory / part, 0o700)
         fd = os.open(directory / "LOCK", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError as err:
         raise StorageError(f"cannot use --data-dir {data_dir}: {err.strerror}") from err

@@ -5,9 +5,11 @@ file per key below ``root``. A record is valid only while its layer is in the st
 layers of :meth:`BuildCache.digests`.
 """
 
+import asyncio
 import json
 import os
 import secrets
+import time
 from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -20,8 +22,9 @@ from cri_runtime.images.digest import Digest
 from cri_runtime.images.errors import ImageError
 from cri_runtime.images.locks import KeyedLocks
 from cri_runtime.images.manifest import Descriptor, dump, parse_descriptor
-from knarr.files import replace_file
+from knarr.files import make_directory, replace_file, sync_directory
 from knarr.linux.rights import RIGHTS
+from knarr.linux.syncing import sync_tree
 from knarr.linux.trees import disk_usage, remove_tree
 
 
@@ -36,12 +39,12 @@ class Record:
 
 
 class BuildCache:
-    """The records below one directory. They are not fsynced, since losing one only costs time."""
+    """The records below one directory. They are durable, except for the notes that explain a cache miss."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
         self._notes = root / "notes"
-        self._notes.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_directory(self._notes, 0o700)
 
     @staticmethod
     def key(*parts: Any) -> str:
@@ -74,7 +77,7 @@ class BuildCache:
         except (OSError, ValueError):
             before = {}
         if before != parts:
-            replace_file(path, dump(dict(parts)), shared=True)
+            replace_file(path, dump(dict(parts)), durable=False, shared=True)
         return before if isinstance(before, dict) else {}
 
     def touch(self, key: str) -> None:
@@ -106,13 +109,14 @@ class BuildCache:
         for path in [*self._root.iterdir(), *self._notes.iterdir()]:
             if path.is_file() and (not among or path.name in among):
                 path.unlink(missing_ok=True)
+        sync_directory(self._root)
 
 
 class CacheMounts:
     """The directories of ``RUN --mount=type=cache``, which persist between builds."""
 
     def __init__(self, root: Path) -> None:
-        root.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_directory(root, 0o700)
         self._root = root
         self._locks = KeyedLocks()
         self._used: Counter[str] = Counter()
@@ -135,12 +139,17 @@ class CacheMounts:
                 await stack.enter_async_context(self._locks(name))
             self._used[name] += 1
             stack.callback(self._used.subtract, [name])
-            yield self._directory(name, mount)
+            began_ns = time.time_ns()
+            path = self._directory(name, mount)
+            try:
+                yield path
+            finally:  # later builds would trust the empty files that a power cut leaves
+                await asyncio.to_thread(sync_tree, path, began_ns)
 
     def _directory(self, name: str, mount: RunMount) -> Path:
         path = self._root / name
         if not path.exists():
-            path.mkdir()
+            make_directory(path)
             os.chown(path, *RIGHTS.owner(mount.uid, mount.gid))
             path.chmod(mount.mode)
         os.utime(path)
@@ -156,6 +165,7 @@ class CacheMounts:
         for path in [*self._root.iterdir()]:
             if not self._used[path.name] and (not among or path.name in among):
                 gone = path.rename(self._root / f"gone-{secrets.token_hex(8)}")  # a build may create it again meanwhile
+                sync_directory(self._root)
                 freed += disk_usage(gone)[0]
                 remove_tree(gone)
         return freed

@@ -120,7 +120,7 @@ class Performer:
         record = self._cached(step, key, {BELOW: "".join(chain[-1:]), TEXT: step.text, **files})
         if record is None:
             record = self._recorded(await asyncio.to_thread(self._write, items), diff_ids)
-            self._tools.cache.put(key, record)
+            await asyncio.to_thread(self._tools.cache.put, key, record)
         return record
 
     def _write(self, items: Items) -> WrittenLayer:
@@ -149,7 +149,7 @@ class Performer:
                 hosts, shm_bytes = tuple(self._request.hosts), self._request.shm_bytes
                 action = replace(action, network=network, environment=environment, hosts=hosts, shm_bytes=shm_bytes)
                 record = await self._run_anew(step, action, chain, diff_ids, mounts)
-                self._tools.cache.put(key, record)
+                await asyncio.to_thread(self._tools.cache.put, key, record)
             return record
 
     def _network(self, action: RunCommand) -> str:

@@ -113,8 +113,10 @@ class Stages:
         """Set the creation time to that of the first build with the same content, so that repeated builds are equal."""
         key = BuildCache.key("image", Digest.of(config.to_bytes()))
         record = self._tools.cache.get(key) if self._may_use_cache else None
-        record = record or Record(self._now)
-        self._tools.cache.put(key, record)
+        if record is None:
+            self._tools.cache.put(key, record := Record(self._now))
+        else:
+            self._tools.cache.touch(key)
         history = tuple(
             replace(entry, created=record.created) if entry.created == EPOCH else entry for entry in config.history
         )

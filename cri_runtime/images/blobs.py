@@ -23,7 +23,7 @@ from cri_runtime.images import leftovers
 from cri_runtime.images.digest import Digest, Hasher
 from cri_runtime.images.errors import BlobNotFound, ContentMismatch, InvalidManifest
 from cri_runtime.images.manifest import MANIFEST_BYTES_MAX
-from knarr.files import sync_directory
+from knarr.files import make_directory, sync_directory
 
 ALGORITHMS = ("sha256", "sha512")
 PARTIAL_AGE_S_MAX = 24 * 3600
@@ -119,7 +119,7 @@ class BlobStore:
         self._partial.mkdir(exist_ok=True, mode=0o700)
         self._expire_partial()
         for algorithm in ALGORITHMS:
-            (self._blobs / algorithm).mkdir(parents=True, exist_ok=True, mode=0o700)
+            make_directory(self._blobs / algorithm, 0o700)
 
     def path(self, digest: Digest) -> Path:
         """The path of the blob, whether it exists or not."""

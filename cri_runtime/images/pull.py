@@ -337,7 +337,7 @@ class Puller:
             if number:
                 await begun[number - 1].wait()
             await self._store.snapshots.ensure(
-                layer.digest, config.diff_ids[number], chain[: number + 1], below, begun[number].set
+                layer.digest, config.diff_ids[number], chain[: number + 1], below, begun[number].set, verify=True
             )
             done[number].set()
 

@@ -4,11 +4,12 @@ On disk below ``root``::
 
     snapshots/<key>/        the unpacked layer, an overlayfs lower directory; key: the chain id's first 128 bits,
                             because all lowerdir= paths of one mount must fit a page
-    snapshots/<key>.json    chain id, parent, diff id, bytes and inodes; written before the directory appears
+    snapshots/<key>.json    chain id, diff id, bytes and inodes; written when the directory is durable
     unpacking/<random>/     layers that are being unpacked; emptied at start
 
-A snapshot appears by rename, so it is complete or absent. It is not fsynced, but its blob is: if a power cut damages a
-snapshot, it can be unpacked again.
+A snapshot is synced and then appears by rename, so it is complete or absent, also after a power cut. Earlier releases
+did not sync. Their snapshots are checked by the size of their files before the first use, and compared with their blobs
+by the next pull. A pull checks the sizes in other snapshots too, once per process. Damage is repaired from the blob.
 """
 
 import asyncio
@@ -19,15 +20,20 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
+from cri_runtime.finishing import to_its_end
 from cri_runtime.images import leftovers
 from cri_runtime.images.blobs import BlobStore
 from cri_runtime.images.digest import Digest
 from cri_runtime.images.errors import ContentMismatch
 from cri_runtime.images.layer import LayerReader
 from cri_runtime.images.locks import KeyedLocks
+from cri_runtime.images.repair import file_bytes, repair
 from cri_runtime.images.unpack import Limits, Usage, unpack
 from cri_runtime.images.workers import Below, Job, WorkerLost, Workers
+from knarr.files import make_directory, replace_file, sync_directory
+from knarr.linux.syncing import sync_tree
 from knarr.linux.trees import remove_tree
+from knarr.stored import from_stored
 
 log = logging.getLogger(__name__)
 
@@ -44,6 +50,10 @@ class Snapshot:
     diff_id: Digest
     size_bytes: int
     inodes: int
+    is_synced: bool = False
+    """False if an earlier release has unpacked it."""
+    file_bytes: int | None = None
+    """The size of its regular files on disk. Unlike ``size_bytes`` it omits files that the layer itself replaces."""
 
 
 Begun = Callable[[], None]
@@ -70,9 +80,10 @@ class Snapshots:
         """While their ``working()`` is active, layers are unpacked in parallel processes."""
         self._locks = KeyedLocks()
         self._known: dict[Digest, Snapshot] = {}
+        self._checked: set[Digest] = set()  # those whose files this process has found to have the right size
         self.fresh: set[Digest] = set()
         """Chain ids unpacked since the owner last cleared this set. :meth:`sweep` keeps them."""
-        self._dir.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_directory(self._dir, 0o700)
         leftovers.clear(self._unpacking)
         _remove_trees(p for p in self._dir.iterdir() if p.is_dir() and not p.with_suffix(".json").exists())
 
@@ -89,24 +100,48 @@ class Snapshots:
             self._known[chain_id] = snapshot
         return self._known[chain_id]
 
+    def is_usable(self, chain_id: Digest) -> bool:
+        """Whether the snapshot exists and needs no check by :meth:`ensure`."""
+        snapshot = self.get(chain_id)
+        return snapshot is not None and (snapshot.is_synced or chain_id in self._checked)
+
+    async def _is_intact(self, snapshot: Snapshot, verify: bool) -> bool:
+        """False if the snapshot must be compared with its blob."""
+        if verify and not snapshot.is_synced:
+            return False
+        if snapshot.chain_id not in self._checked and (verify or not snapshot.is_synced):
+            expected = snapshot.file_bytes if snapshot.is_synced else snapshot.size_bytes
+            if await asyncio.to_thread(file_bytes, self.path(snapshot.chain_id)) not in (expected, None):
+                return False
+            self._checked.add(snapshot.chain_id)
+        return True
+
     @staticmethod
     def _load(path: Path) -> Snapshot | None:
         try:
             body = json.loads(path.with_suffix(".json").read_bytes())
             if not path.is_dir():
                 return None
-            return Snapshot(Digest(body["chain_id"]), Digest(body["diff_id"]), body["size_bytes"], body["inodes"])
-        except (OSError, ValueError, KeyError):  # absent, or torn by a power cut: unpack again
+            digests = {name: Digest(body[name]) for name in ("chain_id", "diff_id")}
+            return from_stored(Snapshot, {**body, **digests})
+        except (OSError, ValueError, KeyError, TypeError):  # absent, or torn by a power cut: unpack again
             return None
 
     async def ensure(
-        self, layer: Digest, diff_id: Digest, chain: Sequence[Digest], below: Below = _there, begun: Begun = _unasked
+        self,
+        layer: Digest,
+        diff_id: Digest,
+        chain: Sequence[Digest],
+        below: Below = _there,
+        begun: Begun = _unasked,
+        verify: bool = False,
     ) -> Snapshot:
-        """Unpack blob ``layer`` as the top of ``chain`` (chain ids, lowest first), unless the snapshot exists.
+        """Unpack blob ``layer`` as the top of ``chain`` (chain ids, lowest first), unless the snapshot is intact.
 
         Args:
             below: returns when the layers below are unpacked. Awaited before this layer reads them.
             begun: called when unpacking has begun, or is done.
+            verify: check an existing snapshot as a pull does.
 
         To unpack the layers of an image in parallel, call this for a layer only after the layer below has begun. Then
         no layer can occupy a process while it waits for a lower layer that has none.
@@ -116,7 +151,7 @@ class Snapshots:
         chain_id = chain[-1]
         async with self._locks(chain_id):
             snapshot = self.get(chain_id)
-            if snapshot is None:
+            if snapshot is None or not await self._is_intact(snapshot, verify):
                 self.fresh.add(chain_id)
                 if self.workers.open and self._blobs.size(layer) >= _ASIDE_BYTES:
                     snapshot = await self._unpack_aside(layer, diff_id, chain, below, begun)
@@ -148,7 +183,7 @@ class Snapshots:
         try:
             async with self.workers.one() as worker:
                 usage, actual = await worker.unpack(job, below)
-            return self._install(scratch, layer, diff_id, actual, chain[-1], usage)
+            return await to_its_end(asyncio.to_thread(self._install, scratch, layer, diff_id, actual, chain[-1], usage))
         finally:
             if scratch.exists():
                 await asyncio.to_thread(_remove_trees, [scratch])
@@ -175,19 +210,25 @@ class Snapshots:
     def _install(
         self, scratch: Path, layer: Digest, diff_id: Digest, actual: Digest, chain_id: Digest, usage: Usage
     ) -> Snapshot:
-        """Move an unpacked layer to its final path. Raises ContentMismatch if its diff id is not the expected one."""
+        """Move an unpacked layer to its final path, durably. Blocks. Raises ContentMismatch if its diff id is not the
+        expected one."""
         if actual != diff_id:
             raise ContentMismatch(f"layer {layer} unpacks to {actual}, the image config says {diff_id}")
-        snapshot = Snapshot(chain_id, diff_id, usage.size_bytes, usage.inodes)
+        snapshot = Snapshot(chain_id, diff_id, usage.size_bytes, usage.inodes, True, file_bytes(scratch))
         target = self.path(chain_id)
-        record = scratch.with_suffix(".json")
-        record.write_text(json.dumps(asdict(snapshot)))
-        record.replace(target.with_suffix(".json"))
+        sync_tree(scratch)
         try:
             scratch.rename(target)
-        except OSError:  # the thread of a cancelled caller has installed the same snapshot
-            if self._load(target) is None:
+        except OSError:  # it is being verified, or the thread of a cancelled caller has installed it
+            if not target.is_dir():
                 raise
+            if count := repair(target, scratch):
+                log.warning("repaired a damaged layer", extra={"layer": layer, "entries": count})
+            sync_tree(target)
+        record = scratch.with_suffix(".json")
+        replace_file(record, json.dumps(asdict(snapshot)))
+        record.replace(target.with_suffix(".json"))
+        sync_directory(self._dir)
         return snapshot
 
     def all(self) -> Iterator[Snapshot]:
@@ -202,10 +243,12 @@ class Snapshots:
         doomed = [s for s in self.all() if s.chain_id not in keep | self.fresh and not self._locks.held(s.chain_id)]
         for snapshot in doomed:
             self._known.pop(snapshot.chain_id, None)
+            self._checked.discard(snapshot.chain_id)
             path = self.path(snapshot.chain_id)
             gone = self._unpacking / secrets.token_hex(8)
             path.rename(gone)
             path.with_suffix(".json").unlink(missing_ok=True)
+            sync_directory(self._dir)  # so that a power cut cannot bring it back without its files
             _remove_trees([gone])
         return sum(s.size_bytes for s in doomed)
 

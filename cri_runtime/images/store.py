@@ -2,7 +2,8 @@
 
 On disk below ``root``: ``catalog.json`` (images and their names), ``blobs/`` (manifests, configs and layers as
 transferred) and ``snapshots/`` (unpacked layers). An image is added in the order blobs, snapshots, catalog, and removed
-in the reverse order. So a kill at any moment leaves at worst unreferenced data, which the next sweep removes.
+in the reverse order. Each step is durable before the next, so a kill or a power cut leaves at worst unreferenced data,
+which the next sweep removes.
 """
 
 import asyncio
@@ -45,6 +46,7 @@ from cri_runtime.images.manifest import (
 from cri_runtime.images.reference import Reference, normalize
 from cri_runtime.images.snapshots import Snapshots
 from cri_runtime.images.unpack import Limits
+from knarr.files import make_directory
 
 log = logging.getLogger(__name__)
 
@@ -56,7 +58,7 @@ class ImageStore:
 
     def __init__(self, root: Path, limits: Limits | None = None) -> None:
         """Open or create the store. Raises OSError, and ValueError for a catalog of another release."""
-        root.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_directory(root, 0o700)
         self.root = root
         self.blobs = BlobStore(root)
         self.snapshots = Snapshots(root, self.blobs, limits)
@@ -423,7 +425,7 @@ class ImageStore:
         chain: list[Digest] = []
         for layer in layers:
             chain.append(layer.chain_id)
-            if self.snapshots.get(layer.chain_id) is None:
+            if not self.snapshots.is_usable(layer.chain_id):
                 await self.snapshots.ensure(layer.descriptor.digest, layer.diff_id, chain)
 
     def _artifact(self, digest: Digest) -> Artifact:

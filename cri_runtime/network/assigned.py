@@ -31,7 +31,8 @@ class AssignedNetwork:
         self._live: set[str] = set()
         self._inner: Network | None = None
         with suppress(FileNotFoundError):
-            self._use(record.read_text().strip())
+            if pod_cidr := record.read_text().strip():  # an earlier release may have left it empty in a power cut
+                self._use(pod_cidr)
 
     def _use(self, pod_cidr: str) -> Network:
         self._inner = self._make(pod_cidr)

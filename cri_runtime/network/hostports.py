@@ -107,10 +107,12 @@ class HostPorts:
         self._directory.mkdir(parents=True, exist_ok=True)
         for draft in self._directory.glob(f"*{DRAFT_SUFFIX}"):  # a crash between writing and renaming
             draft.unlink()
-        records = list(self._directory.glob("*.json"))
-        self._held = {
-            path.stem: [from_stored(HostPort, port) for port in json.loads(path.read_bytes())] for path in records
-        }
+        self._held = {}
+        for path in list(self._directory.glob("*.json")):
+            try:
+                self._held[path.stem] = [from_stored(HostPort, port) for port in json.loads(path.read_bytes())]
+            except ValueError:  # truncated by a power cut, which has also ended the sandbox
+                path.unlink()
         return [request for ports in self._held.values() for request in self._additions(ports)]
 
     def of(self, owner: str) -> list[HostPort]:
@@ -168,7 +170,7 @@ class HostPorts:
                 raise HostPortTaken(f"host port {other} is published by a container: 'ctl container ls' shows it")
 
     def _write(self, owner: str, ports: list[HostPort]) -> None:
-        replace_file(self._directory / f"{owner}.json", json.dumps([asdict(port) for port in ports]))
+        replace_file(self._directory / f"{owner}.json", json.dumps([asdict(port) for port in ports]), durable=False)
 
     def _forget(self, owner: str) -> None:
         del self._held[owner]

@@ -80,5 +80,5 @@ class Ancestors:
         return not self._cgroups.children(path) and self._cgroups.remove(path)
 
     def _save(self, ours: set[str]) -> None:
-        replace_file(self._path, json.dumps(sorted(ours)))
+        replace_file(self._path, json.dumps(sorted(ours)), durable=False)
         self._ours = ours

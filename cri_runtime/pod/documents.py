@@ -8,8 +8,8 @@ from knarr.files import replace_file
 
 
 def write_spec(home: Path, document: Spec) -> None:
-    """Write the spec atomically. Recovery discards a container without a spec as half-made."""
-    replace_file(home / "spec.json", json.dumps(document), 0o644)
+    """Write the spec atomically, and durably if the container is durable. Raises OSError."""
+    replace_file(home / "spec.json", json.dumps(document), 0o644, durable=bool(document.get("durable")))
 
 
 def read_spec(home: Path) -> Spec | None:

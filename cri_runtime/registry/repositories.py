@@ -28,7 +28,7 @@ from cri_runtime.images.digest import Digest
 from cri_runtime.images.errors import InvalidDigest
 from cri_runtime.images.locks import KeyedLocks
 from cri_runtime.registry import errors
-from knarr.files import SHARED_DRAFT_PREFIX, replace_file, sync_directory
+from knarr.files import SHARED_DRAFT_PREFIX, make_directory, replace_file, sync_directory
 
 _COMPONENT = r"[a-z0-9]+(?:(?:\.|_|__|-+)[a-z0-9]+)*"
 _NAME = re.compile(rf"{_COMPONENT}(?:/{_COMPONENT})*\Z")
@@ -41,11 +41,12 @@ class Repositories:
 
     def __init__(self, root: Path) -> None:
         """Open or create the directory. Remove blobs that no repository links to."""
+        make_directory(root)
         self.blobs = BlobStore(root)
         self.locks = KeyedLocks()
         """Locks by repository name. Held to add or remove manifests, and to decide which blobs are unused."""
         self._root = root / "repositories"
-        self._root.mkdir(parents=True, exist_ok=True, mode=0o700)  # images hold secrets, too
+        make_directory(self._root, 0o700)  # images hold secrets, too
         self._one_sweep = asyncio.Lock()
         self._spared: set[Digest] | None = None
         """Blobs linked since the current sweep began; None if there is no sweep."""
@@ -262,7 +263,7 @@ def _time(path: Path) -> float:
 
 def _write(path: Path, data: bytes) -> None:
     """Write a small file atomically and durably."""
-    path.parent.mkdir(parents=True, exist_ok=True)
+    make_directory(path.parent)
     replace_file(path, data, durable=True, shared=True)
 
 

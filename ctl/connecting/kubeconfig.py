@@ -16,7 +16,7 @@ import yaml
 
 from control.client.kubeconfig import SECTIONS, entries, merge
 from ctl.errors import CtlError
-from knarr.files import replacing
+from knarr.files import make_directory, replacing
 from knarr.text import decode_text
 
 Config = dict[str, Any]
@@ -83,7 +83,7 @@ def change(path: Path, edit: Callable[[Config], None]) -> None:
     A link stays a link, and the file keeps its mode and owner; a new one is readable by its owner alone.
     """
     path = path.resolve()
-    path.parent.mkdir(parents=True, exist_ok=True)
+    make_directory(path.parent)
     with _locked(path):
         try:
             text = decode_text(path.read_bytes())

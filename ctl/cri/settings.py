@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from ctl.errors import CtlError
+from knarr.files import make_directory, replace_file
 from knarr.text import decode_text
 
 DEFAULT_PATH = Path("/etc/crictl.yaml")
@@ -73,9 +74,9 @@ def write(path: Path, settings: Settings) -> None:
     """Write all keys. An existing file keeps its comments and order. Raises CtlError."""
     try:
         text = decode_text(path.read_bytes()) if path.exists() else ""
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.touch(mode=0o600)
-        path.write_text(changed(text, settings.rows()), encoding="utf-8")
+        make_directory(path.parent)
+        mode = path.stat().st_mode & 0o777 if path.exists() else 0o600
+        replace_file(path.resolve(), changed(text, settings.rows()), mode, shared=True)
     except OSError as err:
         raise CtlError(f"cannot write {path}: {err.strerror}") from err
 

@@ -71,6 +71,5 @@ def _change(path: str, change: Callable[[dict[str, Any]], object]) -> None:
             out.write(json.dumps(config, indent="\t", ensure_ascii=False).encode() + b"\n")
             out.flush()
             os.fchown(out.fileno(), owner.st_uid, owner.st_gid)
-            os.fsync(out.fileno())
     except OSError as err:
         raise CtlError(f"cannot keep logins in {path}: {err.strerror or err}") from err

@@ -31,6 +31,7 @@ from ctl.local.state.pki import ensure_pki, write_private
 from ctl.local.state.settings import Settings, check, flag, meant_for, node_address, read_settings, write_settings
 from ctl.parsing import cli
 from ctl.store.snapshot import partial_file, save_to
+from knarr.files import make_directory
 
 FORMAT = 1
 BACKUPS_KEPT = 10
@@ -53,7 +54,7 @@ def create(context: Context, file: Path | None) -> None:
     if file is not None:
         return _write(context, settings, file)
     try:
-        layout.backups.mkdir(mode=0o700, exist_ok=True)
+        make_directory(layout.backups, 0o700)
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
     _write(context, settings, layout.backups / time.strftime("auto-%Y%m%d-%H%M%SZ.tar", time.gmtime()))

@@ -30,6 +30,7 @@ from ctl.local.state.settings import Settings, check, flag, node_address, node_n
 from ctl.local.up import bring_up
 from ctl.parsing import cli
 from ctl.trees import set_aside
+from knarr.files import replace_file
 from knarr.rpc.tls import default_context
 
 
@@ -241,6 +242,4 @@ def _write_pair(layout: Layout, name: str, key: ec.EllipticCurvePrivateKey, cert
 
 
 def _write(layout: Layout, name: str, content: bytes) -> None:
-    path = layout.pki / name
-    path.touch(mode=0o600)
-    path.write_bytes(content)
+    replace_file(layout.pki / name, content, 0o600, shared=True)

@@ -11,6 +11,7 @@ from ctl.connecting.context import Context
 from ctl.errors import CtlError
 from ctl.parsing import cli
 from ctl.printing.table import render
+from knarr.files import sync_directory
 
 
 @cli.command()
@@ -31,6 +32,7 @@ def partial_file(file: Path) -> Iterator[Path]:
     try:
         yield partial
         partial.rename(file)
+        sync_directory(file.parent)
     except OSError as err:
         raise CtlError(f"cannot write {file}: {err.strerror or err}") from err
     finally:

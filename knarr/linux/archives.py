@@ -13,10 +13,11 @@ import tarfile
 import zlib
 from collections.abc import Generator, Iterator
 from contextlib import suppress
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import BinaryIO
 
 from knarr.linux.paths import Held, ensure, openat2
+from knarr.linux.syncing import sync_paths
 from knarr.linux.trees import remove_tree
 
 CHUNK_BYTES = 256 << 10
@@ -124,12 +125,20 @@ def _reopened(fd: int) -> str:
     return f"/proc/self/fd/{fd}"
 
 
-def unpack(root: int, directory: str, archive: BinaryIO, owner: Owner | None = None, replace: bool = False) -> None:
+def unpack(
+    root: int,
+    directory: str,
+    archive: BinaryIO,
+    owner: Owner | None = None,
+    replace: bool = False,
+    durable: bool = False,
+) -> None:
     """Unpack ``archive``, which is seekable and may be compressed, into ``directory`` beneath ``root``.
 
     An entry replaces what has its name, and directories are merged. Only with ``replace`` may a directory replace
     another kind of file, or the reverse. ``owner`` replaces that of all entries. Raises OSError, BadArchive. Nothing is
-    written if the archive is incomplete or has a name that leads out of ``directory``.
+    written if the archive is incomplete or has a name that leads out of ``directory``. ``durable``: the files survive
+    a power cut.
     """
     archive.seek(0)
     if not archive.read(1):
@@ -147,6 +156,9 @@ def unpack(root: int, directory: str, archive: BinaryIO, owner: Owner | None = N
                 if entry.isdir():
                     with suppress(NotADirectoryError, FileNotFoundError):  # a later entry has replaced it
                         _finish(openat2(root, path, _ITSELF | os.O_DIRECTORY), entry, owner)
+            if durable:
+                directories = {str(parent) for _, path in entries for parent in PurePosixPath(path).parents}
+                sync_paths(root, [*directories.union(path for entry, path in entries if not entry.issym())])
     except (tarfile.TarError, EOFError, zlib.error, OverflowError) as err:
         raise BadArchive(f"cannot read the archive: {str(err).splitlines()[0].rstrip(':')}") from err
 

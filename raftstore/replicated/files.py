@@ -15,7 +15,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-from knarr.files import replace_file, sync_directory
+from knarr.files import make_directory, replace_file, sync_directory
 from protos.knarr import raft_pb2 as pb
 from raftstore.errors import StorageError
 from raftstore.raft.types import Entry, HardState, Index
@@ -43,7 +43,7 @@ class Files:
         self._directory = directory
         self._owner = owner
         try:
-            directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+            make_directory(directory, 0o700)
             _lock(directory, resources)
             self.checkpoint = self._read_checkpoint()
             self._generation = self._last_generation()

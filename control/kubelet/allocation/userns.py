@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from knarr.files import make_directory, replace_file
 from knarr.linux.rights import RIGHTS
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
@@ -63,8 +64,8 @@ def allocate(pod_dir: Path) -> None:
     if namespace_of(pod_dir) is None:
         recorded = (_read(record) for record in pod_dir.parent.glob(f"*/{RECORD}"))
         first = free_range(pod_dir.name, {*recorded, *_ranges_of_processes()})
-        pod_dir.mkdir(parents=True, exist_ok=True)
-        (pod_dir / RECORD).write_text(f"{first}\n")
+        make_directory(pod_dir)
+        replace_file(pod_dir / RECORD, f"{first}\n")
 
 
 def namespace_of(pod_dir: Path) -> cri.UserNamespace | None:

@@ -6,12 +6,14 @@ to know its paths. The results are ordinary local PersistentVolumes.
 
 import asyncio
 import logging
+from contextlib import suppress
 from pathlib import Path
 
 from control.api import claims, meta
 from control.client import Client, Informer, WorkQueue, errors
 from control.client.events import EventRecorder, reference_to
 from control.kubelet.storage.volumes import remove_tree
+from knarr.files import make_directory, sync_directory
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.storage_v1_pb2 import StorageClass
 
@@ -79,9 +81,7 @@ class Provisioner:
         if storage_class.provisioner != claims.NODE_DISK:
             return
         volume = volume_for(claim, storage_class, self.node, self.root)
-        directory = Path(volume.spec.persistentVolumeSource.local.path)
-        await asyncio.to_thread(directory.mkdir, parents=True, exist_ok=True)
-        directory.chmod(0o777)  # containers run as any user
+        await asyncio.to_thread(_create_directory, Path(volume.spec.persistentVolumeSource.local.path))
         try:
             await self.client.create(volume)
         except errors.AlreadyExists:
@@ -93,10 +93,19 @@ class Provisioner:
         if volume is None or not self._is_refuse(volume):
             return
         await asyncio.to_thread(remove_tree, self.root / name)
+        with suppress(FileNotFoundError):
+            await asyncio.to_thread(sync_directory, self.root)
         try:
             await self.client.delete(core.PersistentVolume, name)
         except errors.NotFound:
             log.debug("volume already gone", extra={"volume": name})
+
+
+def _create_directory(path: Path) -> None:
+    """Create a volume's directory durably, before the cluster knows the volume. Blocks. Raises OSError."""
+    make_directory(path)
+    path.chmod(0o777)  # containers run as any user
+    sync_directory(path)
 
 
 def volume_for(

@@ -4,12 +4,12 @@ import json
 from pathlib import Path
 from typing import Any
 
-from knarr.files import replace_file
+from knarr.files import make_directory, replace_file
 
 
 def write_record(record: Path, content: Any) -> None:
-    """Replace a record atomically, creating its directory. Raises OSError."""
-    record.parent.mkdir(parents=True, exist_ok=True)
+    """Replace a record atomically and durably, creating its directory. Raises OSError."""
+    make_directory(record.parent)
     replace_file(record, json.dumps(content))
 
 

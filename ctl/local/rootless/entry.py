@@ -30,6 +30,7 @@ from ctl.local.state.layout import Layout
 from ctl.outside import start as outside
 from ctl.outside.plan import SHIFT
 from ctl.parsing import cli
+from knarr.files import make_directory
 from knarr.linux import constants as linux
 from knarr.linux.mount import mount, mount_sysfs
 from knarr.linux.paths import Held
@@ -103,7 +104,7 @@ def inside(layout: Layout, what: str, is_used: Callable[[], bool] | None = None)
         raise NotRoot(what)
     is_new = not layout.state_dir.exists()
     try:
-        layout.state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_directory(layout.state_dir, 0o700)
         file = os.open(layout.rootless, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err

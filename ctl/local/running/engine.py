@@ -11,6 +11,7 @@ from ctl.connecting.context import listens
 from ctl.errors import unreachable
 from ctl.local.state.errors import LabError, NotWritable
 from ctl.local.state.layout import Layout
+from knarr.files import make_directory
 
 PATIENCE_S = 60.0
 
@@ -27,7 +28,7 @@ def ensure_engine(layout: Layout, endpoint: str) -> Path:
     if endpoint.startswith("unix://") and not listens(endpoint.removeprefix("unix://")):
         raise LabError(unreachable(endpoint, "nobody listens there"))  # before creating anything
     try:
-        layout.state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_directory(layout.state_dir, 0o700)
         layout.logs.mkdir(exist_ok=True)
         log = layout.log("engine").open("ab")
     except OSError as err:

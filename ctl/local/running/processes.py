@@ -157,7 +157,7 @@ def _write_pid(path: Path, process: Process) -> None:
     A user may not write it, and on a full disk nobody can.
     """
     with suppress(OSError):
-        replace_file(path, json.dumps(asdict(process)) + "\n")
+        replace_file(path, json.dumps(asdict(process)) + "\n", durable=False)
 
 
 def find(component: Component, layout: Layout) -> Process | None:

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 
 from ctl.local.state.errors import NotWritable
 from ctl.local.state.layout import Layout
+from knarr.files import make_directory
 
 REMINDER_S = 25.0
 """After how long a command says what it waits for."""
@@ -37,7 +38,7 @@ def exclusive(layout: Layout) -> Iterator[None]:
     """Hold the lock of the state directory during the block; first wait for other holders. Raises NotWritable."""
     is_new = not layout.state_dir.exists()
     try:
-        layout.state_dir.mkdir(mode=0o755, parents=True, exist_ok=True)
+        make_directory(layout.state_dir, 0o755)
         lock = os.open(layout.lock, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err

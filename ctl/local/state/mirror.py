@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
+from knarr.files import replace_file
 
 TEMPLATE = """# How the node runtime reaches registries: one table per registry. Loopback ones need none.
 #
@@ -45,8 +46,9 @@ def write_registries(layout: Layout, settings: Settings) -> None:
     name, local = name_of(settings.mirror), f"http://{settings.address('registry')}"
     table = f'["{name}"]\nmirrors = ["{local}"]\n'
     if not layout.registries.exists() or layout.registries.read_bytes() == TEMPLATE.encode():
-        layout.registries.touch(mode=0o600)  # people write passwords into it
-        layout.registries.write_text(f"{TEMPLATE}\n{table}" if settings.mirror else TEMPLATE)
+        if settings.mirror or not layout.registries.exists():
+            text = f"{TEMPLATE}\n{table}" if settings.mirror else TEMPLATE
+            replace_file(layout.registries, text, 0o600)  # people write passwords into it
     elif settings.mirror and local not in _mirrors(layout, name):
         raise LabError(f"{layout.registries} sends nothing to the mirror of {name}: add to it\n{table}")
 

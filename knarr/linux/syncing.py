@@ -1,0 +1,98 @@
+"""Makes many files durable at once: an unpacked layer, an extracted archive.
+
+fsync(2) of each file waits only for these files. syncfs(2) waits for everything that any process has written to the
+file system, but is about three times as fast for thousands of small files. So syncfs is used only for large trees, and
+only while little other data is waiting for the disk. docs/durability.md has the measurements.
+"""
+
+import errno
+import os
+import stat
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+
+from knarr.files import fsync
+from knarr.linux.libc import syscall
+from knarr.linux.paths import Held, openat2
+
+MANY_FILES = 200
+BYTES_PER_FSYNC = 64 << 10
+"""A disk writes about this much in the time that one more fsync takes."""
+THREADS = 16
+"""Concurrent fsyncs share journal commits and flushes of the disk's cache."""
+SYNC_FILE_RANGE_WRITE = 2
+CLOCK_TICK_NS = 2 * 10**9
+"""How far a file's timestamps may lag behind the clock, on the coarsest file system."""
+
+
+def sync_tree(top: Path, changed_since_ns: int = 0) -> None:
+    """Make a directory and all below it durable, or only what has changed since a time. Blocks. Raises OSError."""
+    with Held(os.open(top, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as root:
+        try:
+            changed = {
+                path: info
+                for path, info in walk(top)
+                if info.st_ctime_ns >= changed_since_ns - CLOCK_TICK_NS and not stat.S_ISLNK(info.st_mode)
+            }
+        except OSError:  # the tree is too deep for paths, may not be read, or is changing
+            syscall("syncfs", root, subject=str(top))
+            return
+        own_bytes = sum(info.st_size for info in changed.values())
+        if len(changed) >= MANY_FILES and _unwritten_bytes() - own_bytes < len(changed) * BYTES_PER_FSYNC:
+            syscall("syncfs", root, subject=str(top))
+        else:
+            sync_paths(root, [*changed, "."])
+
+
+def sync_paths(root: int, paths: Sequence[str]) -> None:
+    """Make the files and directories at ``paths`` durable. They are resolved beneath ``root``, which may be that of a
+    running container. Other kinds of files, and those that are gone, are skipped. Blocks. Raises OSError."""
+    _apply(_start_writing, root, paths)
+    if len(paths) < MANY_FILES:
+        _apply(fsync, root, paths)
+        return
+    with ThreadPoolExecutor(THREADS, "sync") as pool:
+        for share in [pool.submit(_apply, fsync, root, paths[first::THREADS]) for first in range(THREADS)]:
+            share.result()
+
+
+def walk(top: Path) -> Iterator[tuple[str, os.stat_result]]:
+    """The relative path and the lstat of everything below ``top``. Links are not followed. Raises OSError."""
+    directories = [""]
+    while directories:
+        directory = directories.pop()
+        with os.scandir(top / directory) as entries:
+            for entry in entries:
+                yield directory + entry.name, entry.stat(follow_symlinks=False)
+                if entry.is_dir(follow_symlinks=False):
+                    directories.append(f"{directory}{entry.name}/")
+
+
+def _apply(action: Callable[[int], None], root: int, paths: Sequence[str]) -> None:
+    for path in paths:
+        try:
+            with Held(openat2(root, path, os.O_PATH)) as handle:
+                if stat.S_IFMT(os.fstat(handle).st_mode) in (stat.S_IFREG, stat.S_IFDIR):  # never open a device
+                    with Held(os.open(f"/proc/self/fd/{handle}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)) as fd:
+                        action(fd)
+        except OSError as err:
+            if err.errno in (errno.EACCES, errno.ENAMETOOLONG, errno.EAGAIN):  # it cannot be opened
+                with Held(openat2(root, ".", os.O_RDONLY)) as fd:
+                    syscall("syncfs", fd, subject=path)
+                return
+            if err.errno not in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
+                raise
+
+
+def _start_writing(fd: int) -> None:
+    """Send a file's data to the disk without waiting, so that the fsyncs that follow find it there."""
+    with suppress(OSError):
+        syscall("sync_file_range", fd, 0, 0, SYNC_FILE_RANGE_WRITE)
+
+
+def _unwritten_bytes() -> int:
+    """How much data of the whole host is waiting for a disk."""
+    rows = (line.split() for line in Path("/proc/meminfo").read_text().splitlines())
+    return sum(int(row[1]) << 10 for row in rows if row[0] in ("Dirty:", "Writeback:"))
