@@ -147,8 +147,7 @@ class Kinds:
         Raises UnknownKind, which suggests the closest name.
         """
         kind = self._names().get(text.lower())
-        if kind is None and self.ask is not None:
-            self.ask(text)
+        if kind is None and self._ask(text):
             kind = self._names().get(text.lower())
         if kind is None:
             close = self.similar(text)
@@ -162,9 +161,15 @@ class Kinds:
 
     def in_category(self, category: str) -> list[Kind]:
         """The kinds of a category such as ``all``, including custom kinds."""
-        if self.ask is not None:
-            self.ask(category)
+        self._ask(category)
         return [kind for kind in self.stored() if category in kind.categories]
+
+    def _ask(self, name: str) -> bool:
+        """Call the hook for an unknown name. Returns whether there is one."""
+        hook = self.ask or (ask if self is KNOWN else None)
+        if hook is not None:
+            hook(name)
+        return hook is not None
 
     def _names(self) -> dict[str, Kind]:
         if self._by_name is None:
@@ -182,8 +187,7 @@ class Kinds:
     def message_type(self, api_version: str, kind: str) -> type[Any]:
         """The protobuf class of an apiVersion and kind, lists and transient types included. Raises UnknownKind."""
         resolved = self._message_type(api_version, kind)
-        if resolved is None and self.ask is not None:
-            self.ask(f"{kind}.{api_version.partition('/')[0]}")
+        if resolved is None and self._ask(f"{kind}.{api_version.partition('/')[0]}"):
             resolved = self._message_type(api_version, kind)
         if resolved is None and kind in EVERYWHERE:
             resolved = message_class(f"{META}.{kind}")
@@ -239,3 +243,11 @@ by_kind, by_path, by_name, by_message, by_class = (
 )
 similar, in_category = KNOWN.similar, KNOWN.in_category
 message_type, object_class = KNOWN.message_type, KNOWN.object_class
+
+ask: Callable[[str], None] | None = None
+"""Assign a function to this as an alternative to ``KNOWN.ask``."""
+
+
+def age() -> int:
+    """A number that changes whenever a custom kind is defined or removed in ``KNOWN``."""
+    return KNOWN.age

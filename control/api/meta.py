@@ -120,6 +120,13 @@ def equal(one: Any, other: Any) -> bool:
     return all(_same(field, one, other) for field in facts.ordered)
 
 
+def same_content(one: Any, other: Any) -> bool:
+    """Whether two objects are equal, apart from their resourceVersion."""
+    other = copy_of(other)
+    other.metadata.resourceVersion = one.metadata.resourceVersion
+    return equal(one, other)
+
+
 def _same(field: Field, one: Any, other: Any) -> bool:
     """Whether a field means the same in two messages."""
     left, right = getattr(one, field.name), getattr(other, field.name)

@@ -32,7 +32,7 @@ def deprecations(kind: Kind) -> list[str]:
 
 def warnings_of(kind: Kind, new: Any, old: Any | None = None) -> list[str]:
     """The warnings for ``new``. ``old`` is the object that it replaces, or None if it is created."""
-    warnings = [*_bare_finalizers(new, old)] if kind.custom else []
+    warnings = [*kind.custom.unenforced, *_bare_finalizers(new, old)] if kind.custom else []
     if old is not None and old.metadata.generation == new.metadata.generation != 0:
         return warnings
     return [*warnings, *load(kind.warnings)(new, old is None)]

@@ -56,6 +56,7 @@ class Cluster:
             raise CtlError("each machine has one node: give 'nodes' or 'machines'")
         # A short path, because the paths of sockets are limited.
         self.state_dir = state_dir or Path(tempfile.mkdtemp(prefix="knarr-", dir="/tmp"))
+        self._is_temporary = state_dir is None
         self._lab: Lab | None = None
         if machines:
             from ctl.lab import lab  # not above: clusters of one machine work beside foreign packages
@@ -95,11 +96,17 @@ class Cluster:
     def close(self) -> None:
         """Stop the cluster and remove its directory. Raises CtlError if something remains."""
         if self._lab:
-            return self._lab.remove()
+            self._lab.remove()
+            return self._remove_temporary()
         try:
             self.ctl("down", "--purge")
         finally:
             give_back(self.port_offset)
+            self._remove_temporary()
+
+    def _remove_temporary(self) -> None:
+        """A directory that the caller has named keeps the files that knarr did not create."""
+        if self._is_temporary:
             shutil.rmtree(self.state_dir, ignore_errors=True)
 
     # -- using it ------------------------------------------------------------------------------------------------

@@ -10,7 +10,7 @@ import os
 import string
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from ipaddress import ip_network
 from pathlib import Path
@@ -236,8 +236,12 @@ class Lab:
                         left.append(str(err))
         if left := [*left, *(f"mount {point}" for point in sweep.mounts_below(Layout(self.directory)))]:
             raise Leftovers(left)
-        if self.directory.exists():
-            remove_tree(self.directory)
+        names = (*string.ascii_lowercase[:MACHINES_MAX], SWITCH)
+        ours = [*(self.directory / name for name in (*names, "told")), timeline.path_of(self.directory), self._file]
+        for path in (*ours, self.directory / "lock") if self.exists else ():
+            remove_tree(path)
+        with suppress(OSError):  # it has files of the user's
+            self.directory.rmdir()
 
     # -- details -------------------------------------------------------------------------------------------------
 

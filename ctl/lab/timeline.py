@@ -22,20 +22,21 @@ class Entry:
     message: str
 
 
-def _file(directory: Path) -> Path:
+def path_of(directory: Path) -> Path:
+    """The file with the time line of the lab in ``directory``."""
     return directory / "events.jsonl"
 
 
 def add(directory: Path, entry: Entry) -> None:
     """Append an entry to the time line of the lab in ``directory``."""
-    with _file(directory).open("a") as file:
+    with path_of(directory).open("a") as file:
         file.write(json.dumps(asdict(entry)) + "\n")
 
 
 def read(directory: Path) -> list[Entry]:
     """All entries, the oldest first."""
     try:
-        lines = _file(directory).read_text().splitlines()
+        lines = path_of(directory).read_text().splitlines()
     except FileNotFoundError:
         return []
     return [from_stored(Entry, json.loads(line)) for line in lines]

@@ -23,6 +23,7 @@ from ctl.connecting.context import Context
 from ctl.local.etcd import flags as etcd
 from ctl.local.machines.parcel import CAS, read_files
 from ctl.local.rootless.entry import as_root
+from ctl.local.state.contents import SCRATCH_PREFIX
 from ctl.local.state.errors import LabError, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
@@ -122,7 +123,7 @@ def restore(
                 f"there is a cluster in {layout.state_dir}, which a backup does not replace: choose another "
                 "--state-dir, or copy the volumes and backups that you need out of it, and run 'ctl down --purge'"
             )
-        with tempfile.TemporaryDirectory(dir=layout.state_dir) as scratch:
+        with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX, dir=layout.state_dir) as scratch:
             about = unpack(file, Path(scratch))
             settings = settings_of(about, node_ip or node_address(), port_offset)
             settings = check(replace(settings, store=store or "", store_prefix=asked["store_prefix"] or ""))

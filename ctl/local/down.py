@@ -14,6 +14,7 @@ from ctl.local.running import boot, docker, filters, processes, supervision, swe
 from ctl.local.running.converge import STOP_GRACE_S, Say, converge
 from ctl.local.running.engine import ensure_engine
 from ctl.local.running.ports import TEARDOWN_DEADLINE_S, check_network
+from ctl.local.state import contents
 from ctl.local.state.components import Component, components, runtime
 from ctl.local.state.errors import LabError, Leftovers
 from ctl.local.state.layout import Layout
@@ -38,8 +39,8 @@ GRACE_S_MAX = 300
 def down(context: Context, purge: bool) -> None:
     """Stop the cluster and remove what it left in the kernel: pods, network, mounts, cgroups, sockets.
 
-    The state directory stays, so that the next 'ctl up' finds every object and image again; --purge removes it. Objects
-    in an etcd cluster of yours ('ctl up --store-endpoints') stay there in any case.
+    The state directory stays, so that the next 'ctl up' finds every object and image again; --purge removes it, except
+    for files that knarr did not create. Objects in an etcd cluster of yours ('ctl up --store-endpoints') stay there.
     Containers of 'ctl container' are stopped, and stay with all that they wrote: 'ctl container start' starts them
     again, and the next 'ctl up' those with a restart policy. --purge removes them and their volumes.
     """
@@ -56,8 +57,10 @@ def down(context: Context, purge: bool) -> None:
         cli.echo(f"warning: {trouble}", err=True)
     if purge and layout.state_dir.exists():
         kept = _objects_in_etcd(layout)
-        purge_state(layout)
-        cli.echo(f"removed {layout.state_dir}{lost}")
+        if others := purge_state(layout):
+            cli.echo(f"removed knarr's files from {layout.state_dir}{lost}; kept {', '.join(others)}")
+        else:
+            cli.echo(f"removed {layout.state_dir}{lost}")
         if kept:
             cli.echo(kept)
     elif purge and boot.remove(layout):  # the user has removed the directory by hand
@@ -228,12 +231,15 @@ async def _teardown(layout: Layout, mine: Component, say: Say) -> None:
         say(f"{mine.name} could not remove everything (exit code {code}): see {layout.log(mine.name)}")
 
 
-def purge_state(layout: Layout) -> None:
-    """Remove the state directory. Raises LabError if it never had a cluster, and Leftovers if something is still
-    mounted there. Nothing is removed then."""
+def purge_state(layout: Layout) -> list[str]:
+    """Remove knarr's files, and the state directory if that leaves it empty. Returns the names of the other files.
+
+    Raises LabError if it never had a cluster, and Leftovers if something is still mounted there. Nothing is removed
+    then.
+    """
     inside = set(layout.state_dir.iterdir())
     of_entry = {layout.rootless, layout.logs} if layout.rootless in inside else set()
-    if layout.settings not in inside and inside - {layout.lock, *of_entry}:
+    if layout.settings not in inside and inside - {layout.lock, layout.upgrade_notes, *of_entry}:
         raise LabError(
             f"no cluster was ever up in {layout.state_dir}, but there is something in it: nothing was removed; "
             "is this the right --state-dir (or KNARR_STATE_DIR)?"
@@ -244,11 +250,15 @@ def purge_state(layout: Layout) -> None:
         sweep.remove_pod_logs(node.files(layout))  # the directory has the uids of these pods
     boot.remove(layout)
     docker.remove(layout)
-    # Remove the settings last, so that a failed removal can be repeated.
-    for path in (layout.run, *(inside - {layout.settings, layout.rootless}), layout.state_dir):
-        if path.exists():
-            remove_tree(path)
+    ours = set(filter(contents.is_ours, layout.state_dir.iterdir()))
+    last = (layout.settings, layout.rootless)  # so that a failed removal can be repeated
+    for path in (layout.run, *ours.difference(last), *last):
+        remove_tree(path)
     release(layout.settings)
+    if not (others := sorted(path.name for path in layout.state_dir.iterdir())):
+        with suppress(OSError):  # a mount point, or a link to the directory
+            layout.state_dir.rmdir()
+    return others
 
 
 async def forget_hollow(layout: Layout, settings: Settings) -> None:

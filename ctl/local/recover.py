@@ -17,6 +17,7 @@ from ctl.local.machines.parcel import CAS
 from ctl.local.rootless.entry import as_root
 from ctl.local.running import supervision
 from ctl.local.running.servers import client_of
+from ctl.local.state.contents import SCRATCH_PREFIX
 from ctl.local.state.errors import LabError, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
@@ -97,7 +98,7 @@ def _alone(layout: Layout, settings: Settings) -> Settings:
     """Replace the stopped member by one with the same data and no others. Raises StorageError, OSError."""
     own = f"{settings.node_name}={settings.store_peer}"
     changed = replace(settings, members=own, restored=settings.restored or not settings.began_here)
-    with tempfile.TemporaryDirectory(dir=layout.state_dir) as scratch:
+    with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX, dir=layout.state_dir) as scratch:
         snapshot, database, fresh = (Path(scratch, name) for name in ("snapshot", "database", "store"))
         database.mkdir()
         salvage(layout.state_dir / "store", snapshot, database)

@@ -2,7 +2,8 @@
 
 import asyncio
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 
 from control.api.nodes import release_of
 from ctl.connecting.context import Context
@@ -11,8 +12,10 @@ from ctl.local.machines.order import obstacles
 from ctl.local.machines.overview import Machine
 from ctl.local.rootless.entry import as_root
 from ctl.local.running import processes, supervision
+from ctl.local.running.converge import prepare
 from ctl.local.running.filters import warned_of
-from ctl.local.running.upgrade import superseded
+from ctl.local.running.upgrade import renew, superseded
+from ctl.local.state import notes
 from ctl.local.state.components import Component, components
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
@@ -41,7 +44,8 @@ def upgrade(context: Context, force: bool) -> None:
     one is being upgraded, the others refuse.
 
     Components restart one by one, each when the one before is healthy. If one fails, the upgrade stops there: running
-    it again goes on.
+    it again goes on. On a host that runs only containers, only the runtime is replaced. At the end, the changes that
+    may affect you are listed.
     """
     began, layout = time.monotonic(), context.layout
     if stale := ours.stale():
@@ -52,20 +56,47 @@ def upgrade(context: Context, force: bool) -> None:
         running = [each for each in components(layout, settings) if processes.find(each, layout)]
         if not running:
             raise LabError("nothing of the cluster runs here: 'ctl up' starts it with the installed version")
-        if not (old := superseded(layout, running)):
-            return cli.echo(f"nothing to do: all components run knarr {release()}")
-        with alone(layout, settings, force):
-            everyone = _everyone(layout)
-            if not force and (why := "; ".join(obstacles(release(), settings.node_name, everyone))):
-                raise LabError(f"this machine is not to be upgraded now: {why}. --force does it all the same")
-            try:
-                _replace(layout, settings, running, old)
-            except LabError as err:
-                raise LabError(f"{err}\n{_way_back(settings, everyone)}") from err
-    cli.echo(f"upgraded to knarr {release()} in {time.monotonic() - began:.1f} s")
+        everyone: list[Machine] = []
+        with notes.reported(layout, cli.echo):
+            if not (old := superseded(layout, running)):
+                return cli.echo(f"nothing to do: all components run knarr {release()}")
+            if {component.name for component in running} <= {node.runtime for node in nodes(settings)}:
+                _replace_runtimes(layout, settings, running, old)
+            else:
+                everyone = _replace_cluster(layout, settings, running, old, force)
+            cli.echo(f"upgraded to knarr {release()} in {time.monotonic() - began:.1f} s")
     for sentence in what_is_left(settings, everyone):
         cli.echo(sentence)
     return None
+
+
+def _replace_cluster(
+    layout: Layout, settings: Settings, running: Sequence[Component], old: Sequence[Component], force: bool
+) -> list[Machine]:
+    """Upgrade a host of a running cluster, when it is its turn. Returns all machines of the cluster."""
+    with alone(layout, settings, force):
+        everyone = _everyone(layout)
+        if not force and (why := "; ".join(obstacles(release(), settings.node_name, everyone))):
+            raise LabError(f"this machine is not to be upgraded now: {why}. --force does it all the same")
+        try:
+            with _new_supervisor(layout, settings, running):
+                bring_up(layout, settings, cli.echo, old)
+        except LabError as err:
+            raise LabError(f"{err}\n{_way_back(settings, everyone)}") from err
+    return everyone
+
+
+def _replace_runtimes(
+    layout: Layout, settings: Settings, running: Sequence[Component], old: Sequence[Component]
+) -> None:
+    """Upgrade a host that runs only containers. No other host depends on it, and its cluster stays stopped."""
+    prepare(layout, settings)
+    try:
+        with _new_supervisor(layout, settings, running):
+            asyncio.run(renew(layout, settings, old, cli.echo))
+            supervision.keep(layout, settings, running)
+    except* LabError as group:
+        raise LabError(f"{'; '.join(map(str, group.exceptions))}\n{_way_back(settings, [])}") from group
 
 
 def _everyone(layout: Layout) -> list[Machine]:
@@ -77,13 +108,14 @@ def _everyone(layout: Layout) -> list[Machine]:
     return everyone
 
 
-def _replace(layout: Layout, settings: Settings, running: Sequence[Component], old: Sequence[Component]) -> None:
-    """Replace the supervisor, and then the components."""
+@contextmanager
+def _new_supervisor(layout: Layout, settings: Settings, running: Sequence[Component]) -> Iterator[None]:
+    """Replace the supervisor, for a block that replaces the components."""
     with boot_settled(layout, None):
         supervision.stop(layout)
         supervision.ensure(layout)
         supervision.keep(layout, settings, running)
-        bring_up(layout, settings, cli.echo, old)
+        yield
 
 
 def _way_back(settings: Settings, everyone: Sequence[Machine]) -> str:

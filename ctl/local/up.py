@@ -34,7 +34,7 @@ from ctl.local.running.ports import check_network, check_room
 from ctl.local.running.processes import find, log_tail
 from ctl.local.running.servers import client_of
 from ctl.local.running.upgrade import outdated, renew
-from ctl.local.state import wireguard
+from ctl.local.state import notes, wireguard
 from ctl.local.state.components import Component, apiserver, components, kubelet, runtime, store
 from ctl.local.state.encryption import write_encryption
 from ctl.local.state.errors import LabError, NotWritable
@@ -102,7 +102,7 @@ def up(
         check_ranges(layout, settings)
         if settings.store:
             etcd.place(layout.pki, settings, files)
-        with boot_settled(layout, at_boot):
+        with notes.reported(layout, cli.echo), boot_settled(layout, at_boot):
             if files and find(api := apiserver(layout, settings), layout):  # it has read the old ones
                 asyncio.run(renew(layout, settings, [api], cli.echo))
             changed = bring_up(layout, settings, cli.echo)

@@ -13,6 +13,7 @@ from control.api.custom.messages import PACKAGE, message_class, message_name
 from control.api.encode import encode
 from control.api.kind import Kind
 from control.api.meta import condition_is
+from control.api.patterns import PatternError, regex
 from protos.k8s.apiextensions_v1_pb2 import (
     CustomResourceDefinition,
     CustomResourceDefinitionVersion,
@@ -50,6 +51,29 @@ class Custom:
     def has_rules(self) -> bool:
         """Whether the schema has validation rules in CEL (``x-kubernetes-validations``)."""
         return has_rules(self.schema)
+
+    @cached_property
+    def unenforced(self) -> list[str]:
+        """A warning for each pattern that an earlier version stored, and that this one cannot compile."""
+        return [
+            f"{self.definition}: the pattern '{pattern}' of {path or 'the object'} is not enforced ({cause}): "
+            "change it to RE2 syntax, or to a rule in x-kubernetes-validations"
+            for path, pattern, cause in _invalid_patterns(self.schema, "")
+        ]
+
+
+def _invalid_patterns(schema: Mapping[str, Any], path: str) -> Iterator[tuple[str, str, PatternError]]:
+    try:
+        if "pattern" in schema:
+            regex(schema["pattern"])
+    except PatternError as err:
+        yield path.removeprefix("."), schema["pattern"], err
+    for step, below in schemas_below(schema):
+        name = f".{step[len('properties[') : -1]}" if step.startswith("properties[") else "[*]"
+        yield from _invalid_patterns(below, path + name)
+    branches = [branch for word in ("allOf", "anyOf", "oneOf") for branch in schema.get(word, ())]
+    for branch in (*branches, *([schema["not"]] if "not" in schema else ())):
+        yield from _invalid_patterns(branch, path)
 
 
 def has_rules(schema: Mapping[str, Any]) -> bool:

@@ -75,7 +75,7 @@ def _check_pattern(value: str, pattern: str, path: str, faults: Faults) -> None:
     try:
         compiled = patterns.regex(pattern)
     except patterns.PatternError:
-        return  # only definitions that this release did not validate have such patterns
+        return  # an earlier version stored it; the response has a warning (``Custom.unenforced``)
     try:
         if not patterns.is_found(compiled, value):
             faults.invalid(path, value, f"{path} in body should match '{pattern}'")

@@ -25,6 +25,7 @@ from ctl.defaults import USER_VARIABLE, rootless_user
 from ctl.local.rootless import ids, limits
 from ctl.local.running import boot, processes
 from ctl.local.running.processes import Process
+from ctl.local.state.contents import check_unused
 from ctl.local.state.errors import LabError, NotRoot, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.outside import start as outside
@@ -104,6 +105,7 @@ def inside(layout: Layout, what: str, is_used: Callable[[], bool] | None = None)
         raise NotRoot(what)
     is_new = not layout.state_dir.exists()
     try:
+        check_unused(layout)
         make_directory(layout.state_dir, 0o700)
         file = os.open(layout.rootless, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError as err:

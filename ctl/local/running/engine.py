@@ -9,6 +9,7 @@ from pathlib import Path
 from cri_runtime.engine import SOCKET, arguments, own_socket
 from ctl.connecting.context import listens
 from ctl.errors import unreachable
+from ctl.local.state.contents import check_unused
 from ctl.local.state.errors import LabError, NotWritable
 from ctl.local.state.layout import Layout
 from knarr.files import make_directory
@@ -28,6 +29,7 @@ def ensure_engine(layout: Layout, endpoint: str) -> Path:
     if endpoint.startswith("unix://") and not listens(endpoint.removeprefix("unix://")):
         raise LabError(unreachable(endpoint, "nobody listens there"))  # before creating anything
     try:
+        check_unused(layout)
         make_directory(layout.state_dir, 0o700)
         layout.logs.mkdir(exist_ok=True)
         log = layout.log("engine").open("ab")

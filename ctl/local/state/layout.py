@@ -79,6 +79,11 @@ class Layout:
         return self.state_dir / "environment.json"
 
     @property
+    def upgrade_notes(self) -> Path:
+        """The titles of the upgrade notes that are no longer due."""
+        return self.state_dir / "upgrade-notes"
+
+    @property
     def lock(self) -> Path:
         """The lock file of commands that change the cluster."""
         return self.state_dir / "lock"

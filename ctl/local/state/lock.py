@@ -11,6 +11,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from ctl.local.state.contents import check_unused
 from ctl.local.state.errors import NotWritable
 from ctl.local.state.layout import Layout
 from knarr.files import make_directory
@@ -35,9 +36,10 @@ def claim(name: str) -> socket.socket | None:
 
 @contextmanager
 def exclusive(layout: Layout) -> Iterator[None]:
-    """Hold the lock of the state directory during the block; first wait for other holders. Raises NotWritable."""
+    """Hold the lock of the state directory during the block; first wait for other holders. Raises LabError."""
     is_new = not layout.state_dir.exists()
     try:
+        check_unused(layout)
         make_directory(layout.state_dir, 0o755)
         lock = os.open(layout.lock, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError as err:

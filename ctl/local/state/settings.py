@@ -15,6 +15,7 @@ from ctl.local.state.addresses import card_of, cards, is_local, source_for
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import ETCD, STORE_CLIENT, Layout
 from ctl.local.state.lock import claim
+from ctl.local.state.notes import mark_current
 from ctl.local.state.options import BACKUPS, NODES, PLANES, age, endpoints, host_and_port, key_prefix, log_size, setting
 from ctl.local.state.reservations import is_reserved, offsets
 from ctl.parsing import cli
@@ -342,7 +343,9 @@ def write_settings(layout: Layout, settings: Settings) -> None:
     """
     defaults = {each.name: each.default for each in fields(Settings)}
     kept = {name: value for name, value in asdict(settings).items() if value != defaults[name]}
-    replace_file(layout.settings, json.dumps(kept, indent=2) + "\n")
+    if not layout.settings.exists():
+        mark_current(layout)
+    replace_file(layout.settings, json.dumps(kept, indent=2) + "\n", durable=True)
 
 
 def settle(layout: Layout, **asked: Any) -> Settings:

@@ -6,11 +6,12 @@ import pytest
 
 from control.api.cel.rules import check_rules
 from control.api.codec import from_json
-from control.api.custom.definitions import RULES
+from control.api.custom.definitions import RULES, kind_of
 from control.api.custom.status import UNREAD, tell_unread_rules, warnings_of
 from control.api.defaults import set_defaults
 from control.api.validation import validate, validate_update
 from control.api.validation.faults import Faults
+from control.api.warnings import warnings_of as warnings_of_object
 
 INTEGER, STRING = {"type": "integer"}, {"type": "string"}
 SPEC = "spec.validation.openAPIV3Schema.properties[spec]"
@@ -160,3 +161,13 @@ def test_a_stored_definition_with_a_bad_rule_stays_usable() -> None:
     tell_unread_rules(stored)
     (warning,) = warnings_of(stored)
     assert warning.endswith("does not evaluate: v1.properties[spec].properties[a]: nobody(self)")
+
+
+def test_each_write_warns_of_stored_patterns_that_are_not_enforced() -> None:
+    ahead = {**STRING, "pattern": "^(?!root$)"}
+    stored = definition(fields(user=ahead, good={**STRING, "pattern": "^a"}, more=array({**STRING, "anyOf": [ahead]})))
+    stored.status.acceptedNames.CopyFrom(stored.spec.names)
+    kind = kind_of(stored, stored.spec.versions[0])
+    warnings = sorted(warnings_of_object(kind, kind.message()))
+    assert [text.split(" of ")[1].split()[0] for text in warnings] == ["spec.more[*]", "spec.user"]
+    assert all("the pattern '^(?!root$)'" in text and "is not enforced" in text for text in warnings)

@@ -1,0 +1,94 @@
+"""What users must know after an upgrade. docs/upgrading.md has a section with the title of each note.
+
+The state directory records the titles that it is past: those of the version that created it, and those that were
+printed or did not apply. So each note appears once, on the hosts that it concerns.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+
+from ctl.local.state.layout import Layout
+from knarr.files import replace_file
+
+
+@dataclass(frozen=True)
+class Note:
+    """A visible change. ``applies`` inspects the state directory as the older version left it."""
+
+    title: str
+    applies: Callable[[Layout], bool]
+    advice: str
+
+
+def _has_one_ca(layout: Layout) -> bool:
+    """Whether a control plane of a version in which the store used the cluster's CA ran here."""
+    return (layout.pki / "store.crt").exists()
+
+
+def _has_cluster(layout: Layout) -> bool:
+    return layout.admin_tls().ca.exists()
+
+
+def _has_containers(layout: Layout) -> bool:
+    return layout.containers.is_dir() and any(layout.containers.iterdir())
+
+
+NOTES = (
+    Note(
+        "The store has its own CA",
+        _has_one_ca,
+        "saved etcdctl variables and Prometheus configs no longer reach it: run 'ctl env' and "
+        "'ctl metrics --prometheus' again",
+    ),
+    Note(
+        "Only root pushes to the local registry",
+        _has_one_ca,
+        "to allow all users of this host again, run 'ctl down' and 'ctl up --registry-pushes everybody'",
+    ),
+    Note(
+        "The roles view, edit and admin grant less",
+        _has_one_ca,
+        "as in Kubernetes, they cannot write status subresources or use pod templates, and view cannot read leases: "
+        "grant what a program needs with a Role of its own",
+    ),
+    Note(
+        "Patterns of custom resources are RE2",
+        _has_one_ca,
+        "a stored pattern with lookahead or backreferences is not enforced, and each write of such a resource warns "
+        "about it: replace the pattern by a validation rule",
+    ),
+    Note(
+        "ReadWriteOncePod is enforced",
+        _has_cluster,
+        "a second pod with such a claim stays Pending: give its Deployment the strategy Recreate",
+    ),
+    Note(
+        "Pods need their own pull secret",
+        _has_cluster,
+        "an image that was pulled with a secret is used only by pods with valid credentials: add imagePullSecrets to "
+        "the others",
+    ),
+)
+
+
+def mark_current(layout: Layout) -> None:
+    """Record that no note of this version is due. Raises OSError."""
+    replace_file(layout.upgrade_notes, "".join(f"{note.title}\n" for note in NOTES), durable=True)
+
+
+@contextmanager
+def reported(layout: Layout, report: Callable[[str], None]) -> Iterator[None]:
+    """Report the notes that are due, after the block has started this version. Raises OSError."""
+    past: list[str] = []
+    with suppress(FileNotFoundError):
+        past = layout.upgrade_notes.read_text(errors="replace").splitlines()
+    new = [note for note in NOTES if note.title not in past] if layout.settings.exists() else []
+    due = [note for note in new if note.applies(layout)]
+    yield
+    if due:
+        report("This version has changes that may affect you (details: docs/upgrading.md):")
+    for note in due:
+        report(f"- {note.title}: {note.advice}.")
+    if new:
+        mark_current(layout)

@@ -1,0 +1,55 @@
+"""Each upgrade note is printed once, and only where it applies."""
+
+from pathlib import Path
+
+import pytest
+
+from ctl.local.state import notes
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings, write_settings
+
+
+def state(path, *files, is_old=True):
+    layout = Layout(path)
+    write_settings(layout, Settings("node", "127.0.0.1"))
+    if is_old:
+        layout.upgrade_notes.unlink()
+    for name in files:
+        (path / name).parent.mkdir(parents=True, exist_ok=True)
+        (path / name).touch()
+    return layout
+
+
+def printed(layout):
+    lines = []
+    with notes.reported(layout, lines.append):
+        (layout.pki / "store.crt").unlink(missing_ok=True)  # as the upgrade does
+    return "\n".join(lines)
+
+
+def test_a_new_state_directory_has_no_notes(tmp_path):
+    assert printed(state(tmp_path, "pki/ca.crt", "containers/a/log", is_old=False)) == ""
+
+
+def test_notes_are_printed_once(tmp_path):
+    layout = state(tmp_path, "pki/ca.crt", "pki/store.crt")
+    text = printed(layout)
+    assert all(word in text for word in ("ctl env", "--registry-pushes", "view, edit and admin", "ReadWriteOncePod"))
+    assert printed(layout) == ""
+
+
+def test_only_the_notes_that_apply_are_printed(tmp_path):
+    text = printed(state(tmp_path, "pki/ca.crt"))
+    assert "ReadWriteOncePod" in text and "ctl env" not in text and "Docker" not in text
+
+
+def test_notes_stay_due_after_a_failed_upgrade(tmp_path):
+    layout = state(tmp_path, "pki/ca.crt")
+    with pytest.raises(OSError), notes.reported(layout, pytest.fail):
+        raise OSError
+    assert "ReadWriteOncePod" in printed(layout)
+
+
+def test_the_manual_has_a_section_for_each_note():
+    manual = (Path(__file__).parents[3] / "docs/upgrading.md").read_text()
+    assert [note.title for note in notes.NOTES if f"### {note.title}\n" not in manual] == []
