@@ -21,7 +21,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from google.protobuf.message import Message
 
-from control.api.codec import to_json, yaml_documents
+from control.api import auditpolicy
+from control.api.codec import to_json
 from control.api.errors import ApiError
 from control.apiserver.requests.fairness import Busy, Fairness, Seat
 from control.apiserver.requests.measures import Requests
@@ -35,7 +36,7 @@ T = TypeVar("T")
 NONE, METADATA, REQUEST, RESPONSE = "None", "Metadata", "Request", "RequestResponse"
 STREAMED = ("exec", "attach", "portforward", "proxy")
 """Subresources that are opened, not created."""
-LEVELS = (NONE, METADATA, REQUEST, RESPONSE)
+LEVELS = auditpolicy.LEVELS
 
 
 class PolicyError(ValueError):
@@ -226,18 +227,12 @@ def _text(at: datetime) -> str:
 def read_policy(path: Path) -> list[Rule]:
     """The rules of a policy file; the first that covers a request decides. Raises PolicyError, OSError."""
     try:
-        [policy] = yaml_documents(path.read_text())
-        if not isinstance(policy, dict) or policy.get("kind") != "Policy":
-            raise ValueError("its kind is not Policy")
-        return [_rule(each) for each in policy["rules"]]
-    except (ValueError, KeyError, TypeError) as err:
-        why = f"{err} is missing" if isinstance(err, KeyError) else str(err)
-        raise PolicyError(f"{path} is no audit policy: {why}") from err
+        return [_rule(entry) for entry in auditpolicy.parse_rules(path.read_text())]
+    except ValueError as err:
+        raise PolicyError(f"{path} is not a valid audit policy: {err}") from err
 
 
 def _rule(entry: Mapping[str, Any]) -> Rule:
-    if entry["level"] not in LEVELS:
-        raise ValueError(f"level {entry['level']!r}: use one of {', '.join(LEVELS)}")
     fields = {"users": "users", "groups": "userGroups", "verbs": "verbs", "namespaces": "namespaces"}
     given = {name: tuple(entry.get(key) or ()) for name, key in fields.items()}
     if entry.get("nonResourceURLs"):  # health checks and discovery are not logged

@@ -8,13 +8,14 @@ from pathlib import Path
 from ctl.local.running import docker, health, processes, supervision
 from ctl.local.running.patience import patiently, waiting_for
 from ctl.local.running.ports import check_room
-from ctl.local.state.components import Component, components
+from ctl.local.state.components import Component, audit_policy_file, components
 from ctl.local.state.errors import ComponentFailed, LabError, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.local.state.mirror import write_registries
 from ctl.local.state.nodes import nodes
 from ctl.local.state.reservations import reserve
 from ctl.local.state.settings import Settings, read_settings, write_settings
+from knarr.files import replace_file
 
 HEALTH_DEADLINE_S = 360.0
 """For a component that hangs; one that ends is reported at once. Time in which it waits for the machine is added."""
@@ -41,6 +42,10 @@ def prepare(layout: Layout, settings: Settings) -> None:
         reserve(settings.bridge, layout.settings)
         write_registries(layout, settings)
         docker.prepare(layout, settings)
+        if settings.audit:
+            from control.api import auditpolicy  # here: commands that only start the runtime load no API types
+
+            replace_file(audit_policy_file(layout, settings), settings.audit_policy or auditpolicy.DEFAULT, 0o600)
         layout.foreign_socket.unlink(missing_ok=True)
         if settings.runtime:
             layout.foreign_socket.symlink_to(settings.runtime.removeprefix("unix://"))

@@ -1,9 +1,11 @@
 """The processes of a cluster: their command lines, listening addresses and health checks. Pure."""
 
 import sys
+import zlib
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import Enum
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ctl.defaults import rootless_user
@@ -130,7 +132,19 @@ def apiserver(layout: Layout, settings: Settings) -> Component:
         argv.append(f"--encryption-provider-config={layout.encryption}")
     if settings.history:
         argv.append(f"--history={settings.history}")
+    if settings.audit:
+        argv += [
+            f"--audit-log-path={layout.log('audit')}",
+            f"--audit-policy-file={audit_policy_file(layout, settings)}",
+            f"--audit-log-maxsize={settings.log_bytes_max / (1 << 20):g}",
+            f"--audit-log-maxbackup={max(settings.log_files - 1, 1)}",  # without a backup it would never be rotated
+        ]
     return Component("apiserver", argv, address, Probe.GRPC_TLS, listens, needs=needs)
+
+
+def audit_policy_file(layout: Layout, settings: Settings) -> Path:
+    """Where the API server reads the stored policy. Another policy has another name, and so is another flag."""
+    return layout.run / f"audit-policy-{zlib.crc32(settings.audit_policy.encode()):08x}.yaml"
 
 
 def _store_access(tls: "TLS") -> list[str]:

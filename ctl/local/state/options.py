@@ -1,6 +1,7 @@
-"""How a field of ``Settings`` declares its flag and who else gets its value, and the types of such flags. Pure."""
+"""How a field of ``Settings`` declares its flag and who else gets its value, and the types of such flags."""
 
 from dataclasses import field
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -72,4 +73,20 @@ def host_and_port(text: str) -> str:
     host, _, port = text.rpartition(":")
     if text and not (host and "/" not in host and port.isdecimal() and 0 < int(port) < 65536):
         raise ValueError(f"{text} is not HOST:PORT, such as 0.0.0.0:2376")
+    return text
+
+
+def policy_text(file: str) -> str:
+    """The content of an audit policy file; empty for no file. Raises ValueError."""
+    from control.api.auditpolicy import parse_rules
+
+    try:
+        if text := file and Path(file).read_text():
+            parse_rules(text)
+        elif file:
+            raise ValueError("it is empty")
+    except OSError as err:
+        raise ValueError(f"cannot read {file}: {err.strerror}") from err
+    except ValueError as err:
+        raise ValueError(f"{file} is not a valid audit policy: {err}") from err
     return text

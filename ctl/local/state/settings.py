@@ -16,7 +16,18 @@ from ctl.local.state.errors import LabError
 from ctl.local.state.layout import ETCD, STORE_CLIENT, Layout
 from ctl.local.state.lock import claim
 from ctl.local.state.notes import mark_current
-from ctl.local.state.options import BACKUPS, NODES, PLANES, age, endpoints, host_and_port, key_prefix, log_size, setting
+from ctl.local.state.options import (
+    BACKUPS,
+    NODES,
+    PLANES,
+    age,
+    endpoints,
+    host_and_port,
+    key_prefix,
+    log_size,
+    policy_text,
+    setting,
+)
 from ctl.local.state.reservations import is_reserved, offsets
 from ctl.parsing import cli
 from ctl.parsing.durations import parse_duration
@@ -148,6 +159,15 @@ class Settings:
         "", "--history", "Keep the versions of all objects for this time, such as 24h; default 3h.",
         type=age, metavar="TIME",
     )  # fmt: skip
+    audit: bool = setting(
+        False, "--audit-log/--no-audit-log", "Record requests to the API in logs/audit.log (default not).",
+        to=(PLANES, BACKUPS),
+    )  # fmt: skip
+    audit_policy: str = setting(
+        "", "--audit-policy", "Record what this audit Policy selects; default the metadata of all requests.",
+        type=policy_text, metavar="FILE", to=(PLANES, BACKUPS),
+    )  # fmt: skip
+    """The policy itself, not the name of its file."""
 
     card: str = ""
     """The network card with ``node_ip``. When the machine loses that address, it takes the card's next one."""
@@ -361,6 +381,12 @@ def settle(layout: Layout, **asked: Any) -> Settings:
         raise LabError(f"there are {settings.nodes} nodes: to have fewer take the cluster down first ('ctl down')")
     if asked.get("hollow") == 0 < settings.hollow and layout.run.exists():
         raise LabError(f"there are {settings.hollow} hollow nodes: take the cluster down first ('ctl down')")
+    if asked.get("audit_policy"):
+        if asked.get("audit") is False:
+            raise LabError("--audit-policy turns the audit log on: omit it, or omit --no-audit-log")
+        asked["audit"] = True
+    if asked.get("audit") is False and settings.audit and layout.pid_file("apiserver").exists():
+        raise LabError("the API server writes an audit log: take the cluster down first ('ctl down')")
     is_placed = is_stored and asked.get("port_offset") in (None, settings.port_offset)
     if asked.get("network") not in (None, settings.network) and layout.config.exists():
         raise LabError(
@@ -443,6 +469,8 @@ def check(settings: Settings) -> Settings:
         raise LabError(NO_CONTAINERS)
     if settings.joined and settings.rest:
         raise LabError(f"this machine is a node of the cluster of {settings.joined}: it takes no --rest")
+    if settings.joined and settings.audit:
+        raise LabError("this host is a worker node and has no API server: use --audit-log on the control planes")
     if settings.members and not settings.rest:
         raise LabError("this cluster has several machines, which need Kubernetes' HTTP API: do not use --no-rest")
     if settings.node_grace_s < GRACE_S_MIN:
