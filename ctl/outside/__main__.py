@@ -1,4 +1,4 @@
-"""``python -m ctl.outside HOLDER REPORT``: the forwarder's process, which ``start.py`` launches.
+"""``python -m ctl.outside HOLDER REPORT``: the forwarder's process, which ``monitor.py`` launches.
 
 Its standard input is the cluster's network namespace. It writes a line to its standard output when it is ready.
 """

@@ -110,7 +110,7 @@ class Forwarder:
             {"machine": str(port), "cluster": str(target), "problem": self._inward.refused.get(port, "")}
             for port, target in self._inward.plan.items()
         ]
-        report: dict[str, object] = {"program": self._gateway.program, "ports": ports}
+        report: dict[str, object] = {"program": self._gateway.program, "uplink": self._gateway.uplink, "ports": ports}
         if report != self._reported:
             with suppress(OSError):  # the disk is full, or 'ctl down --purge' has removed the directory
                 replace_file(self._report, json.dumps(report, indent=2) + "\n")

@@ -11,11 +11,13 @@ import shutil
 import signal
 import socket
 import struct
+import time
 from collections.abc import Sequence
 from functools import partial
 from ipaddress import IPv4Address, IPv4Interface
 from pathlib import Path
 from subprocess import DEVNULL
+from typing import Any
 
 from cri_runtime.linux import links
 from cri_runtime.linux.namespace import unshare
@@ -23,6 +25,8 @@ from ctl.local.state.addresses import routes
 from ctl.outside.plan import Port
 from ctl.outside.relay import End
 from ctl.outside.sockets import Side
+from ctl.supervisor.part import end_of
+from ctl.supervisor.rules import BACKOFF_SHORT_S, backoff_s, failures_after
 from knarr.linux import conntrack, nft
 from knarr.linux.constants import CLONE_NEWNET, PR_SET_PDEATHSIG
 from knarr.linux.libc import libc
@@ -56,6 +60,8 @@ class Gateway(Side):
     def __init__(self, cluster: Side, namespace: int, addresses: Sequence[str]) -> None:
         """Give ``cluster``, whose descriptor is ``namespace``, ``eth0`` with ``addresses``. Raises OSError."""
         super().__init__(lambda: unshare(CLONE_NEWNET))
+        self.uplink: dict[str, Any] = {}
+        """The process and history of the program, once one has worked."""
         self._filter = self.call(Netlink, NETLINK_NETFILTER)
         with cluster.call(Netlink) as inner, self.call(Netlink) as own:
             inner.request(links.set_link_up("lo"), links.delete_link(CARD, frozenset({errno.ENODEV})))
@@ -70,13 +76,22 @@ class Gateway(Side):
         return conntrack.asked_by(self._filter, port.protocol, client, (ADDRESS, PORT))
 
     async def serve_uplink(self) -> None:
-        """Run the first of the programs that is installed, and the next one if it ends."""
+        """Keep the first of the programs running that is installed and starts. The relays serve between its runs."""
         for name in filter(shutil.which, PROGRAMS):
-            try:
-                await self._run(name)
-            except OSError as err:
-                log.warning("a program for outgoing traffic has failed", extra={"program": name, "cause": str(err)})
-            self._use("")
+            failures = 0
+            while True:
+                began = time.monotonic()
+                try:
+                    await self._run(name)
+                except OSError as err:
+                    reason = str(err) or "did not start in time"
+                    log.warning("a program for outgoing traffic has failed", extra={"program": name, "cause": reason})
+                self._use("")
+                if not self.uplink:  # it has never worked
+                    break
+                restarts, failures = self.uplink["restarts"] + 1, failures_after(failures, time.monotonic() - began)
+                self.uplink = {"name": name, "pid": 0, "restarts": restarts, "reason": reason, "ended_at": time.time()}
+                await asyncio.sleep(backoff_s(failures, BACKOFF_SHORT_S))
 
     def _use(self, program: str) -> None:
         self._filter.request(*_rules(is_relayed=not program))
@@ -96,7 +111,8 @@ class Gateway(Side):
             if program.returncode is None:
                 self.call(Path("/proc/sys/net/ipv4/ip_forward").write_text, "1")
                 self._use(name)
-            raise OSError(f"it has ended with the code {await program.wait()}")
+                self.uplink = {"name": name, "restarts": 0, **self.uplink, "pid": program.pid}
+            raise OSError(end_of(await program.wait()))
         finally:
             if program.returncode is None:
                 program.kill()

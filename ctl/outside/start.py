@@ -1,4 +1,4 @@
-"""Starts the forwarder of a cluster's network namespace, and asks what it does."""
+"""Starts the monitored forwarder of a cluster's network namespace, and asks what it does."""
 
 import fcntl
 import json
@@ -7,12 +7,18 @@ import sys
 import time
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 from ctl.local.state.errors import ComponentFailed
 
 REPORT = "outside.json"
 """The file that lists the forwarded ports."""
+RESTARTS = "outside-restarts.json"
+"""The file in which the monitor records the forwarder's last exit."""
+MONITOR = Path(__file__).with_name("monitor.py")
 PATIENCE_S = 3.0
+ATTEMPTS, RETRY_S = 5, 0.25
+"""The monitor needs a moment to notice that a forwarder has exited."""
 
 
 def ensure(holder: int, directory: Path, log: Path) -> None:
@@ -21,12 +27,19 @@ def ensure(holder: int, directory: Path, log: Path) -> None:
     The caller must be in the machine's network namespace. The forwarder keeps its report in ``directory``, and
     ends with ``holder``.
     """
-    with log.open("ab") as output, Path(f"/proc/{holder}/ns/net").open("rb") as namespace:
-        fcntl.flock(output, fcntl.LOCK_EX)  # a second command waits here until the network is up
-        try:  # the forwarder inherits the lock
-            is_up = not _lock(namespace.fileno()) or _launch(holder, directory, namespace.fileno(), output.fileno())
-        finally:
-            fcntl.flock(output, fcntl.LOCK_UN)
+    with log.open("ab") as output, Path(f"/proc/{holder}/ns/user").open("rb") as namespace:
+        for _ in range(ATTEMPTS):
+            fcntl.flock(output, fcntl.LOCK_EX)  # waits while a forwarder is being started
+            try:
+                if _lock(namespace.fileno()):  # the monitor inherits the lock
+                    _launch(holder, directory, namespace.fileno(), output.fileno())
+                    is_up = is_running(holder)
+                    break
+                if is_up := is_running(holder):
+                    break
+            finally:
+                fcntl.flock(output, fcntl.LOCK_UN)
+            time.sleep(RETRY_S)
     if not is_up:
         from ctl.local.running.processes import log_tail
 
@@ -50,8 +63,23 @@ def is_forwarded(directory: Path, place: str) -> bool:
     return False
 
 
+def history(holder: int, directory: Path) -> dict[str, Any]:
+    """How often the forwarder of ``holder`` was restarted, and why and when it last exited; empty if it never did."""
+    with suppress(OSError, ValueError):
+        if (recorded := dict(json.loads((directory / RESTARTS).read_text()))).get("holder") == holder:
+            return recorded
+    return {}
+
+
+def uplink(directory: Path) -> dict[str, Any]:
+    """The same for pasta or slirp4netns, with its ``name`` and ``pid``; empty if neither has ever run."""
+    with suppress(OSError, ValueError):
+        return dict(json.loads((directory / REPORT).read_text()).get("uplink", {}))
+    return {}
+
+
 def _lock(namespace: int) -> bool:
-    """Lock the namespace's file, unless a forwarder has that lock."""
+    """Lock the namespace's file, unless another process has that lock."""
     try:
         fcntl.flock(namespace, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -59,14 +87,15 @@ def _lock(namespace: int) -> bool:
     return True
 
 
-def _launch(holder: int, directory: Path, namespace: int, log: int) -> bool:
-    """Start the forwarder, and return whether it reports that it is ready."""
+def _launch(holder: int, directory: Path, namespace: int, log: int) -> None:
+    """Start the monitor, and wait until its first forwarder is ready or has failed."""
     answer, ready = os.pipe()
-    argv = [sys.executable, "-P", "-m", "ctl.outside", str(holder), str((directory / REPORT).absolute())]
+    files = (str((directory / name).absolute()) for name in (REPORT, RESTARTS))
+    argv = [sys.executable, "-I", "-S", str(MONITOR), str(holder), *files]
     streams = [(os.POSIX_SPAWN_DUP2, fd, number) for number, fd in enumerate((namespace, ready, log))]
     with os.fdopen(answer, "rb") as answers:
         try:
             os.posix_spawn(sys.executable, argv, os.environ, file_actions=streams, setsid=True)
         finally:
             os.close(ready)
-        return bool(answers.readline())
+        answers.readline()

@@ -10,6 +10,8 @@ BACKOFF_MAX_S = 300.0
 RAN_WELL_S = 600.0
 """The kubelet's figures: the first restart is immediate, the next waits 10 s, and each further one twice as long, up to
 five minutes. After a run of ten minutes this starts from the beginning."""
+BACKOFF_SHORT_S = 3.0
+"""The limit for components that running workloads depend on: proxy, runtime and port forwarder."""
 
 PATIENCE_S = 90.0
 """How long a component may leave a question unanswered that it could answer, before it is restarted."""
@@ -28,11 +30,11 @@ def failures_after(failures: int, ran_s: float) -> int:
     return 1 if ran_s >= RAN_WELL_S else failures + 1
 
 
-def backoff_s(failures: int) -> float:
+def backoff_s(failures: int, limit_s: float = BACKOFF_MAX_S) -> float:
     """How long to wait before a component is started again that has failed ``failures`` times in a row."""
     if failures <= 1:
         return 0.0
-    return min(BACKOFF_FIRST_S * 2.0 ** min(failures - 2, 30), BACKOFF_MAX_S)
+    return min(BACKOFF_FIRST_S * 2.0 ** min(failures - 2, 30), limit_s)
 
 
 def is_backup_due(age_s: float) -> bool:

@@ -1,0 +1,104 @@
+"""Keeps the forwarder running: ``python -I -S monitor.py HOLDER REPORT RESTARTS``.
+
+The cluster's supervisor cannot do this: it runs in the cluster's network namespace, and may not leave it. Three locks
+coordinate the monitor with commands, and work on a full disk:
+
+- the user namespace's: held by the monitor (its standard input), so that there is only one;
+- the network namespace's: held by the forwarder, likewise;
+- the log's: held while a forwarder is being started, so that commands wait until the network is up.
+
+The first start happens under the log lock of the command that launched the monitor; a line on standard output ends it.
+"""
+
+import fcntl
+import json
+import os
+import select
+import sys
+import time
+from contextlib import suppress
+
+ADOPTED_POLL_S = 0.5
+"""How often to check a forwarder that is not our child."""
+
+
+class Monitor:
+    """Starts forwarders for the namespaces of the process ``holder``, and exits with it."""
+
+    def __init__(self, holder: int, report: str, restarts: str) -> None:
+        self._holder, self._report, self._restarts_file = holder, report, restarts
+        self._holder_fd = os.pidfd_open(holder)
+        self._log = os.open("/proc/self/fd/2", os.O_WRONLY | os.O_APPEND)  # a lock of our own needs a new descriptor
+
+    def run(self) -> None:
+        """Run until the holder exits."""
+        from ctl.supervisor import children, rules
+        from ctl.supervisor.part import end_of, reason_of
+
+        log, restarts, failures = "/proc/self/fd/2", 0, 0
+        while True:
+            started_at, log_size = time.monotonic(), children.size_of(log)
+            pid = self._start()
+            if not restarts:
+                with suppress(BrokenPipeError):  # the command was interrupted
+                    os.write(1, b"started\n")
+            fcntl.flock(self._log, fcntl.LOCK_UN)
+            code = self._wait_for_exit(pid)
+            fcntl.flock(self._log, fcntl.LOCK_EX)
+            end = "ended with an unknown exit code" if code is None else end_of(code)
+            restarts, failures = restarts + 1, rules.failures_after(failures, time.monotonic() - started_at)
+            self._record(restarts, reason_of(end, code, children.last_line(log, log_size)))
+            self._sleep(rules.backoff_s(failures, rules.BACKOFF_SHORT_S))
+
+    def _start(self) -> int:
+        """Start a forwarder and wait until it is ready or has failed. Returns its pid; 0 if another one runs."""
+        if (namespace := self._lock_network()) is None:
+            return 0
+        response, ready = os.pipe()
+        argv = [sys.executable, "-P", "-m", "ctl.outside", str(self._holder), self._report]
+        streams = [(os.POSIX_SPAWN_DUP2, namespace, 0), (os.POSIX_SPAWN_DUP2, ready, 1)]
+        pid = os.posix_spawn(sys.executable, argv, os.environ, file_actions=streams, setsid=True)
+        os.close(namespace)  # the forwarder has inherited the lock
+        os.close(ready)
+        with os.fdopen(response, "rb") as lines:
+            if not lines.readline():
+                os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)  # until then, its lock says that it runs
+        return pid
+
+    def _lock_network(self) -> int | None:
+        """Return a locked descriptor of the network namespace; None if a forwarder has the lock."""
+        namespace = os.open(f"/proc/{self._holder}/ns/net", os.O_RDONLY)
+        try:
+            fcntl.flock(namespace, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            os.close(namespace)
+            return None
+        return namespace
+
+    def _wait_for_exit(self, pid: int) -> int | None:
+        """Return the forwarder's exit code; None if it was not our child."""
+        if not pid:
+            while (namespace := self._lock_network()) is None:
+                self._sleep(ADOPTED_POLL_S)
+            os.close(namespace)
+            return None
+        status = os.waitpid(pid, 0)[1]  # it exits with the holder, too
+        self._sleep(0)
+        return os.waitstatus_to_exitcode(status)
+
+    def _sleep(self, seconds: float) -> None:
+        """Wait, and exit if the holder has."""
+        if select.select([self._holder_fd], [], [], seconds)[0]:
+            sys.exit(0)
+
+    def _record(self, restarts: int, reason: str) -> None:
+        history = {"holder": self._holder, "restarts": restarts, "reason": reason, "ended_at": time.time()}
+        with suppress(OSError), open(self._restarts_file, "w") as file:  # noqa: PTH123 - pathlib would take memory
+            json.dump(history, file)
+
+
+if __name__ == "__main__":
+    os.closerange(3, os.sysconf("SC_OPEN_MAX"))  # a pipe of the user's shell must not stay open
+    os.chdir("/")
+    sys.path.append(os.path.dirname(os.path.dirname(os.path.dirname(__file__))))  # noqa: PTH120
+    Monitor(int(sys.argv[1]), *sys.argv[2:]).run()
