@@ -10,7 +10,7 @@ import re
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
@@ -54,7 +54,7 @@ from knarr.metrics import Text
 from knarr.rpc.measured import measured_server
 from knarr.rpc.measured import page as page_of
 from knarr.rpc.serving import TLS, running
-from knarr.rpc.tls import default_context
+from knarr.rpc.tls import Reloading
 from knarr.units import duration_s
 from protos.etcd.rpc_pb2_grpc import add_MaintenanceServicer_to_server
 from protos.knarr.cluster_pb2_grpc import add_ClusterServicer_to_server
@@ -164,7 +164,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     add("--audit-log-path", type=Path, metavar="FILE", help="log every request in this file; default: none")
     add("--audit-policy-file", type=Path, metavar="FILE", help="which requests to log, and how much of each")
-    add("--audit-log-maxsize", type=int, default=100, metavar="MB", help="rotate the log there (default %(default)s)")
+    add("--audit-log-maxsize", type=float, default=100, metavar="MB", help="rotate the log there (default %(default)s)")
     add("--audit-log-maxbackup", type=int, default=10, metavar="N", help="rotated logs to keep (default %(default)s)")
     add(
         "--max-requests-inflight",
@@ -253,7 +253,7 @@ def _auditor(args: argparse.Namespace) -> Auditor:
     if args.audit_log_path is None:
         return Auditor()
     try:
-        write = log_file(args.audit_log_path, args.audit_log_maxsize << 20, args.audit_log_maxbackup)
+        write = log_file(args.audit_log_path, int(args.audit_log_maxsize * (1 << 20)), args.audit_log_maxbackup)
         return Auditor(write, read_policy(args.audit_policy_file)) if args.audit_policy_file else Auditor(write)
     except (PolicyError, OSError) as err:
         raise SystemExit(f"error: the audit log cannot be written: {err}") from err
@@ -348,9 +348,7 @@ def _gateway(options: Options, registry: Registry, relay: NodeRelay) -> Callable
 
 def _server_context(tls: TLS) -> ssl.SSLContext:
     """The TLS context for HTTP. Client certificates are optional: clients may send a token, or get Unauthorized."""
-    context = default_context(ssl.Purpose.CLIENT_AUTH, cafile=str(tls.ca))
-    context.load_cert_chain(tls.cert, tls.key)
-    context.verify_mode = ssl.CERT_OPTIONAL
+    context = replace(tls, mutual=True, tokens=True).server_credentials()
     context.set_alpn_protocols(["http/1.1"])
     return context
 
@@ -370,7 +368,7 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
         line = Line(feed)
         storage = ConvertingStorage(etcd, sealer, line)
         registry = VersionedRegistry(storage, feed, allocator, EventLeases(storage), signer)
-        registry.store = etcd
+        registry.store, registry.client_ca = etcd, options.tls.ca if options.tls else None
         registry.auditor, registry.kept_s = options.auditor, max(options.kept.history_s, INTERVAL_S)
         registry.auditor.fairness = Fairness(feed, options.seats) if options.seats else None
         background = [
@@ -386,8 +384,8 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
         if registry.auditor.fairness is not None:
             background.append(tasks.create_task(run_flow_status(registry, registry.auditor.fairness), name="flows"))
         if signer and options.tls:
-            ca = options.tls.ca.read_text()
-            background.append(tasks.create_task(run_givens(registry, ca), name="givens"))
+            ca = Reloading(options.tls, options.tls.ca.read_text)
+            background.append(tasks.create_task(run_givens(registry, ca.current), name="givens"))
         background.append(tasks.create_task(run_ranges(registry), name="ranges"))
         if options.collector:
             background.append(tasks.create_task(run_export(registry, options.collector), name="traces"))

@@ -58,6 +58,12 @@ class WorkQueue:
             waiting.cancel()
         self._timers[key] = loop.call_later(delay_s, self._due, key)
 
+    def flush_delayed(self) -> None:
+        """Add all delayed keys now."""
+        for key, timer in list(self._timers.items()):
+            timer.cancel()
+            self._due(key)
+
     def add_rate_limited(self, key: str) -> None:
         """Add ``key`` after a delay that doubles with each call until ``forget``."""
         self.retries += 1

@@ -14,6 +14,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
+from weakref import WeakSet
 
 from google.protobuf.message import Message
 
@@ -25,6 +26,7 @@ from control.client.events import EventRecorder
 from control.client.shared import SharedInformer
 from control.client.turns import Steps
 from control.controllers.lookups import Selecting
+from knarr import clock
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.meta_v1_pb2 import OwnerReference
 
@@ -43,6 +45,7 @@ class Environment:
         self.client = client
         self.recorder = EventRecorder(client, component)
         self.now = now
+        self.queues: WeakSet[WorkQueue] = WeakSet()
         self._informers: dict[type[Message], Informer[Any]] = {}
         self._running: dict[type[Message], asyncio.Task[None]] = {}
         self._tasks: asyncio.TaskGroup | None = None
@@ -84,9 +87,15 @@ class Environment:
         """Run informers and recorder until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.recorder.run(), name="events")
+            tasks.create_task(clock.on_jump(self._clock_jumped), name="clock")
             self._tasks = tasks
             for cls in self._informers:
                 self._start(tasks, cls)
+
+    def _clock_jumped(self) -> None:
+        """Let controllers compute their delays again, such as that until the next run of a CronJob."""
+        for queue in self.queues:
+            queue.flush_delayed()
 
     async def synced(self) -> None:
         """Wait until every informer has its first list."""
@@ -104,6 +113,7 @@ class Controller(ABC):
         self.env, self.client = env, env.client
         self.recorder = env.recorder.named(f"{self.name}-controller")
         self.queue = WorkQueue()
+        env.queues.add(self.queue)
 
     @abstractmethod
     async def sync(self, key: str) -> None:

@@ -6,6 +6,7 @@ without a toleration of their own are evicted after 5 min.
 """
 
 import logging
+import time
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -183,7 +184,7 @@ class NodeController(Controller):
                 await self.client.delete(core.Node, key, uid=node.metadata.uid)
             return
         now = self.env.now()
-        assessment = assess(node, self._last_heartbeat(node, now), now, self.grace_s)
+        assessment = assess(node, now - self._silence_s(node), now, self.grace_s)
         if assessment.silent:
             node = await self._mark_unknown(node)
         tainted = with_taints(node, assessment.taints)
@@ -200,8 +201,9 @@ class NodeController(Controller):
         if waits:
             self.queue.add_after(key, min(waits) + 0.01)
 
-    def _last_heartbeat(self, node: core.Node, now: float) -> float:
-        """When we last saw the node's lease or heartbeat change; a change seen now counts from now."""
+    def _silence_s(self, node: core.Node) -> float:
+        """How long ago we saw the node's lease or heartbeat change. A jump of the wall clock does not count."""
+        now = time.monotonic()
         lease = self.leases.get(f"{LEASE_NAMESPACE}/{node.metadata.name}")
         beat = meta.find_condition(node.status.conditions, "Ready")
         sign = (
@@ -212,7 +214,7 @@ class NodeController(Controller):
         known = self._heartbeats.get(node.metadata.name)
         if known is None or known[0] != sign:
             self._heartbeats[node.metadata.name] = known = (sign, now)
-        return known[1]
+        return now - known[1]
 
     async def _mark_unknown(self, node: core.Node) -> core.Node:
         changed = with_unknown(node)

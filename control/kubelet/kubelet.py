@@ -22,6 +22,7 @@ from control.kubelet.services import Services
 from control.kubelet.staticpods import StaticPods
 from control.kubelet.storage.provisioner import Provisioner
 from control.kubelet.worker import PodWorker
+from knarr import clock
 from protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
@@ -59,6 +60,7 @@ class Kubelet:
             self._tasks = tasks
             tasks.create_task(self.services.recorder.run(), name="events")
             tasks.create_task(self.reporter.run(), name="node")
+            tasks.create_task(clock.on_jump(self._clock_jumped), name="clock")
             tasks.create_task(self.listener.run(), name="listener")
             tasks.create_task(self.statics.run(), name="static-pods")  # before the API answers: it may be one of them
             if self.services.mounter is not None:
@@ -79,6 +81,11 @@ class Kubelet:
             self.listener.report_all()
             for uid in self.services.volumes.uids() - set(self.workers):
                 self._look_at(uid)  # files of a removed pod that an earlier kubelet did not clean up
+
+    def _clock_jumped(self) -> None:
+        self.reporter.poke()
+        for worker in self.workers.values():
+            worker.clock_jumped()
 
     def find(self, namespace: str, name: str) -> PodWorker | None:
         """The worker of a pod by name."""

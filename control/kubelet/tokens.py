@@ -10,6 +10,7 @@ from protos.k8s import core_v1_pb2 as core
 
 RENEW_AFTER = 0.8
 """The part of a token's lifetime after which it is renewed."""
+AGE_S_MAX = 86400.0
 
 
 def wanted_tokens(pod: core.Pod) -> Iterator[TokenKey]:
@@ -25,19 +26,20 @@ class Tokens:
 
     def __init__(self, services: Services) -> None:
         self._services = services
-        self._held: dict[TokenKey, tuple[str, float]] = {}
-        """Each token with the time at which to renew it."""
+        self._held: dict[TokenKey, tuple[str, float, float]] = {}
+        """Each token with the time of its request, and the time at which to renew it."""
         self._asking = asyncio.Lock()  # containers are prepared in parallel
 
     async def of(self, pod: core.Pod) -> dict[TokenKey, str]:
         """The tokens that ``pod`` needs. Raises ConfigError if the API issues none."""
         async with self._asking:
             for key in wanted_tokens(pod):
-                if key not in self._held or self._held[key][1] <= self._services.now():
+                _, requested_at, renew_at = self._held.get(key, ("", 0.0, 0.0))
+                if not requested_at <= self._services.now() < renew_at:  # the clock may have been set back, too
                     self._held[key] = await self._ask(pod, *key)
-            return {key: token for key, (token, _) in self._held.items()}
+            return {key: token for key, (token, _, _) in self._held.items()}
 
-    async def _ask(self, pod: core.Pod, audience: str, life_s: int) -> tuple[str, float]:
+    async def _ask(self, pod: core.Pod, audience: str, life_s: int) -> tuple[str, float, float]:
         began = self._services.now()
         issued = await request_token(self._services.client, pod, audience, life_s)
-        return issued.status.token, began + RENEW_AFTER * issued.spec.expirationSeconds
+        return issued.status.token, began, began + min(RENEW_AFTER * issued.spec.expirationSeconds, AGE_S_MAX)

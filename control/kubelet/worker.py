@@ -8,6 +8,7 @@ runtime before that other action ended: the observation is stale.
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -72,6 +73,7 @@ class PodWorker:
         self._executor = Executor(self.subject)
         self._forced = False
         self._wake = asyncio.Event()
+        self._refresh = asyncio.Event()
         self._busy: set[tuple[str, ...]] = set()
         # Per action: how often it ran since the runtime's state last changed, and when it may run again.
         self._tried: dict[Action, tuple[int, float]] = {}
@@ -111,6 +113,13 @@ class PodWorker:
     def poke(self) -> None:
         """Wake the loop for another round: something may have changed."""
         self._wake.set()
+
+    def clock_jumped(self) -> None:
+        """Drop the pauses that were computed by the previous clock, and refresh the pod's tokens."""
+        self._tried.clear()
+        self._failures.clear()
+        self._refresh.set()
+        self.poke()
 
     def evict(self, eviction: Eviction) -> None:
         """Stop the pod for good: its phase becomes Failed, and its logs and files are removed."""
@@ -275,8 +284,14 @@ class PodWorker:
         return min([*wakes, *(at for at in shows if at > now)], default=None)
 
     async def _refresh_volumes(self) -> None:
+        retry_s = REFRESH_S
         while True:
-            await asyncio.sleep(REFRESH_S)
+            wait_s, retry_s = retry_s, REFRESH_S
+            with suppress(TimeoutError):
+                async with asyncio.timeout(wait_s):
+                    await self._refresh.wait()
+                wait_s = RETRY_S  # after a clock jump, the API may be unreachable until certificates are renewed
+            self._refresh.clear()
             pod = self.subject.pod
             if pod is None or meta.is_deleting(pod) or self.subject.runtime is None:
                 continue
@@ -286,6 +301,7 @@ class PodWorker:
                 try:
                     await self._executor.refresh_volumes()
                 except (ConfigError, errors.ApiError, OSError) as err:
+                    retry_s = min(2 * wait_s, REFRESH_S)
                     log.info(
                         "cannot update files of mounted objects", extra={"pod": self.subject.key, "cause": str(err)}
                     )

@@ -50,7 +50,7 @@ class Scheduler:
         self,
         client: Client,
         name: str = NAME,
-        now: Callable[[], float] = time.time,
+        now: Callable[[], float] = time.monotonic,
         measures: Measures | None = None,
     ) -> None:
         self.measures = measures or Measures()

@@ -7,6 +7,8 @@ import ssl
 from contextlib import suppress
 from pathlib import Path
 
+from knarr.rpc.tls import TLS
+
 GROUP = "docker"
 BACKLOG = 1024
 CERTIFICATES = "docker-pki"
@@ -35,8 +37,5 @@ def listen_tcp(address: str) -> socket.socket:
 
 def tls_of(state_dir: Path) -> ssl.SSLContext:
     """The server's side of TLS, which admits only clients with a certificate of the engine's own CA. Raises OSError."""
-    folder = state_dir / CERTIFICATES
-    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=folder / "ca.crt")
-    context.load_cert_chain(folder / "server.crt", folder / "server.key")
-    context.verify_mode = ssl.CERT_REQUIRED
-    return context
+    directory = state_dir / CERTIFICATES
+    return TLS(directory / "server.crt", directory / "server.key", directory / "ca.crt").server_credentials()

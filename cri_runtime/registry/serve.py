@@ -19,6 +19,7 @@ from cri_runtime.registry.mirror import Mirror
 from cri_runtime.registry.repositories import Repositories
 from cri_runtime.registry.users import load_users
 from knarr.process import DRAIN_S
+from knarr.rpc.tls import TLS
 
 log = logging.getLogger(__name__)
 
@@ -126,12 +127,10 @@ def upstream(options: Options) -> Endpoint:
 def _tls(options: Options) -> ssl.SSLContext | None:
     if options.certificate is None or options.key is None:
         return None
-    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     try:
-        context.load_cert_chain(options.certificate, options.key)
+        return TLS(options.certificate, options.key, options.certificate, mutual=False).server_credentials()
     except OSError as err:  # includes ssl.SSLError
         raise CertificateError(f"cannot serve with {options.certificate} and {options.key}: {err}") from err
-    return context
 
 
 async def serve(root: Path, listen: str, options: Options | None = None) -> None:

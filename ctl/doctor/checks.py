@@ -42,6 +42,7 @@ CHECKS = (
     Check("cluster-store", cluster.store),
     Check("cluster-runtime", cluster.runtime),
     Check("cluster-certificates", cluster.certificates),
+    Check("cluster-renewal", cluster.renewal),
     Check("cluster-keys", cluster.keys),
 )
 

@@ -16,7 +16,7 @@ def time(facts: Facts) -> Iterator[Finding]:
         what = (
             f"the clock is {_span(issued_s - facts.now_s)} behind the cluster's certificates, which are not valid yet"
         )
-        yield error(what, f"set it: {SET_IT}")
+        yield error(what, f"if the clock is right, '{facts.ctl} up' reissues them; otherwise set it: {SET_IT}")
     elif facts.now_s < facts.store_written_s - TOLERANCE_S:
         what = f"the clock is {_span(facts.store_written_s - facts.now_s)} behind the last write of the cluster's store"
         yield error(what, f"set it: {SET_IT}")

@@ -9,7 +9,7 @@ from ctl.local.state.layout import ETCD, ETCD_CA
 DAY_S = 86400
 RUNTIME = "cri_runtime"
 RENEWED_BEFORE_S = 30 * DAY_S
-"""``ctl up`` renews a certificate that expires within this time."""
+"""The supervisor and ``ctl up`` renew a certificate that expires within this time."""
 
 
 def components(facts: Facts) -> Iterator[Finding]:
@@ -56,8 +56,8 @@ def keys(facts: Facts) -> Iterator[Finding]:
 
 
 def certificates(facts: Facts) -> Iterator[Finding]:
-    """Whether certificates expire soon. They are valid for a year, and ``ctl up`` renews those that expire soon, except
-    those for an etcd cluster."""
+    """Whether certificates expire soon. They are valid for a year, and renewed automatically, except those for an
+    etcd cluster."""
     left_s = {each.name: each.not_after_s - facts.now_s for each in facts.certificates}
     near = {name: left for name, left in left_s.items() if left < RENEWED_BEFORE_S}
     if foreign := [name for name in (ETCD, ETCD_CA) if near.pop(name, None) is not None]:
@@ -73,3 +73,13 @@ def certificates(facts: Facts) -> Iterator[Finding]:
         yield error(f"certificates have expired, among these: {names}", f"{facts.ctl} up")
     else:
         yield warning(f"certificates expire in {min(near.values()) // DAY_S:.0f} days: {names}", f"{facts.ctl} up")
+
+
+def renewal(facts: Facts) -> Iterator[Finding]:
+    """Whether renewals succeed, and each running component serves its current certificate."""
+    if facts.renewal_failure:
+        yield error(f"certificates cannot be renewed: {facts.renewal_failure}", f"fix the cause, then {facts.ctl} up")
+    for name, problem in facts.served_certificates.items():
+        yield error(f"{name}: {problem}", f"{facts.ctl} up")
+    if not (facts.renewal_failure or facts.served_certificates):
+        yield ok("no renewal has failed, and running components serve their current certificates")

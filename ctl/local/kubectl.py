@@ -29,6 +29,8 @@ from knarr.files import replace_file
 from knarr.rpc.tls import TLS
 from knarr.stored import from_stored
 
+EMBEDDED = ("certificate-authority-data", "client-certificate-data", "client-key-data")
+
 
 @dataclass(frozen=True)
 class File:
@@ -223,6 +225,39 @@ def add_user(layout: Layout, user: str, tls: TLS) -> Iterator[str]:
 
     said = _said(layout, read_settings(layout), tls)
     return _change_all(layout, edit, "lacks the user")
+
+
+def update_certificates(layout: Layout) -> Iterator[str]:
+    """Copy renewed certificates into the cluster's entries. Yields warnings.
+
+    A file that is up to date is not rewritten, since that would drop its comments.
+    """
+    state_dir = str(layout.state_dir.absolute())
+
+    def update(config: Config) -> bool:
+        is_changed = False
+        for section in ("clusters", "users"):
+            for entry in (entry for entry in entries(config, section).values() if is_of(entry, state_dir)):
+                user = mark_of(entry).get("user")
+                tls = layout.tls(f"user-{user}") if user else layout.admin_tls()
+                for key, path in zip(EMBEDDED, (tls.ca, tls.cert, tls.key), strict=True):
+                    if key in entry and path in current and entry[key] != current[path]:
+                        entry[key], is_changed = current[path], True
+        return is_changed
+
+    def edit(config: Config) -> None:
+        update(config)
+
+    logins = (path for pattern in ("ca.crt", "admin.*", "user-*") for path in layout.pki.glob(pattern))
+    current = {path: base64.b64encode(path.read_bytes()).decode() for path in logins}
+    for file in _read(layout).files:
+        path = Path(file.path)
+        try:
+            with _as(file.uid):
+                if path.exists() and update(read_config(path)):
+                    change(path, edit)
+        except (CtlError, OSError, ValueError) as err:
+            yield f"the certificates in kubectl's config {path} cannot be updated: {err}"
 
 
 def _change_all(layout: Layout, edit: Callable[[Config, Config], str], otherwise: str) -> Iterator[str]:

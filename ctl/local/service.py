@@ -11,6 +11,7 @@ from pathlib import Path
 
 from ctl.errors import report
 from ctl.local.down import bring_down
+from ctl.local.renewal import renew_certificates
 from ctl.local.rootless.entry import inside
 from ctl.local.running import docker, gateway, supervision
 from ctl.local.running.boot import IS_USERS, read_environment
@@ -50,6 +51,13 @@ def follow(layout: Layout) -> None:
             bring_up(layout, settle(layout), print)
 
 
+def renew(layout: Layout) -> None:
+    """Renew the certificates that are due."""
+    with exclusive(layout):
+        if supervision.running(layout):  # else 'ctl down' had the lock
+            renew_certificates(layout)
+
+
 def _is_supervisor_there() -> bool:
     pid = os.environ.get("MAINPID", "")
     return pid.isdigit() and identify(int(pid)) is not None
@@ -62,7 +70,8 @@ def main() -> None:
         if action == "docker":
             return asyncio.run(docker.pass_on(Layout(Path(state_dir))))
         with inside(layout := Layout(Path(state_dir)), WHAT):
-            {"start": start, "stop": stop, "follow": follow, "runtime": ensure_runtime}[action](layout)
+            actions = {"start": start, "stop": stop, "follow": follow, "renew": renew, "runtime": ensure_runtime}
+            actions[action](layout)
     except BaseException as err:  # the edge: every failure becomes one line and an exit code
         sys.exit(report(err))
 

@@ -13,15 +13,16 @@ from control.api.times import human_duration
 from ctl.connecting.context import Context
 from ctl.errors import Failure
 from ctl.local.machines import overview
-from ctl.local.rootless.entry import inside
-from ctl.local.running import processes, supervision
+from ctl.local.rootless.entry import inside, read_record
+from ctl.local.running import certificates, processes, supervision
 from ctl.local.running.filters import warned_of
 from ctl.local.running.health import disk_trouble, is_healthy
 from ctl.local.running.servers import api_servers, client_of
 from ctl.local.state.addresses import is_local
-from ctl.local.state.components import Component, components
+from ctl.local.state.components import Component, Probe, components
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings, read_settings
+from ctl.outside import start as outside
 from ctl.parsing import cli
 from ctl.printing.table import render
 
@@ -38,8 +39,9 @@ def status(context: Context) -> None:
     If the cluster has several machines, a second table shows them all: their nodes, their members of the store, and how
     many log entries each of these lacks. What is wrong follows, with the remedy.
 
-    What dies is started again, at once the first time, then after 10 s, 20 s and so on up to 5 min; REASON says how it
-    ended last. The supervisor does this: when it is itself stopped, 'ctl up' starts it.
+    What dies is started again, at once the first time, then after 10 s, 20 s and so on up to 5 min (proxy, runtime and
+    port forwarder after 3 s); REASON says how it ended last. The supervisor does this, and renews certificates: when it
+    is itself stopped, 'ctl up' starts it.
     """
     layout = context.layout
     context.note_other_state_dir()
@@ -50,7 +52,8 @@ def status(context: Context) -> None:
         settings = read_settings(layout)
         rows = asyncio.run(_rows(layout, components(layout, settings)))
         if any(row[1] != "Stopped" for row in rows):
-            rows.append(_supervisor(layout))
+            rows += _forwarder(layout) if layout.rootless.exists() else []
+            rows.append(_supervisor(layout, settings))
             rows[:0] = [asyncio.run(_etcd(layout, settings))] if settings.store else []
             rows[:0] = [_foreign(settings)] if settings.runtime else []
         cli.echo(render(HEADER, rows), nl=False)
@@ -133,7 +136,11 @@ async def _row(layout: Layout, component: Component, past: Mapping[str, Any]) ->
     process = processes.find(component, layout)
     if process is None:
         return _cells(component, stopped(past), None, past)
-    is_serving = await is_healthy(component, layout)
+    is_serving, problem = await asyncio.gather(
+        is_healthy(component, layout), certificates.served_problem(component, layout)
+    )
+    if problem:
+        return (*_cells(component, "Unhealthy", process, past)[:-1], problem)
     if is_serving and component.name == "store" and (trouble := await disk_trouble(component, layout)):
         return (*_cells(component, "Unhealthy", process, past)[:-1], trouble)
     return _cells(component, "Healthy" if is_serving else "Unhealthy", process, past)
@@ -155,8 +162,25 @@ async def _etcd(layout: Layout, settings: Settings) -> tuple[str, ...]:
     return ("store", "Healthy" if is_healthy else "Unhealthy", "-", "-", "-", settings.store, "-", what)
 
 
-def _supervisor(layout: Layout) -> tuple[str, ...]:
+def _forwarder(layout: Layout) -> list[tuple[str, ...]]:
+    """The rows of the port forwarder of a cluster without root, and of pasta or slirp4netns."""
+    holder = read_record(layout).pid
+    words = ["-m", "ctl.outside", str(holder)]
+    pid = next((pid for pid in processes.pids() if list(processes.command_line(pid)[2:5]) == words), 0)
+    helpers = [("forwarder", pid, outside.history(holder, layout.logs))]
+    if uplink := outside.uplink(layout.logs):
+        helpers.append((uplink["name"], uplink["pid"], uplink))
+    rows = []
+    for name, pid, past in helpers:
+        process = processes.identify(pid) if pid else None
+        rows.append(_cells(Component(name, (), "-", Probe.GRPC), "Healthy" if process else "BackOff", process, past))
+    return rows
+
+
+def _supervisor(layout: Layout, settings: Settings) -> tuple[str, ...]:
     process = supervision.running(layout)
+    if process and (problem := certificates.renewal_problem(layout, settings)):
+        return (*_cells(supervision.supervisor(layout), "Unhealthy", process, {})[:-1], problem)
     return _cells(supervision.supervisor(layout), "Healthy" if process else "Stopped", process, {})
 
 

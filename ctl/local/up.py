@@ -24,9 +24,12 @@ from ctl.local.etcd import mark
 from ctl.local.etcd.planes import enter
 from ctl.local.machines import kubeadm, members
 from ctl.local.machines.clusterlock import alone
+from ctl.local.machines.renewal import renew_worker
 from ctl.local.machines.room import check_ranges
+from ctl.local.renewal import renew_logins
 from ctl.local.rootless.entry import as_root, tell_differences
 from ctl.local.running import boot, foreign, gateway, supervision
+from ctl.local.running.certificates import overdue_files
 from ctl.local.running.converge import HEALTH_DEADLINE_S, Say, converge, missing, prepare
 from ctl.local.running.filters import warned_of
 from ctl.local.running.patience import patiently, waiting_for
@@ -177,6 +180,9 @@ def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Compone
         warn(layout, settings)
     if not layout.config.exists():
         tell_differences(layout)
+    overdue = overdue_files(layout, settings)
+    if settings.joined and not settings.is_guest:
+        _renew_worker(layout, settings)
     if settings.joined and absent and not settings.is_guest:
         moving.check_place(layout, settings, say)
     try:
@@ -184,6 +190,8 @@ def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Compone
         with supervision.present(layout):
             if not settings.joined:  # else another machine's cluster has signed the certificates
                 ensure_pki(layout.pki, settings)
+            if renewed := overdue.keys() - overdue_files(layout, settings).keys():
+                say(f"renewed {len(renewed)} certificate{'s' if len(renewed) > 1 else ''}")
             if keys := protect(layout.pki):
                 say(f"warning: only root may read these keys now, but others could: {', '.join(map(str, keys))}")
             if settings.wireguard:
@@ -204,6 +212,8 @@ def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Compone
             for name in ("store.crt", "store.key"):  # the store of older versions had them, and nothing renews them
                 (layout.pki / name).unlink(missing_ok=True)
             write_configs(layout, settings)
+            for problem in () if settings.joined else renew_logins(layout, settings):
+                say(f"warning: {problem}")
             supervision.keep(layout, settings, wanted)
             supervision.expect(layout, settings, is_due=not _is_known(layout, settings, say))
     except* LabError as group:
@@ -214,6 +224,14 @@ def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Compone
         assert isinstance(cause, OSError)
         raise NotWritable(layout.state_dir, cause) from group
     return bool(absent or old)
+
+
+def _renew_worker(layout: Layout, settings: Settings) -> None:
+    """Replace certificates that expired while this worker was off. Raises LabError."""
+    try:
+        renew_worker(layout, settings, HEALTH_DEADLINE_S)
+    except OSError as err:
+        raise LabError(f"cannot renew the certificates of this node: {err}") from err
 
 
 def _is_known(layout: Layout, settings: Settings, say: Say) -> bool:

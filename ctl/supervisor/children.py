@@ -110,7 +110,7 @@ def newest(directory: str, suffix: str) -> float:
         return 0.0
 
 
-def last_line(log: str, since: int) -> str:
+def last_line(log: str, since: int, chars_max: int = LINE_CHARS_MAX) -> str:
     """The last line that was written after byte ``since``, without control characters."""
     size = size_of(log)
     start = max(since if since <= size else 0, size - TAIL_BYTES)  # smaller than before: it was rotated
@@ -121,4 +121,4 @@ def last_line(log: str, since: int) -> str:
     except OSError:
         return ""
     said = [line.strip() for line in lines if line.strip()]
-    return "".join(char for char in said[-1] if char.isprintable())[:LINE_CHARS_MAX] if said else ""
+    return "".join(char for char in said[-1] if char.isprintable())[:chars_max] if said else ""

@@ -21,6 +21,7 @@ from ctl.supervisor import children, logs, probe, rules
 from ctl.supervisor.follower import Follower
 from ctl.supervisor.forks import ForkServer
 from ctl.supervisor.part import Part, end_of, reason_of
+from ctl.supervisor.renewer import Renewer
 from ctl.supervisor.state import Child, Request, unknown
 
 TYPE_CHECKING = False
@@ -91,6 +92,7 @@ class Supervisor:
         self.look_at = NEVER
         """When to look for answers."""
         self.follower = Follower(self.reap)
+        self.renewer = Renewer(self.wait, lambda text: say("ERROR", text))
         self.slowness = 1.0
         """See ``rules.slowness``."""
         self.forks: ForkServer | None = None
@@ -134,11 +136,12 @@ class Supervisor:
             self.news_at,
             self.backup_at,
             self.follower.look_at,
+            self.renewer.check_at,
             *(child.starts_at for child in self.children.values() if child.starts_at is not None),
         ]
 
     def do_what_is_due(self, now: float) -> None:
-        """Restart components, rotate logs, tell the cluster, back up, probe: whatever is due."""
+        """Restart components, rotate logs, tell the cluster, back up, renew certificates, probe: whatever is due."""
         for child in self.children.values():
             if child.starts_at is not None and child.starts_at <= now:
                 if all(self.listens(name) for name in child.part.needs):
@@ -156,6 +159,8 @@ class Supervisor:
             self.back_up()
         if self.follower.look_at <= now:
             self.follower.look(now)
+        if self.renewer.check_at <= now:
+            self.renewer.check(now)
         if self.probe_at <= now:
             self.probe_at = now + PROBE_INTERVAL_S
             self.ask(now)
@@ -216,13 +221,17 @@ class Supervisor:
 
     def reap(self, pid: int, then: Callable[[], None] = lambda: None) -> None:
         """Wait for the end of a helper process, without blocking."""
+        self.wait(pid, lambda status: then())
+
+    def wait(self, pid: int, then: Callable[[int], None]) -> None:
+        """Like ``reap``, but ``then`` gets the wait status."""
         pidfd = os.pidfd_open(pid)
 
         def ended() -> None:
-            os.waitpid(pid, 0)
+            status = reap(pid)
             self.off(pidfd)
             os.close(pidfd)
-            then()
+            then(status)
 
         self.on(pidfd, ended)
 
@@ -303,7 +312,7 @@ class Supervisor:
     def plan(self, child: Child) -> None:
         """Decide when to start a component that does not run."""
         if child.is_kept and self.restart and child.watcher is None:
-            child.starts_at = time.monotonic() + rules.backoff_s(child.failures)
+            child.starts_at = time.monotonic() + rules.backoff_s(child.failures, child.part.backoff_max_s)
 
     # -- probes ----------------------------------------------------------------------------------------------------
 
@@ -425,6 +434,8 @@ class Supervisor:
         )
         self.news_argv = message["news"]
         self.backups, self.backup_argv, self.backup_env = message.get("backups", ("", [], {}))
+        argv, env = message.get("renewal", ([], {}))
+        self.renewer.configure(argv, env, time.monotonic())
         parts = {each["name"]: each for each in message["parts"]}
         for name, child in list(self.children.items()):
             child.is_kept = name in parts
@@ -467,6 +478,11 @@ class Supervisor:
         """Give way to a command."""
         self.follower.interrupt()
         request.answer({})
+        return False
+
+    def do_renewal(self, request: Request, message: dict[str, Any]) -> bool:
+        """Report why certificates cannot be renewed."""
+        request.answer({"failure": self.renewer.failure})
         return False
 
     def do_status(self, request: Request, message: dict[str, Any]) -> bool:

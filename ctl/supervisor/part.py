@@ -5,6 +5,8 @@ from __future__ import annotations
 
 import signal
 
+from ctl.supervisor.rules import BACKOFF_MAX_S
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -17,7 +19,7 @@ class Part:
     ``needs`` are the names of components that must listen before it is started.
     """
 
-    __slots__ = ("address", "argv", "env", "log", "name", "needs", "pid_file", "probe", "tls")
+    __slots__ = ("address", "argv", "backoff_max_s", "env", "log", "name", "needs", "pid_file", "probe", "tls")
 
     def __init__(self, fields: Mapping[str, Any]) -> None:
         """Raises KeyError when something is missing."""
@@ -32,6 +34,7 @@ class Part:
         self.tls: Sequence[str] = fields["tls"]
         """Certificate, key and CA for the probe; none for plain text."""
         self.needs: Sequence[str] = fields["needs"]
+        self.backoff_max_s: float = fields.get("backoff_max_s", BACKOFF_MAX_S)
 
 
 ON_PURPOSE = (0, -signal.SIGKILL, -signal.SIGTERM, -signal.SIGINT)

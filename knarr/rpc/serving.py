@@ -20,6 +20,7 @@ import grpc
 
 from knarr.process import DRAIN_S, add_flags, configure_logging, require_root, run
 from knarr.rpc.calls import target_of
+from knarr.rpc.reloading_channel import ReloadingChannel
 from knarr.rpc.tls import TLS
 
 if TYPE_CHECKING:
@@ -94,7 +95,7 @@ def open_channel(
     address: str, tls: TLS | None = None, options: Sequence[tuple[str, Any]] = (), server_name: str | None = None
 ) -> grpc.aio.Channel:
     """A channel to ``address``, mutual TLS when ``tls`` is given. ``server_name`` overrides the name checked in the
-    server's certificate. The caller closes it."""
+    server's certificate. New calls use renewed files. The caller closes it."""
     target = target_of(address)
     is_here = target.startswith(("unix:", "127.", "localhost:", "[::1]:"))
     timeout_ms = CONNECT_TIMEOUT_HERE_MS if is_here else CONNECT_TIMEOUT_MS
@@ -105,7 +106,8 @@ def open_channel(
         return grpc.aio.insecure_channel(target, options=chosen)
     if server_name is not None:
         chosen.append(("grpc.ssl_target_name_override", server_name))
-    return grpc.aio.secure_channel(target, tls.channel_credentials(), options=chosen)
+    channel: Any = ReloadingChannel(tls, lambda credentials: grpc.aio.secure_channel(target, credentials, chosen))
+    return channel
 
 
 def new_server() -> "Server":

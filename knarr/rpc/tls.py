@@ -1,13 +1,16 @@
-"""TLS configuration: our certificate, the CA that we trust, and servers that reload changed certificates."""
+"""TLS configuration: our certificate, the CA that we trust, and the reloading of renewed certificates."""
 
 import ssl
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 if TYPE_CHECKING:
     import grpc
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -66,6 +69,23 @@ def default_context(
     context = ssl.create_default_context(purpose, cafile=cafile, cadata=cadata)
     context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
     return context
+
+
+class Reloading(Generic[T]):
+    """A client's context or channel, built from TLS files and rebuilt when they change."""
+
+    def __init__(self, tls: TLS, build: Callable[[], T]) -> None:
+        """Raises OSError for an unusable file."""
+        self._tls, self._build = tls, build
+        self._written_at = tls.written_at()
+        self._value = build()
+
+    def current(self) -> T:
+        """Return the value for a new connection. While the files are unusable, that is the previous one."""
+        with suppress(OSError):  # a renewal has written only some of the files; the next call tries again
+            if (written_at := self._tls.written_at()) != self._written_at:
+                self._value, self._written_at = self._build(), written_at
+        return self._value
 
 
 class Renewing(ssl.SSLContext):

@@ -4,7 +4,7 @@ from typing import Any
 
 import grpc
 
-from knarr.rpc.serving import TLS
+from knarr.rpc.tls import TLS, Reloading
 
 
 def new_server(receive_bytes_max: int, keepalive_interval_s: float, keepalive_timeout_s: float) -> grpc.aio.Server:
@@ -29,5 +29,10 @@ class ReferenceTLS(TLS):
 
     def server_credentials(self) -> Any:
         """See TLS."""
-        pair = (self.key.read_bytes(), self.cert.read_bytes())
-        return grpc.ssl_server_credentials([pair], self.ca.read_bytes(), require_client_auth=self.mutual)
+
+        def read() -> Any:
+            pair = (self.key.read_bytes(), self.cert.read_bytes())
+            return grpc.ssl_server_certificate_configuration([pair], self.ca.read_bytes())
+
+        files = Reloading(self, read)
+        return grpc.dynamic_ssl_server_credentials(files.current(), files.current, self.mutual)

@@ -5,10 +5,11 @@ Level-triggered: read the caches, write what is missing, and repeat after the ne
 
 import asyncio
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from control.api import errors, meta
+from control.api.authorities import covers
 from control.api.kinds import by_message, by_name
 from control.apiserver.admission.admission import NAMESPACES
 from control.apiserver.admission.automount import CA_KEY, DEFAULT, ROOT_CA
@@ -24,18 +25,23 @@ log = logging.getLogger(__name__)
 CONCERNED = (NAMESPACES, *map(by_name, ("serviceaccounts", "configmaps", "roles")))
 """The kinds whose changes can make an object missing."""
 
+CONFIG_MAPS = by_name("configmaps")
+
 RESYNC_S = 300.0
 """Longest time between two rounds, seconds."""
 
 
-async def run_givens(registry: Registry, ca: str) -> None:
-    """Keep the default objects in every namespace until cancelled. ``ca`` is PEM."""
+async def run_givens(registry: Registry, read_ca: Callable[[], str]) -> None:
+    """Keep the default objects in every namespace until cancelled. ``read_ca`` returns the CA's current PEM."""
     feed = registry.feed
     await feed.ready.wait()
     cursors: list[Cursor] = []
     waiting: set[str] = set()
+    ca = ""
     while True:
         seen = feed.revision
+        if (newest := read_ca()) != ca:
+            ca, cursors = newest, []
         try:
             waiting.update(_namespace_of(change) for cursor in cursors for change in cursor.take())
         except errors.ApiError:  # the caches no longer have all changes
@@ -60,6 +66,9 @@ def _namespace_of(change: Change) -> str:
 async def _give(registry: Registry, namespace: str, ca: str) -> bool:
     """Create what is missing in a namespace. False if that failed and should be tried again."""
     is_done = True
+    published = registry.feed.cache(CONFIG_MAPS).get(key_of(CONFIG_MAPS, namespace, ROOT_CA))
+    if published is not None and covers(published.data.get(CA_KEY, ""), ca):
+        ca = published.data[CA_KEY]  # each control plane extends the CA on its own: do not undo another's write
     for wanted in _givens(namespace, ca):
         kind, name = by_message(wanted), wanted.metadata.name
         current = registry.feed.cache(kind).get(key_of(kind, namespace, name))

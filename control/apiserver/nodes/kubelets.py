@@ -17,7 +17,7 @@ from control.api import errors, times
 from control.apiserver.nodes import spdystreams
 from control.relay import StreamFailed
 from knarr.rpc.serving import open_channel
-from knarr.rpc.tls import TLS
+from knarr.rpc.tls import TLS, Reloading
 from knarr.streams.spdy.opening import Refused, connect
 from protos.knarr import node_pb2 as pb
 from protos.knarr import stream_pb2 as stream
@@ -164,8 +164,12 @@ class HttpKubelet:
 
     def __init__(self, address: str, tls: TLS | None) -> None:
         self._url = f"{'https' if tls else 'http'}://{address}"
-        self._tls: ssl.SSLContext | None = tls.client_context(["http/1.1"]) if tls else None
+        self._context = Reloading(tls, lambda: tls.client_context(["http/1.1"])) if tls else None
         self._session: aiohttp.ClientSession | None = None
+
+    @property
+    def _tls(self) -> ssl.SSLContext | None:
+        return self._context.current() if self._context else None
 
     async def aclose(self) -> None:
         """See Kubelet."""

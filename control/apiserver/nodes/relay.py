@@ -4,6 +4,7 @@ import asyncio
 import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from contextlib import aclosing, contextmanager
+from functools import partial
 from typing import Any
 
 from control.api import errors
@@ -11,7 +12,7 @@ from control.api.kinds import by_name
 from control.api.nodes import HOLLOW, is_ours
 from control.apiserver.nodes.kubelets import GrpcKubelet, HttpKubelet, Kubelet
 from control.apiserver.objects.registry import Registry
-from knarr.rpc.tls import TLS
+from knarr.rpc.tls import TLS, Reloading
 from protos.k8s.core_v1_pb2 import Node, Pod
 from protos.knarr import stream_pb2 as stream
 from protos.knarr.insight_pb2 import Span
@@ -30,7 +31,7 @@ class NodeRelay:
     def __init__(self, registry: Registry, tls: TLS | None) -> None:
         self._registry, self._tls = registry, tls
         self._kubelets: dict[tuple[str, bool], Kubelet] = {}
-        self._context: ssl.SSLContext | None = None
+        self._context: Reloading[ssl.SSLContext] | None = None
         self._is_closed = False
 
     async def aclose(self) -> None:
@@ -130,8 +131,8 @@ class NodeRelay:
         """The URL of a kubelet's HTTP API, and what a client needs for TLS. Raises Unavailable."""
         if self._tls is None:
             return f"http://{kubelet_address(node)}", None
-        self._context = self._context or self._tls.client_context(["http/1.1"])
-        return f"https://{kubelet_address(node)}", self._context
+        self._context = self._context or Reloading(self._tls, partial(self._tls.client_context, ["http/1.1"]))
+        return f"https://{kubelet_address(node)}", self._context.current()
 
 
 def kubelet_address(node: Node) -> str:

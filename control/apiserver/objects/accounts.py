@@ -9,13 +9,15 @@ import uuid
 from collections.abc import Collection
 from typing import Any
 
-from control.api import errors, jointokens, meta
+from control.api import errors, jointokens, meta, renewaltokens
 from control.api.kinds import Kind, by_name
 from control.api.staticpods import is_mirror
+from control.apiserver.admission import automount
 from control.apiserver.admission.noderestriction import audiences_for
 from control.apiserver.auth.authorization import Attributes, is_allowed
 from control.apiserver.auth.issuer import ISSUER
 from control.apiserver.auth.rbac import ACCOUNT
+from control.apiserver.auth.renewal import user_of_renewal_token
 from control.apiserver.objects.registry import Registry
 from control.apiserver.store.identity import AUTHENTICATED, User, account_groups
 from control.apiserver.store.storage import key_of
@@ -28,6 +30,8 @@ ACCOUNTS, PODS, NODES = by_name("serviceaccounts"), by_name("pods"), by_name("no
 EXTRA = "authentication.kubernetes.io/"
 """Prefix of the names of what is told of a user besides name and groups."""
 LIFE_S, LIFE_S_MIN, LIFE_S_MAX = 3600, 600, 1 << 32
+EXTENDED_LIFE_S = 365 * 86400
+"""The real lifetime of a pod's default token, for programs that read it only once."""
 
 
 async def create_token(registry: Registry, namespace: str, name: str, asked: TokenRequest, user: User) -> TokenRequest:
@@ -44,7 +48,7 @@ async def create_token(registry: Registry, namespace: str, name: str, asked: Tok
     if not spec.audiences:
         spec.audiences.append(ISSUER)
     account = await registry.get(ACCOUNTS, namespace, name)
-    bound = {"namespace": namespace, "serviceaccount": _reference(account)}
+    bound: dict[str, Any] = {"namespace": namespace, "serviceaccount": _reference(account)}
     pod = await _bound_pod(registry, account, spec.boundObjectRef) if spec.HasField("boundObjectRef") else None
     if pod is not None:
         bound["pod"] = _reference(pod)
@@ -53,10 +57,12 @@ async def create_token(registry: Registry, namespace: str, name: str, asked: Tok
             bound["node"] = _reference(node)
     if user.node:
         _check_node(registry, user, account, pod, asked)
-    now = int(time.time())
+    now, life_s = int(time.time()), spec.expirationSeconds
+    if pod is not None and life_s == automount.LIFE_S and set(spec.audiences) == {ISSUER}:
+        bound["warnafter"], life_s = now + life_s, EXTENDED_LIFE_S  # the response still names the requested lifetime
     claims = {
         "aud": list(spec.audiences),
-        "exp": now + spec.expirationSeconds,
+        "exp": now + life_s,
         "iat": now,
         "iss": ISSUER,
         "jti": str(uuid.uuid4()),
@@ -103,9 +109,11 @@ async def _bound_pod(registry: Registry, account: core.ServiceAccount, reference
 
 
 async def user_of_token(registry: Registry, token: str) -> User:
-    """The service account that ``token`` was issued to, or the machine that joins with it. Raises Unauthorized."""
+    """The service account of ``token``, or the node that joins or renews with it. Raises Unauthorized."""
     if (joining := jointokens.parse(token)) is not None:
         return _joining(registry, joining)
+    if token.startswith(renewaltokens.PREFIX):
+        return user_of_renewal_token(token, registry.client_ca, registry.feed)
     return _user(await _claims(registry, token, (ISSUER,)))
 
 

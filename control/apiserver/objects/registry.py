@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from control.api import errors, meta, times
@@ -36,6 +37,8 @@ class Registry(Writer):
 
     kubelet_of: "Callable[[Node], Any] | None" = None
     """Returns the ``Kubelet`` of a node. ``main.py`` sets it."""
+    client_ca: Path | None = None
+    """The CA of client certificates. ``main.py`` sets it."""
     store: "Client"
     """The store, for keys that are no objects. ``main.py`` sets it."""
 

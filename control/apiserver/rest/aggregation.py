@@ -125,7 +125,8 @@ class Aggregator:
         port = spec.service.port if spec.service.HasField("port") else 443
         address, number = ready_endpoint(self._registry.feed, spec.service.namespace, spec.service.name, str(port))
         host = f"[{address}]" if ":" in address else address
-        context = _context(spec.caBundle, spec.insecureSkipTLSVerify, self._tls)
+        written_at = tuple(self._tls.written_at()) if self._tls else ()
+        context = _context(spec.caBundle, spec.insecureSkipTLSVerify, self._tls, written_at)
         name = f"{spec.service.name}.{spec.service.namespace}.svc"
         return URL(f"https://{host}:{number}{path}", encoded=True), context, name
 
@@ -321,8 +322,11 @@ def attributes(method: str, url: URL) -> Attributes | None:
 
 
 @lru_cache(maxsize=32)
-def _context(bundle: bytes, insecure: bool, tls: TLS | None) -> ssl.SSLContext:
-    """The TLS context for a server. Raises ValueError for a bundle that cannot be read."""
+def _context(bundle: bytes, insecure: bool, tls: TLS | None, written_at: tuple[int, ...]) -> ssl.SSLContext:
+    """The TLS context for a server. Raises ValueError for a bundle that cannot be read.
+
+    ``written_at`` is part of the cache key, so that a renewed certificate gets a new context.
+    """
     try:
         context = default_context(cadata=bundle.decode("ascii") if bundle else None)
     except (ssl.SSLError, UnicodeDecodeError) as err:

@@ -32,6 +32,10 @@ class Pass:
     ends_at: float
     owner: int | None = None
 
+    def is_valid(self, now: float, life_s: float) -> bool:
+        """Whether it has not ended. Setting the clock back by more than a minute to before its start ends it, too."""
+        return 0 < self.ends_at - now <= life_s + 60
+
 
 class Sessions:
     """Invitations that are still open, sessions, and their tokens. ``clock`` gives the seconds since 1970."""
@@ -67,7 +71,7 @@ class Sessions:
     def user_of(self, token: str) -> User | None:
         """The user who is signed in with a token."""
         session = self._sessions.get(self._tickets.get(_hash(token), ""))
-        return session.user if session is not None and self._clock() < session.ends_at else None
+        return session.user if session is not None and session.is_valid(self._clock(), SESSION_S) else None
 
     def leave(self, token: str) -> bool:
         """End a token's session, with all its tokens. False if the token is unknown."""
@@ -87,8 +91,8 @@ class Sessions:
 
     def _forget(self) -> None:
         now = self._clock()
-        self._invitations = {key: each for key, each in self._invitations.items() if now < each.ends_at}
-        self._sessions = {key: each for key, each in self._sessions.items() if now < each.ends_at}
+        self._invitations = {key: each for key, each in self._invitations.items() if each.is_valid(now, INVITATION_S)}
+        self._sessions = {key: each for key, each in self._sessions.items() if each.is_valid(now, SESSION_S)}
 
 
 def _user(fields: dict[str, Any]) -> User:

@@ -121,7 +121,7 @@ class Images:
             tell("Normal", "Pulled", f'Container image "{name}" copied from node {node}')
             return present
         held = backoffs.get(name)
-        if held is not None and held.until > self._now():
+        if held is not None and 0 < held.until - self._now() <= held.delay_s:
             raise ImageProblem("ErrImagePull", held.message, held.until)
         began = self._now()
         tell("Normal", "Pulling", f'Pulling image "{name}"')

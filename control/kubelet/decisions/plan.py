@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 
 from control.kubelet.decisions.qos import limits_of
 from control.kubelet.decisions.resize import Refusal, applied, in_effect, needs_restart
-from control.kubelet.decisions.restart import finished, restart_at, successor_backoff_s
+from control.kubelet.decisions.restart import finished, is_backing_off, restart_at, successor_backoff_s
 from control.kubelet.decisions.state import Container, Limits, PodRuntime, State
 from protos.k8s import core_v1_pb2 as core
 
@@ -392,9 +392,8 @@ class _Planner:
             self.actions.append(ResizeContainer(container.id, spec.name, limits_of(spec)))
 
     def _restart(self, spec: core.Container, last: Container) -> None:
-        due = restart_at(last)
-        if due > self.now:
-            self.wakes.append(due)
+        if is_backing_off(last, self.now):
+            self.wakes.append(restart_at(last))
         else:
             self._start(spec, last.attempt + 1, successor_backoff_s(last))
 

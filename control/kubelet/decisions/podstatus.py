@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from control.kubelet.decisions.plan import EVICTED, Failure, View, deadline_passed, ephemeral, init_failed, is_sidecar
 from control.kubelet.decisions.qos import qos_class
 from control.kubelet.decisions.resize import applied, in_effect
-from control.kubelet.decisions.restart import finished, restart_at
+from control.kubelet.decisions.restart import finished, is_backing_off
 from control.kubelet.decisions.state import Container, PodRuntime, State
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import meta_v1_pb2 as meta
@@ -198,7 +198,7 @@ class _Status:
             state.terminated.CopyFrom(self._terminated(newest))
         elif failure is not None:
             state.waiting.CopyFrom(waiting_of(failure, spec.image, self.now))
-        elif restart_at(newest) > self.now:
+        elif is_backing_off(newest, self.now):
             state.waiting.CopyFrom(crash_loop(self.pod, spec.name, newest))
         else:
             state.terminated.CopyFrom(self._terminated(newest))

@@ -22,6 +22,11 @@ def restart_at(container: Container) -> float:
     return container.finished_s + (0.0 if _ran_long(container) else container.backoff_s)
 
 
+def is_backing_off(container: Container, now: float) -> bool:
+    """Whether the successor has to wait. A wait beyond the longest back-off means that the clock was set back."""
+    return 0 < restart_at(container) - now <= RESET_AFTER_S
+
+
 def successor_backoff_s(container: Container) -> float:
     """The delay to store in the successor of ``container``."""
     if _ran_long(container) or container.backoff_s == 0:

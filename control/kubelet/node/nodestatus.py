@@ -258,7 +258,7 @@ class NodeReporter:
         self.node = await (self._read() if self.node is not None else self._register())
         await self._tell_runtime(self.node.spec.podCIDR)
         now, health = self.now(), await self._health()
-        due = now - self._reported_at >= STATUS_EVERY_S
+        due = not 0 <= now - self._reported_at < STATUS_EVERY_S
         changed = self._changed_node(self.node, health, now)
         if due or not same_but_heartbeat(changed.status, self.node.status):
             try:

@@ -1,7 +1,8 @@
 """Renew the certificates of a node before they expire, without a restart.
 
-The kubelet asks the API for a new certificate when four fifths of the old one's life are over, or when the machine has
-a new address. Servers and clients use the new files for their next connections.
+The kubelet asks the API for a new certificate when four fifths of the old one's life are over, when the machine has a
+new address, or when the clock was set back to before the certificate's validity. Servers and clients use the new files
+for their next connections.
 """
 
 import asyncio
@@ -15,6 +16,7 @@ from cryptography import x509
 
 from control.api import nodecertificates
 from control.client import Client, errors
+from knarr import clock
 from knarr.files import replace_file
 from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 
@@ -43,7 +45,7 @@ class Own:
         if self.address and not nodecertificates.is_for(certificate, self.address):
             return 0.0
         begin, end = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
-        return begin + SHARE * (end - begin)
+        return 0.0 if time.time() < begin else begin + SHARE * (end - begin)
 
 
 async def run_rotation(client: Client, node: str, own: Own) -> None:
@@ -51,15 +53,16 @@ async def run_rotation(client: Client, node: str, own: Own) -> None:
     retry_s = RETRY_S_MIN
     while True:
         try:
-            wait_s = own.renew_at() - time.time()
-            if wait_s <= 0:
+            if own.renew_at() <= time.time():
                 await renew(client, node, own)
-                continue
+            if (wait_s := own.renew_at() - time.time()) <= 0:
+                raise ValueError("the new certificate is due as well: compare this host's clock with the cluster's")
+            retry_s = RETRY_S_MIN
         except (errors.ApiError, OSError, ValueError, TimeoutError) as err:
             facts = {"file": str(own.cert), "cause": str(err) or type(err).__name__}
             log.warning("cannot renew a certificate of this node, will retry", extra=facts)
             wait_s, retry_s = retry_s, min(2 * retry_s, RETRY_S_MAX)
-        await asyncio.sleep(wait_s)
+        await clock.sleep(wait_s)
 
 
 async def renew(client: Client, node: str, own: Own) -> None:
@@ -72,7 +75,8 @@ async def renew(client: Client, node: str, own: Own) -> None:
                 raise ValueError(f"the cluster refuses it: {why}")
             await asyncio.sleep(0.5)
             request = await client.get(CertificateSigningRequest, request.metadata.name)
-    # The certificate comes last: whoever sees it changed finds its key.
-    for path, content in ((own.key, nodecertificates.to_pem(key)), (own.cert, request.status.certificate)):
-        replace_file(path, content, 0o600)
+    # The key file includes the certificate, so that a crash between the two writes loses nothing.
+    issued = request.status.certificate
+    for path, content in ((own.key, nodecertificates.to_pem(key) + issued), (own.cert, issued)):
+        replace_file(path, content, 0o600, durable=True)
     log.info("renewed a certificate of this node", extra={"file": str(own.cert)})

@@ -1,7 +1,6 @@
 """Facts about the cluster that exists already."""
 
 import asyncio
-import os
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
@@ -10,6 +9,7 @@ from typing import NamedTuple
 from ctl.doctor.facts.program import Program
 from ctl.local.state.addresses import is_local
 from ctl.local.state.components import Component, components
+from ctl.local.state.layout import ETCD
 
 
 class Certificate(NamedTuple):
@@ -63,19 +63,36 @@ class Cluster(Program):
 
     @cached_property
     def certificates(self) -> list[Certificate]:
-        """The cluster's certificates."""
+        """The certificates that the cluster's components use."""
         from cryptography import x509
 
-        try:
-            names = sorted(name for name in os.listdir(self.layout.pki) if name.endswith(".crt"))  # noqa: PTH208
-        except FileNotFoundError:
-            return []
+        from ctl.local.running.certificates import files_in_use
+
         certificates = []
-        for name in names:
-            certificate = x509.load_pem_x509_certificate((self.layout.pki / name).read_bytes())
-            span = (certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp())
-            certificates.append(Certificate(name.removesuffix(".crt"), *span))
+        for path in [*files_in_use(self.layout, self.settings), self.layout.tls(ETCD).cert, self.layout.tls(ETCD).ca]:
+            with suppress(FileNotFoundError):
+                certificate = x509.load_pem_x509_certificate(path.read_bytes())
+                span = (certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp())
+                name = path.stem if path.parent == self.layout.pki else f"{path.parent.name}/{path.stem}"
+                certificates.append(Certificate(name, *span))
         return certificates
+
+    @cached_property
+    def served_certificates(self) -> dict[str, str]:
+        """What is wrong with the certificates that running components present, by component."""
+        from ctl.local.running.certificates import served_problem
+
+        running = [name for name, state in self.components.items() if state != "Stopped"]
+        everyone = [each for each in components(self.layout, self.settings) if each.name in running]
+        problems = {component.name: asyncio.run(served_problem(component, self.layout)) for component in everyone}
+        return {name: problem for name, problem in problems.items() if problem}
+
+    @cached_property
+    def renewal_failure(self) -> str:
+        """Why the supervisor cannot renew certificates; empty if it can."""
+        from ctl.local.running.supervision import renewal_failure
+
+        return renewal_failure(self.layout)
 
     @cached_property
     def exposed_keys(self) -> list[Path]:

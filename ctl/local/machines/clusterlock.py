@@ -50,7 +50,7 @@ def alone(layout: Layout, settings: Settings, force: bool = False) -> Iterator[N
 
 def holder(lease: "Lease", now: float) -> str:
     """The node whose machine is being upgraded; empty if there is none any more. Pure."""
-    is_over = times.seconds_since(lease.spec.renewTime, now) > lease.spec.leaseDurationSeconds
+    is_over = abs(times.seconds_since(lease.spec.renewTime, now)) > lease.spec.leaseDurationSeconds
     return "" if is_over else lease.spec.holderIdentity
 
 

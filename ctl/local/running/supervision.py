@@ -9,7 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -21,6 +21,7 @@ from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
 from ctl.supervisor.children import writable
+from ctl.supervisor.rules import BACKOFF_MAX_S, BACKOFF_SHORT_S
 
 NAME = "supervisor"
 PROGRAM = Path(__file__).parents[2] / NAME / "__main__.py"
@@ -71,6 +72,7 @@ def running(layout: Layout) -> processes.Process | None:
 def part_of(component: Component, layout: Layout, environment: Mapping[str, str]) -> dict[str, Any]:
     """A component's description for the supervisor: the fields of ``ctl.supervisor.part.Part``. Pure."""
     tls = layout.admin_tls()
+    is_urgent = not {"proxy", "cri_runtime"}.isdisjoint(component.argv)
     return {
         "name": component.name,
         "argv": list(component.argv),
@@ -81,6 +83,7 @@ def part_of(component: Component, layout: Layout, environment: Mapping[str, str]
         "probe": "http" if component.probe is Probe.HTTP else "grpc",
         "tls": [str(tls.cert), str(tls.key), str(tls.ca)] if component.probe is Probe.GRPC_TLS else [],
         "needs": list(component.needs),
+        "backoff_max_s": BACKOFF_SHORT_S if is_urgent else BACKOFF_MAX_S,
     }
 
 
@@ -108,8 +111,9 @@ def ensure(layout: Layout) -> bool:
         boot.start(layout)
         return True
     with Path(writable(str(layout.log(NAME)))).open("ab") as log:
+        env = processes.environment()  # it must read the same clock as the components, also under libfaketime
         child = subprocess.Popen(
-            program.argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", env={}, start_new_session=True
+            program.argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", env=env, start_new_session=True
         )
     processes.wait_for_words(processes.identify(child.pid) or processes.Process(child.pid, 0))
     return True
@@ -202,6 +206,7 @@ def keep(layout: Layout, settings: Settings, wanted: Sequence[Component]) -> Non
         "log_files": settings.log_files,
         "news": [sys.executable, "-P", "-m", "ctl.local.running.news", str(layout.state_dir)],
         "backups": [str(layout.backups), [] if settings.joined else backup, environment],
+        "renewal": [_service("renew", layout), environment],
     }
     if (connection := _connect(layout, ANSWER_S)) is None:
         raise LabError(f"the supervisor does not answer: see {layout.log(NAME)}")
@@ -214,16 +219,27 @@ def expect(layout: Layout, settings: Settings, is_due: bool) -> None:
 
     ``is_due``: a change is not complete, and the supervisor has to go on with it.
     """
-    program = [sys.executable, "-P", "-m", "ctl.local.service", "follow", str(layout.state_dir.absolute())]
     expected = {
         "address": settings.node_ip,
         "file": str(layout.lan.absolute()),
         "content": settings.lan,
         "is_due": is_due,
-        "argv": program if settings.restart else [],
+        "argv": _service("follow", layout) if settings.restart else [],
         "env": processes.environment(),
     }
     _tell(layout, {"do": "expect", **expected})
+
+
+def _service(action: str, layout: Layout) -> list[str]:
+    return [sys.executable, "-P", "-m", "ctl.local.service", action, str(layout.state_dir.absolute())]
+
+
+def renewal_failure(layout: Layout) -> str:
+    """Why the supervisor's last attempt to renew certificates failed; empty if it did not."""
+    if (connection := _connect(layout)) is not None:
+        with closing(connection), suppress(LabError):  # the supervisor of an older version does not know the request
+            return str(connection.ask({"do": "renewal"})["failure"])
+    return ""
 
 
 def interrupt(layout: Layout) -> None:

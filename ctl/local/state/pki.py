@@ -1,11 +1,12 @@
 """The cluster's certificates: one for each component with its identity in Kubernetes, and the CAs of cluster and store.
 
 The API server's authorization uses CN as the user and O as the group. Keys are ECDSA P-256, files have mode 0600.
-``ensure_pki`` may run at every start: it keeps certificates with the same CA and names that do not expire soon.
+``ensure_pki`` may run at every start: it keeps certificates with the same CA and names that are valid now and do not
+expire soon. A CA keeps its key for good: its certificate is reissued with a longer validity, so that everything it has
+signed, and every copy of the previous certificate, stays valid.
 """
 
-import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
@@ -20,12 +21,16 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from ctl.local.state.layout import PEER, STORE_CA, STORE_CLIENT
 from ctl.local.state.nodes import Node, nodes
 from ctl.local.state.settings import Settings
+from knarr.files import replace_file
 
 CA_LIFE = timedelta(days=3650)
 LEAF_LIFE = timedelta(days=365)
 RENEW_BEFORE = timedelta(days=30)
 SKEW = timedelta(minutes=5)
 """How far the clock of a verifier may be behind."""
+CA_VALID_FROM = datetime(1970, 1, 1, tzinfo=UTC)
+"""Other hosts and kubeconfigs hold copies of a CA, which must stay valid however far the clock is set back."""
+USER_PREFIX = "user-"
 
 
 @dataclass(frozen=True)
@@ -89,6 +94,32 @@ def ensure_pki(directory: Path, settings: Settings, now: datetime | None = None)
             _issue(directory, identity, authority, now)
 
 
+def check_authorities(directory: Path, settings: Settings) -> None:
+    """Raise OSError if a CA of a running cluster is unusable. ``ensure_pki`` would create one that nothing trusts."""
+    for name in ("ca", *(() if settings.store else (STORE_CA,))):
+        _require_ca(directory, name)
+
+
+def renew_users(directory: Path, is_revoked: Callable[[str, float], bool]) -> None:
+    """Reissue the certificates of ``issue_user`` that are due. Raises OSError.
+
+    ``is_revoked`` gets the user's name and the start of the certificate's validity; such certificates are left alone.
+    """
+    now = datetime.now(UTC)
+    for path in sorted(directory.glob(f"{USER_PREFIX}*.crt")):
+        try:
+            cert = x509.load_pem_x509_certificate(path.read_bytes())
+            ca = _require_ca(directory, "ca")
+            cert.verify_directly_issued_by(ca.cert)
+        except (ValueError, TypeError, InvalidSignature):  # damaged, or from before 'ctl recover --new-keys'
+            continue
+        subject = {attribute.oid: str(attribute.value) for attribute in cert.subject}
+        identity = Identity(path.stem, subject[NameOID.COMMON_NAME], subject.get(NameOID.ORGANIZATION_NAME, ""))
+        valid_from_s = cert.not_valid_before_utc.timestamp() if cert.not_valid_before_utc <= now else 0.0
+        if not _is_good(directory, identity, ca, now) and not is_revoked(identity.user, valid_from_s):
+            _issue(directory, identity, ca, now)
+
+
 def ensure_docker_pki(directory: Path, settings: Settings) -> None:
     """Make sure that ``directory`` has the certificates of the engine's TCP port. Raises OSError.
 
@@ -104,7 +135,9 @@ def ensure_docker_pki(directory: Path, settings: Settings) -> None:
         if not _is_good(directory, identity, ca, now):
             _issue(directory, identity, ca, now)
     for name, source in (("ca", "ca.crt"), ("cert", "client.crt"), ("key", "client.key")):
-        write_private(directory / "client" / f"{name}.pem", (directory / source).read_bytes())
+        copy, content = directory / "client" / f"{name}.pem", (directory / source).read_bytes()
+        if not copy.exists() or copy.read_bytes() != content:
+            write_private(copy, content, durable=False)
 
 
 def exposed(directory: Path) -> list[Path]:
@@ -142,20 +175,40 @@ def make_pair(directory: Path, name: str) -> None:
     _make_ca(directory, datetime.now(UTC), name)
 
 
-def _ensure_ca(directory: Path, now: datetime, name: str = "ca") -> Authority:
+def _read_ca(directory: Path, name: str) -> Authority | None:
     try:
         cert = x509.load_pem_x509_certificate((directory / f"{name}.crt").read_bytes())
         key = serialization.load_pem_private_key((directory / f"{name}.key").read_bytes(), None)
-        if isinstance(key, ec.EllipticCurvePrivateKey) and cert.not_valid_after_utc > now + RENEW_BEFORE:
-            return Authority(cert, key)
     except (FileNotFoundError, ValueError):
-        pass
-    return _make_ca(directory, now, name)
+        return None
+    return Authority(cert, key) if isinstance(key, ec.EllipticCurvePrivateKey) else None
+
+
+def _require_ca(directory: Path, name: str) -> Authority:
+    if (ca := _read_ca(directory, name)) is None:
+        raise OSError(f"{directory / name}.key or {name}.crt is missing or damaged: restore it from a backup")
+    return ca
+
+
+def _ensure_ca(directory: Path, now: datetime, name: str = "ca") -> Authority:
+    if (ca := _read_ca(directory, name)) is None:
+        return _make_ca(directory, now, name)
+    end = ca.cert.not_valid_after_utc
+    if ca.cert.not_valid_before_utc <= now - SKEW and end > now + LEAF_LIFE + RENEW_BEFORE:
+        return ca
+    cert = _sign_ca(ca.cert.subject, ca.key, max(end, now + CA_LIFE))
+    write_private(directory / f"{name}.crt", cert.public_bytes(serialization.Encoding.PEM))
+    return Authority(cert, ca.key)
 
 
 def _make_ca(directory: Path, now: datetime, file: str) -> Authority:
     key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"knarr-{file}")])
+    cert = _sign_ca(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"knarr-{file}")]), key, now + CA_LIFE)
+    _write_pair(directory, file, cert, key, durable=True)
+    return Authority(cert, key)
+
+
+def _sign_ca(name: x509.Name, key: ec.EllipticCurvePrivateKey, end: datetime) -> x509.Certificate:
     usage = x509.KeyUsage(
         digital_signature=True,
         key_cert_sign=True,
@@ -167,33 +220,31 @@ def _make_ca(directory: Path, now: datetime, file: str) -> Authority:
         encipher_only=False,
         decipher_only=False,
     )
-    cert = (
-        _builder(name, name, key.public_key(), now, CA_LIFE)
+    return (
+        _builder(name, name, key.public_key(), CA_VALID_FROM, end)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(usage, critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         .sign(key, hashes.SHA256())
     )
-    _write_pair(directory, file, cert, key)
-    return Authority(cert, key)
 
 
 def _issue(directory: Path, identity: Identity, ca: Authority, now: datetime) -> None:
     key = ec.generate_private_key(ec.SECP256R1())
     uses = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if identity.server else [])]
     builder = (
-        _builder(_subject(identity), ca.cert.subject, key.public_key(), now, LEAF_LIFE)
+        _builder(_subject(identity), ca.cert.subject, key.public_key(), now - SKEW, now + LEAF_LIFE)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(ca.key.public_key()), critical=False)
     )
     if identity.hosts:
         builder = builder.add_extension(x509.SubjectAlternativeName(_names(identity.hosts)), critical=False)
-    _write_pair(directory, identity.name, builder.sign(ca.key, hashes.SHA256()), key)
+    _write_pair(directory, identity.name, builder.sign(ca.key, hashes.SHA256()), key, durable=False)
 
 
 def _builder(
-    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, now: datetime, life: timedelta
+    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, begin: datetime, end: datetime
 ) -> x509.CertificateBuilder:
     return (
         x509.CertificateBuilder()
@@ -201,8 +252,8 @@ def _builder(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - SKEW)
-        .not_valid_after(now + life)
+        .not_valid_before(begin)
+        .not_valid_after(end)
     )
 
 
@@ -234,6 +285,7 @@ def _is_good(directory: Path, identity: Identity, ca: Authority, now: datetime) 
         cert.public_key() == key.public_key()
         and cert.subject == _subject(identity)
         and _hosts_of(cert) == set(_names(identity.hosts))
+        and cert.not_valid_before_utc <= now
         and cert.not_valid_after_utc > now + RENEW_BEFORE
     )
 
@@ -245,10 +297,12 @@ def _hosts_of(cert: x509.Certificate) -> set[x509.GeneralName]:
         return set()
 
 
-def _write_pair(directory: Path, name: str, cert: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> None:
+def _write_pair(
+    directory: Path, name: str, cert: x509.Certificate, key: ec.EllipticCurvePrivateKey, durable: bool
+) -> None:
     """Write the key first. A crash in between leaves a pair that does not match, which is issued again."""
-    write_private(directory / f"{name}.key", _pem(key))
-    write_private(directory / f"{name}.crt", cert.public_bytes(serialization.Encoding.PEM))
+    write_private(directory / f"{name}.key", _pem(key), durable=durable)
+    write_private(directory / f"{name}.crt", cert.public_bytes(serialization.Encoding.PEM), durable=durable)
 
 
 def _pem(key: ec.EllipticCurvePrivateKey) -> bytes:
@@ -257,8 +311,6 @@ def _pem(key: ec.EllipticCurvePrivateKey) -> bytes:
     )
 
 
-def write_private(path: Path, content: bytes) -> None:
-    """Write a file that only its owner may read."""
-    path.unlink(missing_ok=True)
-    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb") as file:
-        file.write(content)
+def write_private(path: Path, content: bytes, *, durable: bool = True) -> None:
+    """Atomically write a file that only its owner may read. What the next start reissues need not be ``durable``."""
+    replace_file(path, content, 0o600, durable=durable, shared=True)

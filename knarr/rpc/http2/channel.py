@@ -9,7 +9,7 @@ import asyncio
 import math
 import os
 from collections.abc import AsyncIterator, Iterable
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 import grpc
 
@@ -17,9 +17,7 @@ from knarr.rpc.calls import NOT_CONNECTED, target_of
 from knarr.rpc.http2 import headers
 from knarr.rpc.http2.caller import Caller, connect
 from knarr.rpc.http2.replies import Reply
-
-if TYPE_CHECKING:
-    from knarr.rpc.tls import TLS
+from knarr.rpc.tls import TLS, Reloading
 
 Metadata = Iterable[tuple[str, str | bytes]]
 
@@ -41,10 +39,10 @@ HEADS_MAX = 256
 class Channel:
     """Calls to one server. It connects when a call needs it, and again after a connection was lost."""
 
-    def __init__(self, address: str, tls: "TLS | None" = None) -> None:
+    def __init__(self, address: str, tls: TLS | None = None) -> None:
         """``address``: ``host:port`` or ``unix:///path``. Raises OSError for certificates that cannot be used."""
         self._target = target_of(address)
-        self._tls = tls.client_context() if tls is not None else None
+        self._tls = Reloading(tls, tls.client_context) if tls is not None else None
         self._caller: Caller | None = None
         self._connecting: asyncio.Task[Caller] | None = None
         self._heads: dict[tuple[Any, ...], bytes] = {}
@@ -161,7 +159,7 @@ class Channel:
         """Connect. Raises ConnectionError."""
         try:
             async with asyncio.timeout(CONNECT_S):
-                return await connect(self._target, self._tls, SILENCE_S, PATIENCE_S)
+                return await connect(self._target, self._tls.current() if self._tls else None, SILENCE_S, PATIENCE_S)
         except OSError as err:
             # asyncio's own text names the address once more
             cause = os.strerror(err.errno) if isinstance(err, ConnectionError) and err.errno else str(err)

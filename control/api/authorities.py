@@ -1,0 +1,23 @@
+"""Compares certificates of one CA. Pure.
+
+A CA keeps its name and key when its validity is extended, so several certificates of it can exist at the same time.
+"""
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature
+
+
+def covers(candidate: str, known: str) -> bool:
+    """Whether the PEM ``candidate`` can replace ``known``: the same CA signed it for itself, for at least as long."""
+    if candidate == known:
+        return True
+    try:
+        [new], [old] = (x509.load_pem_x509_certificates(pem.encode()) for pem in (candidate, known))
+        new.verify_directly_issued_by(old)
+    except (ValueError, TypeError, InvalidSignature):
+        return False
+    return (
+        (new.subject, new.public_key()) == (old.subject, old.public_key())
+        and new.not_valid_before_utc <= old.not_valid_before_utc
+        and new.not_valid_after_utc >= old.not_valid_after_utc
+    )

@@ -1,0 +1,35 @@
+"""The bearer token of a node whose client certificate is outside its validity, so that TLS refuses it. Pure.
+
+A token is ``PREFIX``, the certificate in hexadecimal, a dot, and a short-lived JWT signed with the certificate's key.
+"""
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding
+from cryptography.x509.oid import ExtendedKeyUsageOID
+
+from knarr import jwt
+
+PREFIX, ALGORITHM = "knarr-renewal.", "ES256"
+LIFE_S = 300
+
+
+def create(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey, now: float) -> str:
+    """A token that proves possession of the key of ``certificate``."""
+    proof = jwt.encode({"exp": int(now) + LIFE_S}, jwt.Signer(ALGORITHM, key.public_key(), key))
+    return f"{PREFIX}{certificate.public_bytes(Encoding.DER).hex()}.{proof}"
+
+
+def verify(token: str, ca: bytes, now: float) -> x509.Certificate | None:
+    """The token's client certificate, if the CA with this PEM signed it and the proof is valid; else None."""
+    encoded, _, proof = token.removeprefix(PREFIX).partition(".")
+    try:
+        certificate = x509.load_der_x509_certificate(bytes.fromhex(encoded))
+        certificate.verify_directly_issued_by(x509.load_pem_x509_certificate(ca))
+        usages = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+    except (ValueError, TypeError, InvalidSignature, x509.InvalidVersion, x509.ExtensionNotFound):
+        return None
+    claims = jwt.decode(proof, jwt.Signer(ALGORITHM, certificate.public_key(), None), now)
+    is_fresh = claims is not None and claims["exp"] <= now + 2 * LIFE_S
+    return certificate if is_fresh and ExtendedKeyUsageOID.CLIENT_AUTH in usages else None

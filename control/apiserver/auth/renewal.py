@@ -1,0 +1,41 @@
+"""Authenticates a node whose certificate expired while it was off, or is not valid yet, so that it can renew it.
+
+The node proves that it has the certificate's key. That is accepted only if the Node exists, is not revoked, and is not
+sending heartbeats: a superseded key cannot stand in for a node that is running.
+"""
+
+import time
+from dataclasses import replace
+from pathlib import Path
+
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from control.api import errors, renewaltokens, times
+from control.api.kinds import by_name
+from control.api.nodes import CONTROL_PLANE, LEASE_NAMESPACE
+from control.apiserver.auth.revoked import admitted
+from control.apiserver.store.feed import Feed
+from control.apiserver.store.identity import User, user_of_der
+from control.apiserver.store.storage import key_of
+
+NODES, LEASES = by_name("nodes"), by_name("leases")
+SILENT_S = 25.0
+"""How long the node must have been silent. Kubelets renew their lease every 10 s."""
+
+
+def user_of_renewal_token(token: str, ca: Path | None, feed: Feed) -> User:
+    """The node that sent ``token``. Raises Unauthorized, and Unavailable while the node sends heartbeats."""
+    now = time.time()
+    certificate = renewaltokens.verify(token, ca.read_bytes(), now) if ca is not None else None
+    if certificate is None or not (user := user_of_der(certificate.public_bytes(Encoding.DER))).node:
+        raise errors.Unauthorized("Unauthorized")
+    node = feed.cache(NODES).get(key_of(NODES, "", user.node))
+    if node is None or CONTROL_PLANE in node.metadata.labels:
+        raise errors.Unauthorized(f"the cluster has no worker node {user.node}")
+    if certificate.not_valid_before_utc.timestamp() > now:
+        user = replace(user, valid_from_s=0.0)  # issued by another clock: any revocation may be the later event
+    admitted(user, feed)
+    lease = feed.cache(LEASES).get(key_of(LEASES, LEASE_NAMESPACE, user.node))
+    if lease is not None and abs(times.seconds_since(lease.spec.renewTime, now)) < SILENT_S:
+        raise errors.Unavailable(f"node {user.node} is sending heartbeats, so its kubelet renews the certificate")
+    return user

@@ -1,0 +1,76 @@
+"""Runs the program that renews certificates: every hour, after a clock jump, and again while it fails."""
+
+from __future__ import annotations
+
+import os
+import signal
+
+from ctl.supervisor import children
+from ctl.supervisor.part import end_of
+from knarr.clock import POLL_S, JumpDetector
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+INTERVAL_S = 3600.0
+RETRY_S_MIN, RETRY_S_MAX = 3.0, 60.0
+TIMEOUT_S = 600.0
+MESSAGE_CHARS_MAX = 400
+
+
+class Renewer:
+    """``check`` is due at ``check_at``. ``wait(pid, then)`` calls ``then`` with the wait status of a child process."""
+
+    def __init__(self, wait: Callable[[int, Callable[[int], None]], None], log: Callable[[str], None]) -> None:
+        self._wait, self._log = wait, log
+        self._argv: Sequence[str] = ()
+        self._env: Mapping[str, str] = {}
+        self._clock = JumpDetector()
+        self._pid, self._started_at = 0, 0.0
+        self._runs_at, self._retry_s = float("inf"), RETRY_S_MIN
+        self.check_at = float("inf")
+        self.failure = ""
+        """Why the last run failed; empty if it succeeded."""
+
+    def configure(self, argv: Sequence[str], env: Mapping[str, str], now: float) -> None:
+        """Set the program. The caller may have removed the cause of a failure, so the next run decides about that."""
+        self._argv, self._env = argv, env
+        self._runs_at = min(self._runs_at, now if self.failure else now + INTERVAL_S)
+        self.check_at, self.failure = now + POLL_S if argv else float("inf"), ""
+
+    def check(self, now: float) -> None:
+        """Start the program if it is due."""
+        self.check_at = now + POLL_S
+        if self._clock.has_jumped():
+            self._runs_at, self._retry_s = now, RETRY_S_MIN
+        if self._pid and now - self._started_at > TIMEOUT_S:
+            os.kill(self._pid, signal.SIGKILL)  # not reaped yet, so the pid is still our child's
+        if self._pid or now < self._runs_at:
+            return
+        self._runs_at, self._started_at = now + INTERVAL_S, now
+        errors = os.memfd_create("renewal")  # not the log: a full disk is a likely cause of failure
+        try:
+            to_memory = [(os.POSIX_SPAWN_DUP2, errors, 2)]
+            self._pid = os.posix_spawn(self._argv[0], self._argv, self._env, file_actions=to_memory)
+        except OSError as err:
+            os.close(errors)
+            self._fail(f"cannot start {self._argv[0]}: {err}")
+        else:
+            self._wait(self._pid, lambda status: self._finish(status, errors))
+
+    def _finish(self, status: int, errors: int) -> None:
+        message = children.last_line(f"/proc/self/fd/{errors}", 0, MESSAGE_CHARS_MAX).removeprefix("error: ")
+        os.close(errors)
+        self._pid = 0
+        if status:
+            self._fail(message or f"the program {end_of(os.waitstatus_to_exitcode(status))}")
+        else:
+            self.failure, self._retry_s = "", RETRY_S_MIN
+
+    def _fail(self, cause: str) -> None:
+        if cause != self.failure:
+            self._log(f"cannot renew certificates: {cause}")
+        self.failure = cause
+        self._runs_at = min(self._runs_at, self.check_at + self._retry_s)
+        self._retry_s = min(2 * self._retry_s, RETRY_S_MAX)

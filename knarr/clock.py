@@ -1,0 +1,47 @@
+"""Detects jumps of the wall clock: it was set, or the host resumed from suspend.
+
+Timers run on the monotonic clock, which does neither. A wait that was computed from the wall clock is wrong afterwards.
+"""
+
+from __future__ import annotations
+
+import time
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+JUMP_S = 30.0
+"""The smallest change that counts as a jump. Smaller ones add up."""
+POLL_S = 2.0
+
+
+class JumpDetector:
+    """Compares the wall clock with the monotonic one."""
+
+    def __init__(self) -> None:
+        self._offset = time.time() - time.monotonic()
+
+    def has_jumped(self) -> bool:
+        """Whether the clock has jumped, in either direction, since this last returned True."""
+        offset = time.time() - time.monotonic()
+        if abs(offset - self._offset) < JUMP_S:
+            return False
+        self._offset = offset
+        return True
+
+
+async def sleep(seconds: float) -> None:
+    """Like ``asyncio.sleep``, but return early if the clock jumps."""
+    import asyncio  # here: the supervisor imports this module, and stays small
+
+    detector, ends_at = JumpDetector(), time.monotonic() + seconds
+    while (left_s := ends_at - time.monotonic()) > 0 and not detector.has_jumped():  # noqa: ASYNC110 - no event exists
+        await asyncio.sleep(min(left_s, POLL_S))
+
+
+async def on_jump(callback: Callable[[], None]) -> None:
+    """Call ``callback`` after each jump, until cancelled."""
+    while True:
+        await sleep(float("inf"))
+        callback()
