@@ -8,6 +8,7 @@ import asyncio
 import json
 import logging
 import os
+import resource
 import signal
 import sys
 import time
@@ -21,6 +22,9 @@ log = logging.getLogger("knarr")
 
 DRAIN_S = 5.0
 """How long a stopping server waits for running calls to finish."""
+
+OPEN_FILES = 1 << 20
+"""The limit on open files that Docker's packages give to the daemon and so to its containers."""
 
 OUR_LOGGERS = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl", "__main__")
 
@@ -115,6 +119,17 @@ class JSONFormatter(logging.Formatter):
         return redacted(json.dumps(event, default=str))
 
 
+def raise_open_file_limit() -> int:
+    """Raise the soft limit on open files to OPEN_FILES, as far as the hard limit allows, and return it.
+
+    Child processes inherit it, and so do containers without a limit of their own.
+    """
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    soft = max(soft, min(hard, OPEN_FILES))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+    return soft
+
+
 def run(service: Coroutine[Any, Any, None]) -> None:
     """Run a ``serve`` coroutine as the main function of this process.
 
@@ -123,6 +138,7 @@ def run(service: Coroutine[Any, Any, None]) -> None:
     """
     import uvloop
 
+    raise_open_file_limit()  # a login or systemd allows only 1,024
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(_until_signalled(service))

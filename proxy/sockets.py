@@ -1,6 +1,5 @@
 """Socket options and helpers that all parts of the proxy use."""
 
-import resource
 import socket
 from contextlib import suppress
 from ipaddress import IPv4Network, IPv6Network, ip_address
@@ -38,13 +37,6 @@ def keep_alive(sock: socket.socket) -> None:
     """Enable TCP keepalive, which finds peers that have vanished."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE_S)
-
-
-def descriptor_limit() -> int:
-    """Raise the soft limit on open descriptors to the hard one, and return it."""
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    return hard if hard != resource.RLIM_INFINITY else 1 << 20
 
 
 def is_for_machine_only(host: str) -> bool:

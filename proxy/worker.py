@@ -21,9 +21,9 @@ from collections.abc import Callable
 from ipaddress import ip_network
 from typing import Any
 
+from knarr.process import raise_open_file_limit
 from proxy.balancer import Backend, Balancer, Policy
 from proxy.reactor import Reactor
-from proxy.sockets import descriptor_limit
 from proxy.tcp import DataPath, Listener, listen
 from proxy.udp import DatagramListener, bind
 
@@ -84,7 +84,7 @@ class Worker:
 
     def __init__(self, channel: socket.socket) -> None:
         self.reactor = Reactor()
-        self.descriptors = descriptor_limit()
+        self.descriptors = raise_open_file_limit()
         self.path = DataPath(self.reactor, 0)
         self.path.on_first = lambda slot: self._send({"first": slot.backend.address})
         self.path.on_refusal = self._report_refusal

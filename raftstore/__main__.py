@@ -3,7 +3,6 @@
 import argparse
 import gc
 import os
-import resource
 import sys
 from pathlib import Path
 from runpy import run_path
@@ -241,8 +240,6 @@ def main() -> None:
     # The process creates few reference cycles, and a full collection with 100,000 keys blocks all requests for 20 ms.
     gc.freeze()
     gc.set_threshold(50_000, 20, 50)
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # each client connection needs a descriptor
     try:
         config = config_from(flags)
         config.check()

@@ -173,6 +173,7 @@ class _Run:
         if self._command.network == "default":
             identity = PodIdentity("knarr-build", "build", self.id)
             network = await self._world.network.attach(self.id, self._state / NETNS, identity, [])
+            await self._world.network.make_private(self.id)
             self._write_files(network.ips)
 
     async def _detach(self) -> None:

@@ -77,6 +77,10 @@ class AssignedNetwork:
         """See :class:`Network`."""
         await self._network.publish(sandbox_id, port_mappings)
 
+    async def make_private(self, sandbox_id: str) -> None:
+        """See :class:`Network`."""
+        await self._network.make_private(sandbox_id)
+
     async def detach(self, sandbox_id: str, netns: Path | None = None) -> None:
         """See :class:`Network`."""
         if self._inner is not None:

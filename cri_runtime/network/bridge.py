@@ -11,7 +11,7 @@ import errno
 import logging
 import os
 import zlib
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from ipaddress import IPv4Network, IPv6Interface
@@ -25,10 +25,12 @@ from cri_runtime.network.errors import DeviceConflict, KernelRefused, NetworkErr
 from cri_runtime.network.hostports import HostPorts, plan_host_ports
 from cri_runtime.network.ipam import AddressPool
 from cri_runtime.network.node import WITNESS, firewall_of, forward_ipv6, forward_packets, remove_bridge, table_exists
+from cri_runtime.network.private import PrivateAddresses
 from cri_runtime.network.types import Attachment, PodIdentity, PortMapping, Subnet, UserNetwork
 from knarr.linux import nft
 from knarr.linux.firewall import kernel as firewall
 from knarr.linux.firewall import packets
+from knarr.linux.firewall.ruleset import Table
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
 
 log = logging.getLogger(__name__)
@@ -77,6 +79,8 @@ class BridgeNetwork:
         self._pools = [AddressPool(state_dir / name, each) for name, each in zip(POOLS, subnets, strict=False)]
         self._pool = self._pools[0]  # that of IPv4
         self._ports = HostPorts(state_dir / "hostports", bridge)
+        self._private = PrivateAddresses(state_dir / "private", bridge, self._pool)
+        self.table = ruleset.table_of(bridge)
         # Deleting a device is slow. So devices of stopped pods move to the device group ``_deleted``, which another
         # thread deletes.
         self._deleted = 0x6B6E0000 | zlib.crc32(bridge.encode()) & 0xFFFF
@@ -138,6 +142,10 @@ class BridgeNetwork:
         """Replace the host ports of an attached pod. Raises NetworkError; the pod may have none then."""
         await self._run(self._publish, sandbox_id, list(port_mappings))
 
+    async def make_private(self, sandbox_id: str) -> None:
+        """Let other hosts reach an attached sandbox only through its host ports. Raises NetworkError."""
+        await self._run(self._private.add, sandbox_id, self._tables if self._state[0] else None)
+
     async def detach(self, sandbox_id: str, netns: Path | None = None) -> None:
         """Cut the pod off and free its address and host ports. Idempotent.
 
@@ -162,18 +170,21 @@ class BridgeNetwork:
 
     async def keep(self) -> None:
         """Repair what other programs do to the packet filter, the bridge and forwarding. Runs until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(firewall.follow([ruleset.table_of(self._bridge)], self._keep), name="packet filters")
-            while True:
-                await asyncio.sleep(LOOK_S)
-                try:
-                    await self._run(self._repair)
-                except NetworkError as err:
-                    log.warning("cannot repair the network of the pods", extra={"cause": str(err)})
+        await keep_all({self.table: self})
 
-    async def _keep(self) -> None:
-        if self._state[0]:  # not by _run: follow() logs an OSError, while a NetworkError would end the daemon
-            await asyncio.get_running_loop().run_in_executor(self._thread, self._pass_filters)
+    async def repair(self) -> None:
+        """Restore the bridge and forwarding. Raises NetworkError."""
+        if self._state[0]:
+            await self._run(self._repair)
+
+    async def check_filters(self, known: list[Table] | None) -> list[Table] | None:
+        """Restore the table, and the rules in other firewalls. Raises OSError.
+
+        ``known`` are those firewalls as the check of another bridge has just returned them, or None.
+        """
+        if not self._state[0]:
+            return known
+        return await asyncio.get_running_loop().run_in_executor(self._thread, self._pass_filters, known)
 
     async def teardown(self) -> None:
         """Remove the bridge, its table, and what :meth:`setup` changed on the node."""
@@ -220,23 +231,24 @@ class BridgeNetwork:
             log.warning("another program turned net.ipv4.ip_forward off: it is on again, since pods need it")
 
     def _write_table(self) -> None:
-        entries = self._ports.load()
+        entries = [*self._ports.load(), *self._private.load()]
         forward_packets(self._bridge, self._tables)
         if self._has_ipv6 and self._user and not self._user.is_internal:
             forward_ipv6(self._tables)
         pods = IPv4Network(self._pool.network)
         self._tables.request(*ruleset.replace_table(self._bridge, pods, self._cluster, entries, self._user))
 
-    def _pass_filters(self) -> None:
+    def _pass_filters(self, known: list[Table] | None = None) -> list[Table]:
         """Make the node's other packet filters let pods through. It costs some 100 µs when nothing is missing."""
-        if not table_exists(self._tables, ruleset.table_of(self._bridge)):
+        if not table_exists(self._tables, self.table):
             # Somebody flushed the ruleset, as nftables.service does on each reload. WITNESS is gone as well.
             if self._owes_forwarding:
                 self._tables.request(*nft.transaction([nft.add_table(WITNESS)]))
             self._write_table()
         uplink = firewall.uplink()
         samples = (packets.of_pods(self._bridge, str(pool.network[2]), uplink) for pool in self._pools)
-        self._firewall.open([packet for each in samples for packet in each])
+        self._firewall.open([packet for each in samples for packet in each], known)
+        return self._firewall.tables
 
     @property
     def _has_ipv6(self) -> bool:
@@ -367,6 +379,7 @@ class BridgeNetwork:
     def _detach(self, sandbox_id: str) -> None:
         self._delete_later([device_of(sandbox_id)])
         self._ports.release(sandbox_id, self._tables)
+        self._private.release(sandbox_id, self._tables)
         for pool in self._pools:
             pool.release(sandbox_id)
 
@@ -389,6 +402,7 @@ class BridgeNetwork:
         ports = [links.parse_link(answer).name for answer in self._routes.request(links.dump_ports(self._index))]
         self._delete_later([name for name in ports if name not in wanted])
         self._ports.reconcile(live, self._tables)
+        self._private.reconcile(live, self._tables)
         for pool in self._pools:
             pool.reconcile(live)
 
@@ -404,6 +418,34 @@ class BridgeNetwork:
     @staticmethod
     def _find(kernel: Netlink, device: str) -> Link:
         return links.parse_link(kernel.request(links.get_link(device))[0])
+
+
+async def keep_all(bridges: Mapping[str, BridgeNetwork]) -> None:
+    """Repair what other programs do to ``bridges``, with one watcher for all of them. Runs until cancelled.
+
+    The keys are the names of their tables. The caller may add bridges at any time, and removes one before closing it.
+    """
+
+    def current() -> Iterable[BridgeNetwork]:
+        return (bridges[table] for table in list(bridges) if table in bridges)
+
+    async def check_filters() -> None:
+        known = None
+        for bridge in current():
+            try:
+                known = await bridge.check_filters(known)
+            except OSError as err:
+                log.warning("cannot check the firewalls", extra={"table": bridge.table, "cause": str(err)})
+
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(firewall.follow(bridges, check_filters), name="packet filters")
+        while True:
+            await asyncio.sleep(LOOK_S)
+            for bridge in current():
+                try:
+                    await bridge.repair()
+                except NetworkError as err:
+                    log.warning("cannot repair the network of the pods", extra={"cause": str(err)})
 
 
 def device_of(sandbox_id: str) -> str:

@@ -124,6 +124,9 @@ class CNINetwork:
         """Raises NetworkError: CNI has no command for it."""
         raise NetworkError("CNI plugins cannot change the host ports of a running pod: start it again")
 
+    async def make_private(self, sandbox_id: str) -> None:
+        """Do nothing: the plugins decide who reaches their network."""
+
     async def detach(self, sandbox_id: str, netns: Path | None = None) -> None:
         """DEL with every plugin, last first. Idempotent.
 

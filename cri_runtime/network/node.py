@@ -9,8 +9,7 @@ from pathlib import Path
 
 from cri_runtime.linux import links
 from cri_runtime.network.ruleset import table_of
-from knarr.linux import nft
-from knarr.linux.firewall import ruleset
+from knarr.linux import locks, nft
 from knarr.linux.firewall.kernel import Firewall, pod_bridges
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from knarr.linux.trees import remove_tree
@@ -27,7 +26,7 @@ FORWARDING_IPV6, WITNESS_IPV6 = DEVICES_IPV6 / "all/forwarding", "knarr_turned_o
 
 def table_exists(tables: Netlink, name: str) -> bool:
     """Whether there is an nftables table ``name`` of ours."""
-    return any(table.name == name for table in ruleset.tables(tables.request(nft.dump(nft.GETTABLE))))
+    return bool(tables.request(nft.get_table(name)))
 
 
 @contextmanager
@@ -36,7 +35,7 @@ def _lock() -> Iterator[None]:
 
     Otherwise a runtime that ends could turn it off just after one that starts has found it on.
     """
-    with FORWARDING.open() as file:
+    with locks.open_lock(locks.FORWARDING) as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         yield
 

@@ -7,10 +7,14 @@ on a node::
     table inet knarr_B {
         map hostports    { type inet_proto . inet_service : ipv4_addr . inet_service }
         map hostports_at { type ipv4_addr . inet_proto . inet_service : ipv4_addr . inet_service }
+        set private      { type ipv4_addr }                               # Docker containers and build steps
 
         chain guard      { type filter hook prerouting priority raw
-                           iifname B ip daddr 127.0.0.0/8 drop }          # route_localnet must not open our loopback
-        chain prerouting { type nat hook prerouting priority dstnat;  jump hostports }
+                           iifname B ip daddr 127.0.0.0/8 drop            # route_localnet must not open our loopback,
+                           iifname B ip saddr 127.0.0.0/8 drop }          # nor let a pod pose as this host
+        chain prerouting { type nat hook prerouting priority dstnat
+                           iifname != loopback0 ip daddr 127.0.0.0/8 return  # not our loopback: a neighbor sent it
+                           jump hostports }
         chain output     { type nat hook output priority dstnat;      jump hostports }
         chain hostports  { ip daddr != P ip daddr C return                # another node on this machine has it
                            ip daddr != P ip daddr S return                # service addresses are local too (AnyIP)
@@ -21,6 +25,12 @@ on a node::
                            ip saddr 127.0.0.0/8 oifname B masquerade         # this machine uses localhost
                            ip saddr P ip daddr C return                      # pods see each other's own addresses
                            ip saddr P ip daddr != P oifname != B masquerade }
+        chain shield     { type filter hook forward priority -150
+                           oifname B iifname != B ip daddr @private jump inbound }
+        chain inbound    { ct state established,related accept
+                           ct status dnat accept                             # published ports
+                           iifname "knarr*" ip saddr C accept                # pods of the other nodes of this host
+                           drop }
 
         # Other filters must not drop these packets: the mark is set before they run, and cleared after them.
         chain forwarded  { type filter hook forward priority -140
@@ -32,7 +42,8 @@ on a node::
         chain forwarded_clear, sent_clear, entered_clear { ... priority 290; clear the mark }
     }
 
-The table of a user's network, see :class:`UserNetwork`, also masquerades IPv6, and has one more chain::
+The table of a user's network, see :class:`UserNetwork`, also masquerades IPv6. All its members are private, so it has
+this chain in place of ``shield``::
 
         chain isolate    { type filter hook forward priority -150
                            iifname B oifname != B drop                       # these two only if it is internal
@@ -52,7 +63,12 @@ from knarr.linux.firewall import marks
 from knarr.linux.netlink import Request
 
 HOSTPORTS, HOSTPORTS_AT = "hostports", "hostports_at"
+PRIVATE = "private"
 ISOLATE = "isolate"
+CLUSTER_DEVICES = "knarr*"
+"""The bridges of the nodes of this host, and the tunnels to other hosts."""
+WSL_LOOPBACK = "loopback0"
+"""With the mirrored networking of WSL 2, connections from Windows to localhost arrive on this device."""
 LOOPBACK = IPv4Network("127.0.0.0/8")
 PRIORITY_RAW, PRIORITY_DSTNAT, PRIORITY_SRCNAT = -300, -100, 100
 
@@ -69,7 +85,7 @@ def replace_table(
     entries: Iterable[Request],
     user: UserNetwork | None = None,
 ) -> list[Request]:
-    """The transaction that makes the table as described above, whatever it was before, with ``entries`` in its maps.
+    """The transaction that makes the table as described above, whatever it was before, with ``entries`` in its sets.
 
     ``cluster`` are the ranges of other nodes' pods and of services: reached without masquerade, and never host ports.
     The range of the pods comes first. Its local addresses lead to the host ports of a ``user``'s network, too.
@@ -83,7 +99,7 @@ def replace_table(
             *_guard(table, bridge),
             *_hostports(table, pods, cluster[1:] if user else cluster),
             *_postrouting(table, bridge, pods, cluster, user),
-            *(_isolate(table, bridge, cluster, user) if user else ()),
+            *(_isolate(table, bridge, cluster, user) if user else _shield(table, bridge, cluster)),
             *_marks(table, bridge),
             *entries,
         ]
@@ -99,15 +115,12 @@ def _maps(table: str) -> list[Request]:
 
 
 def _guard(table: str, bridge: str) -> list[Request]:
+    from_pods = [*nft.match_device("in", bridge), *nft.match_ipv4()]
     return [
         nft.add_base_chain(table, "guard", "filter", nft.PRE_ROUTING, PRIORITY_RAW),
-        nft.add_rule(
-            table,
-            "guard",
-            *nft.match_device("in", bridge),
-            *nft.match_ipv4(),
-            *_network("destination", LOOPBACK),
-            nft.verdict(nft.DROP),
+        *(
+            nft.add_rule(table, "guard", *from_pods, *_network(end, LOOPBACK), nft.verdict(nft.DROP))
+            for end in ("destination", "source")
         ),
     ]
 
@@ -124,6 +137,8 @@ def _hostports(table: str, pods: IPv4Network, cluster: Sequence[IPv4Network]) ->
     translate = nft.dnat(nft.R0, nft.R1)
     enter = nft.verdict(nft.JUMP, "hostports")
     elsewhere = [*nft.match_ipv4(), *_network("destination", pods, equal=False)]  # the node's own address is in pods
+    # This host's own connections are translated in the chain "output", so they never get here.
+    forged = [*nft.match_device("in", WSL_LOOPBACK, equal=False), *nft.match_ipv4(), *_network("destination", LOOPBACK)]
     return [
         nft.add_chain(table, "hostports"),
         *(
@@ -133,6 +148,7 @@ def _hostports(table: str, pods: IPv4Network, cluster: Sequence[IPv4Network]) ->
         nft.add_rule(table, "hostports", *local, *one_address, translate),
         nft.add_rule(table, "hostports", *local, *anywhere, translate),
         nft.add_base_chain(table, "prerouting", "nat", nft.PRE_ROUTING, PRIORITY_DSTNAT),
+        nft.add_rule(table, "prerouting", *forged, nft.verdict(nft.RETURN)),
         nft.add_rule(table, "prerouting", enter),
         nft.add_base_chain(table, "output", "nat", nft.OUTPUT, PRIORITY_DSTNAT),
         nft.add_rule(table, "output", enter),
@@ -154,6 +170,26 @@ def _postrouting(
             rules.append([*nft.match_ipv4(equal=False), *nft.match_device("in", bridge), *leaving, nft.masquerade()])
     chain = nft.add_base_chain(table, "postrouting", "nat", nft.POST_ROUTING, PRIORITY_SRCNAT)
     return [chain, *(nft.add_rule(table, "postrouting", *rule) for rule in rules)]
+
+
+def _shield(table: str, bridge: str, cluster: Sequence[IPv4Network]) -> list[Request]:
+    accept, set_id = nft.verdict(nft.ACCEPT), 3
+    entering = [*nft.match_device("out", bridge), *nft.match_device("in", bridge, equal=False), *nft.match_ipv4()]
+    to_private = nft.match_address("destination", PRIVATE, set_id)
+    from_node = [*nft.match_device("in", CLUSTER_DEVICES), *nft.match_ipv4()]
+    rules = [
+        [*nft.match_underway(), accept],
+        [*nft.match_dnatted(), accept],
+        *([*from_node, *_network("source", net), accept] for net in cluster),
+        [nft.verdict(nft.DROP)],
+    ]
+    return [
+        nft.add_set(table, PRIVATE, set_id, (nft.TYPE_IPV4,)),
+        nft.add_chain(table, "inbound"),
+        *(nft.add_rule(table, "inbound", *rule) for rule in rules),
+        nft.add_base_chain(table, "shield", "filter", nft.FORWARD, marks.BEFORE - 10),
+        nft.add_rule(table, "shield", *entering, *to_private, nft.verdict(nft.JUMP, "inbound")),
+    ]
 
 
 def _isolate(table: str, bridge: str, cluster: Sequence[IPv4Network], user: UserNetwork) -> list[Request]:

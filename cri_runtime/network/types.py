@@ -94,6 +94,9 @@ class Network(Protocol):
     async def publish(self, sandbox_id: str, port_mappings: Iterable[PortMapping]) -> None:
         """Replace the host ports of an attached pod. Raises NetworkError."""
 
+    async def make_private(self, sandbox_id: str) -> None:
+        """Let other hosts reach an attached sandbox only through its host ports. Raises NetworkError."""
+
     async def detach(self, sandbox_id: str, netns: Path | None = None) -> None:
         """Disconnect a pod and free what it held. Idempotent; the namespace may be gone already."""
 

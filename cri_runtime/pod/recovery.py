@@ -44,6 +44,9 @@ async def recover(world: World, sandboxes: Sandboxes, containers: Containers) ->
     live = {s.record.id for s in world.sandboxes.values() if s.record.ready and not s.record.host_network}
     await world.network.reconcile(live)
     if world.tasks is not None and may_isolate():  # a teardown has no tasks
+        for sandbox_id in live:  # an earlier release may have started it
+            with _going_on(sandbox_id):
+                await sandboxes.protect(world.sandboxes[sandbox_id].record)
         world.tasks.create_task(world.network.keep(), name="packet filters")
 
 

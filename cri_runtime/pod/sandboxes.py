@@ -121,6 +121,7 @@ class Sandboxes:
             await self._start_supervisor(sandbox, hostname)
         if _has_own_address(record) and (not record.ips or config.port_mappings):  # pre-created without mappings
             await self._attach(sandbox)
+        await self.protect(sandbox.record)
         shared = self._world.sandbox_state(record.id) / SHARED
         _write_files(shared, sandbox.record, config, hostname)
         if joined:
@@ -149,6 +150,7 @@ class Sandboxes:
                 sandbox.record = replace(before, ips=())
             elif not before.ips:
                 await self._attach(sandbox)
+                await self.protect(sandbox.record)
             if sandbox.record != before:
                 await self._world.records.save(sandbox.record)
             if is_attached:
@@ -169,6 +171,11 @@ class Sandboxes:
         netns = self._world.sandbox_state(record.id) / NETNS
         network = await self._world.network.attach(record.id, netns, identity, config.port_mappings)
         sandbox.record = replace(record, ips=tuple(network.ips))
+
+    async def protect(self, record: SandboxRecord) -> None:
+        """Close the unpublished ports of a Docker container to other hosts. Pods stay open. Raises NetworkError."""
+        if record.ips and extensions.is_started_again(record.message) and _has_own_address(record):
+            await self._world.network.make_private(record.id)
 
     def _joined(self, config: cri.PodSandboxConfig) -> SandboxRecord | None:
         """The sandbox whose network this one shares, or None. Raises InvalidConfig, NotFound, WrongState."""

@@ -26,6 +26,10 @@ def validate_sandbox(config: cri.PodSandboxConfig, handler: str, handlers: Itera
         raise InvalidConfig("runtime_handler", f'there is no runtime handler "{handler}"; leave it empty')
     if len(config.hostname.encode()) > HOSTNAME_BYTES_MAX:
         raise InvalidConfig("config.hostname", f"longer than {HOSTNAME_BYTES_MAX} bytes")
+    _validate_line(config.hostname, "config.hostname")
+    for name in ("servers", "searches", "options"):
+        for index, text in enumerate(getattr(config.dns_config, name)):
+            _validate_line(text, f"config.dns_config.{name}[{index}]")
     if ".." in config.linux.cgroup_parent.split("/"):
         raise InvalidConfig("config.linux.cgroup_parent", 'must not contain ".."')
     options = config.linux.security_context.namespace_options
@@ -34,6 +38,12 @@ def validate_sandbox(config: cri.PodSandboxConfig, handler: str, handlers: Itera
         _validate_sysctl(name, options)
     for index, mapping in enumerate(config.port_mappings):
         _validate_port_mapping(mapping, f"config.port_mappings[{index}]")
+
+
+def _validate_line(text: str, field: str) -> None:
+    """Refuse text that could add a line to /etc/hostname, /etc/hosts or /etc/resolv.conf."""
+    if not text.isprintable():
+        raise InvalidConfig(field, f"must not contain line breaks or other control characters, as {text!r} does")
 
 
 def _validate_known(value: int, enum: Any, field: str) -> None:

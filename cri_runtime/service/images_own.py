@@ -1,6 +1,7 @@
 """``knarr.images.v1.Images``: docker's image commands as rpcs. Only translates messages."""
 
 import asyncio
+import json
 from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 from dataclasses import replace
@@ -382,9 +383,9 @@ def _build_request(start: pb.BuildStart, context: Path) -> BuildRequest:
 def _host(text: str) -> tuple[str, str]:
     name, _, address = text.partition("=" if "=" in text else ":")
     with suppress(ValueError):
-        if name.split() == [name]:
+        if name.split() == [name] and text.isprintable() and "%" not in address:
             return name, str(ip_address(address.removeprefix("[").removesuffix("]")))
-    raise ImageInputError(f'invalid host "{text}": write NAME=ADDRESS, such as db=10.0.0.5')
+    raise ImageInputError(f"invalid host {json.dumps(text)}: write NAME=ADDRESS, such as db=10.0.0.5")
 
 
 def _network(text: str) -> str:

@@ -27,7 +27,7 @@ from ctl.local.running import sweep
 from ctl.local.running.processes import Process
 from ctl.local.state.errors import LabError, Leftovers, NotWritable
 from ctl.local.state.layout import Layout
-from ctl.local.state.lock import claim
+from ctl.local.state.lock import claim_network
 from ctl.local.state.settings import read_settings
 from ctl.trees import remove_tree
 from knarr.files import replace_file
@@ -358,7 +358,7 @@ def _address(state: State, name: str) -> str:
 def free_network() -> Iterator[str]:
     """The first network that this computer has no route to. No other lab takes it during the block, which makes one."""
     for network in NETWORKS:
-        if (mine := claim(f"link {network}")) is not None:
+        if (mine := claim_network(f"link {network}")) is not None:
             with mine:
                 if not _has_route(network):
                     yield network

@@ -26,15 +26,25 @@ def rotate(path: str, max_bytes: int, files: int) -> bool:
 
     Returns whether it did. Raises OSError; then no line is lost, but some may be in two files.
     """
+    lock = os.open(f"{path}.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)  # every reader could lock the log
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        try:
+            return _rotate(path, max_bytes, files)
+        finally:
+            os.unlink(f"{path}.lock")  # noqa: PTH108
+    except BlockingIOError:  # the child of a killed supervisor still rotates it
+        return False
+    finally:
+        os.close(lock)
+
+
+def _rotate(path: str, max_bytes: int, files: int) -> bool:
     try:
         log = os.open(path, os.O_RDWR | os.O_CLOEXEC)
     except FileNotFoundError:
         return False
     try:
-        try:
-            fcntl.flock(log, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:  # the child of a killed supervisor still rotates it
-            return False
         size = os.fstat(log).st_size
         if size <= max_bytes:
             return False

@@ -505,7 +505,7 @@ class Supervisor:
 def main(run: str, log: str) -> None:
     """Supervise the cluster whose sockets are in ``run``; ``log`` gets the supervisor's own output."""
     os.makedirs(run, mode=0o755, exist_ok=True)  # noqa: PTH103
-    alone = os.open(run, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    alone = os.open(f"{run}/supervisor.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(alone, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:

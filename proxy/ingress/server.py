@@ -25,10 +25,10 @@ import time
 
 import uvloop
 
+from knarr.process import raise_open_file_limit
 from proxy.ingress.certificates import Certificates
 from proxy.ingress.client import ClientConnection
 from proxy.ingress.gateway import Gateway
-from proxy.sockets import descriptor_limit
 from proxy.tcp import BACKLOG, listen
 
 log = logging.getLogger("proxy.ingress")
@@ -135,7 +135,7 @@ def main() -> None:
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s %(message)s")
     for number in (signal.SIGTERM, signal.SIGINT):  # a terminal signals the whole group: the parent decides
         signal.signal(number, signal.SIG_IGN)
-    descriptor_limit()
+    raise_open_file_limit()
     uvloop.run(serve(socket.socket(fileno=options.fd)))
 
 

@@ -159,6 +159,9 @@ def _validate_dns(spec: core.PodSpec, path: str, faults: Faults) -> None:
     for index, option in enumerate(config.options):
         if not option.name:
             faults.required(f"{path}.options[{index}]", "must not be empty")
+        for name, text in (("name", option.name), ("value", option.value)):
+            if not text.isprintable():
+                faults.invalid(f"{path}.options[{index}].{name}", text, "must not contain control characters")
 
 
 def _validate_gates(spec: core.PodSpec, path: str, faults: Faults) -> None:

@@ -15,13 +15,10 @@ from pathlib import Path
 from cri_runtime.engine.errors import Conflict, Forbidden, Unsupported
 from cri_runtime.engine.networks.definition import Network, Pool, free_subnet, overlap, parsed, with_gateway
 from cri_runtime.linux import links
-from cri_runtime.network.bridge import POOLS, BridgeNetwork
+from cri_runtime.network.bridge import POOLS, BridgeNetwork, keep_all
 from cri_runtime.network.node import FORWARDING_IPV6, remove_user_bridge
-from knarr.linux import resolver
+from knarr.linux import locks, resolver
 from knarr.linux.netlink import Netlink
-
-LOCK = Path("/proc/sys/net/ipv4/ip_default_ttl")
-"""Any file that each network namespace has once. The engines of a machine lock it while they choose subnets."""
 
 
 class Bridges:
@@ -29,11 +26,13 @@ class Bridges:
 
     def __init__(self, directory: Path, cluster: list[str]) -> None:
         self._directory, self._cluster = directory, cluster
-        self._up: dict[str, tuple[BridgeNetwork, asyncio.Task[None]]] = {}
+        self._up: dict[str, BridgeNetwork] = {}
+        self._watched: dict[str, BridgeNetwork] = {}  # the same bridges, by the name of their table
+        self._watcher: asyncio.Task[None] | None = None
 
     def get(self, network: Network) -> BridgeNetwork | None:
         """The network's bridge, if it is set up."""
-        return self._up[network.id][0] if network.id in self._up else None
+        return self._up.get(network.id)
 
     def is_there(self, network: Network) -> bool:
         """Whether an engine has made the network's bridge, and nobody has removed it."""
@@ -83,7 +82,9 @@ class Bridges:
         except BaseException:
             await bridge.aclose()
             raise
-        self._up[network.id] = bridge, asyncio.create_task(bridge.keep(), name=f"keep {network.bridge}")
+        self._up[network.id] = self._watched[bridge.table] = bridge
+        if self._watcher is None or self._watcher.done():
+            self._watcher = asyncio.create_task(keep_all(self._watched), name="keep bridges")
         return bridge
 
     async def remove(self, name: str, id: str = "") -> None:
@@ -98,17 +99,15 @@ class Bridges:
             await self.remove(name)
 
     async def _close(self, id: str) -> None:
-        if id in self._up:
-            bridge, keeping = self._up.pop(id)
-            keeping.cancel()
-            await asyncio.wait([keeping])
+        if bridge := self._up.pop(id, None):
+            del self._watched[bridge.table]
             await bridge.aclose()
 
 
 @asynccontextmanager
 async def choosing() -> AsyncIterator[None]:
     """Keep the other engines of this machine from choosing subnets, until ours are on a bridge where they see them."""
-    with LOCK.open() as file:  # noqa: ASYNC230
+    with locks.open_lock(locks.ALLOCATION) as file:
         await asyncio.to_thread(fcntl.flock, file, fcntl.LOCK_EX)
         yield
 

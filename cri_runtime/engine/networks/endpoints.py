@@ -1,6 +1,7 @@
 """A container's endpoints, one for each of its networks: their checks, and how inspect shows them. Pure."""
 
 import hashlib
+import json
 import re
 from collections.abc import Iterator, Sequence
 from ipaddress import ip_address
@@ -55,8 +56,9 @@ def check_together(names: Sequence[str]) -> None:
 def check_settings(container: Container) -> None:
     """Raises BadRequest for names and addresses that are invalid, or that the network mode rules out."""
     config, host = container.config, container.host
+    _check_lines(config, host)
     for server in host["Dns"] or ():
-        if not parsed(ip_address, server.partition("%")[0]):
+        if " " in server or not parsed(ip_address, server.partition("%")[0]):
             raise BadRequest(f'invalid DNS server "{server}": it is an IP address')
     for word in (*(host["DnsSearch"] or ()), *(host["DnsOptions"] or ())):
         if not re.fullmatch(r"\S+", word):
@@ -80,6 +82,22 @@ def check_settings(container: Container) -> None:
             raise BadRequest(f"conflicting options: {text}")
 
 
+def _check_lines(config: Document, host: Document) -> None:
+    """Raises BadRequest for text that could add a line to /etc/hostname, /etc/hosts or /etc/resolv.conf."""
+    given = {
+        "hostname": [config["Hostname"]],
+        "domain name": [config["Domainname"]],
+        "DNS server": host["Dns"],
+        "DNS search domain or option": [*(host["DnsSearch"] or ()), *(host["DnsOptions"] or ())],
+        "add-host": host["ExtraHosts"],
+        "link": host["Links"],
+    }
+    for what, texts in given.items():
+        for text in texts or ():
+            if not text.isprintable():
+                raise BadRequest(f"invalid {what} {json.dumps(text)}: remove line breaks and other control characters")
+
+
 def check(endpoint: Document, network: Network | None) -> None:
     """Raises BadRequest if the endpoint is invalid, or does not fit ``network``; None if that does not exist yet."""
     if faults := [*_own_faults(endpoint), *(_faults_in(endpoint, network) if network else ())]:
@@ -88,6 +106,9 @@ def check(endpoint: Document, network: Network | None) -> None:
 
 def _own_faults(endpoint: Document) -> Iterator[str]:
     ipam, options = endpoint["IPAMConfig"] or {}, endpoint["DriverOpts"] or {}
+    for text in (*(endpoint["Aliases"] or ()), *(endpoint["Links"] or ())):
+        if not text.isprintable():
+            yield f"invalid alias {json.dumps(text)}: remove line breaks and other control characters"
     for version in (4, 6):
         if (text := ipam.get(f"IPv{version}Address")) and getattr(parsed(ip_address, text), "version", 0) != version:
             yield f"invalid IPv{version} address: {text}"

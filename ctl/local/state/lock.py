@@ -10,11 +10,13 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import BinaryIO
 
 from ctl.local.state.contents import check_unused
 from ctl.local.state.errors import NotWritable
 from ctl.local.state.layout import Layout
 from knarr.files import make_directory
+from knarr.linux import locks
 
 REMINDER_S = 25.0
 """After how long a command says what it waits for."""
@@ -32,6 +34,14 @@ def claim(name: str) -> socket.socket | None:
         mine.close()
         return None
     return mine
+
+
+def claim_network(name: str) -> BinaryIO | socket.socket | None:
+    """As :func:`claim`, for a bridge or an address range. Other users cannot hold a name that root needs."""
+    try:
+        return locks.reserve(name)
+    except OSError:
+        return claim(name)
 
 
 @contextmanager

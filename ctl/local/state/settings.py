@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from ctl.local.state.addresses import card_of, cards, is_local, source_for
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import ETCD, STORE_CLIENT, Layout
-from ctl.local.state.lock import claim
+from ctl.local.state.lock import claim_network
 from ctl.local.state.notes import mark_current
 from ctl.local.state.options import (
     BACKUPS,
@@ -506,12 +506,12 @@ def node_name_of(hostname: str) -> str:
     return name or "node"
 
 
-_claimed: dict[str, socket.socket] = {}
+_claimed: dict[str, object] = {}
 
 
 def _claim(bridge: str) -> bool:
     """Reserve ``bridge`` until this process ends. It may ask more than once."""
-    if bridge not in _claimed and (mine := claim(f"bridge {bridge}")):
+    if bridge not in _claimed and (mine := claim_network(f"bridge {bridge}")):
         _claimed[bridge] = mine
     return bridge in _claimed
 

@@ -8,7 +8,7 @@ import shutil
 import socket
 import struct
 import subprocess
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -20,6 +20,7 @@ from knarr.linux.firewall.packets import Packet
 from knarr.linux.firewall.plan import (
     FIREWALLD,
     OUR_TABLES,
+    OURS,
     Delete,
     Distrust,
     Insert,
@@ -74,13 +75,16 @@ class Firewall:
         self._kernel = kernel
         self._logged: list[Obstacle] = []
         self._asked: set[tuple[str, int]] = set()  # Trust steps done: (bridge, table); a new table needs new ones
+        self.tables: list[Table] = []
+        """The foreign tables at the end of the last :meth:`open`."""
 
-    def open(self, packets: Sequence[Packet]) -> list[Obstacle]:
+    def open(self, packets: Sequence[Packet], known: list[Table] | None = None) -> list[Obstacle]:
         """Let ``packets`` pass as far as possible. Return the remaining obstacles, and log those that are new.
 
-        Raises NetlinkError if the rules cannot be read.
+        ``known`` are the :attr:`tables` that another owner has just read. They are read again before any change. Raises
+        NetlinkError if the rules cannot be read.
         """
-        tables = read(self._kernel)
+        tables = read(self._kernel) if known is None or plan(known, packets, self._owner) else known
         if steps := [step for step in plan(tables, packets, self._owner) if self._is_new(step)]:
             apply(self._kernel, steps)
             tables = read(self._kernel)
@@ -88,7 +92,7 @@ class Firewall:
         for obstacle in left:
             if obstacle not in self._logged:
                 log.warning("a firewall drops our packets", extra={"cause": str(obstacle)})
-        self._logged = left
+        self._logged, self.tables = left, tables
         return left
 
     def close(self, bridge: str = "") -> None:
@@ -152,10 +156,17 @@ def pod_bridges() -> list[str]:
 
 def read(kernel: Netlink) -> list[Table]:
     """Return the tables that have foreign filter chains, with all their rules. Raises NetlinkError."""
-    known = ruleset.tables(kernel.request(nft.dump(nft.GETTABLE)))
-    chains = ruleset.chains(kernel.request(nft.dump(nft.GETCHAIN)))
-    bare = [replace(table, chains=chains.get(table.key, {})) for table in known]
+    foreign = ruleset.tables(filter(_is_foreign, kernel.request(nft.dump(nft.GETTABLE))))
+    # Each network adds a dozen chains. The kernel cannot list those of one table, only those of one family.
+    dumps = (kernel.request(nft.dump(nft.GETCHAIN, family)) for family in {table.family for table in foreign})
+    chains = ruleset.chains(message for dump in dumps for message in dump if _is_foreign(message))
+    bare = [replace(table, chains=chains.get(table.key, {})) for table in foreign]
     return [*(_with_rules(kernel, table) for table in bare if any(filters([table]))), *_read_legacy()]
+
+
+def _is_foreign(message: Message) -> bool:
+    """Whether a message is about a table of another program. The first attribute of each is the name of its table."""
+    return not message.payload.startswith(OUR_TABLES.encode(), 8)
 
 
 def _with_rules(kernel: Netlink, table: Table) -> Table:
@@ -234,17 +245,16 @@ def _request(step: Insert | Delete) -> Request:
 # --- watching for changes --------------------------------------------------------------------------------------------
 
 
-async def follow(own: Iterable[str], check: Callable[[], Awaitable[object]]) -> None:
+async def follow(own: Container[str], check: Callable[[], Awaitable[object]]) -> None:
     """Call ``check`` now, whenever others change their rules or delete one of our ``own`` tables, and periodically.
 
     Runs until cancelled. An OSError of ``check`` is logged, and ``check`` is called again next time.
     """
-    mine = frozenset(own)
     changed = asyncio.Event()
     changed.set()
     with _listening() as sock:
         loop = asyncio.get_running_loop()
-        loop.add_reader(sock.fileno(), lambda: changed.set() if _has_news(sock, mine) else None)
+        loop.add_reader(sock.fileno(), lambda: changed.set() if _has_news(sock, own) else None)
         checked_at = loop.time()
         try:
             while True:
@@ -271,7 +281,7 @@ def _listening() -> socket.socket:
     return sock
 
 
-def _has_news(sock: socket.socket, own: frozenset[str]) -> bool:
+def _has_news(sock: socket.socket, own: Container[str]) -> bool:
     """Read the pending notifications, and return whether any of them matters."""
     has_news = False
     while True:
@@ -285,10 +295,13 @@ def _has_news(sock: socket.socket, own: frozenset[str]) -> bool:
         has_news = has_news or any(matters(message, own) for _, message in split(heard))
 
 
-def matters(message: Message, own: frozenset[str]) -> bool:
+def matters(message: Message, own: Container[str]) -> bool:
     """Whether the change in this notification can block our packets. Pure."""
     kind = message.kind & 0xFF
     if message.kind >> 8 != nft.SUBSYSTEM or kind not in STRUCTURE:
         return False
-    name = text(parse_attrs(message.payload[4:]).get(1, b""))
-    return not name.startswith(OUR_TABLES) or (kind == nft.DELTABLE and name in own)
+    if kind == nft.NEWRULE and OURS.encode() in message.payload:  # our rules in foreign chains only accept
+        return False
+    if kind == nft.DELTABLE and not _is_foreign(message):
+        return text(parse_attrs(message.payload[4:])[1]) in own
+    return _is_foreign(message)

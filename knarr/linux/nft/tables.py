@@ -1,5 +1,6 @@
 """Messages about tables, chains and rules, and the transaction around them. Pure."""
 
+import errno
 import struct
 from collections.abc import Iterable
 from dataclasses import replace
@@ -18,6 +19,7 @@ from knarr.linux.nft.values import (
     DELCHAIN,
     DELRULE,
     DELTABLE,
+    GETTABLE,
     NEWCHAIN,
     NEWRULE,
     NEWTABLE,
@@ -65,6 +67,11 @@ def add_table(name: str, family: int = NFPROTO_INET, is_temporary: bool = False)
 def delete_table(name: str, tolerated: frozenset[int] = frozenset(), family: int = NFPROTO_INET) -> Request:
     """Delete a table and everything in it."""
     return request(DELTABLE, 0, attr(1, name), f"delete nftables table {name}", tolerated, family)
+
+
+def get_table(name: str) -> Request:
+    """Look up a table. There is no response if it does not exist."""
+    return request(GETTABLE, 0, attr(1, name), f"look up nftables table {name}", frozenset({errno.ENOENT}))
 
 
 def add_base_chain(table: str, name: str, kind: str, hook: int, priority: int, family: int = NFPROTO_INET) -> Request:

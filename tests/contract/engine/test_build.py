@@ -75,6 +75,7 @@ def test_a_failed_command_has_its_output_and_exit_code(client: docker.DockerClie
         ("FROM busybox\nCOPPY a b", {}, "Dockerfile:2: unknown instruction COPPY"),
         ("FROM busybox", {"platform": "foobar"}, "unknown operating system"),
         ("FROM busybox", {"extra_hosts": {"db": "nowhere"}}, "invalid host"),
+        ("FROM busybox", {"extra_hosts": {"db": "fe80::1%a\n192.0.2.1"}}, "invalid host"),
         ("FROM busybox", {"target": "nosuch"}, 'no stage "nosuch"'),
     ],
 )

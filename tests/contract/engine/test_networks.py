@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -23,6 +24,8 @@ from docker.types import IPAMConfig, IPAMPool
 
 from cri_runtime.linux import links
 from knarr.linux import resolver
+from knarr.linux.firewall.kernel import NFNLGRP_NFTABLES
+from knarr.linux.netlink import NETLINK_NETFILTER
 from protos.cri import runtime_pb2 as cri
 from protos.cri.runtime_pb2_grpc import RuntimeServiceStub
 
@@ -305,6 +308,23 @@ def test_only_published_ports_lead_into_a_network(client: Any, machine: Place, w
     assert closed.settings["Ports"] == {"80/tcp": None}
 
 
+def test_a_neighbor_reaches_no_unpublished_port_of_the_default_network(node: Any, machine: Place, world: Place) -> None:
+    client = node.client()
+    plain, joined = Web(client, "plain", ports={80: 8001}), Web(client, "joined", client.networks.create("app").name)
+    client.networks.get("bridge").connect(joined.it)
+    addresses = plain.ip("bridge"), joined.ip("bridge")
+    machine.sh("iptables -I FORWARD -j ACCEPT")  # Docker's rules would drop the packets, too
+    try:
+        assert all(map(world.is_cut_off, addresses))
+        node.stop()
+        shutil.rmtree(node.base / "run/network/private")  # as if an earlier release had started them
+        node.start()
+        assert all(map(world.is_cut_off, addresses))
+    finally:
+        machine.sh("iptables -D FORWARD -j ACCEPT")
+    assert world.get(MACHINE, 8001) == machine.get(addresses[0]) == joined.get(addresses[0]) == "plain"
+
+
 def test_a_running_container_takes_its_route_and_ports_from_network_to_network(
     client: Any, machine: Place, world: Place
 ) -> None:
@@ -471,6 +491,17 @@ def test_after_a_teardown_a_network_comes_back_beside_those_of_another_state_dir
     finally:
         second.close()
     client.api.start("job")
+
+
+def test_all_networks_share_one_watcher(client: Any, node: Any, machine: Place, eventually: Any) -> None:
+    def watchers() -> int:
+        rows = [line.split() for line in machine.sh("cat /proc/net/netlink").splitlines()[1:]]
+        return sum(int(row[1]) == NETLINK_NETFILTER and int(row[3], 16) == NFNLGRP_NFTABLES for row in rows)
+
+    tables = [f"knarr_br-{client.networks.create(f'net{number}').id[:12]}" for number in range(4)]
+    assert watchers() == 2  # that of the runtime, and that of the engine
+    machine.sh("; ".join(f"nft delete table inet {table}" for table in tables))
+    eventually(lambda: set(tables) <= set(machine.sh("nft list tables").split()))
 
 
 def test_ctl_has_dockers_commands_for_networks(client: Any, node: Any) -> None:

@@ -103,6 +103,7 @@ def test_the_network_of_the_mode_comes_first(mode: str, given: dict[str, Any], n
         ({"IPAMConfig": {"IPv4Address": "10.8.0.2"}}, "no configured subnet"),
         ({"IPAMConfig": {"IPv6Address": "fd00::2"}}, "no configured subnet"),
         ({"IPAMConfig": {"LinkLocalIPs": ["10.9.0.2"]}}, "invalid link-local"),
+        ({"Aliases": ["a\nb"]}, "invalid alias"),
         ({"MacAddress": "01:00:00:00:00:01"}, "invalid MAC address"),
         ({"DriverOpts": {endpoints.IFNAME: "a/b"}}, "invalid interface name"),
         ({"DriverOpts": {endpoints.SYSCTLS: "net.ipv4.conf.IFNAME.../../x=1"}}, "unrecognised"),
@@ -127,6 +128,17 @@ def test_an_endpoint_that_cannot_work_is_refused(endpoint: dict[str, Any], text:
 def test_settings_that_are_invalid_or_in_conflict_are_refused(host: dict[str, Any]) -> None:
     with pytest.raises(BadRequest):
         endpoints.check_settings(container(**host))
+
+
+@pytest.mark.parametrize("separator", ["\n", "\r", "\0", "\u2028"])
+def test_no_setting_adds_a_line_to_a_generated_file(separator: str) -> None:
+    text = f"a{separator}b"
+    lists = {"Dns": f"fe80::1%{text}", "DnsOptions": text, "ExtraHosts": f"{text}:192.0.2.1", "Links": f"db:{text}"}
+    containers = [container(config={field: text}) for field in ("Hostname", "Domainname")]
+    containers += [container(**{field: [value]}) for field, value in lists.items()]
+    for refused in containers:
+        with pytest.raises(BadRequest, match="line breaks"):
+            endpoints.check_settings(refused)
 
 
 def test_an_extra_host_may_have_an_ipv6_address() -> None:

@@ -334,6 +334,10 @@ def test_an_invalid_container_config_is_refused_by_field(field: str, change: dic
     ("field", "change"),
     [
         ("config.hostname", {"hostname": "é" * 33}),  # in bytes
+        ("config.hostname", {"hostname": "web\n192.0.2.1 bank"}),
+        ("config.dns_config.servers[0]", {"dns_config": {"servers": ["192.0.2.1\noptions rotate"]}}),
+        ("config.dns_config.searches[0]", {"dns_config": {"searches": ["a\rb"]}}),
+        ("config.dns_config.options[1]", {"dns_config": {"options": ["rotate", "a\nnameserver 192.0.2.1"]}}),
         ("config.port_mappings[0].protocol", {"port_mappings": [{"protocol": 9}]}),
         ("config.port_mappings[0].host_port", {"port_mappings": [{"host_port": 99999, "container_port": 80}]}),
         ("config.port_mappings[0].container_port", {"port_mappings": [{"host_port": 80}]}),

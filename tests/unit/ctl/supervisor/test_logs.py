@@ -103,10 +103,12 @@ def test_a_small_log_is_left_alone_and_none_is_no_error(tmp_path: Path) -> None:
 def test_a_log_is_rotated_by_one_process_at_a_time(tmp_path: Path) -> None:
     log = tmp_path / "a.log"
     log.write_text("line\n" * 30_000)
-    with log.open() as other:
+    with (tmp_path / "a.log.lock").open("w") as other:
         fcntl.flock(other, fcntl.LOCK_EX)
         assert not logs.rotate(str(log), 100_000, 3)
-    assert logs.rotate(str(log), 100_000, 3)
+    with log.open() as reader:
+        fcntl.flock(reader, fcntl.LOCK_EX)
+        assert logs.rotate(str(log), 100_000, 3), "a reader cannot prevent the rotation"
 
 
 def test_a_line_without_end_is_cut_somewhere(tmp_path: Path) -> None:
