@@ -10,7 +10,7 @@ from cri_runtime.engine.events import Events
 from cri_runtime.engine.networks.networks import Networks
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.streams.streams import Streams
-from cri_runtime.engine.volumes import Volumes
+from cri_runtime.engine.volumes import ABOUT, Volumes
 
 
 class Engine:
@@ -30,10 +30,24 @@ class Engine:
         self.containers.observers += [self._health, self.streams]
 
     async def recover(self) -> None:
-        """Read the records, look at the runtime, and do what became due while no engine ran. Raises CallFailed."""
+        """Read the records, look at the runtime, and do what became due while no engine ran.
+
+        Raises CallFailed, and UnsupportedVersion before it changes a container, volume or network.
+        """
+        self.volumes.all()
         await self.containers.load()
         await self.networks.recover()
         await self.containers.converge()
+        await self.volumes.recover()
+
+    @property
+    def warnings(self) -> list[str]:
+        """What ``docker info`` reports about damaged records."""
+        volumes = [str(volume.data.with_name(ABOUT)) for volume in self.volumes.all() if volume.is_damaged]
+        paths = [*self.containers.unreadable, *self.networks.catalog.unreadable, *volumes]
+        return [
+            f"WARNING: the record {path} is unreadable, and its data is kept: restore or delete it" for path in paths
+        ]
 
     @property
     def is_needed(self) -> bool:

@@ -1,7 +1,9 @@
-"""What has happened to containers, images, volumes and networks. A file keeps the past while no engine runs."""
+"""What has happened to containers, images, volumes and networks. A file keeps the past while no engine runs.
+
+The file is not synced, so a power cut may lose the last events.
+"""
 
 import asyncio
-import json
 import logging
 import time
 from collections import deque
@@ -10,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from cri_runtime.engine import stored
 from cri_runtime.engine.errors import Unavailable
 from cri_runtime.engine.filters import Filters
 from knarr.files import replace_file
@@ -18,6 +21,7 @@ log = logging.getLogger(__name__)
 
 KEPT = 256
 """How many past events clients can get, as in Docker."""
+LINES_MAX = 4 * KEPT
 UNREAD_MAX = 4096
 """How many events may wait for a client. Beyond that its stream ends."""
 KINDS = (
@@ -42,14 +46,22 @@ class Events:
     """Publishes events, without waiting for slow clients."""
 
     def __init__(self, path: Path) -> None:
+        """Raises UnsupportedVersion."""
         self._path = path
         self._past: deque[str] = deque(maxlen=KEPT)
         self._lines = 0  # in the file
         self._queues: set[asyncio.Queue[Event | None]] = set()
         with suppress(FileNotFoundError):
             lines = path.read_text(errors="replace").splitlines(keepends=True)
-            self._past.extend(line for line in lines if line.endswith("}\n"))
-            self._lines = len(lines)
+            self._past.extend(line for line in lines if self._is_event(line))
+            is_truncated = lines and not lines[-1].endswith("\n")
+            self._lines = LINES_MAX if is_truncated else len(lines)  # the next event then rewrites the file
+
+    def _is_event(self, line: str) -> bool:
+        try:
+            return line.endswith("\n") and "timeNano" in stored.decode(line, self._path)
+        except stored.DAMAGED:
+            return False
 
     def publish(self, kind: str, action: str, id: str, attributes: Mapping[str, str], at_ns: int = 0) -> None:
         """Record that ``action`` has happened to the object ``id`` of a ``kind``, now or ``at_ns``."""
@@ -60,7 +72,7 @@ class Events:
         actor = {"ID": id, "Attributes": dict(sorted(attributes.items()))}
         event |= {"Type": kind, "Action": action, "Actor": actor, "scope": "local"}
         event |= {"time": at_ns // 10**9, "timeNano": at_ns}
-        self._keep(json.dumps(event) + "\n")
+        self._keep(stored.encode(event) + "\n")
         for queue in list(self._queues):
             if queue.qsize() >= UNREAD_MAX:
                 self._queues.remove(queue)
@@ -70,8 +82,8 @@ class Events:
         self._past.append(line)
         self._lines += 1
         try:
-            if self._lines > 4 * KEPT:
-                replace_file(self._path, "".join(self._past), 0o600)
+            if self._lines > LINES_MAX:
+                replace_file(self._path, "".join(self._past), 0o600, durable=False)
                 self._lines = len(self._past)
             else:
                 self._path.touch(0o600)
@@ -89,10 +101,9 @@ class Events:
         try:
             yield None
             for line in past:
-                with suppress(ValueError):  # a crash has left half a line
-                    old = json.loads(line)
-                    if (since_ns or 0) <= old["timeNano"] <= (until_ns or old["timeNano"]):
-                        yield old
+                old = stored.decode(line, self._path)
+                if (since_ns or 0) <= old["timeNano"] <= (until_ns or old["timeNano"]):
+                    yield old
             while (left_s := None if until_ns is None else (until_ns - time.time_ns()) / 1e9) is None or left_s > 0:
                 try:
                     event = await asyncio.wait_for(queue.get(), left_s)

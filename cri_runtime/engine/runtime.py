@@ -4,6 +4,7 @@ import asyncio
 import json
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterator
 from contextlib import aclosing, contextmanager
+from pathlib import Path
 from typing import Any
 
 from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
@@ -42,6 +43,10 @@ class Runtime:
     def started_at(self) -> int:
         """When the runtime's daemon started, in nanoseconds; 0 if it is too old to say."""
         return int(self.config.get("started_at", 0))
+
+    def container_directory(self, cri_id: str) -> Path:
+        """The directory with the spec of a CRI container, and with its writable layer ``upper``."""
+        return Path(self.config["root"], "containers", cri_id)
 
     async def status(self, cri_id: str) -> tuple[cri.ContainerStatus, dict[str, Any]]:
         """The status of a CRI container, and its verbose info: pid, cgroup, spec. Raises CallFailed."""

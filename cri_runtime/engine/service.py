@@ -14,9 +14,10 @@ from pathlib import Path
 
 from aiohttp import web
 
-from cri_runtime.engine.api.app import application
+from cri_runtime.engine.api.app import application, refusing
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.runtime import Runtime
+from cri_runtime.engine.stored import UnsupportedVersion
 from cri_runtime.engine.tls import Connection
 from knarr.rpc.calls import CallFailed
 
@@ -45,19 +46,11 @@ async def serve(
             await engine.recover()
         except CallFailed as err:
             raise OSError(f"the runtime at {endpoint} does not answer: {err.details}") from err
-        runner = web.AppRunner(application(engine), access_log=None, handler_cancellation=True, shutdown_timeout=0.1)
-        await runner.setup()
-        stack.push_async_callback(runner.cleanup)
-        server = runner.server
-        assert server is not None
-        loop = asyncio.get_running_loop()
-        for each in sockets:
-            if each.family == socket.AF_UNIX:
-                listening = await loop.create_server(server, sock=each)
-            else:
-                assert tls is not None
-                listening = await asyncio.start_server(lambda *ends: Connection(tls, *ends).serve(server), sock=each)
-            stack.callback(listening.close)
+        except UnsupportedVersion as err:
+            await stack.aclose()
+            await _refuse(str(err), sockets, tls)
+            return
+        server = await _listen(stack, application(engine), sockets, tls)
         log.info("serving", extra={"runtime": endpoint, "containers": len(engine.containers.all())})
         requests, used_at = 0, time.monotonic()
         while not watching.done() and time.monotonic() - used_at < idle_s:
@@ -66,6 +59,37 @@ async def serve(
             if server.connections or server.requests_count != requests or engine.is_needed:
                 requests, used_at = server.requests_count, time.monotonic()
         log.info("ending", extra={"cause": watching.result() if watching.done() else "nobody needs the engine"})
+
+
+async def _listen(
+    stack: AsyncExitStack, app: web.Application, sockets: list[socket.socket], tls: ssl.SSLContext | None
+) -> web.Server:
+    """Serve ``app`` until ``stack`` closes."""
+    runner = web.AppRunner(app, access_log=None, handler_cancellation=True, shutdown_timeout=0.1)
+    await runner.setup()
+    stack.push_async_callback(runner.cleanup)
+    server = runner.server
+    assert server is not None
+    loop = asyncio.get_running_loop()
+    for each in sockets:
+        if each.family == socket.AF_UNIX:
+            listening = await loop.create_server(server, sock=each)
+        else:
+            assert tls is not None
+            listening = await asyncio.start_server(lambda *ends: Connection(tls, *ends).serve(server), sock=each)
+        stack.callback(listening.close)
+    return server
+
+
+async def _refuse(reason: str, sockets: list[socket.socket], tls: ssl.SSLContext | None) -> None:
+    """Tell clients why the engine cannot serve, until none is left. The next client starts a new engine."""
+    log.error("cannot serve", extra={"cause": reason})
+    async with AsyncExitStack() as stack:
+        server, requests = await _listen(stack, refusing(reason), sockets, tls), -1
+        while server.connections or server.requests_count != requests:
+            requests = server.requests_count
+            _drain_calls()
+            await asyncio.sleep(LOOK_S)
 
 
 def _drain_calls() -> None:

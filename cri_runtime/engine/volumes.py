@@ -2,10 +2,10 @@
 
 ``NAME/_data`` is what containers see, and ``NAME/volume.json`` has the labels and options. Volumes that are older than
 that file, or were made by hand, lack it. A volume with options is a file system that is mounted while it is in use.
+A volume exists once ``_data`` does, which is created last. Its removal begins with a rename of its directory.
 """
 
 import asyncio
-import json
 import os
 import re
 import secrets
@@ -18,12 +18,13 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from cri_runtime.engine import stored
 from cri_runtime.engine.containers.record import Container
 from cri_runtime.engine.errors import BadRequest, Conflict, EngineError, NotFound
 from cri_runtime.engine.events import Events
 from cri_runtime.engine.filters import Filters
 from cri_runtime.finishing import to_its_end
-from knarr.files import replace_file
+from knarr.files import make_directory, replace_file, sync_directory
 from knarr.linux import constants as linux
 from knarr.linux.mount import mount, umount2
 from knarr.linux.trees import disk_usage, remove_tree
@@ -57,6 +58,8 @@ class Volume:
     created_s: float
     labels: Mapping[str, str]
     options: Mapping[str, str]
+    is_damaged: bool = False
+    """Whether its record is unreadable, so that its labels and options are unknown."""
 
     @property
     def document(self) -> dict[str, Any]:
@@ -89,19 +92,31 @@ class Volumes:
         self._holders: set[tuple[str, str]] = set()  # the volume and the holder of each call of mount()
         self._mounting: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
+    async def recover(self) -> None:
+        """Remove what a killed engine has left of volumes, and unmount those that no container uses."""
+        for directory in list(self._folder.glob("*")):
+            if directory.name.startswith(_REMOVED):
+                await asyncio.to_thread(remove_tree, directory)
+            elif self._exists(directory.name):
+                await self.unmount(directory.name, "")
+            elif directory.is_dir() and all(path.stem == Path(ABOUT).stem for path in directory.iterdir()):
+                remove_tree(directory)
+
     def all(self) -> list[Volume]:
         """All volumes, by name."""
         return [self.get(path.name) for path in sorted(self._folder.glob("*")) if self._exists(path.name)]
 
     def get(self, name: str) -> Volume:
-        """The volume ``name``. Raises NotFound."""
+        """The volume ``name``. Raises NotFound, UnsupportedVersion."""
         if not self._exists(name):
             raise NotFound(f"get {name}: no such volume")
         place = self._folder / name
         try:
-            about = json.loads((place / ABOUT).read_text())
-        except (OSError, ValueError):
+            about = stored.read(place / ABOUT)
+        except FileNotFoundError:
             about = {}
+        except (OSError, *stored.DAMAGED):
+            return Volume(name, place / DATA, place.stat().st_mtime, {}, {}, is_damaged=True)
         labels = about.get("labels", {ANONYMOUS: ""} if re.fullmatch(r"[0-9a-f]{64}", name) else {})
         return Volume(name, place / DATA, place.stat().st_mtime, labels, about.get("options", {}))
 
@@ -123,11 +138,11 @@ class Volumes:
         if not self._exists(name):
             _check(name, options)
             place = self._folder / name
-            self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            place.mkdir(mode=0o701, exist_ok=True)
-            about = json.dumps({"labels": labels, "options": options})
-            replace_file(place / ABOUT, about, 0o600, durable=bool(options))  # options may have a password
-            (place / DATA).mkdir()
+            make_directory(self._folder, 0o700)
+            make_directory(place, 0o701)
+            about = stored.encode({"labels": labels, "options": options})
+            replace_file(place / ABOUT, about, 0o600)  # options may have a password
+            make_directory(place / DATA)
             self._publish("create", name)
         return self.get(name)
 
@@ -176,20 +191,18 @@ class Volumes:
         gone = volume.data.parent.rename(self._folder / f"{_REMOVED}{secrets.token_hex(8)}")
         self._mounting.pop(name, None)
         self._publish("destroy", name)
-        await to_its_end(asyncio.to_thread(remove_tree, gone))
+        await to_its_end(asyncio.to_thread(_remove_renamed, gone))
 
     async def prune(self, filters: Filters, with_named: bool) -> tuple[list[str], int]:
         """Remove the anonymous volumes that no container has, or all such volumes. Returns their names and bytes.
 
-        As in Docker, volumes with options stay.
+        As in Docker, volumes with options stay. So do those whose record is damaged.
         """
-        for left in self._folder.glob(f"{_REMOVED}*"):  # an engine was killed while it removed a volume
-            await asyncio.to_thread(remove_tree, left)
         names: list[str] = []
         freed = 0
         for volume in self.all():
             is_meant = (with_named or ANONYMOUS in volume.labels) and filters.has_labels(volume.labels)
-            if is_meant and not volume.options and not self.users(volume.name):
+            if is_meant and not (volume.options or volume.is_damaged or self.users(volume.name)):
                 size = await volume.size_bytes()
                 with suppress(Conflict, NotFound):  # another request was faster
                     await self.remove(volume.name)
@@ -199,6 +212,11 @@ class Volumes:
 
     def _publish(self, action: str, name: str, **attributes: str) -> None:
         self._events.publish("volume", action, name, {"driver": "local", **attributes})
+
+
+def _remove_renamed(directory: Path) -> None:
+    sync_directory(directory.parent)  # so that a power cut cannot bring the volume back with some of its files
+    remove_tree(directory)
 
 
 def _check(name: str, options: Mapping[str, str]) -> None:

@@ -11,11 +11,12 @@ from pathlib import Path
 
 from cri_runtime.cgroups.base import CgroupError
 from cri_runtime.cgroups.removal import remove_cgroup
+from cri_runtime.finishing import to_its_end
 from cri_runtime.pod import cdi, lifecycle, signals, spec
-from cri_runtime.pod.documents import read_spec, write_spec
+from cri_runtime.pod.documents import read_spec, write_durable, write_spec
 from cri_runtime.pod.errors import InvalidConfig, NameTaken
 from cri_runtime.pod.events import Kind
-from cri_runtime.pod.extensions import LATE
+from cri_runtime.pod.extensions import LATE, is_started_again
 from cri_runtime.pod.records import ContainerRecord
 from cri_runtime.pod.shifting import shifted
 from cri_runtime.pod.users import User, Wanted, read_from_layers, resolve
@@ -118,7 +119,10 @@ async def _make(
     if device_hooks:
         document["hooks"] = device_hooks
         cdi.write_bundle(home, document)
-    write_spec(home, document)
+    if is_started_again(pod):
+        await to_its_end(asyncio.to_thread(write_durable, home, document))
+    else:
+        write_spec(home, document)
     # The first process is prepared while the record is synced to disk. Not with hooks: it may be discarded, and they
     # would run twice.
     if sandbox.supervisor and sandbox.supervisor.forks and config.annotations.get(LATE) != "true" and not device_hooks:

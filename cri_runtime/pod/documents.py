@@ -4,12 +4,19 @@ import json
 from pathlib import Path
 
 from cri_runtime.shim.spec import Spec
-from knarr.files import replace_file
+from knarr.files import replace_file, sync_directory
 
 
 def write_spec(home: Path, document: Spec) -> None:
     """Write the spec atomically, and durably if the container is durable. Raises OSError."""
     replace_file(home / "spec.json", json.dumps(document), 0o644, durable=bool(document.get("durable")))
+
+
+def write_durable(home: Path, document: Spec) -> None:
+    """Write the first spec of a container that outlives a reboot, and sync its directories. Blocks. Raises OSError."""
+    write_spec(home, {**document, "durable": True})
+    for directory in (home / "upper", home.parent):
+        sync_directory(directory)
 
 
 def read_spec(home: Path) -> Spec | None:

@@ -103,7 +103,7 @@ def _mount_layers(spec: "Spec", user_namespace: int, step: Steps) -> int:
     for remove, path in ((os.unlink, f"{mark}/dirty"), (os.rmdir, mark)):
         with suppress(FileNotFoundError):
             remove(path)
-    mount_overlay(lower, upper, work, upper)
+    mount_overlay(lower, upper, work, upper, spec.get("durable", False))
     return os.open(upper, os.O_PATH | os.O_DIRECTORY)
 
 

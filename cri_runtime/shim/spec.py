@@ -104,6 +104,8 @@ class Spec(TypedDict):
     """The directory of its writable layer."""
     work: str
     """The work directory of overlayfs."""
+    durable: NotRequired[bool]
+    """Its writable layer outlives a reboot, so fsync must work in it."""
     mounts: list[Mount]
     volumes: list[str]
     """Paths that the image declares as volumes."""

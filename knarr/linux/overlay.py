@@ -10,10 +10,10 @@ OPTIONS_MAX = 4000
 """mount(2) takes one page of options."""
 
 
-def mount_overlay(lower: Sequence[str], upper: str, work: str, target: str) -> None:
+def mount_overlay(lower: Sequence[str], upper: str, work: str, target: str, durable: bool = False) -> None:
     """Mount ``lower``, topmost first, below ``upper``. If the options get too long for mount(2), the directories are
     given by descriptor. Raises OSError."""
-    mount_layers(lower, writable(upper, work), target)
+    mount_layers(lower, writable(upper, work, durable), target)
 
 
 def mount_layers(lower: Sequence[str], more: str, target: str) -> None:
@@ -36,15 +36,15 @@ def options_of(lower: Sequence[str], more: str) -> str:
     return f"lowerdir={':'.join(map(_escape, lower))}{more}"
 
 
-def writable(upper: str, work: str) -> str:
-    """Pure: the options of a root that can be written to. ``volatile``: a container's root is never mounted a second
-    time, so nothing needs to be synced at its end.
+def writable(upper: str, work: str, durable: bool = False) -> str:
+    """Pure: the options of a root that can be written to. Unless it is ``durable`` it is ``volatile``: fsync does
+    nothing, and the kernel does not sync the underlying file system at the unmount.
 
     redirect_dir and metacopy are off, whatever the kernel's defaults: otherwise a file in an image could name another
     place, or stand for the data of another file. ``userxattr`` turns them off by itself.
     """
     safe = "" if RIGHTS.is_confined else ",redirect_dir=off,metacopy=off"
-    return f",upperdir={_escape(upper)},workdir={_escape(work)},volatile{safe}"
+    return f",upperdir={_escape(upper)},workdir={_escape(work)}{'' if durable else ',volatile'}{safe}"
 
 
 def _escape(path: str) -> str:

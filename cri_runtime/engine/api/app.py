@@ -34,6 +34,20 @@ def application(engine: Engine) -> web.Application:
     return app
 
 
+def refusing(reason: str) -> web.Application:
+    """The API of an engine that cannot serve: every request fails with ``reason``."""
+
+    async def refuse(request: web.Request) -> web.Response:
+        response = answer({"message": reason}, 500)
+        response.force_close()
+        return response
+
+    app = web.Application()
+    app.router.add_route("*", "/{path:.*}", refuse)
+    app.on_response_prepare.append(_add_headers)
+    return app
+
+
 async def _ping(request: web.Request) -> web.Response:
     headers = {"Builder-Version": "2", "Swarm": "inactive", "Cache-Control": "no-cache, no-store, must-revalidate"}
     return web.Response(text="OK", headers={**headers, "Pragma": "no-cache"})

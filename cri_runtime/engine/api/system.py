@@ -85,7 +85,7 @@ async def _info(request: web.Request) -> web.Response:
             "Debug": False,
             "ExperimentalBuild": False,
             "Labels": [],
-            "Warnings": None,
+            "Warnings": engine.warnings or None,
             **_machine(),
             **_limits(),
         }

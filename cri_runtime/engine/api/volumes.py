@@ -5,7 +5,7 @@ from contextlib import suppress
 from aiohttp import web
 
 from cri_runtime.engine.api.wire import answer, body_of, done, engine_of, filters_of, flag, version_of
-from cri_runtime.engine.errors import NotFound
+from cri_runtime.engine.errors import Conflict, NotFound
 from cri_runtime.engine.shapes import Map
 
 routes = web.RouteTableDef()
@@ -52,5 +52,10 @@ async def _remove(request: web.Request) -> web.Response:
 @routes.post("/volumes/prune")
 async def _prune(request: web.Request) -> web.Response:
     filters = filters_of(request, ("all", "label", "label!"))
+    if unreadable := engine_of(request).containers.unreadable:
+        raise Conflict(
+            f"cannot tell which volumes are unused, because the container record {unreadable[0]} is unreadable: "
+            "restore or delete it and restart the runtime, or remove volumes by name"
+        )
     names, freed = await engine_of(request).volumes.prune(filters, filters.flag("all") or version_of(request) < (1, 42))
     return answer({"VolumesDeleted": names, "SpaceReclaimed": freed})

@@ -7,7 +7,7 @@ takes over the writable layer of the attempt before.
 import asyncio
 import json
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -23,9 +23,12 @@ from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.streams.roots import fill_volumes
 from cri_runtime.engine.volumes import Volumes
 from cri_runtime.pod import extensions
+from cri_runtime.pod.documents import read_spec
 from cri_runtime.pod.users import read_from_layers
+from knarr.files import make_directory, replace_file, sync_directory
 from knarr.linux.constants import MNT_DETACH, MS_NODEV, MS_NOEXEC, MS_NOSUID
 from knarr.linux.mount import mount, umount2
+from knarr.linux.syncing import sync_tree
 from protos.cri import runtime_pb2 as cri
 
 RESTRICTIONS = {"exec": MS_NOEXEC, "suid": MS_NOSUID, "dev": MS_NODEV}
@@ -46,16 +49,26 @@ class Attempts:
         that depends on them is a stand-in without network and mounts.
         """
         host = container.host
-        container.folder.mkdir(mode=0o700, parents=True)
+        await container.on_disk(make_directory, container.folder, 0o700)
         if not (profile := security_options(host).get("seccomp", "/")).startswith(("/", "builtin", "unconfined")):
-            (container.folder / translate.SECCOMP_FILE).write_text(profile)
+            await container.on_disk(replace_file, container.folder / translate.SECCOMP_FILE, profile)
         is_late = self.networks.is_late(container) or host["GroupAdd"]
         if is_late or any(each.kind == "volume" for each in container.mounts):
-            await self._make(container, Wiring("host" if host["NetworkMode"] == "host" else "none"), [], [])
+            await self._create_stand_in(container)
         else:
             await self._make(container, await self.networks.wiring(container), await self._sources(container), [])
             container.is_prepared = True
         await self._fill_volumes(container)
+
+    async def _create_stand_in(self, container: Container) -> None:
+        await self._make(container, Wiring("host" if container.host["NetworkMode"] == "host" else "none"), [], [])
+
+    async def repair(self, container: Container) -> None:
+        """Give a stopped container a new attempt if the runtime cannot read the record or the spec of its last."""
+        if not (container.cri_id and read_spec(self._runtime.container_directory(container.cri_id))):
+            await self._create_stand_in(container)
+            await self.hand_over(container)
+            await self.release(container)
 
     async def prepare(self, container: Container) -> None:
         """Give a container that does not run an attempt that can be started, connected to its networks."""
@@ -73,14 +86,16 @@ class Attempts:
     async def hand_over(self, container: Container) -> None:
         """Leave a container one attempt: the newest that is complete, with the writable layer. Idempotent.
 
-        The layer moves by one rename, so it belongs to one attempt whenever the engine is killed.
+        The layer moves by one rename, which is durable before the old attempt is removed. So it belongs to one attempt
+        whenever the engine is killed or the power is cut.
         """
         while len(attempts := container.attempts) > 1:
             if not attempts[0].cri_id:
                 await self._remove(container, attempts[0])
                 continue
-            if (source := (await self._spec(attempts[-1])).get("upper")) and Path(source).is_dir():
-                Path(source).rename((await self._spec(attempts[0]))["upper"])  # over an empty directory
+            if holder := attempts[-1].cri_id or container.state.cri_id:
+                directories = map(self._runtime.container_directory, (holder, attempts[0].cri_id))
+                await container.on_disk(_move_layer, *directories)
             await self._remove(container, attempts[-1])
 
     async def _make(self, container: Container, wiring: Wiring, mounts: list[Mount], groups: list[int]) -> None:
@@ -120,6 +135,8 @@ class Attempts:
             places = [(target, await self.volumes.mount(name, container.id)) for target, name in names.items()]
             if empty := [(target, place) for target, place in places if not any(Path(place).iterdir())]:
                 await asyncio.to_thread(fill_volumes, await self._spec(container.attempts[0]), empty)
+                for _, place in empty:
+                    await asyncio.to_thread(sync_tree, Path(place))
         finally:
             await self._unmount_volumes(container)
 
@@ -142,6 +159,13 @@ class Attempts:
             if each.kind == "volume":
                 await self.volumes.unmount(each.name, container.id)
 
+    async def find_lost(self, container: Container) -> None:
+        """Add to a container's attempts the sandboxes that the runtime has created although the call has failed."""
+        own = cri.PodSandboxFilter(label_selector={translate.ID_LABEL: container.id})
+        known = {attempt.sandbox_id for attempt in container.attempts}
+        sandboxes = (await self._cri.ListPodSandbox(cri.ListPodSandboxRequest(filter=own))).items
+        container.attempts += [Attempt(pod.metadata.attempt, pod.id) for pod in sandboxes if pod.id not in known]
+
     async def remove_all(self, container: Container) -> None:
         """Remove all attempts of a container that does not run."""
         await self.networks.detach(container)
@@ -152,6 +176,15 @@ class Attempts:
     async def _remove(self, container: Container, attempt: Attempt) -> None:
         await self._cri.RemovePodSandbox(cri.RemovePodSandboxRequest(pod_sandbox_id=attempt.sandbox_id))
         container.attempts.remove(attempt)
+
+
+def _move_layer(source: Path, target: Path) -> None:
+    """Move the writable layer between the directories of two CRI containers, unless it has moved. Blocks."""
+    with suppress(FileNotFoundError):
+        (source / "upper").rename(target / "upper")  # over an empty directory
+    sync_directory(target)
+    with suppress(FileNotFoundError):
+        sync_directory(source)
 
 
 def _group_ids(container: Container, spec: dict[str, Any]) -> list[int]:
@@ -179,6 +212,14 @@ def part_of_volume(volume: Path, subpath: str) -> Path:
 
 def _tmpfs_place(container: Container, index: int) -> Path:
     return container.folder / f"tmpfs-{index}"
+
+
+def unmount_tmpfs(directory: Path) -> None:
+    """Unmount each tmpfs that an engine left in a container's directory when it was killed during the start."""
+    for place in directory.glob("tmpfs-*"):
+        with suppress(OSError):  # nothing is mounted there any more
+            while True:
+                umount2(str(place), MNT_DETACH)
 
 
 @contextmanager

@@ -14,16 +14,19 @@ from pathlib import Path
 from typing import Any
 
 from cri_runtime.cgroups import detect
+from cri_runtime.engine import own_socket, stored
 from cri_runtime.engine.containers import record, settings, takeover, translate
-from cri_runtime.engine.containers.attempts import Attempts
-from cri_runtime.engine.containers.lifecycle import Lifecycle
+from cri_runtime.engine.containers.attempts import Attempts, unmount_tmpfs
+from cri_runtime.engine.containers.lifecycle import Lifecycle, anonymous_volumes, remove_directory
 from cri_runtime.engine.containers.mounts import Wanted, wanted_mounts
 from cri_runtime.engine.containers.names import check_name, random_name
+from cri_runtime.engine.containers.pending import Entry, Pending
 from cri_runtime.engine.containers.record import Attempt, Container, Document, Mount
 from cri_runtime.engine.containers.restarts import check_policy, has_policy
 from cri_runtime.engine.errors import BadRequest, Conflict, NotFound
 from cri_runtime.engine.events import Events
 from cri_runtime.engine.runtime import Runtime
+from cri_runtime.engine.volumes import ANONYMOUS
 from cri_runtime.finishing import to_its_end
 from cri_runtime.pod.extensions import CONTAINER, is_started_again
 from knarr.rpc.calls import CallFailed
@@ -32,6 +35,8 @@ from protos.knarr import images_pb2
 
 log = logging.getLogger(__name__)
 
+PENDING = "containers.pending"
+
 
 class Containers(Lifecycle):
     """All operations on containers. ``table`` has them by id, also for the other parts of the engine."""
@@ -39,8 +44,12 @@ class Containers(Lifecycle):
     def __init__(
         self, runtime: Runtime, folder: Path, table: dict[str, Container], attempts: Attempts, events: Events
     ) -> None:
-        super().__init__(runtime, table, attempts, events)
+        own = own_socket(runtime.endpoint, folder.parent).stem  # the engines of several runtimes may share a directory
+        super().__init__(runtime, table, attempts, events, Pending(folder.parent / PENDING / own))
         self._folder = folder
+        self._interrupted: dict[str, Entry] = {}
+        self.unreadable: list[str] = []
+        """The damaged records of containers that are missing from the table."""
 
     def all(self) -> list[Container]:
         """All containers, newest first."""
@@ -102,12 +111,17 @@ class Containers(Lifecycle):
         return container, warnings
 
     async def _make(self, container: Container, wanted: list[Wanted]) -> None:
+        wanted = [*map(_with_volume_name, wanted)]
+        entry = Entry(anonymous_volumes(request.mount for request in wanted))
         async with container.lock:
             try:
+                await container.on_disk(self._pending.add, container.id, entry)
                 for each in wanted:
                     container.mounts.append(await self._with_volume(each))
                 await self._attempts.make_first(container)
+                await container.on_disk(self._pending.commit, container.id)
             except BaseException:
+                await self._attempts.find_lost(container)
                 await self.discard(container, with_volumes=True)
                 raise
         self.announce(container, "create")
@@ -178,12 +192,14 @@ class Containers(Lifecycle):
         state = container.state
         state.stopped_at = state.stopped_at or time.time_ns()
         state.status = "exited" if container.is_restarting else state.status
-        container.save_state()
+        await container.commit_state()
 
     # --- records and runtime
 
     async def load(self) -> None:
-        """Read the records of all containers that the runtime has. Raises CallFailed."""
+        """Read the records of all containers that the runtime has. Raises CallFailed, UnsupportedVersion."""
+        self.unreadable += self._runtime.config.get("unreadable_records", ())
+        self._interrupted = self._pending.load()
         sandboxes = (await self._runtime.cri.ListPodSandbox(cri.ListPodSandboxRequest())).items
         inside = (await self._runtime.cri.ListContainers(cri.ListContainersRequest())).containers
         cri_ids = {each.pod_sandbox_id: each.id for each in inside}
@@ -193,8 +209,10 @@ class Containers(Lifecycle):
                 continue
             try:
                 if id not in self._table:
-                    self._table[id] = await self._read(json.loads(sandbox.annotations[CONTAINER]), self._folder / id)
-            except (ValueError, KeyError, TypeError, OSError, BadRequest) as err:
+                    row = stored.decode(sandbox.annotations[CONTAINER], f"the record of container {id[:12]}")
+                    self._table[id] = await self._read(row, self._folder / id)
+            except (*stored.DAMAGED, OSError, BadRequest) as err:
+                self.unreadable.append(str(self._folder / id))
                 log.warning("cannot read a container's record", extra={"sandbox": sandbox.id[:13], "cause": repr(err)})
                 continue
             self._table[id].attempts.append(Attempt(sandbox.metadata.attempt, sandbox.id, cri_ids.get(sandbox.id, "")))
@@ -212,13 +230,23 @@ class Containers(Lifecycle):
         for container in list(self._table.values()):
             self.spawn(container, self._converge(container))
         await asyncio.gather(*self._tasks)
+        for id, entry in self._interrupted.items():  # those without a sandbox
+            await asyncio.to_thread(remove_directory, self._folder / id)
+            await self._finish_removal(id, entry)
 
     async def _converge(self, container: Container) -> None:
         async with container.lock:
+            if entry := self._interrupted.pop(container.id, None):
+                if container.state.started_at <= entry.started_at:
+                    await self._erase(container, entry)
+                    return
+                await container.on_disk(self._pending.commit, container.id)
             await self._attempts.hand_over(container)
-            if not (container.cri_id or container.state.started_at):  # its creation was interrupted
-                await self.discard(container, with_volumes=True)
         await self.observe(container, is_news=True)
+        async with container.lock:
+            unmount_tmpfs(container.folder)
+            if container.id in self._table and not container.is_running:
+                await self._attempts.repair(container)
 
     async def watch(self) -> str:
         """Observe each container that ends, until the runtime is gone; returns the reason."""
@@ -241,6 +269,14 @@ class Containers(Lifecycle):
                 container.is_prepared = False
                 if is_removed:
                     self.spawn(container, self.lose(container, id))
+
+
+def _with_volume_name(request: Wanted) -> Wanted:
+    """Choose the name of a new anonymous volume, so that the journal has it before the volume exists."""
+    if request.mount.kind != "volume" or request.mount.name:
+        return request
+    mount = replace(request.mount, name=secrets.token_hex(32))
+    return replace(request, mount=mount, labels={**request.labels, ANONYMOUS: ""})
 
 
 def is_for(image: dict[str, Any], platform: str) -> bool:

@@ -99,7 +99,7 @@ class Health:
             task.cancel()
         if (health := container.state.health) and health["Status"] != "unhealthy":
             health["Status"] = "unhealthy"
-            container.save_state()
+            await container.commit_state()
 
     def removed(self, container: Container) -> None:
         """Nothing is left to do after the container's end."""
@@ -117,9 +117,9 @@ class Health:
                 continue
             result = {"Start": timestamp(began), "End": timestamp(time.time_ns()), "ExitCode": code, "Output": output}
             state.health = check.judge(before, result, began - state.started_at)
-            container.save_state()
             if state.health["Status"] != before["Status"]:
                 self._containers.announce(container, f"health_status: {state.health['Status']}")
+            await container.commit_state()
 
     async def _test(self, container: Container, check: Check) -> tuple[int, str]:
         """Run the test once; its exit code, -1 if it has none, and its output. Raises Conflict."""

@@ -9,20 +9,23 @@ import logging
 import os
 import signal
 import time
-from collections.abc import AsyncIterator, Coroutine
+from collections.abc import AsyncIterator, Coroutine, Iterable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
+from pathlib import Path
 from typing import Any, Protocol
 
 from cri_runtime.cgroups import detect
 from cri_runtime.engine.containers import restarts
-from cri_runtime.engine.containers.attempts import Attempts
-from cri_runtime.engine.containers.record import Container
+from cri_runtime.engine.containers.attempts import Attempts, unmount_tmpfs
+from cri_runtime.engine.containers.pending import Entry, Pending
+from cri_runtime.engine.containers.record import Container, Mount
 from cri_runtime.engine.containers.settings import parse_signal
 from cri_runtime.engine.errors import FAILURES, BadRequest, Conflict, EngineError, NotFound, NotModified, worded
 from cri_runtime.engine.events import Events
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.finishing import to_its_end, together
+from cri_runtime.pod.lifecycle import LOST_CODE
 from knarr.linux.trees import remove_tree
 from knarr.rpc.calls import CallFailed
 from protos.cri import runtime_pb2 as cri
@@ -52,7 +55,10 @@ class Lifecycle:
     """Operations on existing containers. Each runs to its end even if its client goes away. All raise EngineError,
     CallFailed, OSError."""
 
-    def __init__(self, runtime: Runtime, table: dict[str, Container], attempts: Attempts, events: Events) -> None:
+    def __init__(
+        self, runtime: Runtime, table: dict[str, Container], attempts: Attempts, events: Events, pending: Pending
+    ) -> None:
+        self._pending = pending
         self._runtime, self._table, self._attempts, self._events = runtime, table, attempts, events
         self.observers: list[Observer] = []
         self._waiters: dict[asyncio.Future[None], tuple[Container, str]] = {}
@@ -86,7 +92,7 @@ class Lifecycle:
                 raise Conflict("cannot start a paused container, try unpause instead")
             if container.is_running:
                 raise NotModified
-            if container.is_removing:
+            if container.is_removing or container.id in self._pending:
                 raise Conflict("container is marked for removal and cannot be started")
             state = container.state
             state.stopped_at, state.restarts, state.delay_ms = 0, 0, 0
@@ -105,7 +111,8 @@ class Lifecycle:
             await self._attempts.prepare(container)
             for observer in self.observers:
                 await observer.before_start(container)
-            container.save_state()  # the next engine must know ports and restarts of a container that it finds running
+            state.cri_id = container.cri_id
+            await container.commit_state()  # the next engine needs the ports and restarts of a container that runs
             await self._attempts.start(container)
         except FAILURES as err:
             text, state.exit_code = start_failure(str(worded(err)), container.command[0])
@@ -113,8 +120,8 @@ class Lifecycle:
             raise (BadRequest if state.exit_code < 128 else type(worded(err)))(text) from err
         status, info = await self._runtime.status(container.cri_id)
         self._began(container, status, info)
-        container.save_state()
         self.announce(container, "start", status.started_at)
+        await container.commit_state()
 
     def _began(self, container: Container, status: cri.ContainerStatus, info: dict[str, Any]) -> None:
         state = container.state
@@ -134,6 +141,9 @@ class Lifecycle:
                 return
             state = container.state
             status, info = await self._status(container)
+            if is_news and status.state == cri.CONTAINER_CREATED:
+                await self._attempts.release(container)  # the last engine may have begun a start
+                status, info = await self._status(container)
             if status.state == cri.CONTAINER_RUNNING:
                 if is_news:
                     self._began(container, status, info)
@@ -148,7 +158,11 @@ class Lifecycle:
         """The runtime's status. A container that another client has removed counts as killed."""
         try:
             if container.cri_id:
-                return await self._runtime.status(container.cri_id)
+                status, info = await self._runtime.status(container.cri_id)
+                if status.state == cri.CONTAINER_CREATED and container.is_running:  # the start was lost in a power cut
+                    status.state, status.exit_code = cri.CONTAINER_EXITED, LOST_CODE
+                    status.finished_at = max(self._runtime.started_at - 1, 0)
+                return status, info
         except CallFailed as err:
             if err.code != "NOT_FOUND":
                 raise
@@ -175,7 +189,7 @@ class Lifecycle:
         state.status = "restarting" if at is not None else "exited" if state.started_at else "created"
         is_last = container.host["AutoRemove"] and container not in self._held
         if not is_last:
-            container.save_state()
+            await container.commit_state()
         try:
             for observer in self.observers:
                 await observer.ended(container)
@@ -261,7 +275,7 @@ class Lifecycle:
             self._forget_restart(container)
             container.state.stopped_at = 0 if self._is_closing else time.time_ns()
             container.state.status = "exited" if container.is_restarting else container.state.status
-            container.save_state()
+            await container.commit_state()
             return True
 
     async def kill(self, container: Container, number: int = signal.SIGKILL) -> None:
@@ -386,13 +400,33 @@ class Lifecycle:
 
     async def discard(self, container: Container, with_volumes: bool) -> None:
         """Remove attempts, files and record of a container. The caller holds its lock."""
+        entry = Entry(anonymous_volumes(container.mounts) if with_volumes else [], container.state.started_at)
+        with suppress(OSError):  # a full disk must not prevent the removal that frees it
+            await container.on_disk(self._pending.add, container.id, entry)
+        await self._erase(container, entry)
+
+    async def _erase(self, container: Container, entry: Entry) -> None:
         await self._attempts.remove_all(container)
-        remove_tree(container.folder)
         self._table.pop(container.id, None)
-        for mount in container.mounts if with_volumes else ():
-            if mount.kind == "volume" and not mount.is_kept:
-                with suppress(Conflict, NotFound):  # another container has it, too
-                    await self._attempts.volumes.remove(mount.name)
+        await container.on_disk(remove_directory, container.folder)
+        await self._finish_removal(container.id, entry)
+
+    async def _finish_removal(self, id: str, entry: Entry) -> None:
+        for name in entry.volumes:
+            with suppress(Conflict, NotFound):  # another container has it, too
+                await self._attempts.volumes.remove(name)
+        self._pending.clear(id)
+
+
+def anonymous_volumes(mounts: Iterable[Mount]) -> list[str]:
+    """The names of the volumes that ``docker rm -v`` removes."""
+    return [mount.name for mount in mounts if mount.kind == "volume" and not mount.is_kept]
+
+
+def remove_directory(directory: Path) -> None:
+    """Remove a container's directory, with any mounts that a killed engine has left in it. Blocks."""
+    unmount_tmpfs(directory)
+    remove_tree(directory)
 
 
 def _stop_timeout_s(container: Container) -> int:

@@ -2,16 +2,19 @@
 
 The settings are in an annotation of each attempt's sandbox, which the runtime keeps durably. ``settings.json`` in the
 container's folder replaces them once they have changed. ``state.json`` has what the runtime does not know.
+Both are replaced durably.
 """
 
 import asyncio
-import json
 import logging
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
+from cri_runtime.engine import stored
 from knarr.files import replace_file
 from knarr.stored import from_stored
 
@@ -19,6 +22,9 @@ log = logging.getLogger(__name__)
 
 LOG_NAME, SETTINGS, STATE = "container.log", "settings.json", "state.json"
 Document = dict[str, Any]
+_SETTINGS_FIELDS = ("id", "name", "created_ns", "image_id", "config", "host", "endpoints")
+_WRITERS = [ThreadPoolExecutor(1, f"state-{number}") for number in range(4)]
+"""Each container uses one of these threads, so its writes happen in order."""
 
 
 @dataclass(frozen=True)
@@ -83,6 +89,8 @@ class State:
     ports: list[Port] = field(default_factory=list)
     """The ports of the last start."""
     health: Document | None = None
+    cri_id: str = ""
+    """The CRI container of the last start. It locates the writable layer if the runtime's record is damaged."""
 
 
 @dataclass(eq=False)
@@ -109,6 +117,8 @@ class Container:
     is_removing: bool = False
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held while an attempt is made, started, cleaned up or removed."""
+    saved_state: str = ""
+    """The content of its state file."""
 
     @property
     def sandbox_id(self) -> str:
@@ -158,8 +168,9 @@ class Container:
 
     def encode(self) -> str:
         """The settings as JSON."""
-        names = ("id", "name", "created_ns", "image_id", "config", "host", "endpoints")
-        return json.dumps({**{name: getattr(self, name) for name in names}, "mounts": [*map(asdict, self.mounts)]})
+        return stored.encode(
+            {**{name: getattr(self, name) for name in _SETTINGS_FIELDS}, "mounts": [*map(asdict, self.mounts)]}
+        )
 
     def save_settings(self) -> None:
         """Make changed settings durable. The next start makes an attempt from them. Raises OSError."""
@@ -167,20 +178,51 @@ class Container:
         replace_file(self.folder / SETTINGS, self.encode(), 0o600, durable=True)
 
     def save_state(self) -> None:
-        """Write the state. A full disk must not keep a container from ending, so a failure is only logged."""
+        """Make the state durable. Blocks. A full disk must not keep a container from ending, so a failure is only
+        logged."""
+        self._submit(self._write_state, stored.encode(asdict(self.state))).result()
+
+    async def commit_state(self) -> None:
+        """As :meth:`save_state`, without blocking the event loop."""
+        await self.on_disk(self._write_state, stored.encode(asdict(self.state)))
+
+    async def on_disk(self, work: Callable[..., None], *args: Any) -> None:
+        """Run blocking disk work in a thread, after the container's earlier work."""
+        await asyncio.wrap_future(self._submit(work, *args))
+
+    def _submit(self, work: Callable[..., None], *args: Any) -> Future[None]:
+        return _WRITERS[hash(self.id) % len(_WRITERS)].submit(work, *args)
+
+    def _write_state(self, text: str) -> None:
         try:
-            replace_file(self.folder / STATE, json.dumps(asdict(self.state)), 0o600)
+            if text != self.saved_state:
+                replace_file(self.folder / STATE, text, 0o600)
+                self.saved_state = text
         except OSError as err:
             log.warning("cannot save a container's state", extra={"container": self.name, "cause": str(err)})
 
 
 def read(row: Document, folder: Path) -> Container:
-    """The container with the settings ``row`` of an annotation, and with what its folder says."""
-    with suppress(FileNotFoundError):
-        row = json.loads((folder / SETTINGS).read_text())
-    mounts = [from_stored(Mount, mount) for mount in row["mounts"]]
-    container = from_stored(Container, {**row, "mounts": mounts, "folder": folder})
-    with suppress(FileNotFoundError, ValueError):  # a power failure may leave it empty
-        state = json.loads((folder / STATE).read_text())
+    """The container with the settings ``row`` of an annotation, and with what its directory has.
+
+    Without readable settings there, it has those of its last start; without a readable state, the runtime's status
+    supplies one. Raises UnsupportedVersion, OSError, and ``stored.DAMAGED`` for ``row``.
+    """
+    try:
+        container = _from_settings(stored.read(folder / SETTINGS), folder)
+    except (FileNotFoundError, *stored.DAMAGED) as err:
+        if not isinstance(err, FileNotFoundError):
+            log.warning("ignoring damaged settings", extra={"path": str(folder / SETTINGS), "cause": repr(err)})
+        container = _from_settings(row, folder)
+    with suppress(FileNotFoundError, *stored.DAMAGED):  # an earlier release may have left it empty in a power cut
+        state = stored.read(folder / STATE)
         container.state = from_stored(State, {**state, "ports": [from_stored(Port, port) for port in state["ports"]]})
+        container.saved_state = stored.encode(asdict(container.state))
     return container
+
+
+def _from_settings(row: Document, folder: Path) -> Container:
+    mounts = [from_stored(Mount, mount) for mount in row["mounts"]]
+    return from_stored(
+        Container, {**{name: row[name] for name in _SETTINGS_FIELDS}, "mounts": mounts, "folder": folder}
+    )

@@ -5,7 +5,6 @@ leftover, and a record without a bridge, as after a reboot, gets one when a cont
 """
 
 import asyncio
-import json
 import logging
 import secrets
 import time
@@ -15,6 +14,7 @@ from dataclasses import asdict
 from ipaddress import ip_network
 from pathlib import Path
 
+from cri_runtime.engine import stored
 from cri_runtime.engine.containers.record import Document
 from cri_runtime.engine.errors import BadRequest, Conflict, EngineError, Forbidden, NotFound
 from cri_runtime.engine.events import Events
@@ -34,7 +34,7 @@ from cri_runtime.network.bridge import BridgeNetwork
 from cri_runtime.network.errors import AddressTaken, NetworkError
 from cri_runtime.network.node import USER_BRIDGES
 from cri_runtime.pod import files
-from knarr.files import remove_durably, replace_file
+from knarr.files import DRAFT_SUFFIX, make_directory, remove_durably, replace_file
 from knarr.stored import from_stored
 
 log = logging.getLogger(__name__)
@@ -52,15 +52,20 @@ class Catalog:
             self.cluster.insert(0, config["pod_cidr"])
         self.bridges = Bridges(Path(config["state"]) / USER_BRIDGES, self.cluster)
         self._named = {name: predefined(name) for name in PREDEFINED}
+        self.unreadable: list[str] = []
+        """The files of damaged records."""
         self._lock = asyncio.Lock()  # held while a bridge is made or removed
 
     async def load(self) -> None:
-        """Read the records, and remove the bridges that have none."""
+        """Read the records, and remove the bridges that have none. Raises UnsupportedVersion."""
+        for draft in self._folder.glob(f"*{DRAFT_SUFFIX}"):
+            draft.unlink(missing_ok=True)
         for path in self._folder.glob("*.json"):
             try:
-                network = from_stored(Network, json.loads(path.read_text()))
+                network = from_stored(Network, stored.read(path))
                 self._named[network.name] = network
-            except (ValueError, TypeError) as err:
+            except stored.DAMAGED as err:
+                self.unreadable.append(str(path))
                 log.warning("cannot read a network's record", extra={"path": str(path), "cause": repr(err)})
         await self.bridges.remove_strays(self._named.values())
 
@@ -120,8 +125,8 @@ class Catalog:
     async def _make_bridge(self, network: Network) -> BridgeNetwork:
         async with choosing():
             self.bridges.place(network, (each for each in self._named.values() if not each.is_predefined))
-            self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            replace_file(self._path(network), json.dumps(asdict(network)), durable=True)
+            make_directory(self._folder, 0o700)
+            replace_file(self._path(network), stored.encode(asdict(network)), durable=True)
             with worded():
                 return await self.bridges.set_up(network)
 

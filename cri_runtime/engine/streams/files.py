@@ -5,8 +5,10 @@ import errno
 import os
 import posixpath
 import stat
+import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import AbstractContextManager, AsyncExitStack, ExitStack, asynccontextmanager, closing
+from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, TypeVar
 
@@ -23,6 +25,7 @@ from cri_runtime.images.tree import Rel, resolve, split
 from knarr.linux.archives import BadArchive, pack, unpack
 from knarr.linux.changes import changes_in
 from knarr.linux.paths import Held, openat2
+from knarr.linux.syncing import sync_tree
 
 T = TypeVar("T")
 KINDS = "CAD"
@@ -46,8 +49,9 @@ class Files:
         self._runtime, self._volumes = runtime, volumes
 
     @asynccontextmanager
-    async def root_of(self, container: Container) -> AsyncIterator[int]:
-        """The container's root with its volumes. One that does not run can neither start nor go meanwhile."""
+    async def root_of(self, container: Container, durable: bool = False) -> AsyncIterator[int]:
+        """The container's root with its volumes. One that does not run can neither start nor go meanwhile.
+        ``durable``: sync the changes to its writable layer at the end, since fsync does nothing in that root."""
         async with AsyncExitStack() as stack:
             root = (
                 await stack.enter_async_context(root_of_running(self._runtime, container.cri_id))
@@ -60,6 +64,9 @@ class Files:
                 if container.is_running:  # it has started meanwhile, or its end is not known yet
                     root = await stack.enter_async_context(root_of_running(self._runtime, container.cri_id))
                 if root is None:
+                    if durable:
+                        layer = self._runtime.container_directory(container.cri_id) / "upper"
+                        stack.push_async_callback(_in_thread, partial(sync_tree, layer, time.time_ns()))
                     root = await self._merged(container, stack)
                 else:
                     await locked.aclose()
@@ -81,7 +88,7 @@ class Files:
     async def put(self, container: Container, path: str, archive: BinaryIO, as_user: bool, replace: bool) -> None:
         """Unpack an archive into the directory ``path``. ``as_user``: the files become those of the container's user.
         For ``replace`` see :func:`unpack`. Raises EngineError, OSError."""
-        async with self.root_of(container) as root:
+        async with self.root_of(container, durable=True) as root:
             stat_of(container, root, path)
             try:
                 with Held(openat2(root, cleaned(path), os.O_PATH | os.O_DIRECTORY)) as directory:
@@ -92,7 +99,7 @@ class Files:
                 raise BadRequest("extraction point is not a directory") from None
             owner = await self._user_of(container) if as_user and container.config["User"] else None
             try:
-                await _in_thread(lambda: unpack(root, cleaned(path), archive, owner, replace))
+                await _in_thread(lambda: unpack(root, cleaned(path), archive, owner, replace, durable=True))
             except BadArchive as err:
                 raise BadRequest(str(err)) from None
 

@@ -127,7 +127,8 @@ def certify_address(layout: Layout, settings: Settings) -> None:
     approves = old.issuer != old.subject or old.not_valid_before_utc < datetime.now(UTC) - 8 * YEAR
     key = nodecertificates.make_key()
     served = _self_signed(settings, key, approves)
-    write_private(tls.ca, tls.ca.read_bytes() + served)  # commands on this machine check the kubelet's certificate
+    trusted = tls.ca.read_bytes() if tls.ca.exists() else b""
+    write_private(tls.ca, trusted + served)  # commands on this machine check the kubelet's certificate
     write_private(tls.key, nodecertificates.to_pem(key))
     write_private(tls.cert, served)
 

@@ -59,9 +59,10 @@ def _pod_cgroups(layout: Layout) -> list[Path]:
 
 
 def unmount_volumes(layout: Layout) -> None:
-    """Unmount the sub-paths that the kubelet has bind-mounted, and the file systems of the engine's volumes."""
+    """Unmount the sub-paths that the kubelet has bind-mounted, the file systems of the engine's volumes, and any tmpfs
+    that a killed engine has left in a container's directory."""
     for point in mounts_below(layout):
-        if any(point.is_relative_to(top.resolve()) for top in (layout.kubelet, layout.volumes)):
+        if any(point.is_relative_to(top.resolve()) for top in (layout.kubelet, layout.volumes, layout.containers)):
             with suppress(OSError):  # leftovers() reports it if that fails
                 umount2(str(point), MNT_DETACH | UMOUNT_NOFOLLOW)
 

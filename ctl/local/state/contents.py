@@ -16,7 +16,7 @@ NAMES = frozenset(
         *("up.json", "lock", "rootless.json", "upgrade-notes", "environment.json", "demo"),
         *("config", "kubeconfig", "kubectl.json", "apiservers", "load-balancer-range", "registries.toml"),
         *("pki", "store", "store.before", "backups", "kubelet", "nodes", "logs", "run", "cri", "registry"),
-        *("containers", "containers.lock", "volumes", "networks", "events.jsonl", "docker-pki"),
+        *("containers", "containers.lock", "containers.pending", "volumes", "networks", "events.jsonl", "docker-pki"),
     )
 )
 """What this version or an earlier one creates directly in the state directory."""

@@ -1,0 +1,66 @@
+"""The journal of containers that are being created or removed, which makes both operations atomic.
+
+| step | creation | removal |
+| --- | --- | --- |
+| 1 | write the entry | write the entry |
+| 2 | create volumes, directory and attempt | remove attempts, directory and volumes |
+| 3 | clear the entry durably, and respond | clear the entry, and respond |
+
+An engine that finds an entry at its start removes the container: that undoes a creation, and completes a removal. It
+removes no other container, however incomplete that looks, since a damaged record looks the same.
+"""
+
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from cri_runtime.engine import stored
+from knarr.files import make_directory, remove_durably, replace_file
+from knarr.stored import from_stored
+
+
+@dataclass(frozen=True)
+class Entry:
+    """What the removal of a container needs to know."""
+
+    volumes: list[str]
+    """The anonymous volumes that are removed with it."""
+    started_at: int = 0
+    """Its last start. A later one means that an earlier release, which ignores the journal, has kept using it."""
+
+
+class Pending:
+    """One file per entry in ``directory``. Methods block, and raise OSError."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+
+    def __contains__(self, id: str) -> bool:
+        return self._path(id).exists()
+
+    def add(self, id: str, entry: Entry) -> None:
+        """Write the entry of a container durably."""
+        make_directory(self._directory, 0o700)
+        replace_file(self._path(id), stored.encode(asdict(entry)), 0o600)
+
+    def commit(self, id: str) -> None:
+        """Clear the entry of a container that is complete, and stays."""
+        remove_durably(self._path(id))
+
+    def clear(self, id: str) -> None:
+        """Clear the entry of a container that is gone. It does no harm if a power cut brings the entry back."""
+        self._path(id).unlink(missing_ok=True)
+
+    def load(self) -> dict[str, Entry]:
+        """All entries by container id. Removes incomplete ones. Raises UnsupportedVersion."""
+        entries = {}
+        for path in list(self._directory.glob("*")):
+            try:
+                if path.suffix != ".json":
+                    raise ValueError("a draft")
+                entries[path.stem] = from_stored(Entry, stored.read(path))
+            except stored.DAMAGED:
+                path.unlink()
+        return entries
+
+    def _path(self, id: str) -> Path:
+        return self._directory / f"{id}.json"

@@ -1,0 +1,43 @@
+"""The format of the engine's stored records: JSON objects with a field ``version``.
+
+Readers ignore fields that they do not know, so a new field needs no new version. Raise ``VERSION`` only for a change
+that an earlier release would misread: that release then refuses to serve, and changes nothing.
+"""
+
+import json
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from cri_runtime.engine.errors import EngineError
+from knarr.stored import NewerFormat, check_version
+
+VERSION = 1
+"""Also the version of records without the field, which earlier releases wrote."""
+DAMAGED = (ValueError, KeyError, TypeError, AttributeError)
+"""What reading a damaged record raises."""
+
+
+class UnsupportedVersion(EngineError):
+    """A later release has written a record in a format that this one cannot read."""
+
+
+def encode(record: Mapping[str, Any]) -> str:
+    """A record as one line of JSON."""
+    return json.dumps({"version": VERSION, **record})
+
+
+def decode(text: str | bytes, source: object) -> dict[str, Any]:
+    """The record in ``text``, without its version. Raises UnsupportedVersion, which names ``source``, and DAMAGED."""
+    record: dict[str, Any] = json.loads(text)
+    try:
+        check_version(record, VERSION, source)
+    except NewerFormat as err:
+        raise UnsupportedVersion(str(err)) from None
+    record.pop("version", None)
+    return record
+
+
+def read(path: Path) -> dict[str, Any]:
+    """The record in a file. Raises OSError, and as :func:`decode`."""
+    return decode(path.read_bytes(), path)

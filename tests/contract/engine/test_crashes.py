@@ -1,0 +1,124 @@
+"""Power cuts and kills under load: what was acknowledged survives, and what was not leaves nothing behind.
+
+``KNARR_POWER_CUTS`` and ``KNARR_CHAOS_KILLS`` set the number of random crashes, ``KNARR_CHAOS_SEED`` their seed.
+"""
+
+import itertools
+import os
+import random
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+
+import crashhost
+import grpc
+import pytest
+import requests
+import urllib3
+from crashhost import Host
+from crashload import BASE, SCENARIOS, Workload, base_archive
+
+CUTS = int(os.environ.get("KNARR_POWER_CUTS", "3"))
+KILLS = int(os.environ.get("KNARR_CHAOS_KILLS", "8"))
+KILLS_PER_ROUND = 4
+INTERRUPTED = (OSError, AssertionError, grpc.RpcError, requests.RequestException, urllib3.exceptions.HTTPError)
+
+pytestmark = pytest.mark.skipif(not crashhost.is_supported(), reason="needs root, a loop device, e2fsprogs and busybox")
+
+
+@pytest.fixture(scope="module")
+def host() -> Iterator[Host]:
+    with closing(Host()) as host:
+        host.boot()
+        host.start()
+        with host.client() as api:
+            api.import_image_from_data(base_archive(), repository=BASE)
+        yield host
+
+
+@pytest.fixture
+def dice() -> random.Random:
+    seed = int(os.environ.get("KNARR_CHAOS_SEED", random.randrange(10**6)))
+    print(f"KNARR_CHAOS_SEED={seed}")
+    return random.Random(seed)
+
+
+def reboot_and_check(host: Host, workload: Workload) -> None:
+    host.boot()
+    host.start()
+    workload.check()
+    workload.clear()
+
+
+def test_every_kind_of_request_survives_a_power_cut_right_after_its_response(host: Host) -> None:
+    workload = Workload(host)
+    for last_step in [workload.prepare(scenario) for scenario in SCENARIOS]:
+        last_step()
+    host.cut_power()
+    reboot_and_check(host, workload)
+
+
+@pytest.mark.timeout(60 + 60 * CUTS)
+def test_power_cuts_at_random_points_lose_nothing_that_was_acknowledged(host: Host, dice: random.Random) -> None:
+    for _ in range(CUTS):
+        workload = Workload(host)
+        cut_during_workload(workload, dice.sample(SCENARIOS, len(SCENARIOS)), dice.randrange(16), dice.random() ** 3)
+        reboot_and_check(host, workload)
+
+
+def cut_during_workload(workload: Workload, scenarios: list[str], request_number: int, delay: float) -> None:
+    """Cut the power ``delay`` tenths of a second after the request with this number has begun."""
+    numbers, is_due = itertools.count(), threading.Event()
+    workload.on_request = lambda: is_due.set() if next(numbers) == request_number else None
+
+    def work() -> None:
+        try:
+            for scenario in scenarios:
+                workload.prepare(scenario)()
+        except Exception:
+            if not workload.is_cut.is_set():
+                raise
+        finally:
+            is_due.set()
+
+    with ThreadPoolExecutor(1) as thread:
+        working = thread.submit(work)
+        is_due.wait()
+        time.sleep(delay / 10)
+        workload.is_cut.set()
+        workload.host.cut_power()
+        working.result()
+
+
+@pytest.mark.timeout(120 + 20 * KILLS)
+def test_after_kills_of_engine_and_runtime_a_container_exists_or_nothing_of_it(host: Host, dice: random.Random) -> None:
+    for _ in range(0, KILLS, KILLS_PER_ROUND):
+        workloads, is_over = [Workload(host) for _ in range(3)], threading.Event()
+        with ThreadPoolExecutor(len(workloads)) as threads:
+            running = [threads.submit(churn, load, random.Random(dice.random()), is_over) for load in workloads]
+            try:
+                for _ in range(KILLS_PER_ROUND):
+                    kill_one(host, dice)
+            finally:
+                is_over.set()
+        for thread, workload in zip(running, workloads, strict=True):
+            thread.result()
+            workload.check()
+        workloads[0].clear()
+
+
+def churn(workload: Workload, dice: random.Random, is_over: threading.Event) -> None:
+    while not is_over.wait(0.02):
+        with suppress(*INTERRUPTED):
+            workload.prepare(dice.choice(("remove", "remove", "remove", "create", "restart", "remove_volume")))()
+
+
+def kill_one(host: Host, dice: random.Random) -> None:
+    with host.client() as api:
+        api.ping()  # returns once the engine serves
+    time.sleep(dice.uniform(0, 0.6))
+    host.kill(victim := dice.choice(("cri_runtime.engine", "cri_runtime.engine", "cri_runtime")))
+    if victim == "cri_runtime":
+        host.start(with_registry=False)
