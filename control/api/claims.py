@@ -23,6 +23,9 @@ PROVISIONER = PROVISIONERS[0]
 PROVISIONED_BY = "pv.kubernetes.io/provisioned-by"
 BOUND = "pv.kubernetes.io/bind-completed"
 
+ONE_POD = "ReadWriteOncePod"
+"""The access mode of a claim that only one pod may use at a time."""
+
 NODE_FIELD = "nodeName"
 """The field by which a kubelet selects the claims and volumes that it provisions. Only knarr's API server has it."""
 HOSTNAME = "kubernetes.io/hostname"

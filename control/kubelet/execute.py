@@ -41,7 +41,7 @@ from control.kubelet.decisions.resize import allotted
 from control.kubelet.housekeeping.podlogs import link_log, link_name, remove_log
 from control.kubelet.probing.hooks import HookFailed, run_hook
 from control.kubelet.services import Subject
-from control.kubelet.storage import nfs
+from control.kubelet.storage import exclusive, nfs
 from control.kubelet.storage.volumes import wanted_objects
 from control.kubelet.tokens import Tokens
 from protos.cri import runtime_pb2 as cri
@@ -328,11 +328,11 @@ class Executor:
     async def refresh_volumes(self) -> None:
         """Update the files of mounted ConfigMaps, Secrets and tokens. Raises ConfigError, ApiError, OSError."""
         pod = self._pod()
-        sources = await self._sources(pod)
+        sources = await self._sources(pod, is_running=True)
         self.subject.volume_paths = await asyncio.to_thread(self.services.volumes.mount, pod, sources)
 
-    async def _sources(self, pod: core.Pod) -> Sources:
-        """Fetch the objects that the pod refers to."""
+    async def _sources(self, pod: core.Pod, is_running: bool = False) -> Sources:
+        """Fetch the objects that the pod refers to, and mount its shared volumes."""
         maps, secrets = wanted_objects(pod)
         fetched_maps, fetched_secrets, claimed, tokens = await asyncio.gather(
             self._fetch(core.ConfigMap, maps, pod.metadata.namespace),
@@ -340,6 +340,10 @@ class Executor:
             self._claimed(pod),
             self._tokens.of(pod),
         )
+        if (taken := exclusive.acquire(self._pod_dir(), claimed.values())) and not is_running:
+            raise ConfigError(
+                f"volume {taken} uses the ReadWriteOncePod access mode and is already in use by another pod"
+            )
         node, mounter = self.services.node, self.services.mounter
         async with self._mounting:
             shares = await nfs.mount(pod, claimed, self._pod_dir() / "volumes")

@@ -23,6 +23,7 @@ from control.kubelet.api.rpc import SERVICE, NodeService
 from control.kubelet.cri.images import Images
 from control.kubelet.cri.neighbours import Neighbours
 from control.kubelet.cri.podnetwork import PodNetwork, uses_systemd
+from control.kubelet.cri.pullrecords import PullRecords
 from control.kubelet.cri.runtime import Runtime, RuntimeFailed
 from control.kubelet.csi.mounter import Mounter
 from control.kubelet.csi.plugins import Plugins
@@ -228,7 +229,7 @@ async def services(
                 Services(
                     client=client,
                     runtime=runtime,
-                    images=Images(runtime, fetch=neighbours.fetch),
+                    images=Images(runtime, fetch=neighbours.fetch, records=PullRecords(root / "pulled-images")),
                     volumes=Volumes(root / "pods"),
                     node=node,
                     read_dns=functools.partial(read_dns, args),

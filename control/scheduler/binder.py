@@ -25,9 +25,11 @@ class VolumeBinder:
         client: Client,
         changed: Callable[[], None],
         pods_on: Callable[[str], Iterable[core.Pod]] = lambda node: (),
+        nodes_using: Callable[[str], Iterable[str]] = lambda claim: (),
     ) -> None:
-        """``pods_on`` returns the pods of a node, whose volumes count there."""
-        self.client, self._pods_on = client, pods_on
+        """``pods_on`` returns the pods of a node, whose volumes count there. ``nodes_using`` returns the nodes whose
+        pods use a claim."""
+        self.client, self._pods_on, self._nodes_using = client, pods_on, nodes_using
         self.claims: Informer[core.PersistentVolumeClaim] = Informer(client, core.PersistentVolumeClaim)
         self.volumes: Informer[core.PersistentVolume] = Informer(client, core.PersistentVolume)
         self.classes: Informer[StorageClass] = Informer(client, StorageClass)
@@ -62,6 +64,10 @@ class VolumeBinder:
             names, lambda name: self._claim(pod, name), volumes, self.classes.get, self._node_of, self.drivers.get,
             self.capacities.list,
         )  # fmt: skip
+        found = (self._claim(pod, name) for name in names)
+        if exclusive := frozenset(meta.key(c) for c in found if c is not None and claims.ONE_POD in c.spec.accessModes):
+            in_use = frozenset(node for key in exclusive for node in self._nodes_using(key))
+            needs = replace(needs, exclusive=exclusive, exclusive_nodes=in_use)
         if not (wanted := self._volumes_of(pod)):
             return needs
 

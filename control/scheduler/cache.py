@@ -8,6 +8,7 @@ from collections.abc import Container, Hashable, Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from control.api import claims
 from control.api.resources import Amounts, amounts, pod_requests, scoring_requests
 from control.scheduler.neighbours import NO_NEIGHBOURS, Neighbours, repels
 from control.scheduler.storage import NO_STORAGE, Storage
@@ -41,6 +42,8 @@ class PodRecord:
     neighbours: Neighbours = NO_NEIGHBOURS
     selector: tuple[tuple[str, str], ...] = ()
     """The pod's nodeSelector."""
+    volume_claims: tuple[str, ...] = ()
+    """The keys of the pod's persistent volume claims."""
     claimed: "Claimed | None" = None
     """The pod's claims of devices, if it has any."""
 
@@ -57,6 +60,7 @@ def record_of(pod: core.Pod, node: str = "") -> PodRecord:
         priority=pod.spec.priority,
         repels=repels(pod),
         selector=tuple(pod.spec.nodeSelector.items()),
+        volume_claims=tuple(f"{pod.metadata.namespace}/{name}" for name in claims.used_by(pod)),
     )
 
 
@@ -177,6 +181,8 @@ class Cache:
         self._assumed: set[str] = set()
         self.repelling: set[str] = set()
         """The pods on all nodes that keep others away."""
+        self._claim_users: dict[str, dict[str, int]] = {}
+        """For each persistent volume claim in use: how many pods on each node use it."""
         self._nodes: list[NodeInfo] | None = None
         """The cached result of ``nodes``, until a node comes or goes."""
 
@@ -189,6 +195,10 @@ class Cache:
     def pods_on(self, node: str) -> list[str]:
         """The keys of a node's pods."""
         return [*self._infos[node].pods] if node in self._infos else []
+
+    def nodes_using(self, claim: str) -> Iterable[str]:
+        """The nodes with a pod that uses the persistent volume claim with this key."""
+        return self._claim_users.get(claim, ())
 
     def set_node(self, node: core.Node) -> None:
         """Add or update a node."""
@@ -236,6 +246,7 @@ class Cache:
     def _place(self, record: PodRecord) -> None:
         self._info(record.node).add(record)
         self._where[record.key] = record.node
+        self._count_claims(record, 1)
         if record.repels:
             self.repelling.add(record.key)
 
@@ -243,8 +254,15 @@ class Cache:
         name = self._where.pop(key, None)
         self.repelling.discard(key)
         if name is not None:
+            self._count_claims(self._infos[name].pods[key], -1)
             self._infos[name].remove(key)
             self._drop_if_empty(self._infos[name])
+
+    def _count_claims(self, record: PodRecord, sign: int) -> None:
+        for claim in record.volume_claims:
+            _tally(self._claim_users.setdefault(claim, {}), record.node, sign)
+            if not self._claim_users[claim]:
+                del self._claim_users[claim]
 
     def _drop_if_empty(self, info: NodeInfo) -> None:
         if info.node is None and not info.pods:

@@ -80,8 +80,23 @@ def fit(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
 
 def volumes(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
     """The pod's claims: the node must reach the volumes of bound claims, and have a volume for each other claim."""
-    reason = record.storage.refusal(info.labels, info.name)
+    reason = _claim_in_use(record, info) or record.storage.refusal(info.labels, info.name)
     return [reason] if reason else []
+
+
+def _claim_in_use(record: PodRecord, info: NodeInfo) -> str:
+    """Whether another pod has a ReadWriteOncePod claim of this one. This node's pods are taken from ``info``, so that
+    preemption can try the node without some of them."""
+    exclusive = record.storage.exclusive
+    if not exclusive or not (
+        record.storage.exclusive_nodes - {info.name}
+        or any(exclusive.intersection(other.volume_claims) for other in info.pods.values())
+    ):
+        return ""
+    return (
+        "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by "
+        "another pod"
+    )
 
 
 def devices(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:

@@ -1,6 +1,6 @@
 """Choose the pods to evict for a pod of higher priority that fits on no node. Pure.
 
-Preemption frees only resources and host ports. It does not resolve conflicts of pod affinity or anti-affinity.
+Preemption frees resources, host ports and ReadWriteOncePod claims. It does not resolve conflicts of pod affinity.
 """
 
 from collections.abc import Callable, Iterable, Sequence

@@ -62,7 +62,7 @@ class Scheduler:
         self.namespaces: Informer[core.Namespace] = SharedInformer(client, core.Namespace)
         self.pods.add_handler(self._pod_changed)
         self.nodes.add_handler(self._node_changed)
-        self.binder = VolumeBinder(client, lambda: self._wake("volumes"), self._pods_on)
+        self.binder = VolumeBinder(client, lambda: self._wake("volumes"), self._pods_on, self.cache.nodes_using)
         self._devices: DeviceBinder | None = None
         self.preemptor = Preemptor(client, self.recorder, self.pods)
         self._changed = asyncio.Event()

@@ -26,6 +26,10 @@ class Storage:
     """For claims whose new volumes cannot be everywhere: where they can be."""
     has_room: Callable[[str], bool] = lambda node: True
     """Whether a node can have so many volumes of the pod's drivers."""
+    exclusive: frozenset[str] = frozenset()
+    """The keys of the claims with the access mode ReadWriteOncePod."""
+    exclusive_nodes: frozenset[str] = frozenset()
+    """The nodes on which other pods use one of these."""
 
     def refusal(self, labels: Mapping[str, str], node: str) -> str:
         """Why the pod cannot run on this node, in Kubernetes' words; "" if it can."""

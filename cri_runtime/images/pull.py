@@ -247,7 +247,8 @@ class Puller:
         known = await self._unchanged(remote, reference, hold)
         expected = reference.digest or known
         await hold([expected] if expected else [])
-        target, data = await self._manifest(remote, reference.selector, reference.familiar, expected)
+        # The registry is asked even for a digest that is in the store: it decides who may have the image.
+        target, data = await self._manifest(remote, reference.selector, reference.familiar, expected, bool(known))
         manifest = target
         for _ in range(3):  # an index may contain an index; deeper nesting is not legitimate
             document = parse_document(data, manifest.media_type)
@@ -259,11 +260,11 @@ class Puller:
         raise InvalidManifest(f"{reference.familiar}: its indexes are nested too deep")
 
     async def _unchanged(self, remote: Remote, reference: Reference, hold: Hold) -> Digest | None:
-        """The digest that the tag has in the store, if it has the same one in the registry; else None.
+        """The digest that the name has in the store, if it has the same one in the registry; else None.
 
         Uses HEAD, because Docker Hub limits pulls per hour and counts each GET of a manifest as one.
         """
-        known = None if reference.digest else self._store.target(reference)
+        known = self._store.target(reference)
         if known is None:
             return None
         await hold([known.digest])
@@ -300,10 +301,10 @@ class Puller:
         )
 
     async def _manifest(
-        self, remote: Remote, selector: str, what: str, expected: Digest | None
+        self, remote: Remote, selector: str, what: str, expected: Digest | None, may_reuse: bool = True
     ) -> tuple[Descriptor, bytes]:
-        """Download a manifest or index and store it, unless the store has the ``expected`` one."""
-        if expected is not None and expected in self._store.blobs:
+        """Download a manifest or index and store it, unless the store has the ``expected`` one and ``may_reuse``."""
+        if may_reuse and expected is not None and expected in self._store.blobs:
             data = await asyncio.to_thread(self._store.blobs.read, expected)
             return Descriptor(_media_type(data, ""), expected, len(data)), data
         data, content_type = await _read_manifest(remote, selector, what)

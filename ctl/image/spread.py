@@ -1,16 +1,21 @@
 """Copies images to the nodes of a cluster that have missed them."""
 
 from collections.abc import Sequence
+from pathlib import Path
 
 from ctl.errors import CtlError, WordedErrors
 from ctl.image.contract import images_at, pb
 from knarr.spread import is_ours, spread
 
 
-async def catch_up(endpoint: str, others: Sequence[str]) -> None:
-    """Copy the named images of ``endpoint`` to ``others``, if they lack them or have another image of that name. Raises
-    CtlError."""
-    ours = await _named(endpoint)
+async def catch_up(endpoint: str, others: Sequence[str], pull_records: Path | None = None) -> None:
+    """Copy the named images of ``endpoint`` to ``others``, if they lack them or have another image of that name.
+
+    ``pull_records``: the directory in which the node's kubelet marks the images that it pulled with a pod's secret.
+    These stay where they are, because every pod could use a copy. Raises CtlError.
+    """
+    private = {f"sha256:{path.stem}" for path in pull_records.glob("*.private")} if pull_records else set()
+    ours = {name: image for name, image in (await _named(endpoint)).items() if image not in private}
     for other in others:
         theirs = await _named(other)
         if names := [name for name, image in ours.items() if theirs.get(name) not in (image, "")]:

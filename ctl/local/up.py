@@ -286,7 +286,7 @@ async def _converge(layout: Layout, settings: Settings, say: Say, old: Sequence[
         is_new = settings.has_members and await members.settle_own(layout, settings, say)
         if several and started:  # a node may have missed new images: copy them before its kubelet starts pods
             runtimes = [node.files(layout).runtime_endpoint for node in everyone]
-            await catch_up(runtimes[0], runtimes[1:])
+            await catch_up(runtimes[0], runtimes[1:], layout.kubelet / "pulled-images")
         try:
             await converge(layout, components(layout, settings), say, nodes_are_ready, supervision.launch_patiently)
         except BaseException:

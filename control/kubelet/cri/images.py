@@ -7,10 +7,13 @@ secret. It is only in memory, so a restarted kubelet tries again at once.
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from weakref import WeakValueDictionary
 
 from control.kubelet.cri.keyring import credentials
+from control.kubelet.cri.pullrecords import PullRecords
 from control.kubelet.cri.runtime import Runtime, RuntimeFailed
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
@@ -66,12 +69,19 @@ def pull_policy(spec: core.Container) -> str:
 class Images:
     """The images of one runtime. ``now`` is the clock, seconds since the epoch.
 
-    ``fetch`` copies an image from another node and returns that node's name, or "" if none has it.
+    ``fetch`` copies an image from another node and returns that node's name, or "" if none has it. With ``records``,
+    an image that is private to other pods counts as missing.
     """
 
-    def __init__(self, runtime: Runtime, now: Callable[[], float] = time.time, fetch: Fetch | None = None) -> None:
-        self._runtime, self._now, self._fetch = runtime, now, fetch
-        self._pulls: dict[str, asyncio.Lock] = {}
+    def __init__(
+        self,
+        runtime: Runtime,
+        now: Callable[[], float] = time.time,
+        fetch: Fetch | None = None,
+        records: PullRecords | None = None,
+    ) -> None:
+        self._runtime, self._now, self._fetch, self._records = runtime, now, fetch, records
+        self._pulls: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def ensure(
         self, spec: core.Container, auths: Iterable[cri.AuthConfig], tell: Tell, backoffs: Backoffs
@@ -79,9 +89,9 @@ class Images:
         """The image of ``spec``, pulled if its policy says so. Raises ImageProblem; RuntimeFailed if the runtime is
         down.
         """
-        policy, name = pull_policy(spec), spec.image
+        policy, name, auths = pull_policy(spec), spec.image, list(auths)
         if policy != "Always":
-            image = await self._find(name)
+            image = await self._find(name, auths)
             if image is not None:
                 tell("Normal", "Pulled", f'Container image "{name}" already present on machine')
                 return image
@@ -91,20 +101,28 @@ class Images:
             raise ImageProblem("ErrImageNeverPull", message, self._now() + BACKOFF_INITIAL_S)
         asked = self._now()
         async with self._pulls.setdefault(name, asyncio.Lock()):
-            return await self._pull(name, policy, list(auths), tell, asked, backoffs)
+            return await self._pull(name, policy, auths, tell, asked, backoffs)
 
     async def prefetch(
         self, spec: core.Container, auths: Iterable[cri.AuthConfig], tell: Tell, backoffs: Backoffs
     ) -> None:
         """Pull a missing image before its container needs it, if the policy is IfNotPresent. Raises like ``ensure``."""
-        if pull_policy(spec) == "IfNotPresent" and await self._find(spec.image) is None:
+        auths = list(auths)
+        if pull_policy(spec) == "IfNotPresent" and await self._find(spec.image, auths) is None:
             asked = self._now()
             async with self._pulls.setdefault(spec.image, asyncio.Lock()):
-                await self._pull(spec.image, "IfNotPresent", list(auths), tell, asked, backoffs)
+                await self._pull(spec.image, "IfNotPresent", auths, tell, asked, backoffs)
 
-    async def _find(self, name: str) -> Image | None:
-        answer = await self._runtime.call("ImageStatus", cri.ImageStatusRequest(image=cri.ImageSpec(image=name)))
-        return _image(answer.image) if answer.HasField("image") else None
+    async def _status(self, name: str) -> cri.Image | None:
+        response = await self._runtime.call("ImageStatus", cri.ImageStatusRequest(image=cri.ImageSpec(image=name)))
+        return response.image if response.HasField("image") else None
+
+    async def _find(self, name: str, auths: Sequence[cri.AuthConfig]) -> Image | None:
+        """The image, if it is on the node and a pod with these credentials may use it."""
+        image = await self._status(name)
+        if image is None or (self._records is not None and not self._records.allows(name, image, auths)):
+            return None
+        return _image(image)
 
     async def _pull(
         self, name: str, policy: str, auths: list[cri.AuthConfig], tell: Tell, asked: float, backoffs: Backoffs
@@ -113,11 +131,11 @@ class Images:
 
         With IfNotPresent another container may have pulled the image in the meantime.
         """
-        if policy == "IfNotPresent" and (present := await self._find(name)) is not None:
+        if policy == "IfNotPresent" and (present := await self._find(name, auths)) is not None:
             tell("Normal", "Pulled", f'Container image "{name}" already present on machine')
             return present
         node = await self._fetch(name) if self._fetch is not None and policy == "IfNotPresent" else ""
-        if node and (present := await self._find(name)) is not None:
+        if node and (present := await self._find(name, auths)) is not None:
             tell("Normal", "Pulled", f'Container image "{name}" copied from node {node}')
             return present
         held = backoffs.get(name)
@@ -126,13 +144,12 @@ class Images:
         began = self._now()
         tell("Normal", "Pulling", f'Pulling image "{name}"')
         try:
-            await self._pull_with(name, auths)
+            present = await self._pull_and_record(name, auths)
         except RuntimeFailed as err:
             if err.unavailable:
                 raise
             raise self._failed(name, err, tell, backoffs) from err
         backoffs.pop(name, None)
-        present = await self._find(name)
         if present is None:
             raise ImageProblem("ErrImagePull", f"{name} was pulled but is not there", self._now() + BACKOFF_INITIAL_S)
         now = self._now()
@@ -144,18 +161,39 @@ class Images:
         )
         return present
 
-    async def _pull_with(self, name: str, auths: list[cri.AuthConfig]) -> None:
-        """Pull with each credential in turn until one works; without credentials pull anonymously."""
-        request = cri.PullImageRequest(image=cri.ImageSpec(image=name))
-        for number, auth in enumerate(auths or [cri.AuthConfig()]):
-            if auths:
-                request.auth.CopyFrom(auth)
-            try:
-                await self._runtime.call("PullImage", request, timeout_s=None)
-                return
-            except RuntimeFailed:
-                if number + 1 >= len(auths):
-                    raise
+    async def _pull_and_record(self, name: str, auths: list[cri.AuthConfig]) -> Image | None:
+        records = self._records
+        is_first = records is not None and bool(auths) and not records.is_pulling(name)
+        if records is not None and is_first:
+            await asyncio.to_thread(records.begin, name)
+        try:
+            auth = await self._pull_with(name, auths)
+        except RuntimeFailed as err:
+            # After an interrupted pull, this one or an earlier one, the image may be here without a record.
+            if records is not None and not err.unavailable and (is_first or await self._status(name) is None):
+                records.end(name)
+            raise
+        if (image := await self._status(name)) is None:
+            return None
+        if records is not None:
+            recorded = records.image_ids()
+            records.add(name, image.id, auth)
+            listed = (await self._runtime.call("ListImages", cri.ListImagesRequest())).images
+            records.forget(recorded - {other.id.rpartition(":")[2] for other in listed})
+        return _image(image)
+
+    async def _pull_with(self, name: str, auths: list[cri.AuthConfig]) -> cri.AuthConfig | None:
+        """Pull with each credential in turn, and return the one that works. Without credentials, pull anonymously."""
+
+        async def pull(auth: cri.AuthConfig | None) -> cri.AuthConfig | None:
+            request = cri.PullImageRequest(image=cri.ImageSpec(image=name), auth=auth)
+            await self._runtime.call("PullImage", request, timeout_s=None)
+            return auth
+
+        for auth in auths[:-1]:
+            with suppress(RuntimeFailed):
+                return await pull(auth)
+        return await pull(auths[-1] if auths else None)
 
     def _failed(self, name: str, err: RuntimeFailed, tell: Tell, backoffs: Backoffs) -> ImageProblem:
         held = backoffs.get(name)

@@ -22,6 +22,7 @@ from control.kubelet.csi.ownership import group_of
 from control.kubelet.decisions import hugepages, qos
 from control.kubelet.decisions.config import full_name_of
 from control.kubelet.decisions.env import ConfigError, Sources, field_value, resource_value
+from control.kubelet.storage import exclusive
 from control.kubelet.storage.mounts import mount_hugepages, mount_points_in, mount_tmpfs, unmount
 from control.kubelet.storage.subpaths import bind_subpath, release_subpaths
 from knarr.linux.rights import RIGHTS
@@ -249,6 +250,7 @@ class Volumes:
 
     def unmount(self, uid: str) -> None:
         """Unmount the sub-paths, NFS volumes and volumes in memory of a pod that has ended. Raises OSError."""
+        exclusive.release(self.pod_dir(uid))
         release_subpaths(self.pod_dir(uid) / SUBPATHS)  # they would keep the memory in use
         for path in mount_points_in(self.pod_dir(uid) / "volumes"):
             unmount(path)

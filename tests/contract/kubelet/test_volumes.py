@@ -114,6 +114,35 @@ async def test_a_file_that_a_pod_writes_to_its_claim_is_there_for_the_next(plane
     await plane.until(lambda: _no_volumes(plane))
 
 
+async def test_one_pod_at_a_time_uses_a_read_write_once_pod_claim(plane: Any, manifest: Manifest) -> None:
+    spec = {"accessModes": ["ReadWriteOncePod"], "resources": {"requests": {"storage": "1Mi"}}}
+    head = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "one", "namespace": "default"}}
+    await plane.client.create(from_json({**head, "spec": spec}))
+    mounted = {"volumeMounts": [{"name": "data", "mountPath": "/data"}]}
+    volumes = [{"name": "data", "persistentVolumeClaim": {"claimName": "one"}}]
+
+    async def create(name: str, **fields: Any) -> None:
+        await plane.client.create(manifest(name, FOREVER, mounted, volumes=volumes, **fields))
+
+    async def is_refused(name: str, text: str) -> bool:
+        return text in str((await plane.pod(name)).status)
+
+    await create("first")
+    await plane.until(lambda: plane.running("first"))
+    await plane.restart_kubelet(*plane._kubelet_flags)
+    await create("scheduled")
+    await create("placed", nodeName="test-node")
+    await plane.until(lambda: is_refused("scheduled", "ReadWriteOncePod access mode already in-use by another pod"))
+    await plane.until(lambda: is_refused("placed", "ReadWriteOncePod access mode and is already in use by another pod"))
+    for done, following in (("first", "placed"), ("placed", "scheduled")):
+        assert not (await plane.pod("scheduled")).spec.nodeName
+        await plane.client.delete(core.Pod, done, namespace="default", grace_period_seconds=1)
+        await plane.until(lambda following=following: plane.running(following))
+    await plane.client.delete_collection(core.Pod, "default", grace_period_seconds=0)
+    await plane.client.delete(core.PersistentVolumeClaim, "one", namespace="default")
+    await plane.until(lambda: _no_volumes(plane))
+
+
 async def test_a_storage_driver_mounts_volumes(plane: Any, manifest: Manifest, tmp_path: Path) -> None:
     root = plane.runtime.socket.parent / "kubelet"
     driver = HostPath(tmp_path, root / "plugins_registry/hostpath.sock")

@@ -1,0 +1,33 @@
+"""Gives each ReadWriteOncePod volume to one pod of the node at a time.
+
+The scheduler does the same for the cluster, but it does not see pods that name their node, and it forgets a pod that is
+deleted by force while its containers still run. A pod holds a volume by an empty file in its directory, which a
+restarted kubelet finds again.
+"""
+
+import shutil
+from collections.abc import Iterable
+from pathlib import Path
+
+from control.api.claims import ONE_POD
+from protos.k8s import core_v1_pb2 as core
+
+HELD = "exclusive-volumes"
+
+
+def acquire(pod_dir: Path, volumes: Iterable[core.PersistentVolume | None]) -> str:
+    """Take all ReadWriteOncePod volumes among ``volumes``, or none. Returns the name of one that another pod holds, or
+    "". Call it on the event loop, so that check and change are atomic. Raises OSError."""
+    names = [volume.metadata.name for volume in volumes if volume is not None and ONE_POD in volume.spec.accessModes]
+    names = [name for name in names if not (pod_dir / HELD / name).exists()]
+    if taken := next((name for name in names if any(pod_dir.parent.glob(f"*/{HELD}/{name}"))), ""):
+        return taken
+    for name in names:
+        (pod_dir / HELD).mkdir(parents=True, exist_ok=True)
+        (pod_dir / HELD / name).touch()
+    return ""
+
+
+def release(pod_dir: Path) -> None:
+    """Give up the volumes of a pod whose containers have all exited."""
+    shutil.rmtree(pod_dir / HELD, ignore_errors=True)
