@@ -45,6 +45,7 @@ from cri_runtime.service.images import IMAGE_SERVICES, add_image_services, open_
 from cri_runtime.service.measures import Measures
 from cri_runtime.service.runtime import Parts, PodsService, RuntimeService
 from cri_runtime.service.streaming import StreamingServer
+from knarr.files import make_directory
 from knarr.linux.trees import make_top
 from knarr.rpc.measured import measured_server
 from knarr.rpc.serving import running
@@ -118,7 +119,7 @@ async def serve(config: Config) -> None:
         stack.push_async_callback(sandboxes.aclose)
         measures = Measures()
         server = measured_server(lambda text: measures.describe(text, server))
-        about = {**config.describe(), "started_at": time.time_ns()}
+        about = {**config.describe(), "started_at": time.time_ns(), "unreadable_records": [*map(str, world.unreadable)]}
         parts = Parts(world, sandboxes, containers, execs, Stats(world, layers), layers, streaming, about)
         aftercare = _with_engine(world, config, stack)
         runtime_pb2_grpc.add_RuntimeServiceServicer_to_server(measures.timed(RuntimeService(parts)), server)
@@ -183,10 +184,11 @@ def prepare(config: Config) -> None:
     socket_dir = Path(config.listen.removeprefix("unix://")).parent
     for directory, mode in ((config.root, 0o700), (config.state, 0o700), (socket_dir, 0o755)):
         try:
-            directory.mkdir(parents=True, exist_ok=True, mode=mode)
+            make_directory(directory, mode)
         except OSError as err:
             raise OSError(f"cannot make {directory}: {err.strerror}; choose a place that root can write") from err
     make_top(config.root)
+    make_directory(config.root / "containers", 0o700)
     make_top(config.root / "containers")
     check_socket_directory(socket_dir.stat(), socket_dir)
 

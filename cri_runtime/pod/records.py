@@ -16,13 +16,15 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-from knarr.files import remove_durably, replace_file, sync_directory, write_all
-from knarr.stored import from_stored
+from knarr.files import make_directory, remove_durably, replace_file, sync_directory, write_all
+from knarr.stored import NewerFormat, check_version, from_stored
 from protos.cri import runtime_pb2 as cri
 
 T = TypeVar("T")
 
 THREADS = 4
+VERSION = 1
+"""The newest format that can be read. Records of version 1 omit the field, which the oldest release would reject."""
 
 
 @dataclass(frozen=True)
@@ -123,7 +125,7 @@ class Records:
         self._sandboxes = root / "records" / "sandboxes"
         self._containers = root / "records" / "containers"
         for directory in (self._sandboxes, self._containers):
-            directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+            make_directory(directory, 0o700)
         self._threads = [ThreadPoolExecutor(1, thread_name_prefix=f"records-{n}") for n in range(THREADS)]
 
     def create(self, record: Record, *also: Callable[[], None]) -> "asyncio.Future[None]":
@@ -154,7 +156,8 @@ class Records:
         return asyncio.get_running_loop().run_in_executor(thread, function, *args)
 
     def load(self) -> tuple[list[SandboxRecord], list[ContainerRecord], list[Path]]:
-        """All records, and the files that are not records (left by a crash, or damaged). Blocks: only for start-up."""
+        """All records, and the files that are not records (left by a crash, or damaged). Blocks: only for start-up.
+        Raises OSError, also for a record of a newer format."""
         unreadable: list[Path] = []
         sandboxes = _load(self._sandboxes, decode_sandbox, unreadable)
         return sandboxes, _load(self._containers, decode_container, unreadable), unreadable
@@ -182,7 +185,10 @@ def _load(directory: Path, decode: Callable[[bytes], T], unreadable: list[Path])
         try:
             if path.suffix != ".json":
                 raise ValueError(path)
-            records.append(decode(path.read_bytes()))
+            check_version(json.loads(data := path.read_bytes()), VERSION, path)
+            records.append(decode(data))
+        except NewerFormat as err:
+            raise OSError(str(err)) from None
         except (ValueError, KeyError, TypeError):
             unreadable.append(path)
     return records

@@ -3,12 +3,15 @@
 There is no other recovery. Its order: load the records; remove state directories without a record; reconnect to living
 supervisors, and end the sandboxes whose supervisor died; remove half-made containers, then stray cgroups; release
 unused addresses. Afterwards a task keeps the packet filter rules in place.
+
+A container's files are never removed because its record or spec is unreadable: see :func:`_set_aside_damaged`.
 """
 
 import asyncio
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 from cri_runtime.network.errors import NetworkError
 from cri_runtime.pod import lifecycle
@@ -16,6 +19,7 @@ from cri_runtime.pod.client import Supervisor
 from cri_runtime.pod.containers import Containers
 from cri_runtime.pod.documents import read_spec
 from cri_runtime.pod.errors import PodError
+from cri_runtime.pod.extensions import KUBELETS_LABEL, is_started_again
 from cri_runtime.pod.records import ContainerRecord, SandboxRecord
 from cri_runtime.pod.sandboxes import Sandboxes
 from cri_runtime.pod.world import Container, Sandbox, World, container_name, sandbox_name
@@ -31,14 +35,12 @@ async def recover(world: World, sandboxes: Sandboxes, containers: Containers) ->
     daemon from starting. Raises OSError, NetworkError."""
     world.ancestors.load()
     sandbox_records, container_records, unreadable = world.records.load()
-    for path in unreadable:
-        log.warning("removing an unreadable record", extra={"path": str(path)})
-        path.unlink()
-    _fill_tables(world, sandbox_records, container_records)
+    kept = _set_aside_damaged(world, container_records, unreadable)
+    _fill_tables(world, sandbox_records, [record for record in container_records if record.id not in kept])
     await _discard_leftover_sandboxes(world, sandboxes)
     for sandbox in list(world.sandboxes.values()):
         await _meet(world, sandboxes, containers, sandbox)
-    await _discard_half_made(world, containers)
+    await _discard_half_made(world, containers, kept)
     world.ancestors.discard_strays({container.record.cgroup for container in world.containers.values()})
     world.ancestors.sweep()
     live = {s.record.id for s in world.sandboxes.values() if s.record.ready and not s.record.host_network}
@@ -50,6 +52,38 @@ async def recover(world: World, sandboxes: Sandboxes, containers: Containers) ->
         world.tasks.create_task(world.network.keep(), name="packet filters")
 
 
+def _set_aside_damaged(world: World, containers: list[ContainerRecord], unreadable: list[Path]) -> set[str]:
+    """Remove the unreadable records that protect no data, such as those that a crash has interrupted. The others stay,
+    and ``world.unreadable`` lists them. Returns the ids of the containers that are not loaded, but keep their files."""
+    damaged = {path.stem for path in unreadable if path.suffix == ".json"}
+    kept = {name for name in damaged if _has_files(world, name)}
+    needed = set(damaged if kept else ())  # any of them may be the sandbox of such a container
+    for record in containers:
+        if record.sandbox_id in damaged and not _is_kubelets(record):
+            kept.add(record.id)
+            needed.add(record.sandbox_id)
+            _pin_images(world, record)
+    for path in unreadable:
+        if path.suffix == ".json" and path.stem in needed:
+            log.error("a record is unreadable; its container's files are kept", extra={"path": str(path)})
+            world.unreadable.append(path)
+        else:
+            log.warning("removing an incomplete record", extra={"path": str(path)})
+            path.unlink()
+    return kept
+
+
+def _has_files(world: World, container_id: str) -> bool:
+    """Whether there is anything in a container's writable layer."""
+    upper = world.container_home(container_id) / "upper"
+    return upper.is_dir() and any(upper.iterdir())
+
+
+def _is_kubelets(record: ContainerRecord) -> bool:
+    """Whether a kubelet has created the container. It never starts one twice, so the files of a dead one are unused."""
+    return KUBELETS_LABEL in record.message.labels
+
+
 def _fill_tables(world: World, sandboxes: list[SandboxRecord], containers: list[ContainerRecord]) -> None:
     for record in sorted(sandboxes, key=lambda r: r.created_at):
         world.sandboxes[record.id] = Sandbox(record)
@@ -57,11 +91,15 @@ def _fill_tables(world: World, sandboxes: list[SandboxRecord], containers: list[
     for container in sorted(containers, key=lambda r: r.created_at):
         world.containers[container.id] = Container(container)
         world.names.add(container_name(container))
-        try:
-            for image_id in container.images():
-                world.images.pin(image_id, container.id)
-        except Exception as err:  # keep the container, whatever the store raises
-            log.warning("image of a container is missing", extra={"container": container.id[:13], "cause": str(err)})
+        _pin_images(world, container)
+
+
+def _pin_images(world: World, container: ContainerRecord) -> None:
+    try:
+        for image_id in container.images():
+            world.images.pin(image_id, container.id)
+    except Exception as err:  # keep the container, whatever the store raises
+        log.warning("image of a container is missing", extra={"container": container.id[:13], "cause": str(err)})
 
 
 async def _discard_leftover_sandboxes(world: World, sandboxes: Sandboxes) -> None:
@@ -100,20 +138,23 @@ def _going_on(name: str) -> Iterator[None]:
         log.error("cannot clean up", extra={"of": name[:13], "cause": str(err)})
 
 
-async def _discard_half_made(world: World, containers: Containers) -> None:
-    """Remove containers without a readable spec, and directories without a record.
+async def _discard_half_made(world: World, containers: Containers, kept: set[str]) -> None:
+    """Remove containers without a readable spec or a sandbox, and directories without a record, except those ``kept``.
 
-    Such a container was never announced, or a power failure before its start destroyed the spec. Such a directory is
-    left of a container whose creation or removal was interrupted.
+    Such a container was never announced, or a power cut destroyed the spec of a pod's container. One that its user may
+    start again stays if it has files. Such a directory is left of an interrupted creation or removal.
     """
     for container in list(world.containers.values()):
         record = container.record
         whole = record.status.state != "created" or read_spec(world.container_home(record.id)) is not None
-        if not whole or record.sandbox_id not in world.sandboxes:
+        sandbox = world.sandboxes.get(record.sandbox_id)
+        if sandbox is None or not (
+            whole or (is_started_again(sandbox.record.message) and _has_files(world, record.id))
+        ):
             log.info("discarding a half-made container", extra={"container": record.id[:13]})
             with _going_on(record.id):
                 await containers.remove(record.id)
     home = world.root / "containers"
     for directory in home.iterdir() if home.exists() else ():
-        if directory.name not in world.containers:
+        if directory.name not in world.containers and directory.name not in kept:
             await asyncio.to_thread(remove_tree, directory)

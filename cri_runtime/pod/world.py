@@ -135,6 +135,8 @@ class World:
     apparmor: AppArmor = field(default_factory=AppArmor)
     cdi_directories: Sequence[Path] = ()
     """Where the specs of devices are that containers name."""
+    unreadable: list[Path] = field(default_factory=list)
+    """The damaged records that recovery has kept, with the files of their containers."""
 
     removals: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(REMOVALS_MAX))
     """Limits how many directories are removed at the same time."""

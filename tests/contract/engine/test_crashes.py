@@ -4,8 +4,10 @@
 """
 
 import itertools
+import json
 import os
 import random
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -17,7 +19,7 @@ import grpc
 import pytest
 import requests
 import urllib3
-from crashhost import Host
+from crashhost import Host, wait_until
 from crashload import BASE, SCENARIOS, Workload, base_archive
 
 CUTS = int(os.environ.get("KNARR_POWER_CUTS", "3"))
@@ -90,6 +92,50 @@ def cut_during_workload(workload: Workload, scenarios: list[str], request_number
         workload.is_cut.set()
         workload.host.cut_power()
         working.result()
+
+
+@pytest.mark.timeout(300)
+def test_a_new_cluster_comes_back_after_a_power_cut_with_its_objects_and_volumes() -> None:
+    script = "[ -e /data/file ] || echo first | dd of=/data/file conv=fsync status=none; echo written; sleep 600"
+    container = {"name": "writer", "image": BASE, "imagePullPolicy": "Never", "command": ["sh", "-c", script]}
+    container |= {"volumeMounts": [{"name": "data", "mountPath": "/data"}]}
+    pod = {"containers": [container], "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "writer"}}]}
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}
+    items = [
+        {"apiVersion": "v1", "kind": kind, "metadata": {"name": "writer"}, "spec": spec}
+        for kind, spec in (("PersistentVolumeClaim", claim), ("Pod", pod))
+    ]
+    with closing(Host()) as host:
+
+        def ctl(*words: str) -> str:
+            home = f"HOME={host.disk}"
+            return host.run("env", home, sys.executable, "-m", "ctl", f"--state-dir={host.disk}/state", *words)
+
+        def has_written() -> bool:
+            with suppress(AssertionError):  # the container has not started
+                return "written" in ctl("logs", "writer") and bool(ctl("exec", "writer", "--", "cat", "/data/file"))
+            return False
+
+        (host.base / "base.tar").write_bytes(base_archive())
+        (host.base / "objects.json").write_text(json.dumps({"apiVersion": "v1", "kind": "List", "items": items}))
+        host.boot()
+        try:
+            ctl("up")
+            ctl("image", "import", str(host.base / "base.tar"), BASE)
+            ctl("apply", "-f", str(host.base / "objects.json"))
+            wait_until(has_written, True)
+            ctl("exec", "writer", "--", "sh", "-c", "echo second | dd of=/data/file conv=fsync status=none")
+            kept = {
+                name: host.path(name).read_bytes() for name in ("state/up.json", "state/pki/ca.key", "state/kubeconfig")
+            }
+            host.cut_power()
+            host.boot()
+            assert {name: host.path(name).read_bytes() for name in kept} == kept
+            ctl("up")
+            wait_until(has_written, True)
+            assert ctl("exec", "writer", "--", "cat", "/data/file") == "second\n"
+        finally:
+            ctl("down", "--purge")
 
 
 @pytest.mark.timeout(120 + 20 * KILLS)

@@ -1,5 +1,6 @@
 """Containers over ``ctl down`` and the next start, as docker's are over a restart of its daemon."""
 
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -49,8 +50,13 @@ def test_nothing_is_lost_on_the_way_down(ctl: Ctl, short_tmp: Path, eventually: 
     for name in ("web", "job"):
         eventually(lambda name=name: "ready" in ctl("container", "logs", name))
 
+    debris = short_tmp / "x/containers" / ("0" * 64) / "tmpfs-0"  # as a killed engine of an earlier release left it
+    debris.mkdir(parents=True)
+    subprocess.run(["mount", "-t", "tmpfs", "tmpfs", debris], check=True)
+
     assert "stopped 2 containers" in ctl("down")
 
+    shutil.rmtree(debris.parent)
     assert mounts_and_cgroups(short_tmp) == []
     eventually(lambda: ctl("container", "ps", "--format", "{{.Names}} {{.State}}") == "web running\n")
     assert ctl("container", "ps", "-a", "--format", "{{.Names}}").split() == ["job", "web"]
