@@ -34,7 +34,8 @@ FORWARDING = Path("/proc/sys/net/ipv4/ip_forward")
 
 
 class KernelTable:
-    """The table of one cluster. It exists while it has work, and outlives a killed proxy, whose successor replaces it.
+    """The table of one cluster. It exists while it has work. It outlives the proxy; the next one replaces it
+    atomically.
 
     Without ``serves_pods`` it is for clients from outside only. ``near``: see ``kernelpath.create``.
     """
@@ -150,13 +151,7 @@ class KernelTable:
                     on_silent((IPv4Address(lost.asked), lost.asked_port), (IPv4Address(lost.server), lost.port))
 
     def close(self) -> None:
-        """Stop serving pods; their open connections continue. The rules for clients from outside and for ``near`` need
-        no proxy, so they stay while it restarts. ``ctl down`` removes them."""
-        self.serves_pods, self._written = False, None
-        for service, parts in [*self._wanted.items()]:
-            self.replace(service, [part.listener for part in parts if part.listener.from_outside])
-        with suppress(NetlinkError):
-            self.keep()
+        """Close the socket. The table needs no proxy, so it stays while that restarts. ``ctl down`` removes it."""
         if self._socket is not None:
             self._socket.close()
             self._socket = None

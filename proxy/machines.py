@@ -88,31 +88,28 @@ class MachineRoutes:
         self._wake.set()
 
     async def run(self) -> None:
-        """Follow the nodes until cancelled, then remove the routes."""
+        """Follow the nodes until cancelled. The routes stay, since the kernel's service rules lead to those pods."""
         self._nodes.add_handler(self._node_changed)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._nodes.run(), name="nodes")
             await self._nodes.synced()
-            try:
-                while True:
-                    self._wake.clear()
-                    nodes = self._nodes.list()
-                    ready = (node for node in nodes if meta.condition_is(node.status.conditions, "Ready"))
-                    homes = {node.metadata.name: machine_of(node) for node in nodes}
-                    self._addresses.follow([machine_of(node) for node in ready], homes)
-                    wanted = split(nodes, is_local, self._node)
-                    ours = {machine.address for machine in wanted[0]}
-                    sites = [_site(node) for node in nodes if homes[node.metadata.name] in ours]
-                    self._place(sites, [machine.pod_cidr for machine in wanted[1]])
-                    if wanted != self._matched:
-                        self._matched = wanted
-                        if not await self._match(*wanted):
-                            self._matched = None
-                    with suppress(TimeoutError):
-                        async with asyncio.timeout(RETRY_S if self._matched is None else None):
-                            await self._wake.wait()
-            finally:
-                await self._match([], [])
+            while True:
+                self._wake.clear()
+                nodes = self._nodes.list()
+                ready = (node for node in nodes if meta.condition_is(node.status.conditions, "Ready"))
+                homes = {node.metadata.name: machine_of(node) for node in nodes}
+                self._addresses.follow([machine_of(node) for node in ready], homes)
+                wanted = split(nodes, is_local, self._node)
+                ours = {machine.address for machine in wanted[0]}
+                sites = [_site(node) for node in nodes if homes[node.metadata.name] in ours]
+                self._place(sites, [machine.pod_cidr for machine in wanted[1]])
+                if wanted != self._matched:
+                    self._matched = wanted
+                    if not await self._match(*wanted):
+                        self._matched = None
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(RETRY_S if self._matched is None else None):
+                        await self._wake.wait()
 
     async def _match(self, here: list[Machine], others: list[Machine]) -> bool:
         return await asyncio.get_running_loop().run_in_executor(self._thread, self._routes.match, here, others)

@@ -13,12 +13,12 @@ import fcntl
 import logging
 import socket
 import struct
-import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
+from knarr import tunnels
 from knarr.linux.constants import RTPROT_PODS
 from proxy import routes
 from proxy.wireguard import Key, Tunnel, mtu_towards, own_address, peers_of
@@ -59,9 +59,8 @@ class PodRoutes:
     is encrypted."""
 
     def __init__(self, cluster: str, key: Key | None = None) -> None:
-        self._identifier = zlib.crc32(cluster.encode()) & 0xFFFFFF
-        self._device = f"knarrt{self._identifier:x}"
-        self._encrypted = f"knarrw{self._identifier:x}"
+        self._identifier = tunnels.identifier_of(cluster)
+        self._device, self._encrypted = tunnels.devices_of(cluster)
         self._secure = Tunnel(self._encrypted, key) if key is not None else None
         self._failures: dict[str, str] = {}  # what -> cause
 

@@ -1,13 +1,15 @@
 """Finds what a cluster leaves in the kernel, and removes what no running process would remove.
 
-The runtime removes its own resources (``python -m cri_runtime --teardown``). A proxy that was killed with SIGKILL
-leaves its routes. The kubelet's cgroups and the mounts for sub-paths of volumes stay,
+The runtime removes its own resources (``python -m cri_runtime --teardown``). The proxy leaves the routes to other
+hosts, and if it was killed also those of services. The kubelet's cgroups and the mounts for sub-paths of volumes stay,
 because the kubelet stops before the pods do. This module removes all of these.
 """
 
 import os
+import socket
 from collections.abc import Iterator
 from contextlib import suppress
+from ipaddress import ip_network
 from pathlib import Path
 from typing import Any
 
@@ -20,18 +22,34 @@ from ctl.local.state.components import POD_LOGS, runtime
 from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import nodes
 from ctl.local.state.settings import Settings
-from knarr.linux.constants import MNT_DETACH, UMOUNT_NOFOLLOW
+from knarr import tunnels
+from knarr.linux.constants import MNT_DETACH, RTPROT_PODS, UMOUNT_NOFOLLOW
 from knarr.linux.mount import umount2
 
 LOCAL_TABLE = 255
 
 
 def remove_routes(settings: Settings) -> None:
-    """Remove the local routes of the service address ranges."""
+    """Remove the local routes of the service address ranges, and the routes and tunnels to other hosts' pods."""
     with IPRoute() as ip:
+        _remove_pod_routes(ip, settings)
         for cidr, route in _service_routes(ip, settings):
             with suppress(NetlinkError):  # it may be gone already; leftovers() reports it if not
                 ip.route("del", dst=cidr, **{key: route[key] for key in ("table", "type", "scope", "proto")})
+
+
+def _remove_pod_routes(ip: IPRoute, settings: Settings) -> None:
+    pods = ip_network(settings.cluster_cidr)
+    for route in list(ip.get_routes(family=socket.AF_INET, proto=RTPROT_PODS)):
+        cidr = f"{route.get_attr('RTA_DST')}/{route['dst_len']}"
+        is_unknown_range = settings.is_guest and not settings.pods
+        if route["proto"] == RTPROT_PODS and (is_unknown_range or pods.overlaps(ip_network(cidr))):
+            with suppress(NetlinkError):
+                ip.route("del", dst=cidr, proto=RTPROT_PODS)
+    for device in tunnels.devices_of(",".join(filter(None, (settings.service_cidr, settings.load_balancer_cidr)))):
+        with suppress(NetlinkError):
+            for index in ip.link_lookup(ifname=device):
+                ip.link("del", index=index)
 
 
 def _service_routes(ip: IPRoute, settings: Settings) -> list[tuple[str, Any]]:

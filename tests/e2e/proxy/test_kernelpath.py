@@ -100,7 +100,7 @@ async def test_a_pod_sees_the_address_of_the_pod_that_calls_it(
     ns.run("nft", "list", "ruleset")  # the administrator's tool understands it
     proxy.terminate()
     assert await proxy.wait() == 0
-    assert "knarr" not in ns.run("nft", "list", "ruleset")
+    assert await client.ask(VIP, 80) == b"10.244.0.3 10.244.0.1", "the kernel serves pods while the proxy restarts"
     writer.close()
 
 

@@ -93,7 +93,7 @@ def test_the_table_follows_every_change(machine: None) -> None:
         if served:
             assert sizes(table.name) == [len(inside), len(served) - len(inside), backends, selves]
     table.close()
-    assert sizes(table.name) == [0, len(served) - len(inside), backends - selves, 0], "clients from outside go on"
+    assert sizes(table.name) == [len(inside), len(served) - len(inside), backends, selves], "it outlives the proxy"
 
 
 @pytest.mark.root
