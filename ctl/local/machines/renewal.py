@@ -88,8 +88,8 @@ def _request(tls: TLS, node: str, servers: list[str]) -> None:
         raise LabError(f"{tls.key} is damaged: {REJOIN}") from err
     assert isinstance(key, ec.EllipticCurvePrivateKey)
     token, trusting = renewaltokens.create(_read(tls), key, time.time()), default_context(cafile=str(tls.ca))
-    failures = []
-    for host, port in _http_addresses(servers):
+    failures, silent = [], set[str]()
+    for host, port in (address for address in _http_addresses(servers) if address[0] not in silent):
         api = discovery.ClusterApi(host, port, trusting, token)
         try:
             return write_private(tls.cert, discovery.certificate(api, nodecertificates.CLIENT, key, node))
@@ -97,6 +97,8 @@ def _request(tls: TLS, node: str, servers: list[str]) -> None:
             raise
         except LabError as err:
             failures.append(err)
+            if isinstance(err.__cause__, TimeoutError):
+                silent.add(host)
     raise failures[0]
 
 

@@ -19,6 +19,7 @@ from machines import wait_for
 from ordinary import ADDRESS, FAR, ROUTER, USER, Computer
 
 from cri_runtime.linux.namespace import setns
+from ctl.outside import start
 from ctl.outside.sockets import Side
 from knarr.linux.peers import STRANGER
 
@@ -143,14 +144,14 @@ def test_one_udp_socket_gets_each_answer_from_the_server_that_it_has_asked(each:
             assert client.recvfrom(99) == (b"noon", server.getsockname())
 
 
-def test_the_relays_take_over_when_the_program_ends() -> None:
+def test_the_program_is_restarted_when_it_dies() -> None:
     if not (shutil.which("slirp4netns") and Path("/dev/net").exists()):
         pytest.skip("needs slirp4netns")
     for network in network_with("slirp4netns"):
         wait_for(lambda: network.report()["program"])  # noqa: B023
-        (forwarder,) = network.forwarders()
-        os.kill(int(Path(f"/proc/{forwarder}/task/{forwarder}/children").read_text()), signal.SIGKILL)
-        wait_for(lambda: not network.report()["program"])  # noqa: B023
+        os.kill(network.report()["uplink"]["pid"], signal.SIGKILL)
+        wait_for(lambda: network.report()["uplink"]["restarts"] == 1 and network.report()["program"])  # noqa: B023
+        assert "SIGKILL" in network.report()["uplink"]["reason"]
         server = network.listen(network.world, TCP, FAR, 443)
         assert talk(network.connect(network.cluster, TCP, FAR, 443), server) == ADDRESS
 
@@ -233,6 +234,9 @@ def test_only_one_forwarder_runs_and_a_new_one_replaces_one_that_was_killed(plai
     plain.ensure()
     assert plain.forwarders() == [first]
     os.kill(first, signal.SIGKILL)
-    wait_for(lambda: plain.ensure() or plain.forwarders() not in ([], [first]))
+    wait_for(lambda: plain.forwarders() not in ([], [first]))  # without a command
+    plain.ensure()  # waits until the new one is ready
+    history = start.history(plain.holder, plain.computer.home)
+    assert (history["restarts"], history["reason"]) == (1, "was killed by signal 9 (SIGKILL)")
     server = plain.listen(plain.world, TCP, FAR, 8007)
     assert talk(plain.connect(plain.cluster, TCP, FAR, 8007), server) == ADDRESS

@@ -6,13 +6,18 @@ import json
 import ssl
 import time
 from collections.abc import AsyncIterator
+from datetime import UTC, datetime, timedelta
 from typing import Any
 from urllib.parse import urlsplit
 
 import aiohttp
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
+from control.api import nodecertificates, renewaltokens, revocations
 from control.api.kinds import by_name
 from control.apiserver.main import Options, apiserver, reachable
 from control.client import Client, errors
@@ -20,6 +25,7 @@ from knarr import jwt
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import rbac_v1_pb2 as rbac
 from protos.k8s.authentication_v1_pb2 import BoundObjectReference, TokenRequest, TokenReview, TokenReviewStatus
+from protos.k8s.coordination_v1_pb2 import Lease
 
 PODS = "/api/v1/namespaces/default/pods"
 
@@ -82,6 +88,62 @@ async def test_a_token_speaks_for_its_account(signing: Any, admin: Client, autho
         await admin.delete(core.Pod, "web", "default", grace_period_seconds=0)
         await admin.list(core.Pod)
         assert await status(token) == 401
+
+
+async def test_only_the_default_token_of_a_pod_is_valid_for_a_year(admin: Client) -> None:
+    await admin.create(core.ServiceAccount(metadata={"name": "robot", "namespace": "default"}))
+    bound = bound_to(await admin.create(pod("web", "robot"))).spec.boundObjectRef
+
+    async def lifetimes(**spec: Any) -> tuple[int, int | None, int]:
+        """Seconds until the token expires, until its ``warnafter``, and until the expiry in the response."""
+        status = (await admin.create_token("default", "robot", TokenRequest(spec=spec))).status
+        claims = json.loads(base64.urlsafe_b64decode(status.token.split(".")[1] + "=="))
+        warn_after, now = claims["kubernetes.io"].get("warnafter"), claims["iat"]
+        return claims["exp"] - now, warn_after and warn_after - now, status.expirationTimestamp.seconds - now
+
+    assert await lifetimes(expirationSeconds=3607, boundObjectRef=bound) == (365 * 86400, 3607, 3607)
+    assert await lifetimes(expirationSeconds=3600, boundObjectRef=bound) == (3600, None, 3600)
+    assert await lifetimes(expirationSeconds=3607) == (3607, None, 3607)
+    assert await lifetimes(expirationSeconds=3607, boundObjectRef=bound, audiences=["vault"]) == (3607, None, 3607)
+
+
+async def test_only_a_silent_worker_authenticates_with_an_expired_certificate(
+    signing: Any, admin: Client, authority: Any
+) -> None:
+    def token(user: str = "system:node:w", usage: Any = ExtendedKeyUsageOID.CLIENT_AUTH, **other: Any) -> str:
+        key, end = nodecertificates.make_key(), datetime.now(UTC) - timedelta(days=9)
+        certificate = (
+            x509.CertificateBuilder().issuer_name(authority._certificate.subject)
+            .subject_name(x509.Name.from_rfc4514_string(f"CN={user},O=system:nodes"))
+            .public_key(key.public_key()).serial_number(1)
+            .not_valid_before(end - timedelta(days=365)).not_valid_after(end)
+            .add_extension(x509.ExtendedKeyUsage([usage]), critical=False)
+            .sign(other.get("ca", authority._key), hashes.SHA256())
+        )  # fmt: skip
+        return renewaltokens.create(certificate, other.get("key", key), other.get("now", time.time()))
+
+    async def status(token: str) -> int:
+        await admin.list(core.Node)  # the caches have the last write
+        headers, trusting = {"Authorization": f"Bearer {token}"}, ssl.create_default_context(cafile=authority.ca)
+        async with http.get("/api/v1/nodes/w", headers=headers, ssl=trusting) as response:
+            return response.status
+
+    async with aiohttp.ClientSession(f"https://{signing.rest_listen}") as http:
+        assert await status(token()) == 401, "the node does not exist"
+        await admin.create(core.Node(metadata={"name": "w"}))
+        assert await status(token()) == 200
+        stranger = nodecertificates.make_key()
+        for refused in (
+            *(token(key=stranger), token(ca=stranger), token(now=time.time() - 3600), token(now=time.time() + 3600)),
+            *(token(user="ann"), token(usage=ExtendedKeyUsageOID.SERVER_AUTH), f"{renewaltokens.PREFIX}00.x"),
+        ):
+            assert await status(refused) == 401
+        beat = {"renewTime": {"seconds": int(time.time())}}
+        await admin.create(Lease(metadata={"name": "w", "namespace": "kube-node-lease"}, spec=beat))
+        assert await status(token()) == 503
+        listed = {revocations.KEY: json.dumps({"system:node:w": int(time.time())})}
+        await admin.create(core.ConfigMap(metadata={"name": revocations.NAME, "namespace": "kube-system"}, data=listed))
+        assert await status(token()) == 401
 
 
 async def test_others_verify_tokens(signing: Any, admin: Client, authority: Any) -> None:

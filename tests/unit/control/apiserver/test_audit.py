@@ -121,6 +121,10 @@ def test_flags_and_policies_that_cannot_be_used_say_why(tmp_path: Path) -> None:
     for text, message in (
         ("kind: Pod", "kind is not Policy"),
         ("kind: Policy\nrules: [{level: All}]", "use one of None,"),
+        ("kind: Policy\nrules: []", "at least one rule"),
+        ("kind: Policy\nrules: [{level: None, user: [ann]}]", "unknown field 'user'"),
+        ("kind: Policy\nrules: [{level: None, verbs: get}]", "not a list of strings"),
+        ("kind: Policy\nrules: [{level: None, resources: [pods]}]", "not a mapping"),
     ):
         (tmp_path / "policy").write_text(text)
         with pytest.raises(PolicyError, match=message):

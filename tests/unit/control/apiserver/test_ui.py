@@ -45,6 +45,15 @@ def test_a_session_ends_when_its_user_leaves() -> None:
     assert not Sessions().load(sessions.dump())
 
 
+def test_setting_the_clock_back_does_not_prolong_a_session() -> None:
+    now = [1e9]
+    sessions = Sessions(lambda: now[0])
+    token = sessions.token_for(sessions.enter(sessions.invite(ANN), 7) or "", 7) or ""
+    assert sessions.user_of(token) == ANN
+    now[0] -= 86400
+    assert sessions.user_of(token) is None
+
+
 def test_after_a_restart_only_the_same_linux_user_gets_a_token_for_a_ticket() -> None:
     before, after, user = Sessions(), Sessions(), User("bob", ("staff",), asker=ANN, valid_from_s=5.0)
     ticket, ownerless = (before.enter(before.invite(user), owner) or "" for owner in (7, None))

@@ -11,8 +11,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 from control.api import nodecertificates
-from control.client import Client
-from control.client.connection import Connection
+from control.client import Client, errors
 from control.controllers.certificates import CertificateController
 from control.controllers.controller import Environment
 from control.kubelet.node.rotation import Own, run_rotation
@@ -70,19 +69,22 @@ async def test_new_files_replace_the_old_ones(store: Any, make_server: Any, tmp_
     await server.stop()
 
 
-async def test_a_connection_goes_on_with_new_certificates(
-    store: Any, make_server: Any, authority: Any, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("copies", [1, 2], ids=["native channel", "grpcio"])
+async def test_a_client_reconnects_with_its_renewed_certificate(
+    store: Any, make_server: Any, authority: Any, copies: int
 ) -> None:
-    monkeypatch.setattr("control.client.connection.CHECK_S", 0.0)
     server = make_server(store.url, authority.issue("kube-apiserver", "system:masters"))
     await server.start()
-    tls = authority.issue("renewed", "system:masters")
-    connection = Connection(server.address, tls)
-    first = connection.stub
-    assert connection.stub is first
-    authority.issue("renewed", "system:masters")
-    assert connection.stub is not first
-    async with Client(server.address, tls=tls) as client:
-        assert (await client.version()).version
-    await connection.aclose()
+    tls = authority.issue("renewed", "nobody")
+    async with Client([server.address] * copies, tls=tls) as client:
+        with pytest.raises(errors.Forbidden):
+            await client.list(core.Node)
+        await server.stop()
+        authority.issue("renewed", "system:masters")
+        await server.start()
+        assert not (await client.list(core.Node)).items
     await server.stop()
+
+
+def test_a_certificate_from_the_future_is_renewed_at_once(tmp_path: Path) -> None:
+    assert write(tmp_path, -datetime.timedelta(hours=2)).renew_at() < time.time()

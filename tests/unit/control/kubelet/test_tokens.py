@@ -40,7 +40,7 @@ def with_token(pod: Any, **spec: Any) -> Any:
 async def test_a_token_is_renewed_when_most_of_its_life_has_passed(tmp_path: Path, pod: Any) -> None:
     web, services = with_token(pod, serviceAccountName="robot"), SimpleNamespace(client=Api())
     tokens = Tokens(services)  # type: ignore[arg-type]
-    for at, expected in ((0.0, "robot-1"), (799.0, "robot-1"), (801.0, "robot-2")):
+    for at, expected in ((0.0, "robot-1"), (799.0, "robot-1"), (801.0, "robot-2"), (1.0, "robot-3")):  # set back
         services.now = lambda at=at: at
         volume = Volumes(tmp_path).mount(web, Sources(tokens=await tokens.of(web)))["v"]
         assert (Path(volume) / "token").read_text() == expected

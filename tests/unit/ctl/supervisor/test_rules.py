@@ -1,10 +1,15 @@
 """When what ended is started again, and when silence counts as death."""
 
 import signal
+from pathlib import Path
 
 import pytest
 
-from ctl.supervisor.part import end_of, reason_of
+from ctl.local.running.supervision import part_of
+from ctl.local.state.components import components
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings
+from ctl.supervisor.part import Part, end_of, reason_of
 from ctl.supervisor.rules import backoff_s, chance_s, failures_after, is_hung, slowness
 
 
@@ -12,6 +17,13 @@ def test_each_failure_in_a_row_waits_twice_as_long_up_to_five_minutes() -> None:
     """As the kubelet does with containers: at once, 10 s, 20 s, ..., 300 s."""
     assert [backoff_s(failures) for failures in range(1, 9)] == [0, 10, 20, 40, 80, 160, 300, 300]
     assert backoff_s(10_000) == 300
+
+
+def test_proxy_and_runtime_are_restarted_within_seconds() -> None:
+    layout = Layout(Path("/x"))
+    parts = [Part(part_of(component, layout, {})) for component in components(layout, Settings("a", "::1", nodes=2))]
+    quick = {part.name for part in parts if backoff_s(99, part.backoff_max_s) <= 3}
+    assert quick == {"proxy", "cri_runtime", "cri_runtime-2"}
 
 
 def test_ten_minutes_of_running_reset_the_failure_count() -> None:
