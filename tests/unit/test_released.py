@@ -1,8 +1,15 @@
-"""No command, flag, rpc or route of a release is gone. released.txt lists them; this file prints today's list."""
+"""No command, flag, rpc, route or Python name of a release is gone.
 
+released.txt lists them; this file prints today's list.
+"""
+
+import inspect
+import re
 from collections.abc import Iterator
 from importlib import import_module
+from itertools import chain
 from pathlib import Path
+from pkgutil import resolve_name
 from typing import Any
 from unittest.mock import MagicMock
 
@@ -10,12 +17,19 @@ import protos
 from control.api.kinds import KNOWN
 from control.apiserver.rest import health, insight
 from control.kubelet.api.server import NodeApi
+from cri_runtime.engine.api.app import GROUPS
 from cri_runtime.registry.app import Registry
 from ctl.main import ROOT
 from ctl.parsing.cli import Group
 from raftstore.server.http import Pages
 
 Line = tuple[str, list[str]]
+PUBLIC_MODULES = (
+    *("knarr", "control.client", "control.client.errors", "control.api.kinds", "control.api.meta", "control.api.codec"),
+    *("ctl.lab.cluster", "ctl.fixture", "protos.serving", "raftstore.client", "raftstore.replicated"),
+)
+"""The modules that the docs or examples import."""
+PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
 
 
 def commands(command: Any = ROOT, path: str = "ctl") -> Iterator[Line]:
@@ -44,10 +58,51 @@ def routes() -> Iterator[Line]:
     yield "store", list(Pages(nothing, None)._pages)
     for route in Registry(nothing).app().router.routes():
         yield f"registry {route.method} {route.resource and route.resource.canonical}", []
+    for route in (route for group in GROUPS for route in group.routes):
+        yield f"engine {route.method} {re.sub(r'{[^}]*}', '*', route.path)}", []
+
+
+def python_names() -> Iterator[Line]:
+    for name in PUBLIC_MODULES:
+        module = resolve_name(name)
+        exported = getattr(module, "__all__", None) or [key for key in vars(module) if is_defined_in(module, key)]
+        yield f"python {name}", sorted(exported)
+        for key in sorted(exported):
+            yield from members(f"python {name}.{key}", getattr(module, key))
+
+
+def is_defined_in(module: Any, key: str) -> bool:
+    """Whether a name is public, and not just imported. protos.serving consists of imports."""
+    value = getattr(module, key)
+    origin = getattr(value, "__module__", module.__name__)
+    is_own = origin.startswith(PACKAGES if module.__name__ == "protos.serving" else module.__name__)
+    return is_own and not key.startswith("_") and key != "TYPE_CHECKING" and not inspect.ismodule(value)
+
+
+def members(owner: str, value: Any) -> Iterator[Line]:
+    """The attributes of a class, and the parameters of functions: by name, and by position where they have one."""
+    if not (inspect.isclass(value) or inspect.isroutine(value)) or not str(getattr(value, "__module__", "")).startswith(
+        PACKAGES
+    ):
+        return
+    if inspect.isclass(value):
+        own = [cls for cls in value.__mro__ if cls.__module__.startswith(PACKAGES)]
+        names = sorted({key for cls in own for key in vars(cls) if key[0] != "_" or key == "__init__"})
+        yield owner, names
+        for key in names:
+            if inspect.isroutine(member := getattr(value, key, None)):
+                yield from members(f"{owner}.{key}", member)
+    else:
+        parameters = enumerate(inspect.signature(value).parameters.values())
+        yield owner, [p.name if p.kind == p.KEYWORD_ONLY else f"{position}={p.name}" for position, p in parameters]
+
+
+def surface() -> Iterator[Line]:
+    return chain(commands(), rpcs(), routes(), python_names())
 
 
 def test_nothing_that_was_released_is_gone() -> None:
-    today = dict([*commands(), *rpcs(), *routes()])
+    today = dict(surface())
     gone = []
     for line in Path(__file__).with_name("released.txt").read_text().splitlines():
         owner, _, names = line.partition(":")
@@ -57,5 +112,5 @@ def test_nothing_that_was_released_is_gone() -> None:
 
 
 if __name__ == "__main__":
-    for owner, names in (*commands(), *rpcs(), *routes()):
+    for owner, names in surface():
         print(f"{owner}:", *names)

@@ -21,7 +21,16 @@ from cri_runtime.engine.containers.attempts import Attempts, unmount_tmpfs
 from cri_runtime.engine.containers.pending import Entry, Pending
 from cri_runtime.engine.containers.record import Container, Mount
 from cri_runtime.engine.containers.settings import parse_signal
-from cri_runtime.engine.errors import FAILURES, BadRequest, Conflict, EngineError, NotFound, NotModified, worded
+from cri_runtime.engine.errors import (
+    FAILURES,
+    BadRequest,
+    Conflict,
+    EngineError,
+    NotFound,
+    NotModified,
+    Unsupported,
+    worded,
+)
 from cri_runtime.engine.events import Events
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.finishing import to_its_end, together
@@ -310,6 +319,8 @@ class Lifecycle:
 
     async def restart(self, container: Container, timeout_s: int | None = None, number: int = 0) -> None:
         """Stop a container if it runs, and start it."""
+        if container.is_running and not self._runtime.started_at:  # such a runtime could stop it, but not start it
+            raise Unsupported("the runtime is older than the installed knarr: run 'ctl upgrade', and try again")
 
         async def both() -> None:
             self._held.add(container)

@@ -1,10 +1,13 @@
-"""Takes over the containers that ``ctl container`` made before there was an engine.
+"""Converts from and to the format of containers that ``ctl container`` used before there was an engine.
 
-Their annotation has the command line's flags, and their folder has a small file for each later change.
+Their annotation has the command line's flags, and their directory has a small file for each later change. The engine
+takes over such containers, and adds the old fields to its own annotation, so that a user can go back to that version.
 """
 
 import json
+from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import asdict
 from pathlib import Path
 
 from cri_runtime.engine.containers import settings
@@ -66,6 +69,38 @@ def convert(old: Document, image: Document, folder: Path) -> None:
     container = Container(*identity, config, host, endpoints, mounts, folder, state)
     container.save_state()
     container.save_settings()  # last: with this file the container counts as taken over
+
+
+def annotation(container: Container) -> str:
+    """The container's settings as JSON, in both formats. Pure."""
+    config, host = container.config, container.host
+    old = {field: config[name] for name, field in _CONFIG.items()} | {
+        field: host[name] for name, field in _HOST.items()
+    }
+    del old["pid"]  # the first engine would read it as the container's process ID
+    policy, retries = host["RestartPolicy"]["Name"], host["RestartPolicy"]["MaximumRetryCount"]
+    old |= {
+        "network": old["network"] if old["network"] in ("bridge", "host") or container.joined else "none",
+        "entrypoint": config["Entrypoint"],
+        "restart": "" if policy == "no" else f"{policy}:{retries}" if retries else policy,
+        "ports": [*map(asdict, _single_ports(host))],
+        "stop_signal": config["StopSignal"],
+        "no_new_privileges": settings.security_options(host).get("no-new-privileges", "false") != "false",
+    }
+    new = json.loads(container.encode())
+    for mount in new["mounts"]:
+        if not mount["subpath"]:
+            del mount["subpath"]  # the old version fails on a field of a mount that it does not know
+    return json.dumps({field: value for field, value in old.items() if value} | new)
+
+
+def _single_ports(host: Document) -> Iterator[Port]:
+    """The bindings that the old format can express: it has no ranges."""
+    for key, bindings in host["PortBindings"].items():
+        number, _, protocol = key.partition("/")
+        for binding in bindings or ():
+            if (number + binding["HostPort"]).isdecimal() and number:
+                yield Port(int(number), int(binding["HostPort"] or 0), binding["HostIp"], protocol or "tcp")
 
 
 def _text(path: Path) -> str:

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from cri_runtime.engine.containers import takeover
 from cri_runtime.engine.containers.record import LOG_NAME, Container, Document, Mount, Port
 from cri_runtime.engine.containers.settings import log_limits, parse_signal, security_options
 from cri_runtime.engine.errors import BadRequest
@@ -44,7 +45,7 @@ def sandbox_config(container: Container, attempt: int, wiring: Wiring) -> cri.Po
         hostname=container.config["Hostname"] if wiring.network in ("", "none") else "",
         log_directory=str(container.folder),
         labels=_labels(container),
-        annotations={extensions.CONTAINER: container.encode()},
+        annotations={extensions.CONTAINER: takeover.annotation(container)},
         port_mappings=map(port_mapping, wiring.ports),
     )
     if wiring.network not in ("", "host"):

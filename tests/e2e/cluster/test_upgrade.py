@@ -75,21 +75,3 @@ def test_an_upgrade_under_load_fails_no_request(machines: list[Machine]) -> None
         assert machine.ctl("store", "get", "/registry/namespaces/default", "--keys-only")
     machines[3].ctl("down")
     assert "node d is Ready" in machines[3].ctl("up")
-
-
-def test_containers_of_the_older_version_are_taken_over_by_one_engine() -> None:
-    with Machines(1) as (a,):
-        old(a, "image", "from-host", "busybox", "--tag", "busybox")
-        script = "echo v >>/data/f; echo l >>/f; cat /data/f /f | xargs; exec httpd -f -h /data"
-        flags = ("--restart=always", "--stop-timeout=0", "-p8080:80", "-vdata:/data", "--tmpfs=/t")
-        old(a, "container", "run", "-d", "--name=first", *flags, "busybox", "sh", "-c", script)
-        old(a, "container", "rename", "first", "web")
-        old(a, "container", "create", "--name=made", "busybox", "echo", "made")
-        assert a.ctl("container", "start", "-a", "made") == "made\n"  # the old runtime still runs
-        a.ctl("up")
-        a.ctl("container", "restart", "web")
-        a.ctl("down")
-        a.ctl("up")
-        wait_for(lambda: a.ctl("container", "logs", "web").splitlines() == ["v l", "v v l l", "v v v l l l"], 60)
-        assert a.ctl("container", "port", "web") == "80/tcp -> 0.0.0.0:8080\n"
-        assert a.ctl("container", "inspect", "-f", "{{.RestartCount}} {{.State.Status}}", "web") == "0 running\n"

@@ -1,0 +1,142 @@
+"""One host is upgraded from a released version, and goes back to it, with its pods, containers and data."""
+
+import json
+from functools import partial
+
+import pytest
+import releases
+from machines import Machines, wait_for
+from webpods import start_web
+
+pytestmark = [pytest.mark.root, pytest.mark.serial, pytest.mark.timeout(600)]
+
+COUNTER = "echo v >>/data/f; echo l >>/f; cat /data/f /f | xargs; exec httpd -f -h /data"
+"""Each start adds a line to a volume and to the writable layer."""
+WEB = (
+    "--restart=always",
+    "--stop-timeout=0",
+    "-p8080:80",
+    "-vdata:/data",
+    "--tmpfs=/t",
+    "busybox",
+    "sh",
+    "-c",
+    COUNTER,
+)
+LOGINS = {
+    "apiVersion": "apiextensions.k8s.io/v1",
+    "kind": "CustomResourceDefinition",
+    "metadata": {"name": "logins.example.com"},
+    "spec": {
+        "group": "example.com",
+        "scope": "Namespaced",
+        "names": {"plural": "logins", "kind": "Login"},
+        "versions": [{"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": {
+            "type": "object", "properties": {"user": {"type": "string", "pattern": "^(?!admin)"}},
+        }}}],
+    },
+}  # fmt: skip
+
+
+@pytest.fixture(scope="module")
+def with_engine(tmp_path_factory):
+    return releases.unpack(releases.WITH_ENGINE, tmp_path_factory.mktemp("release"))
+
+
+@pytest.fixture(scope="module")
+def before_engine(tmp_path_factory):
+    return releases.unpack(releases.BEFORE_ENGINE, tmp_path_factory.mktemp("release"))
+
+
+@pytest.fixture
+def host():
+    with Machines(1) as (machine,):
+        yield machine
+
+
+def ctl_of(release, host, *words):
+    return host.run("env", f"PYTHONPATH={release}", "ctl", *words).stdout
+
+
+def wait_for_starts(host, count):
+    """Wait until the container web has started ``count`` times with all its data, and serves its port."""
+    page = ("curl", "--silent", "--max-time", "2", "127.0.0.1:8080/f")
+    wait_for(lambda: host.run(*page, check=False).stdout == "v\n" * count, 60)
+
+
+def test_a_cluster_is_upgraded_and_goes_back(host, with_engine):
+    old = partial(ctl_of, with_engine, host)
+    old("up")
+    start_web(host.state_dir, old, "hello")
+    old("image", "from-host", "busybox", "--tag", "busybox")
+    old("container", "network", "create", "--label=kept=yes", "back")
+    old("container", "run", "-d", "--name=web", "--network=back", *WEB)
+    pod = old("get", "pods", "-o", "name").strip()
+    identity = ("get", pod, "-o", "jsonpath={.status.containerStatuses[0].containerID}")
+    before, address = old(*identity), old("get", "service", "web", "-o", "jsonpath={.spec.clusterIP}")
+
+    output = host.ctl("upgrade")
+    assert "ReadWriteOncePod is enforced" in output and "own CA" not in output
+    assert host.ctl("upgrade").startswith("nothing to do") and host.ctl(*identity) == before
+    assert host.ctl("exec", pod, "--", "busybox", "cat", "/w/index.html") == "hello\n"
+    assert host.run("curl", "--silent", "--retry", "5", "--retry-all-errors", address).stdout == "hello\n"
+    assert host.ctl("container", "exec", "web", "cat", "/f") == "l\n"
+    wait_for_starts(host, 1)
+    host.ctl("container", "restart", "web")
+    wait_for_starts(host, 2)
+    host.ctl("container", "create", "--name=new", "--network=back", "-vdata:/data:ro", "busybox", "cat", "/data/f")
+    host.ctl("create", "configmap", "new")
+
+    host.ctl("down")
+    old("up")
+    wait_for_starts(host, 3)
+    assert old("container", "exec", "web", "cat", "/f") == "l\n" * 3
+    assert old("container", "start", "-a", "new") == "v\n" * 3
+    assert old("container", "network", "inspect", "-f", "{{.Labels.kept}}", "back") == "yes\n"
+    old("get", "configmap", "new")
+    old("rollout", "status", "daemonset/web", "--timeout=120s")
+
+
+def test_a_host_with_only_containers_is_upgraded_and_goes_back(host, before_engine):
+    old = partial(ctl_of, before_engine, host)
+    old("image", "from-host", "busybox", "--tag", "busybox")
+    old("container", "run", "-d", "--name=first", *WEB)
+    old("container", "rename", "first", "web")
+    old("container", "create", "--name=made", "busybox", "echo", "made")
+    assert host.ctl("container", "start", "-a", "made") == "made\n"  # the old runtime still runs
+    assert "run 'ctl upgrade'" in host.refused("container", "restart", "web")
+    wait_for_starts(host, 1)
+
+    output = host.ctl("upgrade")
+    assert [line.split()[0] for line in output.splitlines() if " is up " in line] == ["cri_runtime"]
+    assert not (host.state_dir / "pki").exists()
+    assert host.ctl("container", "exec", "web", "cat", "/f") == "l\n"
+    host.ctl("container", "restart", "web")
+    wait_for_starts(host, 2)
+    assert host.ctl("container", "port", "web") == "80/tcp -> 0.0.0.0:8080\n"
+    command = ("sh", "-c", "echo $A $(id -u); touch /x 2>/dev/null || echo read-only")
+    host.ctl("container", "create", "--name=new", "-eA=b", "-u7", "--read-only", "busybox", *command)
+
+    host.ctl("down")
+    assert old("container", "start", "-a", "new") == "b 7\nread-only\n"
+    old("container", "start", "web")
+    wait_for_starts(host, 3)
+    assert old("container", "exec", "web", "cat", "/f") == "l\n" * 3
+    old("down")
+    host.ctl("container", "start", "web")
+    wait_for_starts(host, 4)
+
+
+def test_up_after_an_install_reports_what_changed(host, before_engine):
+    old, manifest = partial(ctl_of, before_engine, host), host.state_dir / "manifest.json"
+    old("up")
+    manifest.write_text(json.dumps(LOGINS))
+    old("apply", "-f", str(manifest))
+    old("wait", "--for=condition=Established", "crd/logins.example.com")
+    old("down")
+    output = host.ctl("up")
+    assert all(text in output for text in ("ctl env", "--registry-pushes", "view, edit and admin", "RE2"))
+    assert "RE2" not in host.ctl("up")
+    login = {"apiVersion": "example.com/v1", "kind": "Login", "metadata": {"name": "a"}, "user": "admin"}
+    manifest.write_text(json.dumps(login))
+    assert "the pattern '^(?!admin)' of user is not enforced" in host.run("ctl", "create", "-f", str(manifest)).stderr

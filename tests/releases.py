@@ -1,0 +1,22 @@
+"""Checkouts of released versions, for tests of upgrades. They come from the project's git history."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+PROJECT = Path(__file__).parents[1]
+WITH_ENGINE, BEFORE_ENGINE = "192c479b", "0d933ba"
+PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
+
+
+def unpack(commit: str, directory: Path) -> Path:
+    """Write the packages of a commit and their generated code to ``directory``, for use as PYTHONPATH."""
+    archive = subprocess.run(["git", "-C", PROJECT, "archive", commit, *PACKAGES], capture_output=True)
+    if archive.returncode:
+        pytest.skip(f"needs the commit {commit}: run the tests in a complete clone")
+    directory.chmod(0o755)
+    subprocess.run(["tar", "-xC", directory], input=archive.stdout, check=True)
+    subprocess.run([sys.executable, directory / "protos/generate.py"], check=True, cwd=directory)
+    return directory
