@@ -32,7 +32,7 @@ help:
 	@echo 'make differential-cri  the same for the node runtime and containerd (root)'
 	@echo 'make chaos         test a store whose members fail, SEED=0 for SECONDS=300 (root)'
 	@echo 'make chaos-cri     kill parts of the node runtime KILLS=1000 times (root)'
-	@echo 'make soak          create CYCLES=10000 pods, run EXECS=100000 commands, and check that the runtime does not grow (root)'
+	@echo 'make soak          create CYCLES=10000 pods, run EXECS=100000 commands, and check that no component keeps growing (root)'
 	@echo 'make soak-machines move, kill, pause, cut off, fill and replace machines; under load with SEED=0 for SECONDS=3600 (root)'
 	@echo 'make lint          run ruff, mypy and the checks of imports'
 	@echo 'make bench         measure knarr and etcd, containerd, runc, crun, haproxy and kubectl (root)'
@@ -155,11 +155,12 @@ KILLS ?= 1000
 chaos-cri: $(VENV)/tests
 	KNARR_CHAOS_KILLS=$(KILLS) $(BIN)/python -m pytest -s tests/contract/cri/test_chaos.py
 
-# The node runtime again: does it stay as large as it is?
+# The node runtime again, and then all components of a cluster: do they stay as large as they are?
 CYCLES ?= 10000
 EXECS ?= 100000
 soak: $(VENV)/tests
 	KNARR_SOAK_CYCLES=$(CYCLES) KNARR_SOAK_EXECS=$(EXECS) $(BIN)/python -m pytest -s tests/contract/cri/test_soak.py
+	$(BIN)/python -m tests.soak.pods $(CYCLES)
 
 # Machines with two cards get new addresses, and are replaced. Then a cluster under load:
 # is anything lost, doubled, or larger than before?

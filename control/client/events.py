@@ -10,7 +10,7 @@ import logging
 import time
 from collections import OrderedDict, deque
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from control.api import errors, times
 from control.api.events import event_about, reference_to
@@ -45,6 +45,14 @@ class _Recorded:
         return (f"{who}#{self.reference.fieldPath}", self.type, self.reason, self.message)
 
 
+class _Sent(NamedTuple):
+    """What a repetition needs of a stored event. The whole message would take ten times the memory."""
+
+    namespace: str
+    name: str
+    times: int
+
+
 class EventRecorder:
     """Records events of one component; ``run`` sends them. ``host`` is the node that the component runs on, if any."""
 
@@ -52,7 +60,7 @@ class EventRecorder:
         self._client, self._component, self._host = client, component, host
         self._queue: deque[_Recorded] = deque()
         self._wake = asyncio.Event()
-        self._sent: OrderedDict[Identity, core.Event] = OrderedDict()
+        self._sent: OrderedDict[Identity, _Sent] = OrderedDict()
         self.dropped = 0
 
     def named(self, component: str) -> "EventRecorder":
@@ -106,7 +114,7 @@ class EventRecorder:
             self._sent.pop(recorded.identity, None)
             log.debug("event not recorded", extra={"reason": recorded.reason, "cause": err.message})
             return
-        self._sent[recorded.identity] = event
+        self._sent[recorded.identity] = _Sent(event.metadata.namespace, event.metadata.name, event.count)
         self._sent.move_to_end(recorded.identity)
         while len(self._sent) > REMEMBERED_MAX:
             self._sent.popitem(last=False)
@@ -118,11 +126,11 @@ class EventRecorder:
             event.source.host = event.reportingInstance = self._host
         return await self._client.create(event)
 
-    async def _again(self, known: core.Event, recorded: _Recorded) -> core.Event:
-        again = {"count": known.count + 1, "lastTimestamp": times.format_seconds(int(recorded.at))}
+    async def _again(self, known: _Sent, recorded: _Recorded) -> core.Event:
+        again = {"count": known.times + 1, "lastTimestamp": times.format_seconds(int(recorded.at))}
         try:
             return await self._client.patch(
-                core.Event, known.metadata.name, again, namespace=known.metadata.namespace, patch_type="merge"
+                core.Event, known.name, again, namespace=known.namespace, patch_type="merge"
             )
         except errors.NotFound:
             return await self._first(recorded)

@@ -1,11 +1,26 @@
-"""Events expire after an hour: their keys have store leases, each shared by the events of half a minute."""
+"""Events expire after an hour, or earlier if there are too many: the API server keeps all objects in memory.
+
+Their keys have store leases, each shared by the events of half a minute. Revoking a lease deletes its events.
+"""
 
 import asyncio
+from collections import deque
+from dataclasses import dataclass
 
 from control.apiserver.store.storage import Storage
 
 TTL_S = 3600
 REUSE_S = 30.0
+EVENTS_MAX = 10_000
+"""About 25 MiB. An API server deletes only events that it has written since its start."""
+WRITES_PER_LEASE = 250
+
+
+@dataclass
+class _Lease:
+    id: int
+    granted_at: float
+    writes: int = 0
 
 
 class EventLeases:
@@ -13,12 +28,25 @@ class EventLeases:
 
     def __init__(self, storage: Storage, ttl_s: int = TTL_S, reuse_s: float = REUSE_S) -> None:
         self._storage, self._ttl_s, self._reuse_s = storage, ttl_s, reuse_s
-        self._lease, self._granted_at = 0, 0.0
+        self._leases: deque[_Lease] = deque()
+        self._rotating = asyncio.Lock()
 
-    async def lease(self) -> int:
-        """A lease that lasts at least the TTL. A new one is granted when the last is older than ``reuse_s``."""
-        now = asyncio.get_running_loop().time()
-        if not self._lease or now - self._granted_at > self._reuse_s:
-            self._lease = await self._storage.grant_lease(self._ttl_s + int(self._reuse_s))
-            self._granted_at = now
-        return self._lease
+    async def lease(self, stored: int = 0) -> int:
+        """A lease that lasts at least the TTL, unless the limit is reached. ``stored``: how many events there are."""
+        async with self._rotating:
+            now, newest = asyncio.get_running_loop().time(), self._leases[-1] if self._leases else None
+            if newest is None or now - newest.granted_at > self._reuse_s or newest.writes >= WRITES_PER_LEASE:
+                await self._trim(now, stored)
+                newest = _Lease(await self._storage.grant_lease(self._ttl_s + int(self._reuse_s)), now)
+                self._leases.append(newest)
+            newest.writes += 1
+            return newest.id
+
+    async def _trim(self, now: float, stored: int) -> None:
+        """Forget expired leases, and revoke the oldest ones while there are too many events."""
+        while self._leases and now - self._leases[0].granted_at > self._ttl_s + self._reuse_s:
+            self._leases.popleft()
+        excess = min(stored, sum(lease.writes for lease in self._leases)) - EVENTS_MAX
+        while excess > 0:
+            await self._storage.revoke_lease(self._leases[0].id)
+            excess -= self._leases.popleft().writes

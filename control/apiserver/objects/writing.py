@@ -190,7 +190,7 @@ class Writer(Reader):
             if (there := await self._storage.get(kind, key)) is not None:
                 raise _taken(kind, name, there)
             return obj
-        lease = await self.events.lease() if kind.expires else 0
+        lease = await self.events.lease(len(self.feed.cache(kind))) if kind.expires else 0
         revision = await self._storage.create(kind, key, obj, lease, basis)
         obj.metadata.resourceVersion = await self._shown(kind, revision)
         audit.carried(answered=obj)
@@ -294,7 +294,7 @@ class Writer(Reader):
             basis |= await self._decisions.leaving(kind, old)
             revision = await self._storage.delete(kind, old.key, old.revision, basis)
         else:
-            lease = await self.events.lease() if kind.expires else 0
+            lease = await self.events.lease(len(self.feed.cache(kind))) if kind.expires else 0
             revision = await self._storage.replace(kind, old.key, new, old.revision, lease, basis)
         new.metadata.resourceVersion = await self._shown(kind, revision)
         audit.carried(answered=new)

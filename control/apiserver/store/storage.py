@@ -265,6 +265,15 @@ class Storage:
         except etcd_errors.EtcdError as err:
             raise translate(err) from err
 
+    async def revoke_lease(self, lease: int) -> None:
+        """Delete a store lease and its keys, unless it has expired."""
+        try:
+            await self._etcd.lease_revoke(lease)
+        except etcd_errors.LeaseNotFound:
+            return
+        except etcd_errors.EtcdError as err:
+            raise translate(err) from err
+
     async def _txn(self, key: bytes, revision: int, op: Any, basis: Basis) -> Any:
         conditions = [
             compare_mod(key, "=", revision),

@@ -8,6 +8,7 @@ from smallobjects import config_map, controller, pod
 
 from control.api import meta
 from control.api.codec import from_json
+from control.apiserver.objects import events
 from control.client import Client, errors
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
@@ -261,6 +262,18 @@ async def test_the_server_tells_its_kinds_and_version(client: Client) -> None:
         )
     )
     assert isinstance(created, apps.Deployment) and created.spec.strategy.rollingUpdate.maxSurge.strVal == "25%"
+
+
+async def test_the_oldest_events_are_deleted_when_there_are_too_many(client: Client, monkeypatch: Any) -> None:
+    monkeypatch.setattr(events, "EVENTS_MAX", 10)
+    monkeypatch.setattr(events, "WRITES_PER_LEASE", 5)
+    about = {"kind": "Pod", "namespace": "default", "name": "busy"}
+    for number in range(40):
+        await client.create(
+            core.Event(metadata={"name": f"e{number:02}", "namespace": "default"}, involvedObject=about)
+        )
+    names = [event.metadata.name for event in (await client.list(core.Event, "default")).items]
+    assert 5 <= len(names) <= 20 and names == [f"e{number:02}" for number in range(40 - len(names), 40)]
 
 
 async def test_events_live_for_an_hour(client: Client, store: Any) -> None:

@@ -1,0 +1,56 @@
+"""``python -m tests.soak.pods CYCLES``: create and delete pods, and check that no component keeps growing."""
+
+import asyncio
+import sys
+import time
+from statistics import linear_regression
+
+from control.api.codec import from_json
+from knarr import Client, Cluster
+from protos.k8s import core_v1_pb2 as core
+from tests.soak import growth
+
+AT_ONCE, SAMPLE_EVERY = 10, 200
+GROWTH_MAX_KIB = 256
+"""Per SAMPLE_EVERY pods, over the last third of the run."""
+
+
+async def cycle(client: Client, number: int) -> None:
+    """Run a pod with a name of its own until it is ready, and delete it."""
+    name = f"pod-{number}"
+    container = {"name": "main", "image": "busybox:host", "command": ["sleep", "600"], "imagePullPolicy": "Never"}
+    spec = {"containers": [container], "terminationGracePeriodSeconds": 0}
+    metadata = {"name": name, "namespace": "default", "labels": {"run": name}}
+    await client.create(from_json({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}))
+    async with asyncio.timeout(300):
+        while (await client.get(core.Pod, name, namespace="default")).status.phase != "Running":  # noqa: ASYNC110
+            await asyncio.sleep(0.2)
+    await client.delete(core.Pod, name, namespace="default")
+
+
+async def run(cluster: Cluster, cycles: int) -> growth.Samples:
+    samples, began = growth.new_samples(), time.monotonic()
+    async with cluster.client() as client:
+        for first in range(0, cycles, AT_ONCE):
+            await asyncio.gather(*(cycle(client, number) for number in range(first, first + AT_ONCE)))
+            if (first + AT_ONCE) % SAMPLE_EVERY == 0:
+                growth.look(cluster.layout, samples)
+                sizes = ", ".join(f"{name} {taken[-1][0] / 1024:.1f}" for (name, _), taken in sorted(samples.items()))
+                print(f"{first + AT_ONCE} pods, {time.monotonic() - began:.0f} s, MiB: {sizes}", flush=True)
+    return samples
+
+
+def main() -> int:
+    with Cluster() as cluster:
+        cluster.ctl("image", "from-host", "busybox", "--tag", "busybox:host")
+        samples = asyncio.run(run(cluster, int(sys.argv[1])))
+    slopes = {}
+    for (name, _), taken in sorted(samples.items()):
+        last = [memory for memory, _ in taken[-max(len(taken) // 3, 2) :]]
+        slopes[name] = linear_regression(range(len(last)), last).slope
+        print(f"{name}: {slopes[name]:.0f} KiB per {SAMPLE_EVERY} pods")
+    return int(max(slopes.values()) > GROWTH_MAX_KIB)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
