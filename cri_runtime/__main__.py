@@ -14,6 +14,7 @@ from cri_runtime.network.bridge import CLUSTER_CIDRS
 from cri_runtime.pod.cdi import DIRECTORIES
 from cri_runtime.teardown import teardown
 from knarr.rpc.serving import add_flags, configure_logging, require_root, run
+from knarr.units import parse_size
 
 
 def parser() -> argparse.ArgumentParser:
@@ -87,6 +88,22 @@ def parser() -> argparse.ArgumentParser:
         default="",
         metavar="HOST:PORT",
         help="serve Docker's API there, too, with the certificates in docker-pki of --engine-dir",
+    )
+    flags.add_argument(
+        "--engine-log-max-size",
+        default="",
+        metavar="SIZE",
+        help="log option max-size of containers that do not set it; -1: no limit (20m)",
+    )
+    flags.add_argument(
+        "--engine-log-max-files", default="", metavar="N", help="log option max-file of such containers (5)"
+    )
+    flags.add_argument(
+        "--build-cache-max-size",
+        type=parse_size,
+        default=Config.build_cache_max_size,
+        metavar="SIZE",
+        help="limit of the build cache, cache mounts included; 0: no limit (10g)",
     )
     flags.add_argument(
         "--teardown",

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from cri_runtime import engine
+from cri_runtime.build.limit import DEFAULT_BYTES
 from cri_runtime.build.pod_runner import PodRunner
 from cri_runtime.cgroups import detect
 from cri_runtime.cgroups.watched import Watched
@@ -76,6 +77,9 @@ class Config:
     cdi_spec_dirs: str = DIRECTORIES
     engine_dir: Path | None = None
     engine_tcp: str = ""
+    engine_log_max_size: str = ""
+    engine_log_max_files: str = ""
+    build_cache_max_size: int = DEFAULT_BYTES
 
     def describe(self) -> dict[str, Any]:
         """The settings as text, for Status."""
@@ -96,6 +100,7 @@ async def serve(config: Config) -> None:
         network = make_network(config)
         stack.push_async_callback(network.aclose)
         images = await stack.enter_async_context(open_images(config.root / "images", config.registries))
+        images.builder.cache_limit.bytes_max = config.build_cache_max_size
         world = World(config.root, config.state, records, detect(), images.store, network, zygote)
         world.cdi_directories = [Path(each) for each in config.cdi_spec_dirs.split(",") if each]
         stack.callback(world.ancestors.close)

@@ -45,6 +45,8 @@ class BuildCache:
         self._root = root
         self._notes = root / "notes"
         make_directory(self._notes, 0o700)
+        self.additions = 0
+        """How many records this process has stored."""
 
     @staticmethod
     def key(*parts: Any) -> str:
@@ -68,6 +70,7 @@ class BuildCache:
         if record.layer is not None:
             body |= {"layer": record.layer.to_json(), "diff_id": record.diff_id, "chain_id": record.chain_id}
         replace_file(self._root / key, dump(body), shared=True)
+        self.additions += 1
 
     def note(self, place: str, parts: Mapping[str, str]) -> dict[str, str]:
         """Store the inputs of the step at ``place``, and return its inputs in the last build; empty if unknown."""
@@ -85,12 +88,12 @@ class BuildCache:
         with suppress(FileNotFoundError):
             os.utime(self._root / key)
 
-    def records(self) -> Iterator[tuple[str, Record, int]]:
+    def records(self) -> Iterator[tuple[str, Record, float]]:
         """Each key, its record, and when a build used it last, in seconds since the epoch."""
         for path in self._root.glob("[0-9a-f]*"):
             with suppress(FileNotFoundError):
                 if (record := self.get(path.name)) is not None:
-                    yield path.name, record, int(path.stat().st_mtime)
+                    yield path.name, record, path.stat().st_mtime
 
     def digests(self) -> Iterator[Digest]:
         """Blobs and chain ids that records refer to."""
@@ -120,6 +123,9 @@ class CacheMounts:
         self._root = root
         self._locks = KeyedLocks()
         self._used: Counter[str] = Counter()
+        self._sizes: dict[str, int] = {}  # of the directories that no build has used since they were measured
+        self.uses = 0
+        """How many times builds have used a directory."""
 
     @asynccontextmanager
     async def use(self, mount: RunMount) -> AsyncIterator[Path]:
@@ -144,6 +150,8 @@ class CacheMounts:
             try:
                 yield path
             finally:  # later builds would trust the empty files that a power cut leaves
+                self._sizes.pop(name, None)
+                self.uses += 1
                 await asyncio.to_thread(sync_tree, path, began_ns)
 
     def _directory(self, name: str, mount: RunMount) -> Path:
@@ -155,9 +163,16 @@ class CacheMounts:
         os.utime(path)
         return path
 
-    def sizes(self) -> list[tuple[str, int, int]]:
+    def sizes(self) -> list[tuple[str, int, float]]:
         """The name of each directory, its bytes, and when a build used it last, in seconds since the epoch. Blocks."""
-        return [(path.name, disk_usage(path)[0], int(path.stat().st_mtime)) for path in self._root.iterdir()]
+        rows = []
+        for path in self._root.iterdir():
+            with suppress(FileNotFoundError):  # it has just been removed
+                uses, size = self.uses, self._sizes.get(path.name) or disk_usage(path)[0]
+                if uses == self.uses and not self._used[path.name]:
+                    self._sizes[path.name] = size
+                rows.append((path.name, size, path.stat().st_mtime))
+        return rows
 
     def clear(self, among: Collection[str] = ()) -> int:
         """Remove the directories that no build uses, or those of them in ``among``. Return the bytes freed. Blocks."""
@@ -166,6 +181,7 @@ class CacheMounts:
             if not self._used[path.name] and (not among or path.name in among):
                 gone = path.rename(self._root / f"gone-{secrets.token_hex(8)}")  # a build may create it again meanwhile
                 sync_directory(self._root)
+                self._sizes.pop(path.name, None)
                 freed += disk_usage(gone)[0]
                 remove_tree(gone)
         return freed

@@ -15,6 +15,7 @@ from cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
 from cri_runtime.build.download import download
 from cri_runtime.build.errors import BuildError
 from cri_runtime.build.instructions import read
+from cri_runtime.build.limit import DEFAULT_BYTES, CacheLimit
 from cri_runtime.build.request import BuildRequest, Download, Report, Tools
 from cri_runtime.build.runner import Runner
 from cri_runtime.build.stages import Stages
@@ -48,6 +49,7 @@ class Builder:
         """Runs the commands of RUN; None: RUN is not supported."""
         self.cache = BuildCache(store.root / "build-cache")
         self.cache_mounts = CacheMounts(store.root / "build-mounts")
+        self.cache_limit = CacheLimit(store, self.cache, self.cache_mounts, DEFAULT_BYTES)
         store.root_sources.append(self.cache.digests)
 
     async def build(self, request: BuildRequest, report: Report = lambda *step, **more: None) -> Image:
@@ -55,6 +57,12 @@ class Builder:
 
         A failure leaves the names in the store unchanged. The layers of completed steps stay in the cache.
         """
+        try:
+            return await self._build(request, report)
+        finally:
+            await self.cache_limit.after_build()
+
+    async def _build(self, request: BuildRequest, report: Report) -> Image:
         names = [str(normalize(tag)) for tag in request.tags]
         platforms = [Platform.parse(text.strip()) for text in request.platform.split(",") if text.strip()]
         async with self._store.holding() as hold, self._opened(request) as context:

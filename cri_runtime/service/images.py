@@ -14,6 +14,7 @@ from cri_runtime.images.pull import Puller
 from cri_runtime.images.push import Pusher
 from cri_runtime.images.remote import Session
 from cri_runtime.images.store import ImageStore
+from cri_runtime.images.workloads import WorkloadImages
 from cri_runtime.service.images_cri import ImageService
 from cri_runtime.service.images_own import Images
 from cri_runtime.service.streaming import StreamingServer
@@ -54,8 +55,9 @@ def add_image_services(
 
     ``streaming`` serves shells in failed builds.
     """
-    own = Images(subsystem.store, subsystem.puller, subsystem.pusher, subsystem.builder, streaming)
+    workloads = WorkloadImages(subsystem.store)
+    own = Images(subsystem.store, subsystem.puller, subsystem.pusher, subsystem.builder, streaming, workloads)
     runtime_pb2_grpc.add_ImageServiceServicer_to_server(
-        ImageService(subsystem.store, subsystem.puller, subsystem.builder.cache), server
+        ImageService(subsystem.store, subsystem.puller, subsystem.builder.cache, workloads), server
     )
     images_pb2_grpc.add_ImagesServicer_to_server(own, server)

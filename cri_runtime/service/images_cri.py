@@ -14,6 +14,7 @@ from cri_runtime.images.hosts import Auth
 from cri_runtime.images.image import Image
 from cri_runtime.images.pull import Puller
 from cri_runtime.images.store import ImageStore
+from cri_runtime.images.workloads import WorkloadImages
 from cri_runtime.service.image_errors import answers_cri
 from protos.cri import runtime_pb2 as pb
 from protos.cri import runtime_pb2_grpc
@@ -24,7 +25,14 @@ _STREAM_BATCH = 100
 class ImageService(runtime_pb2_grpc.ImageServiceServicer):
     """See runtime.proto for each rpc; ``image_ref`` is always the image's id."""
 
-    def __init__(self, store: ImageStore, puller: Puller, cache: BuildCache | None = None) -> None:
+    def __init__(
+        self,
+        store: ImageStore,
+        puller: Puller,
+        cache: BuildCache | None = None,
+        workloads: WorkloadImages | None = None,
+    ) -> None:
+        self._workloads = workloads or WorkloadImages(store)
         self._store = store
         self._puller = puller
         self._cache = cache
@@ -45,9 +53,18 @@ class ImageService(runtime_pb2_grpc.ImageServiceServicer):
 
     def _selected(self, wanted: pb.ImageFilter) -> list[pb.Image]:
         if not wanted.image.image:
-            return [to_message(image) for image in self._store.images()]
+            return self._messages(self._store.images())
         match = self._maybe(wanted.image.image)
-        return [to_message(match)] if match else []
+        return self._messages([match] if match else [])
+
+    def _messages(self, images: list[Image]) -> list[pb.Image]:
+        """Also pin the images that have lost their names, if a workload refers to them by id: no registry has them."""
+        messages = [to_message(image) for image in images]
+        if nameless := [message for message in messages if not (message.repo_tags or message.repo_digests)]:
+            needed = self._workloads.ids()
+            for message in nameless:
+                message.pinned = message.id in needed
+        return messages
 
     def _maybe(self, reference: str) -> Image | None:
         try:
@@ -64,7 +81,7 @@ class ImageService(runtime_pb2_grpc.ImageServiceServicer):
         if image is None:
             return pb.ImageStatusResponse()
         info = {"info": _details(self._store, image)} if request.verbose else {}
-        return pb.ImageStatusResponse(image=to_message(image), info=info)
+        return pb.ImageStatusResponse(image=self._messages([image])[0], info=info)
 
     @answers_cri
     async def PullImage(self, request: pb.PullImageRequest, context: grpc.aio.ServicerContext) -> pb.PullImageResponse:

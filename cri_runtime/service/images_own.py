@@ -3,7 +3,7 @@
 import asyncio
 import json
 from collections.abc import AsyncIterator, Iterator
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from dataclasses import replace
 from datetime import datetime
 from ipaddress import ip_address
@@ -27,6 +27,7 @@ from cri_runtime.images.push import Pusher
 from cri_runtime.images.reference import parse
 from cri_runtime.images.store import ImageStore
 from cri_runtime.images.transfer import Progress
+from cri_runtime.images.workloads import WorkloadImages
 from cri_runtime.service.image_errors import answers
 from cri_runtime.service.progress import Offer, stream_progress
 from cri_runtime.service.streaming import TOKEN_TTL_S, StreamingServer
@@ -47,7 +48,9 @@ class Images(images_pb2_grpc.ImagesServicer):
         pusher: Pusher,
         builder: Builder,
         streaming: StreamingServer | None = None,
+        workloads: WorkloadImages | None = None,
     ) -> None:
+        self._workloads = workloads or WorkloadImages(store)
         self._store = store
         self._puller = puller
         self._pusher = pusher
@@ -105,6 +108,8 @@ class Images(images_pb2_grpc.ImagesServicer):
         """Remove a name, and with the last name the image."""
         store = self._store
         removal = await (store.untag(request.image) if request.untag else store.remove(request.image, request.force))
+        if removal.deleted:  # its layers may now belong to the build cache alone
+            await self._builder.cache_limit.enforce()
         return pb.RemoveResponse(untagged=removal.untagged, deleted=removal.deleted)
 
     @answers
@@ -116,9 +121,26 @@ class Images(images_pb2_grpc.ImagesServicer):
             mounts = await asyncio.to_thread(self._builder.cache_mounts.clear, entries)
         if entries:
             return pb.PruneResponse(freed_bytes=await self._store.sweep() + mounts)
-        removal = await self._store.prune(request.all, frozenset(request.images))
-        freed = removal.freed_bytes + mounts
+        await self._workloads.refresh()
+        among = set(request.images or (image.id for image in self._store.images())) - self._workloads.ids()
+        if not among:  # which would mean all
+            return pb.PruneResponse(freed_bytes=await self._store.sweep() + mounts)
+        removal = await self._store.prune(request.all, among)
+        freed = removal.freed_bytes + mounts + await self._builder.cache_limit.enforce()
         return pb.PruneResponse(deleted=[*removal.untagged, *removal.deleted], freed_bytes=freed)
+
+    @answers
+    async def Keep(self, request: pb.KeepRequest, context: grpc.aio.ServicerContext) -> pb.KeepResponse:
+        """Record which images the cluster's workloads name."""
+        await self._workloads.report(request.images, request.prune)
+        return pb.KeepResponse()
+
+    @answers
+    async def WatchPrunes(self, request: pb.WatchPrunesRequest, context: grpc.aio.ServicerContext) -> None:
+        """Ask the kubelet for a call of Keep before each prune."""
+        async with aclosing(self._workloads.prunes()) as prunes:
+            async for number in prunes:
+                await context.write(pb.PendingPrune(number=number))
 
     @answers
     async def ListBuildCache(
@@ -130,9 +152,9 @@ class Images(images_pb2_grpc.ImagesServicer):
         for key, record, used_s in await asyncio.to_thread(lambda: list(self._builder.cache.records())):
             snapshot = self._store.snapshots.get(record.chain_id) if record.chain_id else None
             size = snapshot.size_bytes if snapshot else 0
-            answer.entries.add(id=key, is_shared=record.chain_id in shared, size_bytes=size, used_s=used_s)
+            answer.entries.add(id=key, is_shared=record.chain_id in shared, size_bytes=size, used_s=int(used_s))
         for name, size, used_s in await asyncio.to_thread(self._builder.cache_mounts.sizes):
-            answer.entries.add(id=name, is_mount=True, size_bytes=size, used_s=used_s)
+            answer.entries.add(id=name, is_mount=True, size_bytes=size, used_s=int(used_s))
         return answer
 
     @answers

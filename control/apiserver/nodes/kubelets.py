@@ -31,6 +31,9 @@ CONNECT_S = 10.0
 EXEC_NAMES = {"stdin": "input", "stdout": "output", "stderr": "error", "tty": "tty"}
 """The names of the streams in a kubelet's query."""
 
+FIXED_WINDOW = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 256 << 10))
+"""How much of a stream this process buffers for a client that does not read. gRPC's own choice is 4 MiB or more."""
+
 
 class Kubelet(Protocol):
     """The calls that a kubelet serves for clients of the apiserver. ``first`` is the message with the start of a
@@ -65,7 +68,7 @@ class GrpcKubelet:
     """A kubelet of ours."""
 
     def __init__(self, address: str, tls: TLS | None) -> None:
-        self._channel = open_channel(address, tls)
+        self._channel = open_channel(address, tls, FIXED_WINDOW)
         self.stub = NodeStub(self._channel)
 
     async def aclose(self) -> None:

@@ -84,6 +84,10 @@ class Containers(Lifecycle):
     ) -> tuple[Container, list[str]]:
         """Create a container; returns it, and warnings. Raises EngineError, CallFailed, OSError."""
         host = settings.with_defaults(host, self._cgroup_version)
+        node = self._runtime.config
+        host = settings.with_log_defaults(
+            host, node.get("engine_log_max_size", ""), node.get("engine_log_max_files", "")
+        )
         settings.check_config(config)
         warnings = settings.check_host(host)
         if config["Hostname"] and host["UTSMode"]:

@@ -15,6 +15,8 @@ from cri_runtime.pod.signals import number_of
 from knarr.units import parse_size
 
 MEMORY_MIN, SHM_BYTES = 6 << 20, 64 << 20
+LOG_SIZE, LOG_FILES = "20m", "5"
+"""The limits of Docker's log driver ``local``. Here they also apply to ``json-file``, which has none in Docker."""
 LOG_DRIVERS = ("json-file", "local", "none")
 HEALTH_TIMES = ("Interval", "Timeout", "StartPeriod", "StartInterval")
 
@@ -190,6 +192,15 @@ def check_resources(host: Document) -> None:
         raise BadRequest(f"invalid CPU shares ({host['CpuShares']}): value must be a positive integer")
 
 
+def with_log_defaults(host: Document, size: str, files: str) -> Document:
+    """A HostConfig with the node's log options, which may be empty, unless the container sets its own size."""
+    log = host["LogConfig"]
+    if log["Type"] == "none" or "max-size" in log["Config"] or not (size or files):
+        return host
+    options = {"max-size": size or LOG_SIZE, "max-file": files or LOG_FILES, **log["Config"]}
+    return {**host, "LogConfig": {**log, "Config": options}}
+
+
 def log_limits(host: Document) -> tuple[int, int]:
     """The size at which the log is rotated (0: never), and how many files are kept. Raises BadRequest."""
     driver, options = host["LogConfig"]["Type"], host["LogConfig"]["Config"]
@@ -198,8 +209,8 @@ def log_limits(host: Document) -> tuple[int, int]:
     harmless = ("compress", "labels", "labels-regex", "env", "env-regex", "tag", "mode", "max-buffer-size")
     for name in options.keys() - {"max-size", "max-file", *harmless} if driver != "none" else ():
         raise BadRequest(f"unknown log opt '{name}' for {driver} log driver")
-    size, files = ("20m", "5") if driver == "local" else ("-1", "1")
-    size, files = options.get("max-size", size), options.get("max-file", files)
+    size = options.get("max-size", LOG_SIZE)
+    files = options.get("max-file", "1" if driver == "json-file" and "max-size" in options else LOG_FILES)
     try:
         limits = 0 if size == "-1" else parse_size(size), int(files)
     except ValueError as err:

@@ -20,7 +20,8 @@ from knarr.logreader import LogReader
 from knarr.programs import wait_readable
 from knarr.streams.channels import STDERR, STDOUT
 
-BATCH_LINES = 512
+BATCH_BYTES = 64 << 10
+"""How much of the file goes into one batch. A reader that does not read keeps a few batches in memory."""
 POLL_S = 0.2
 """The pause between reads of a followed log, if the user has no inotify instance left."""
 IN_MODIFY = 2
@@ -83,13 +84,14 @@ async def read_log(
         while True:
             left_s = (wanted.until_ns - time.time_ns()) / 1e9 if wanted.until_ns else float("inf")
             is_last = ended is None or ended.is_set() or left_s < 0
-            batch = []
-            for count, line in enumerate(reader.lines(), 1):
+            batch, size = [], 0
+            for line in reader.lines():
+                size += len(line) + len(wanted.details or "")
                 if (entry := parse(line[:-1])) and (shown := wanted.render(entry)):
                     batch.append(shown)
-                if count % BATCH_LINES == 0:
+                if size >= BATCH_BYTES:
                     yield batch
-                    batch = []
+                    batch, size = [], 0
                     await asyncio.sleep(0)  # a long log must not keep other requests waiting
             yield batch
             if is_last or not (ended and changed):

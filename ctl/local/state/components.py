@@ -231,6 +231,9 @@ def runtime(layout: Layout, settings: Settings, node: Node) -> Component:
         f"--bridge={node.bridge}",
         f"--engine-dir={files.state_dir}",
         f"--engine-tcp={'' if node.mark else settings.docker_tcp}",
+        f"--engine-log-max-size={'' if settings.docker_log_bytes_max is None else settings.docker_log_bytes_max or -1}",
+        f"--engine-log-max-files={settings.docker_log_files or ''}",
+        f"--build-cache-max-size={settings.build_cache_bytes_max}",
     ]
     listens = [settings.docker_tcp] if settings.docker_tcp and not node.mark else []
     return Component(node.runtime, argv, files.runtime_endpoint, Probe.GRPC, listens)

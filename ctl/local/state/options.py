@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from knarr.units import duration_s
+from knarr.units import duration_s, parse_size
 
 NODES, PLANES, BACKUPS = "nodes", "control planes", "backups"
 """The receivers of a setting: every machine that joins, a control plane that joins, and a restored cluster."""
@@ -24,6 +24,19 @@ def setting(default: Any, flag: str = "", help: str = "", to: tuple[str, ...] = 
     """
     option = {"help": help, "default": None, **attributes}
     return field(default=default, metadata={"flag": flag, "option": option, "to": to})
+
+
+def size_limit(text: str) -> int:
+    """The bytes of a size such as 2g or 2Gi, both of which are binary; 0 is no limit. Raises ValueError."""
+    try:
+        size = parse_size(text.removesuffix("i"))
+    except ValueError:
+        size = 1
+    if 0 < size < SIZE_MIN:
+        raise ValueError(
+            f"{text!r} is not a size of {SIZE_MIN >> 10}Ki or more, such as 500Mi or 2g, or 0 for no limit"
+        )
+    return size
 
 
 def log_size(text: str) -> int:

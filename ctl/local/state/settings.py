@@ -27,6 +27,7 @@ from ctl.local.state.options import (
     log_size,
     policy_text,
     setting,
+    size_limit,
 )
 from ctl.local.state.reservations import is_reserved, offsets
 from ctl.parsing import cli
@@ -128,6 +129,20 @@ class Settings:
     docker_tcp: str = setting(
         "", "--docker-tcp", "Also serve Docker's API at this address, to clients with its certificate; default not.",
         type=host_and_port, metavar="HOST:PORT",
+    )  # fmt: skip
+    docker_log_bytes_max: int | None = setting(
+        None, "--docker-log-max-size",
+        "Rotate the log of a Docker container at this size, unless it sets max-size; default 20Mi, 0 for no limit.",
+        type=size_limit, metavar="SIZE",
+    )  # fmt: skip
+    docker_log_files: int | None = setting(
+        None, "--docker-log-max-files", "Number of log files to keep for such a container; default 5.",
+        type=cli.at_least(1), metavar="N",
+    )  # fmt: skip
+    build_cache_bytes_max: int = setting(
+        10 << 30, "--build-cache-max-size",
+        "Limit of the build cache, cache mounts included; default 10Gi, 0 for no limit.",
+        type=size_limit, metavar="SIZE",
     )  # fmt: skip
     rest: bool = setting(
         False, "--rest/--no-rest", "Serve Kubernetes' HTTP API, for kubectl and pods (default).", to=(BACKUPS,)

@@ -1,13 +1,14 @@
 """The pure parts of attach, exec, logs, archives and stats."""
 
 import asyncio
+from pathlib import Path
 
 import pytest
 
 from cri_runtime.engine.errors import BadRequest, EngineError
 from cri_runtime.engine.streams import usage
 from cri_runtime.engine.streams.files import cleaned
-from cri_runtime.engine.streams.logs import Wanted, details_of
+from cri_runtime.engine.streams.logs import Wanted, details_of, read_log
 from cri_runtime.engine.streams.taps import BACKLOG_BYTES, DetachKeys, Tap, parse_keys
 from knarr.crilog import Entry
 
@@ -21,6 +22,13 @@ def test_detach_keys_are_found_wherever_input_is_cut(cut: int) -> None:
         second = keys.feed(data[cut:])
     assert first[1] or second[1]
     assert first[0] + second[0] == b"a\x10b\x10"
+
+
+async def test_a_log_with_long_lines_is_read_in_small_batches(tmp_path: Path) -> None:
+    (tmp_path / "log").write_bytes((b"2026-01-01T00:00:00Z stdout P " + b"x" * 16384 + b"\n") * 200)
+    sizes = [sum(len(data) for _, data in batch) async for batch in read_log(tmp_path / "log", Wanted([1]))]
+    assert sum(sizes) == 200 * 16384
+    assert max(sizes) <= 128 << 10
 
 
 def test_detach_keys_are_characters_or_controls() -> None:

@@ -1,0 +1,63 @@
+"""The size limit of the build cache."""
+
+import random
+from typing import Any
+
+import pytest
+
+from cri_runtime.build.execute import Builder
+from cri_runtime.build.limit import Entry, surplus
+from cri_runtime.build.mounts import RunMount
+from cri_runtime.images.store import ImageStore
+
+DOCKERFILE = "FROM scratch\nCOPY data /"
+SIZE = 100_000
+"""The size of each file. Its layer takes twice as much: as a blob, and unpacked."""
+
+
+def context(seed: int) -> dict[str, bytes]:
+    return {"data": random.Random(seed).randbytes(SIZE)}
+
+
+@pytest.mark.parametrize(
+    ("sizes", "removed"),
+    [([4, 3, 3], ""), ([1, 4, 3, 3], "0"), ([1, 5, 3, 3], "01"), ([4, 3, 11], "2"), ([], "")],
+)
+def test_the_least_recently_used_entries_are_the_surplus(sizes: list[int], removed: str) -> None:
+    entries = [Entry(used_s, str(used_s), size) for used_s, size in enumerate(sizes)]
+    assert surplus(entries, 10) == set(removed)
+
+
+@pytest.mark.root
+async def test_the_cache_keeps_what_was_used_last_and_what_images_need(
+    build: Any, builder: Builder, store: ImageStore
+) -> None:
+    async def layer_of(seed: int) -> Any:
+        """Build an image and remove it, so that only the cache has its layer."""
+        image = (await build(DOCKERFILE, context(seed))).image
+        await store.remove(image.id)
+        return image.layers[0].descriptor.digest
+
+    builder.cache_limit.bytes_max = 5 * SIZE
+    kept = (await build(DOCKERFILE, context(0), tags=["kept"])).image.layers[0].descriptor.digest
+    first, second = await layer_of(1), await layer_of(2)
+    assert await layer_of(1) == first
+    async with builder.cache_mounts.use(RunMount("cache", "/cache")) as mount:
+        (mount / "data").write_bytes(bytes(2 * SIZE))
+    await layer_of(3)
+    assert [digest in store.blobs for digest in (kept, first, second)] == [True, True, False]
+    assert mount.exists()
+    await layer_of(4)
+    await layer_of(5)
+    assert kept in store.blobs and first not in store.blobs and not mount.exists()
+
+
+@pytest.mark.root
+async def test_a_cache_mount_is_not_removed_while_a_build_uses_it(builder: Builder) -> None:
+    builder.cache_limit.bytes_max = SIZE
+    async with builder.cache_mounts.use(RunMount("cache", "/cache")) as mount:
+        (mount / "data").write_bytes(bytes(2 * SIZE))
+        await builder.cache_limit.enforce()
+        assert mount.exists()
+    await builder.cache_limit.after_build()
+    assert not mount.exists()
