@@ -99,7 +99,7 @@ class Volumes:
                 await asyncio.to_thread(remove_tree, directory)
             elif self._exists(directory.name):
                 await self.unmount(directory.name, "")
-            elif directory.is_dir() and all(path.stem == Path(ABOUT).stem for path in directory.iterdir()):
+            elif _is_half_created(directory):
                 remove_tree(directory)
 
     def all(self) -> list[Volume]:
@@ -212,6 +212,12 @@ class Volumes:
 
     def _publish(self, action: str, name: str, **attributes: str) -> None:
         self._events.publish("volume", action, name, {"driver": "local", **attributes})
+
+
+def _is_half_created(directory: Path) -> bool:
+    """Whether a directory has nothing but the record of a volume, or its draft."""
+    is_volume = _NAME.fullmatch(directory.name) and directory.is_dir()
+    return bool(is_volume) and all(path.stem == Path(ABOUT).stem for path in directory.iterdir())
 
 
 def _remove_renamed(directory: Path) -> None:

@@ -26,6 +26,7 @@ from ctl.local.state.settings import Settings, read_settings, settle, write_sett
 from ctl.local.up import bring_up
 from ctl.parsing import cli
 from ctl.trees import set_aside
+from knarr.files import sync_directory
 from protos.k8s import core_v1_pb2 as core
 from raftstore.errors import EtcdError, StorageError
 from raftstore.peerclient import leader_of
@@ -113,6 +114,7 @@ def _remove_keys(layout: Layout) -> None:
     """Remove the keys that sign, and users' certificates. The next start makes new keys and renews the rest."""
     for path in (*(layout.pki / name for name in CAS), layout.signing_key, *layout.pki.glob("user-*")):
         path.unlink(missing_ok=True)
+    sync_directory(layout.pki)
 
 
 async def _drop_others(layout: Layout, settings: Settings, new_keys: bool) -> list[str]:

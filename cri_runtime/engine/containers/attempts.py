@@ -6,6 +6,7 @@ takes over the writable layer of the attempt before.
 
 import asyncio
 import json
+import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
@@ -75,6 +76,7 @@ class Attempts:
         if not container.is_prepared:
             await self._renew(container)
         container.is_prepared = False
+        _end_last_line(container.log_path)
         await self.networks.attach(container)
 
     async def _renew(self, container: Container) -> None:
@@ -176,6 +178,14 @@ class Attempts:
     async def _remove(self, container: Container, attempt: Attempt) -> None:
         await self._cri.RemovePodSandbox(cri.RemovePodSandboxRequest(pod_sandbox_id=attempt.sandbox_id))
         container.attempts.remove(attempt)
+
+
+def _end_last_line(log: Path) -> None:
+    """End a line that a power cut has truncated, so that it does not corrupt the next entry."""
+    with suppress(OSError), log.open("r+b") as file:  # it may be missing or empty, or the disk full
+        file.seek(-1, os.SEEK_END)
+        if file.read(1) != b"\n":
+            file.write(b"\n")
 
 
 def _move_layer(source: Path, target: Path) -> None:

@@ -102,6 +102,14 @@ def test_a_damaged_sandbox_record_is_reported_and_can_be_restored(node, records)
     assert run_again(node.client().api, "kept") == 2
 
 
+def test_a_truncated_log_line_does_not_corrupt_the_next(node, records):
+    with records[0].with_name("container.log").open("a") as log:
+        log.write("2026-01")
+    api = node.client().api
+    run_again(api, "kept")
+    assert api.logs("kept", since=1).split() == [b"1", b"2"]
+
+
 def test_a_prune_keeps_a_volume_whose_record_is_damaged(node, client):
     name = client.api.create_volume()["Name"]
     (node.state_dir / "volumes" / name / "volume.json").write_text("")
