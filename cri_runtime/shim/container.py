@@ -30,7 +30,7 @@ from knarr.linux.paths import Held, openat2
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from cri_runtime.shim.spec import Cgroup, Spec
+    from cri_runtime.shim.spec import Cgroup
 
 
 class Container:
@@ -101,6 +101,8 @@ class Container:
         """Start a further process, which differs from the first by ``process``. Returns its pid and the status socket.
         Raises OSError."""
         spec = read_spec(self.directory, process, tty)  # again, since the OOM score may have changed
+        if directory := spec["cgroup"]["directory"]:
+            spec["cgroup"]["directory"] = _nested_cgroup(directory, self.pid)
         user.give_streams(spec, streams)
         ours, theirs = status_socket()
         with theirs:
@@ -108,23 +110,12 @@ class Container:
             given.container = given.processes = self.pidfd
             given.users = self.pidfd if spec["userns"] else -1
             try:
-                pid, pidfd = self._fork_exec(spec, given)
+                pid, pidfd = fork(spec, given)
             except OSError:
                 ours.close()
                 raise
         os.close(pidfd)
         return pid, ours
-
-    def _fork_exec(self, spec: "Spec", given: init.Given) -> tuple:
-        """Fork into the container's cgroup, or else into that of its first process, as runc does. A cgroup of v2 takes
-        no processes once it has enabled controllers for its children, which systemd and dockerd do. Raises OSError."""
-        try:
-            return fork(spec, given)
-        except OSError as err:
-            if err.errno not in (errno.EBUSY, errno.EOPNOTSUPP):
-                raise
-        spec["cgroup"]["directory"] = _nested_cgroup(spec["cgroup"]["directory"], self.pid)
-        return fork(spec, given)
 
     def open_terminal(self) -> tuple:
         """Open a terminal for a further process, from the container's own devpts: (master, slave). Raises OSError."""
@@ -272,7 +263,11 @@ class Container:
 
 
 def _nested_cgroup(directory: str, pid: int) -> str:
-    """The directory of a process's v2 cgroup if that is below ``directory``, else ``directory``. Raises OSError."""
+    """The directory of a process's v2 cgroup if that is below ``directory``, else ``directory``. Raises OSError.
+
+    systemd and dockerd move into a child cgroup, and then enable controllers in the container's. That takes no process
+    afterwards, and a process that joins it in between makes the enabling fail. So commands follow the first process.
+    """
     with open(f"/proc/{pid}/cgroup", "rb") as file:
         path = os.fsdecode(file.read()).removesuffix("\n").rpartition("\n")[2]  # v2 is the last line
     return f"{directory}/{path.partition(f'/{os.path.basename(directory)}/')[2]}"

@@ -147,6 +147,7 @@ ATTEMPTS = {
     "modprobe": ": > /proc/sys/kernel/modprobe",
     "network setting": ": > /proc/sys/net/core/somaxconn",
     "interrupts": ": > /proc/irq/default_smp_affinity",
+    "kernel crypto": "python3 -c 'import socket; socket.socket(socket.AF_ALG, socket.SOCK_SEQPACKET)'",
     "another profile": "echo 'exec unconfined' > /proc/self/attr/exec",
 }
 
