@@ -33,6 +33,7 @@ HOST_CONFIG = {
     "ipc": "IpcMode",
     "uts": "UTSMode",
     "userns": "UsernsMode",
+    "cgroupns": "CgroupnsMode",
     "group_add": "GroupAdd",
     "dns_search": "DnsSearch",
     "dns_option": "DnsOptions",

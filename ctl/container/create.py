@@ -69,6 +69,7 @@ OPTIONS = (
     cli.option("--pid", default="", metavar="host", help="Share the host's processes."),
     cli.option("--ipc", default="", metavar="host|private", help="Share the host's IPC."),
     cli.option("--uts", default="", metavar="host", help="Share the host's name."),
+    cli.option("--cgroupns", default="", metavar="host|private", help="Cgroup namespace to use."),
     cli.option("--userns", default="", metavar="host", help="User namespace to use."),
     cli.option("-h", "--hostname", default="", help="Host name of the container; default its ID."),
     cli.option("--dns", **_many, metavar="IP", help="DNS servers."),

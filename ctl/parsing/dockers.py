@@ -52,7 +52,6 @@ RUN: dict[str, str] = {
     "--annotation": "use --label",
     **dict.fromkeys(("--attach", "-a"), "'ctl container start --attach' attaches to a new container"),
     "--cgroup-parent": "the runtime chooses the cgroup: set limits with --memory, --cpus and --pids-limit",
-    "--cgroupns": "a container always has a cgroup namespace of its own",
     "--device-cgroup-rule": "name the device with --device",
     "--domainname": "use --hostname NAME.DOMAIN",
     "--exec-opt": "each container has the runtime's own way to start: leave it out",

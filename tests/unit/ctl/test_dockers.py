@@ -75,7 +75,7 @@ def test_commands_that_are_named_exist() -> None:
     [
         (["build", "."], 'unknown command "build" for "ctl": use \'ctl image build\''),
         (["container", "images"], "use 'ctl image ls'"),
-        (["container", "run", "--cgroupns", "host", "x"], "No such option '--cgroupns': a container always"),
+        (["container", "run", "--annotation", "a=b", "x"], "No such option '--annotation': use --label"),
         (["image", "build", "-m", "1g", "."], "No such option '-m': RUN has no limits"),
         (["container", "info"], "use 'ctl container system info'"),
         (["image", "save", "--platform", "x", "y"], "'ctl image pull --platform'"),
@@ -88,4 +88,4 @@ def test_the_error_says_what_to_use_instead(words: list[str], says: str) -> None
 
 
 def test_other_commands_have_flags_of_their_own() -> None:
-    assert advice(["run"], "--cgroupns") == advice(["get"], "images") == ""
+    assert advice(["run"], "--annotation") == advice(["get"], "images") == ""

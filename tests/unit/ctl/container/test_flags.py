@@ -82,6 +82,14 @@ def test_gpus(text: str, count: int, ids: list[str] | None) -> None:
     assert flags.parse_gpus(text) == {"Driver": "", "Count": count, "DeviceIDs": ids, "Capabilities": [["gpu"]]}
 
 
+def test_cgroup_namespace_and_recursion_of_binds() -> None:
+    binds = " ".join(f"--mount type=bind,src=/s,dst=/d,bind-recursive={mode}" for mode in ("writable", "readonly"))
+    host = fields(f"--cgroupns host {binds}")
+    assert host["CgroupnsMode"] == "host"
+    options = [mount["BindOptions"] for mount in host["Mounts"]]
+    assert options == [{"ReadOnlyNonRecursive": True}, {"ReadOnlyForceRecursive": True}]
+
+
 def test_mounts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     bind, tmpfs, volume = fields(
