@@ -8,10 +8,12 @@ The WebSocket is that of a container runtime (CRI streaming URL) or of Kubernete
 import asyncio
 import json
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, Protocol
 
 from knarr.streams.channels import CLOSE, ERROR, RESIZE, STDERR, STDIN, STDOUT, V4, V5
+from knarr.streams.transport import flush, in_background
 from protos.knarr import stream_pb2 as pb
 
 if TYPE_CHECKING:
@@ -20,6 +22,10 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 Input = pb.ExecRequest | pb.AttachRequest
+Relay = Callable[[AsyncIterator[Any]], AsyncGenerator[pb.StreamResponse, None]]
+"""Takes a client's messages after the first, and yields the container's responses."""
+INPUT_BYTES_MAX = 512 << 10
+"""Larger input is passed on in parts, since each hop limits the size of a message."""
 
 
 class Sockets(Protocol):
@@ -47,15 +53,76 @@ def exit_of(status: bytes) -> pb.Exit:
     return pb.Exit(code=1, message=document.get("message") or "the stream ended with an error")
 
 
+async def deliver(
+    relay: Relay, first: Input, requests: AsyncIterator[Input]
+) -> AsyncGenerator[pb.StreamResponse, None]:
+    """Yield the responses of ``relay`` up to the exit, and pass on all of ``requests`` even if the client leaves.
+
+    If this generator is cancelled or closed, the relay continues in the background with its output discarded. It is
+    cancelled once it has sent the remaining requests and the end of stdin. So ``requests`` must end when the client has
+    left, and the relay must not take a request before it has sent the previous one. Raises what the relay raises.
+    """
+    responses: asyncio.Queue[pb.StreamResponse | None] = asyncio.Queue(1)
+    is_sent = has_left = False
+
+    async def all_requests() -> AsyncIterator[Input]:
+        nonlocal is_sent
+        async for request in _in_parts(first, requests):
+            yield request
+        is_sent = True
+        if has_left:
+            relaying.cancel()
+
+    async def run() -> pb.StreamResponse | None:
+        try:
+            async with aclosing(relay(all_requests())) as messages:
+                async for message in messages:
+                    if message.HasField("exit"):
+                        return message
+                    if not has_left:
+                        await responses.put(message)
+            return None
+        finally:
+            if not has_left:
+                await responses.put(None)
+
+    relaying = in_background(run())
+    try:
+        while (response := await responses.get()) is not None:
+            yield response
+        if (exited := await relaying) is not None:
+            yield exited
+    finally:
+        has_left = True
+        if responses.full():
+            responses.get_nowait()
+        if is_sent:
+            relaying.cancel()
+
+
+async def _in_parts(first: Input, requests: AsyncIterator[Input]) -> AsyncIterator[Input]:
+    """The requests with large input split, and with ``stdin_closed`` at the end if stdin is still open."""
+    is_open = first.start.stdin
+    async for request in requests:
+        is_open = is_open and not request.stdin_closed
+        if len(data := request.stdin) <= INPUT_BYTES_MAX:
+            yield request
+            continue
+        for offset in range(0, len(data), INPUT_BYTES_MAX):
+            yield type(first)(stdin=data[offset : offset + INPUT_BYTES_MAX])
+    if is_open:
+        yield type(first)(stdin_closed=True)
+
+
 async def remote_command(
-    http: Sockets, url: str, requests: AsyncIterator[Input], stdin: bool
+    http: Sockets, url: str, requests: AsyncIterator[Input], stdin: bool, heartbeat_s: float | None = 30
 ) -> AsyncGenerator[pb.StreamResponse, None]:
     """Relay ``requests`` to the process behind ``url`` and yield its output, then its exit. Raises StreamFailed.
 
     ``stdin``: the process reads input; otherwise input messages are dropped.
     """
     try:
-        async with http.ws_connect(url, protocols=(V5, V4), max_msg_size=0, heartbeat=30, ssl=False) as socket:
+        async with http.ws_connect(url, protocols=(V5, V4), max_msg_size=0, heartbeat=heartbeat_s, ssl=False) as socket:
             sending = asyncio.create_task(_send(socket, requests, stdin), name="stream-input")
             try:
                 async for message in _receive(socket):
@@ -98,6 +165,7 @@ async def _close_stdin(socket: "aiohttp.ClientWebSocketResponse") -> None:
     """Signal the end of stdin. v4 has no message for it: the process sees it only when the whole stream closes."""
     if socket.protocol == V5:
         await socket.send_bytes(bytes([CLOSE, STDIN]))
+    await flush(socket.get_extra_info("socket"))
 
 
 async def port_forward(

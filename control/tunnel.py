@@ -4,8 +4,11 @@ So a stream keeps its protocol from end to end, WebSocket or SPDY, as in Kuberne
 """
 
 import asyncio
+import os
+import socket
 import ssl
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -13,8 +16,13 @@ from aiohttp import web
 from aiohttp.abc import AbstractStreamWriter
 
 from knarr.streams import bearer
+from knarr.streams.transport import LosslessProtocol, flush, in_background, send
 
 CHUNK_BYTES = 64 << 10
+READ_AHEAD_BYTES = 4 << 20
+"""How much of a client's input waits here for a slow reader. What waits in the client's kernel is lost if it exits."""
+LINGER_S = 30.0
+"""How long the next server may take to close its side after the client has left."""
 NOT_SENT = frozenset({"connection", "upgrade", "host", "content-length", "transfer-encoding", "authorization"})
 """Headers of the request that are not copied."""
 
@@ -58,11 +66,15 @@ async def tunnel(
         lines = [f"{request.method} {path} HTTP/1.1", f"Host: {place.netloc}"]
         lines += [f"{name}: {value}" for name, value in (*upgrade, *sent)]
         writer.write(("\r\n".join(lines) + "\r\n\r\n").encode("utf-8", "surrogateescape"))
-        client_reader, client_writer = _take_over(request)
-        await _join((client_reader, client_writer), (reader, writer))
-    finally:
+        client = take_over(request)
+    except BaseException:
         writer.close()
-    return _Answered()
+        raise
+    try:
+        await asyncio.shield(in_background(_join(client, (reader, writer))))
+    finally:
+        client[1].close()
+    return Answered()
 
 
 def _without_token(header: tuple[str, str]) -> tuple[str, str]:
@@ -71,11 +83,11 @@ def _without_token(header: tuple[str, str]) -> tuple[str, str]:
     return (name, ", ".join(bearer.split(value)[0])) if name.lower() == "sec-websocket-protocol" else header
 
 
-class _Answered(web.Response):
+class Answered(web.Response):
     """The answer to a request whose connection was taken over: there is nothing left to send."""
 
-    def __init__(self) -> None:
-        super().__init__()
+    def __init__(self, status: int = 200) -> None:
+        super().__init__(status=status)
         self.force_close()
 
     async def prepare(self, request: web.BaseRequest) -> AbstractStreamWriter | None:
@@ -86,7 +98,7 @@ class _Answered(web.Response):
         """See aiohttp."""
 
 
-class _Taken(asyncio.StreamReaderProtocol):
+class _Taken(LosslessProtocol):
     """The protocol of a connection that was taken over. ``owner``, aiohttp's protocol, hears when it is lost."""
 
     def __init__(self, reader: asyncio.StreamReader, owner: asyncio.BaseProtocol) -> None:
@@ -99,13 +111,13 @@ class _Taken(asyncio.StreamReaderProtocol):
         self._owner.connection_lost(exc)
 
 
-def _take_over(request: web.BaseRequest) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+def take_over(request: web.BaseRequest) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """The client's connection as a stream. aiohttp reads and writes nothing on it any more. Raises ConnectionError."""
     transport: Any = request.transport
     if transport is None:
         raise ConnectionResetError("the client has disconnected")
     loop = asyncio.get_running_loop()
-    reader = asyncio.StreamReader(limit=CHUNK_BYTES, loop=loop)
+    reader = asyncio.StreamReader(limit=READ_AHEAD_BYTES // 2, loop=loop)
     protocol = _Taken(reader, request.protocol)
     transport.set_protocol(protocol)
     protocol.connection_made(transport)
@@ -116,19 +128,33 @@ def _take_over(request: web.BaseRequest) -> tuple[asyncio.StreamReader, asyncio.
 End = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
-async def _join(one: End, other: End) -> None:
-    """Copy until either side closes: both protocols end a stream with messages, never by half-closing TCP."""
-    ways = [asyncio.create_task(_copy(one[0], other[1])), asyncio.create_task(_copy(other[0], one[1]))]
+async def _join(client: End, server: End) -> None:
+    """Copy until either side closes: both protocols end a stream with messages, never by half-closing TCP. The server
+    still gets all that the client has sent."""
+    inward, outward = (asyncio.create_task(_copy(*way)) for way in ((client[0], server[1]), (server[0], client[1])))
     try:
-        await asyncio.wait(ways, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait([inward, outward], return_when=asyncio.FIRST_COMPLETED)
+        client[1].close()
+        if not outward.done():
+            await _half_close(server[1])
+            await asyncio.wait([outward], timeout=LINGER_S)
     finally:
-        for way in ways:
-            way.cancel()
-        await asyncio.gather(*ways, return_exceptions=True)
-        one[1].close()
+        server[1].close()
+        inward.cancel()
+        outward.cancel()
+        await asyncio.gather(inward, outward, return_exceptions=True)
+
+
+async def _half_close(writer: asyncio.StreamWriter) -> None:
+    """End the input of the peer, and leave its output open. asyncio does not offer that with TLS."""
+    await flush(sock := writer.get_extra_info("socket"))
+    if not writer.is_closing():
+        with suppress(OSError), socket.socket(fileno=os.dup(sock.fileno())) as copy:
+            copy.shutdown(socket.SHUT_WR)
 
 
 async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Copy until the reader's end. Data for a peer that has left is discarded."""
     while data := await reader.read(CHUNK_BYTES):
-        writer.write(data)
-        await writer.drain()
+        with suppress(ConnectionError):
+            await send(writer, data)

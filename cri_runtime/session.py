@@ -1,7 +1,15 @@
 """The interface between the owner of a process (``pod/execs.py``) and the streaming server, which relays its
 streams."""
 
+import asyncio
+import os
+from contextlib import suppress
 from typing import Protocol
+
+from knarr.programs import wait_readable
+
+DISCARD_PAUSE_S = 0.002
+"""The pause after each chunk of discarded output, so that a process that writes without end takes little CPU time."""
 
 
 class Session(Protocol):
@@ -23,4 +31,17 @@ class Session(Protocol):
         """Wait for the process to end, and return its exit code."""
 
     def close(self) -> None:
-        """Close the streams. This kills a running exec; an attached container keeps running."""
+        """Close the streams. The process keeps running: it reads the end of its input, and its output is discarded."""
+
+
+async def discard(fd: int) -> None:
+    """Read an output to its end, so that the process neither blocks nor gets SIGPIPE when its client has left."""
+    while True:
+        await wait_readable(fd)
+        try:
+            with suppress(BlockingIOError):
+                if not os.read(fd, 64 << 10):
+                    return
+        except OSError:  # the last process on a terminal has exited
+            return
+        await asyncio.sleep(DISCARD_PAUSE_S)

@@ -18,6 +18,7 @@ from cri_runtime.pod.errors import ExecTimeout, InvalidConfig, ShimFailed, Start
 from cri_runtime.pod.extensions import ExecOptions
 from cri_runtime.pod.users import Wanted, read_from_layers, resolve
 from cri_runtime.pod.world import Container, Sandbox, World
+from cri_runtime.session import discard
 from cri_runtime.shim.birth import set_size
 from cri_runtime.shim.supervisor import NETNS
 from knarr.linux.constants import CLONE_NEWNET
@@ -53,7 +54,7 @@ class Command:
     size: tuple[int, ...]
     """(width, height) of its terminal, if they are known."""
     stays: bool
-    """It keeps running when its client or the daemon goes away."""
+    """It keeps running when the daemon goes away."""
 
 
 class Collector:
@@ -190,7 +191,7 @@ class Execs:
             master = await process.start(container, prepared, ())
             os.set_blocking(master, False)
             ends = (master if stdin else None, master if stdout else None, None)
-            return ExecSession(self._world, process, ends, master)
+            return ExecSession(self._world, process, ends, master, options.ends_with_client)
         ours, theirs = _pipes((stdin, stdout, stderr))
         try:
             await process.start(container, prepared, theirs)
@@ -200,7 +201,7 @@ class Execs:
             raise
         finally:
             _close_all(theirs)
-        return ExecSession(self._world, process, ours, -1)
+        return ExecSession(self._world, process, ours, -1, options.ends_with_client)
 
     async def attach(
         self, name: str, *, stdin: bool, stdout: bool, stderr: bool, patient: bool = False
@@ -266,7 +267,7 @@ class Process:
 
     def __init__(self, sandbox: Sandbox, name: str) -> None:
         self._sandbox, self._name = sandbox, name
-        self.pid, self.stays = 0, False
+        self.pid = 0
         self._supervisor: Supervisor | None = None
         self._exit: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         sandbox.execs[name] = self._exit
@@ -283,7 +284,7 @@ class Process:
         except ShimFailed as err:
             self.forget()
             raise StartFailed(f"cannot run {command.process['args'][0]!r} in the container: {err}") from err
-        self.pid, self.stays = ok["pid"], command.stays
+        self.pid = ok["pid"]
         return received[0] if received else -1
 
     async def wait(self) -> int:
@@ -339,14 +340,19 @@ class Session:
 
 
 class ExecSession(Session):
-    """The streams of a command. Closing the session kills the command if it still runs, unless it stays."""
+    """The streams of a command. Closing the session closes its stdin, and discards its output until it exits. A
+    terminal stays open until then, as in containerd and Docker. With ``kills``, closing kills the command instead."""
 
     def __init__(
-        self, world: World, process: Process, ends: tuple[int | None, int | None, int | None], terminal: int
+        self,
+        world: World,
+        process: Process,
+        ends: tuple[int | None, int | None, int | None],
+        terminal: int,
+        kills: bool = False,
     ) -> None:
         super().__init__(ends, terminal)
-        self._world = world
-        self._process = process
+        self._world, self._process, self._kills = world, process, kills
         self.pid = process.pid
         self._closed = False
 
@@ -356,14 +362,25 @@ class ExecSession(Session):
 
     def close(self) -> None:
         """See the class."""
-        super().close()
         if not self._closed:
             self._closed = True
-            self._world.spawn(self._kill())
+            self.close_stdin()
+            if self._process.ended or self._world.spawn(self._finish()) is None:
+                self._release()
 
-    async def _kill(self) -> None:
-        if not self._process.stays:
-            await self._process.kill()
+    async def _finish(self) -> None:
+        outputs = {fd for fd in (self.stdout, self.stderr, self._terminal) if fd is not None and fd >= 0}
+        readers = [asyncio.create_task(discard(fd), name="discard") for fd in outputs]
+        try:
+            await (self._process.kill() if self._kills else self._process.wait())
+        finally:
+            for reader in readers:
+                reader.cancel()
+            await asyncio.gather(*readers, return_exceptions=True)
+            self._release()
+
+    def _release(self) -> None:
+        super().close()
         self._process.forget()
 
 

@@ -113,9 +113,11 @@ class ExecOptions:
     privileged: bool = False
     """It has all capabilities, and no AppArmor profile."""
     stays: bool = False
-    """It keeps running when its client or the daemon goes away."""
+    """It keeps running when the daemon goes away."""
     size: tuple[int, ...] = ()
     """(width, height) of its terminal."""
+    ends_with_client: bool = False
+    """It is killed when its client leaves, as a health check is. ``"stays": false`` in the metadata asks for that."""
 
 
 def terminal_size(metadata: Iterable[tuple[str, Any]]) -> tuple[int, ...]:
@@ -133,6 +135,7 @@ def exec_options(metadata: Iterable[tuple[str, Any]]) -> ExecOptions:
     try:
         given = json.loads(text)
         options = ExecOptions(given.pop("user", ""), given.pop("cwd", ""), tuple(given.pop("env", ())))
+        options = replace(options, ends_with_client=given.get("stays") is False)
         switches: dict[str, Any] = {name: given.pop(name, False) is True for name in ("privileged", "stays")}
         options = replace(options, env_words=max(given.pop("env_words", 0) | 0, 0), **switches)
     except (ValueError, TypeError, AttributeError):

@@ -26,6 +26,7 @@ from cri_runtime.service.streams.upgrade import (
     Target,
 )
 from cri_runtime.session import Session
+from knarr.streams.transport import LosslessProtocol
 
 log = logging.getLogger(__name__)
 
@@ -87,13 +88,16 @@ class StreamingServer:
 
     async def start(self) -> None:
         """Listen. Raises OSError when the address cannot be bound."""
-        self._server = await asyncio.start_server(
-            self._accept, self._host.strip("[]"), self._port, limit=HEAD_BYTES, ssl=self._tls
+        self._server = await asyncio.get_running_loop().create_server(
+            lambda: LosslessProtocol(asyncio.StreamReader(HEAD_BYTES), self._accept),
+            self._host.strip("[]"),
+            self._port,
+            ssl=self._tls,
         )
         self._port = self._server.sockets[0].getsockname()[1]
 
     async def aclose(self) -> None:
-        """Stop listening and end every stream, which kills running execs."""
+        """Stop listening and end every stream."""
         if self._server is not None:
             self._server.close()
         for connection in self._connections:

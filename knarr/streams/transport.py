@@ -1,9 +1,110 @@
-"""A byte stream over a TCP connection, with the interface that the SPDY link needs."""
+"""Connections that lose no input when the peer disconnects, and a byte stream over one for the SPDY link.
+
+A client of exec may send its input and close at once. asyncio would drop the part that was not read yet: when the
+connection is reset, when a write fails, and with TLS also when it ends while reading is paused.
+"""
 
 import asyncio
-from collections.abc import Callable
+import fcntl
+import logging
+import os
+import select
+import struct
+import termios
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any, TypeVar
 
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
 READ_BYTES = 64 << 10
+FLUSH_POLL_S = 0.01, 0.5
+"""The first and the longest interval at which :func:`flush` checks."""
+_background: set[asyncio.Task[Any]] = set()
+
+
+def in_background(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    """Start a task that may outlive the handler of a request. Await it through ``asyncio.shield``."""
+    task = asyncio.create_task(work, name="stream-delivery")
+    _background.add(task)
+    task.add_done_callback(_forget)
+    return task
+
+
+def _forget(task: asyncio.Task[Any]) -> None:
+    _background.discard(task)
+    if not task.cancelled() and (err := task.exception()):
+        log.debug("a stream ended with an error", extra={"cause": repr(err)})
+
+
+class LosslessProtocol(asyncio.StreamReaderProtocol):
+    """Gives its reader all bytes that have arrived and then EOF, however the connection ends."""
+
+    def __init__(self, reader: asyncio.StreamReader, on_connected: Any = None) -> None:
+        super().__init__(reader, on_connected)
+        self._input = reader
+        self._plain_socket: Any = None
+
+    def connection_made(self, transport: Any) -> None:
+        """See asyncio.Protocol."""
+        if transport.get_extra_info("sslcontext") is None:
+            self._plain_socket = transport.get_extra_info("socket")
+        else:  # TLS then does not read on to the end of the connection while it holds undelivered records
+            transport.set_read_buffer_limits(1, 0)
+        super().connection_made(transport)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """See asyncio.Protocol."""
+        # The reader must not pause or resume a closed transport.
+        self._input._transport, self._input._paused = None, False  # type: ignore[attr-defined]
+        if self._plain_socket is not None:
+            with suppress(OSError):
+                size = _queued_bytes(self._plain_socket, termios.FIONREAD)
+                while size > 0 and (data := os.read(self._plain_socket.fileno(), size)):
+                    self._input.feed_data(data)
+                    size -= len(data)
+        super().connection_lost(None)
+
+
+def _queued_bytes(sock: Any, queue: int) -> int:
+    return int(struct.unpack("i", fcntl.ioctl(sock.fileno(), queue, bytes(4)))[0]) if _is_open(sock) else 0
+
+
+def _is_open(sock: Any) -> bool:
+    return sock is not None and sock.fileno() >= 0
+
+
+def _has_peer_closed(sock: Any) -> bool:
+    if not _is_open(sock):
+        return True
+    poll = select.poll()
+    poll.register(sock.fileno(), select.POLLRDHUP)
+    return bool(poll.poll(0))
+
+
+def is_writable(writer: asyncio.StreamWriter) -> bool:
+    """Whether the peer is still there. A write to a TLS peer that has closed would discard its unread input."""
+    if writer.is_closing():
+        return False
+    return writer.get_extra_info("sslcontext") is None or not _has_peer_closed(writer.get_extra_info("socket"))
+
+
+async def send(writer: asyncio.StreamWriter, data: bytes) -> None:
+    """Send ``data``, waiting while the peer is slow. Raises ConnectionError."""
+    if not is_writable(writer):
+        raise ConnectionResetError("the peer has disconnected")
+    writer.write(data)
+    await writer.drain()
+
+
+async def flush(sock: Any) -> None:
+    """Wait until the peer's host has received all that was written to a transport's TCP socket, or the peer has closed.
+    If the socket is closed earlier, the next byte from the peer makes the kernel discard the rest."""
+    delay, longest = FLUSH_POLL_S
+    while not _has_peer_closed(sock) and _queued_bytes(sock, termios.TIOCOUTQ):
+        await asyncio.sleep(delay)
+        delay = min(2 * delay, longest)
 
 
 class SocketStream:
@@ -24,6 +125,9 @@ class SocketStream:
 
     async def write(self, data: bytes) -> None:
         """Send ``data``, waiting while the transport's write buffer is too full."""
-        self._writer.write(data)
-        await self._writer.drain()
+        await send(self._writer, data)
         self._touch()
+
+    async def flush(self) -> None:
+        """See :func:`flush`."""
+        await flush(self._writer.get_extra_info("socket"))

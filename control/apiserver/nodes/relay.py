@@ -12,6 +12,7 @@ from control.api.kinds import by_name
 from control.api.nodes import HOLLOW, is_ours
 from control.apiserver.nodes.kubelets import GrpcKubelet, HttpKubelet, Kubelet
 from control.apiserver.objects.registry import Registry
+from control.relay import deliver
 from knarr.rpc.tls import TLS, Reloading
 from protos.k8s.core_v1_pb2 import Node, Pod
 from protos.knarr import stream_pb2 as stream
@@ -86,10 +87,15 @@ class NodeRelay:
     async def _interactive(
         self, method: Callable[[Kubelet], Any], first: Any, rest: AsyncIterator[Any]
     ) -> AsyncGenerator[Any, None]:
-        target = first.start.target
-        pod, kubelet = await self._reach(target.namespace, target.pod)
-        target.container = container_of(pod, target.container)
-        async with aclosing(self._named(pod, method(kubelet)(first, rest))) as messages:
+        async def relay(requests: AsyncIterator[Any]) -> AsyncGenerator[Any, None]:
+            target = first.start.target
+            pod, kubelet = await self._reach(target.namespace, target.pod)
+            target.container = container_of(pod, target.container)
+            async with aclosing(self._named(pod, method(kubelet)(first, requests))) as messages:
+                async for message in messages:
+                    yield message
+
+        async with aclosing(deliver(relay, first, rest)) as messages:
             async for message in messages:
                 yield message
 

@@ -64,6 +64,7 @@ async def _send(link: SpdyLink, opened: set[int], requests: AsyncIterator[Any]) 
             await _send_data(link, STDIN, request.stdin)
         elif kind == "stdin_closed" and STDIN in opened:
             await link.send(link.codec.data(STDIN, b"", fin=True))
+            await link.flush()
         elif kind == "resize" and RESIZE in opened:
             size = {"Width": request.resize.width, "Height": request.resize.height}
             await link.send(link.codec.data(RESIZE, json.dumps(size).encode() + b"\n"))

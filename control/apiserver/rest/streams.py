@@ -2,15 +2,17 @@
 
 import asyncio
 import base64
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing, suppress
 from typing import Any
 
 from aiohttp import web
 
 from control.api import errors
 from control.apiserver.rest.answers import status_json
-from control.apiserver.rest.websocket import ClientMessages, accept
+from control.apiserver.rest.websocket import accept, accept_lossless
+from control.relay import Relay
+from control.tunnel import Answered
 from knarr.streams import status
 from knarr.streams.channels import PROTOCOLS, RESIZE, STDERR, STDIN, STDOUT, V1, WebSocketChannels
 from knarr.streams.sizes import SizeReader
@@ -19,31 +21,27 @@ from protos.knarr import stream_pb2 as stream
 BASE64 = "base64.binary.k8s.io"
 """The protocol of browsers that cannot read binary messages of a log."""
 
-Relay = Callable[[AsyncIterator[Any]], AsyncGenerator[stream.StreamResponse, None]]
-"""Takes the client's messages after the first, yields the container's answers."""
 
-
-async def stream_channels(request: web.Request, message: type[Any], relay: Relay) -> web.WebSocketResponse:
+async def stream_channels(request: web.Request, message: type[Any], relay: Relay) -> web.StreamResponse:
     """Answer ``request`` by connecting the client to ``relay`` until either side ends the stream.
 
     ``message`` is the class of the relay's requests. Raises BadRequest when ``request`` is no WebSocket upgrade.
     """
-    socket = await accept(request, PROTOCOLS)
-    channels = WebSocketChannels(ClientMessages(socket), PROTOCOLS[socket.ws_protocol or V1])
-    gone = asyncio.Event()
-    pump = asyncio.create_task(_pump(channels, relay(_requests(channels, message, gone))), name="channel-output")
-    client = asyncio.create_task(gone.wait(), name="channel-client")
-    try:
-        await asyncio.wait([pump, client], return_when=asyncio.FIRST_COMPLETED)
-        if pump.done() and not socket.closed:
-            await channels.finish(pump.result())
-    except ConnectionResetError:
-        pass  # the client disconnected before the last message arrived
-    finally:
-        pump.cancel()
-        client.cancel()
-        await asyncio.gather(pump, client, return_exceptions=True)
-    return socket
+    async with accept_lossless(request, PROTOCOLS) as socket:
+        channels = WebSocketChannels(socket, PROTOCOLS[socket.protocol or V1])
+        gone = asyncio.Event()
+        pump = asyncio.create_task(_pump(channels, relay(_requests(channels, message, gone))), name="channel-output")
+        client = asyncio.create_task(gone.wait(), name="channel-client")
+        try:
+            await asyncio.wait([pump, client], return_when=asyncio.FIRST_COMPLETED)
+            if pump.done():
+                with suppress(ConnectionError):  # the client disconnected before the last message arrived
+                    await channels.finish(pump.result())
+        finally:
+            pump.cancel()
+            client.cancel()
+            await asyncio.gather(pump, client, return_exceptions=True)
+    return Answered(101)
 
 
 async def stream_log(request: web.Request, chunks: AsyncIterator[stream.LogChunk]) -> web.WebSocketResponse:
@@ -80,7 +78,8 @@ async def _pump(channels: WebSocketChannels, answers: AsyncGenerator[stream.Stre
                 if which == "exit":
                     return exit_status(response.exit)
                 channel = STDOUT if which == "stdout" else STDERR
-                await channels.send(channel, getattr(response, which))
+                with suppress(ConnectionError):  # the client has left, but its input may not have been read yet
+                    await channels.send(channel, getattr(response, which))
     except errors.ApiError as err:
         return status_json(err)
     return status_json(errors.InternalError("the stream ended without an exit code: the node's agent may have gone"))
@@ -96,12 +95,10 @@ def exit_status(ended: stream.Exit) -> dict[str, Any]:
 async def _requests(channels: WebSocketChannels, message: type[Any], gone: asyncio.Event) -> AsyncIterator[Any]:
     """The client's input as ExecRequests or AttachRequests. Sets ``gone`` when the client disconnects."""
     sizes = SizeReader()
-    try:
-        while (received := await channels.receive()) is not None:
-            if received.channel == STDIN:
-                yield message(stdin_closed=True) if received.end else message(stdin=received.data)
-            elif received.channel == RESIZE:
-                for width, height in sizes.feed(received.data):
-                    yield message(resize=stream.TerminalSize(width=width, height=height))
-    finally:
-        gone.set()
+    while (received := await channels.receive()) is not None:
+        if received.channel == STDIN:
+            yield message(stdin_closed=True) if received.end else message(stdin=received.data)
+        elif received.channel == RESIZE:
+            for width, height in sizes.feed(received.data):
+                yield message(resize=stream.TerminalSize(width=width, height=height))
+    gone.set()

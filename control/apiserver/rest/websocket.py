@@ -1,13 +1,21 @@
 """WebSockets of the gateway's clients: the upgrade of a request, and the messages in the form that ``knarr.streams``
 takes."""
 
-from collections.abc import Iterable
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
 
 from aiohttp import WSMsgType, web
 
 from control.api import errors
-from control.tunnel import wants_upgrade
+from control.tunnel import take_over, wants_upgrade
 from knarr.streams import bearer
+from knarr.streams.websocket.connection import WebSocket
+from knarr.streams.websocket.opening import accept_headers
+
+HEARTBEAT_S = 30.0
+INPUT_MESSAGE_BYTES = 32 << 20
+"""The longest message of an exec or attach, as in Kubernetes: some clients send a whole file as one."""
 
 
 def offered(request: web.Request) -> list[str]:
@@ -25,12 +33,41 @@ def token_of(request: web.Request) -> str | None:
 
 async def accept(request: web.Request, protocols: Iterable[str]) -> web.WebSocketResponse:
     """The WebSocket that ``request`` asks for. Raises BadRequest when it asks for none, or only for other protocols."""
-    socket = web.WebSocketResponse(protocols=protocols, heartbeat=30.0, max_msg_size=4 << 20)
-    upgrade = socket.can_prepare(request)
-    if not upgrade.ok or ("Sec-WebSocket-Protocol" in request.headers and upgrade.protocol is None):
-        raise errors.BadRequest("this is a stream: upgrade to a WebSocket with protocol " + " or ".join(protocols))
+    socket = web.WebSocketResponse(protocols=protocols, heartbeat=HEARTBEAT_S, max_msg_size=4 << 20)
+    _negotiate(request, protocols)
     await socket.prepare(request)
     return socket
+
+
+@asynccontextmanager
+async def accept_lossless(request: web.Request, protocols: Iterable[str]) -> AsyncIterator[WebSocket]:
+    """Like :func:`accept`, but the messages of a client stay readable after it has left; aiohttp drops them. The
+    handler returns ``tunnel.Answered`` after the block."""
+    protocol = _negotiate(request, protocols)
+    reader, writer = take_over(request)
+    headers = accept_headers(request.headers["Sec-WebSocket-Key"], protocol)
+    lines = ["HTTP/1.1 101 Switching Protocols", *(f"{name}: {value}" for name, value in headers), "", ""]
+    writer.write("\r\n".join(lines).encode())
+    socket = WebSocket(reader, writer, protocol or "", message_bytes=INPUT_MESSAGE_BYTES)
+    heartbeat = asyncio.create_task(_keep_alive(socket), name="heartbeat")
+    try:
+        yield socket
+    finally:
+        heartbeat.cancel()
+        writer.close()
+
+
+async def _keep_alive(socket: WebSocket) -> None:
+    while True:
+        await asyncio.sleep(HEARTBEAT_S)
+        socket.ping()
+
+
+def _negotiate(request: web.Request, protocols: Iterable[str]) -> str | None:
+    upgrade = web.WebSocketResponse(protocols=protocols).can_prepare(request)
+    if not upgrade.ok or ("Sec-WebSocket-Protocol" in request.headers and upgrade.protocol is None):
+        raise errors.BadRequest("this is a stream: upgrade to a WebSocket with protocol " + " or ".join(protocols))
+    return upgrade.protocol
 
 
 class ClientMessages:

@@ -39,6 +39,7 @@ from control.client.http.resources import resources_in
 from knarr.offload import compute
 from knarr.process import boot_id
 from knarr.release import VERSION
+from knarr.rpc.http2.call import keeps_requests
 from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 from protos.k8s.authentication_v1_pb2 import TokenRequest
 from protos.k8s.autoscaling_v1_pb2 import Scale
@@ -238,6 +239,7 @@ class Cluster(Answers):
         async for chunk in self._relay.log(request):
             yield chunk
 
+    @keeps_requests
     @streaming
     async def Exec(
         self, request_iterator: AsyncIterator[stream.ExecRequest], context: grpc.aio.ServicerContext
@@ -247,9 +249,11 @@ class Cluster(Answers):
         target = first.start.target
         user = self._authorized(context, "create", PODS, target.namespace, target.pod, "exec")
         await self._opening(user, "exec", target, command=list(first.start.command))
-        async for message in self._relay.exec(first, request_iterator):
-            yield message
+        async with aclosing(self._relay.exec(first, request_iterator)) as messages:
+            async for message in messages:
+                yield message
 
+    @keeps_requests
     @streaming
     async def Attach(
         self, request_iterator: AsyncIterator[stream.AttachRequest], context: grpc.aio.ServicerContext
@@ -259,8 +263,9 @@ class Cluster(Answers):
         target = first.start.target
         user = self._authorized(context, "create", PODS, target.namespace, target.pod, "attach")
         await self._opening(user, "attach", target)
-        async for message in self._relay.attach(first, request_iterator):
-            yield message
+        async with aclosing(self._relay.attach(first, request_iterator)) as messages:
+            async for message in messages:
+                yield message
 
     @streaming
     async def PortForward(

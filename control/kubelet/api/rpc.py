@@ -7,6 +7,7 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +23,8 @@ from control.kubelet.kubelet import Kubelet
 from control.kubelet.logs.logformat import Place
 from control.kubelet.node import apiservers
 from control.kubelet.probing.http import Http
-from control.relay import StreamFailed, port_forward, remote_command
+from control.relay import StreamFailed, deliver, port_forward, remote_command
+from knarr.rpc.http2.call import keeps_requests
 from protos.cri import runtime_pb2 as cri
 from protos.knarr import node_pb2, node_pb2_grpc
 from protos.knarr import stream_pb2 as pb
@@ -65,12 +67,14 @@ class NodeService(node_pb2_grpc.NodeServicer):
         except CAUGHT as err:
             await _abort(context, err)
 
+    @keeps_requests
     async def Exec(self, requests: Any, context: grpc.aio.ServicerContext) -> AsyncIterator[pb.StreamResponse]:
         """Run a command in a container."""
         async with aclosing(self._join(requests, context, "Exec", _exec_request)) as messages:
             async for message in messages:
                 yield message
 
+    @keeps_requests
     async def Attach(self, requests: Any, context: grpc.aio.ServicerContext) -> AsyncIterator[pb.StreamResponse]:
         """Attach to a container's first process."""
         async with aclosing(self._join(requests, context, "Attach", _attach_request)) as messages:
@@ -83,15 +87,24 @@ class NodeService(node_pb2_grpc.NodeServicer):
         """Relay input and output of the process that the runtime's ``rpc`` (Exec or Attach) opens."""
         await self._authorise(context)
         try:
-            start = (await _first(requests)).start
-            worker = worker_of(self.kubelet, start.target.namespace, start.target.pod)
-            container = targets.running(worker, start.target.container)
-            answer = await self.runtime.call(rpc, request_of(start, container.id))
-            async with aclosing(remote_command(self.http, answer.url, requests, start.stdin)) as messages:
+            first = await _first(requests)
+            target = first.start.target
+            container = targets.running(worker_of(self.kubelet, target.namespace, target.pod), target.container)
+            relay = partial(self._relay, rpc, request_of(first.start, container.id))
+            async with aclosing(deliver(relay, first, requests)) as messages:
                 async for message in messages:
                     yield message
         except CAUGHT as err:
             await _abort(context, err)
+
+    async def _relay(
+        self, rpc: str, request: Any, inputs: AsyncIterator[Any]
+    ) -> AsyncGenerator[pb.StreamResponse, None]:
+        url = (await self.runtime.call(rpc, request)).url
+        # No heartbeat: the runtime does not see a ping behind input that the process has not read yet.
+        async with aclosing(remote_command(self.http, url, inputs, request.stdin, heartbeat_s=None)) as messages:
+            async for message in messages:
+                yield message
 
     async def PortForward(
         self, requests: Any, context: grpc.aio.ServicerContext

@@ -13,6 +13,7 @@ from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import BadRequest
 from cri_runtime.engine.filters import Filters
 from cri_runtime.engine.shapes import conform
+from knarr.streams.transport import LosslessProtocol
 
 NEWEST, OLDEST = "1.51", "1.24"
 """The versions of the API that the engine speaks. Newer clients negotiate down."""
@@ -110,7 +111,7 @@ class Hijacked(web.StreamResponse):
         """Send nothing."""
 
 
-class _Taken(asyncio.StreamReaderProtocol):
+class _Taken(LosslessProtocol):
     """Reads a connection in the place of aiohttp, which still has to learn of its end."""
 
     def __init__(self, reader: asyncio.StreamReader, before: asyncio.BaseProtocol) -> None:

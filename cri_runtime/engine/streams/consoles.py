@@ -14,6 +14,7 @@ from cri_runtime.engine.errors import FAILURES
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.streams.links import AT_ONCE, linked
 from cri_runtime.engine.streams.taps import Client, Tap, first, pass_input
+from knarr.streams.transport import in_background
 from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
@@ -60,6 +61,7 @@ class Console:
 
     def close(self) -> None:
         """End the output of all clients."""
+        self.ended.set()
         self._unwanted.set()
         for tap in self._taps:
             tap.end()
@@ -86,9 +88,18 @@ class Console:
     async def take_input(self, client: Client, keys: bytes) -> bool:
         """Pass a client's input on, from the container's start to the input's end; whether it had the detach keys.
 
-        With StdinOnce the runtime closes the container's input when this connection ends.
+        The input is delivered even if the caller is cancelled because the client has left. With StdinOnce the runtime
+        closes the container's input when this connection ends.
         """
-        await self._running.wait()
+        is_detached = await asyncio.shield(in_background(self._deliver_input(client, keys)))
+        if is_detached is None:  # the container has ended, and its output may still be on the way
+            return await asyncio.Future[bool]()
+        return is_detached
+
+    async def _deliver_input(self, client: Client, keys: bytes) -> bool | None:
+        await first(self._running.wait(), self.ended.wait())
+        if self.ended.is_set():
+            return None
         request = cri.AttachRequest(container_id=self._cri_id, stdin=True, tty=self._tty)
         try:
             async with linked((await self._runtime.cri.Attach(request)).url) as link:
@@ -96,8 +107,8 @@ class Console:
                 await link.close_input()
                 await link.finish()
                 return is_detached
-        except FAILURES:  # the container has ended, and its output may still be on the way
-            return await asyncio.Future[bool]()
+        except FAILURES:
+            return None
 
     async def resize(self, width: int, height: int) -> None:
         """Set the size of the running container's terminal, if it has one. Raises CallFailed, EngineError."""

@@ -16,6 +16,7 @@ from cri_runtime.engine.shapes import Words, conform
 from cri_runtime.engine.streams.links import AT_ONCE, Link, linked
 from cri_runtime.engine.streams.taps import Client, Tap, first, parse_keys, pass_input
 from knarr.streams.channels import STDERR, STDOUT
+from knarr.streams.transport import in_background
 from protos.cri import runtime_pb2 as cri
 
 CONFIG = {
@@ -159,23 +160,19 @@ class Execs:
 
     async def serve(self, command: Exec, tap: Tap, client: Client) -> None:
         """Join a client to a started command, until one of them ends or the client detaches. As in Docker, the reason
-        why a command cannot run is its output. Raises ConnectionError."""
+        why a command cannot run is its output. The client's input is delivered even if the client leaves first. Raises
+        ConnectionError."""
+        delivery = in_background(_deliver_input(command, client))
         try:
-            await first(tap.pour(client), self._listen(command, client))
+            await first(tap.pour(client), self._listen(command, client, delivery))
         finally:
             tap.end()  # the command may read no input until its output is taken
-            if command.link is not None:
-                await command.link.close_input()
         if command.failure:
             await client.write(STDERR if STDERR in command.streams else STDOUT, f"{command.failure}\r\n".encode())
 
-    async def _listen(self, command: Exec, client: Client) -> None:
-        await command.begun.wait()
-        config = command.config
-        if (link := command.link) is not None and config["AttachStdin"]:
-            if await pass_input(client, link, parse_keys(config["DetachKeys"]) if config["Tty"] else b""):
-                return self.publish(command, "exec_detach")
-            await link.close_input()
+    async def _listen(self, command: Exec, client: Client, delivery: asyncio.Task[bool]) -> None:
+        if await asyncio.shield(delivery):
+            return self.publish(command, "exec_detach")
         return await client.gone()
 
     async def _run(self, command: Exec, tap: Tap | None, stays: bool) -> None:
@@ -212,6 +209,17 @@ class Execs:
                 if tap is not None:
                     await tap.put(stream, data)
             return link.exit_code()
+
+
+async def _deliver_input(command: Exec, client: Client) -> bool:
+    """Pass a client's input to a command, and then close its stdin. Returns whether the client has detached."""
+    await command.begun.wait()
+    config, link = command.config, command.link
+    if link is None or not config["AttachStdin"]:
+        return False
+    has_detached = await pass_input(client, link, parse_keys(config["DetachKeys"]) if config["Tty"] else b"")
+    await link.close_input()
+    return has_detached
 
 
 def require_running(container: Container) -> None:

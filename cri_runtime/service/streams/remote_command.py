@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from cri_runtime.service.streams.descriptors import read_some, write_all
-from cri_runtime.session import Session
+from cri_runtime.session import Session, discard
 from knarr.streams import status
 from knarr.streams.channels import RESIZE, STDERR, STDIN, STDOUT, Input
 from knarr.streams.sizes import SizeReader
@@ -42,10 +42,15 @@ class Output:
     reading: bool = False  # waiting for the process, not for the client
 
     async def copy(self, channels: Channels) -> None:
-        """Copy until the output's end."""
+        """Copy until the output's end. Once the client has left, discard it: the process may have input to read yet."""
         while data := await self._read():
-            await channels.send(self.channel, data)
+            try:
+                await channels.send(self.channel, data)
+            except ConnectionError:
+                self.reading = True
+                return await discard(self.fd)
             self.moved += len(data)
+        return None
 
     async def _read(self) -> bytes:
         self.reading = True
@@ -56,7 +61,8 @@ class Output:
 
 
 async def serve_session(session: Session, channels: Channels) -> None:
-    """Relay ``session`` until its process ends, then send the exit code, or until the client disconnects.
+    """Relay ``session`` until its process ends, then send the exit code, or until the client has disconnected
+    and the process has got all of its input.
 
     Closes the session. Raises ConnectionError if the connection to the client is lost.
     """
@@ -121,7 +127,7 @@ async def _give_output(session: Session, channels: Channels) -> int:
 
 
 async def _wait_and_watch(session: Session, copies: set[asyncio.Task[None]]) -> int:
-    """Wait for the exit code. Raises the error of a copy that fails meanwhile, because the client is gone."""
+    """Wait for the exit code. Raises the error of a copy that fails meanwhile."""
     waiting = asyncio.create_task(session.wait(), name="stream-wait")
     pending = {waiting, *copies}
     try:

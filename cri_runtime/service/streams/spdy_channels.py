@@ -3,6 +3,7 @@
 import asyncio
 from collections import deque
 from collections.abc import Mapping
+from contextlib import suppress
 
 from knarr.streams import status
 from knarr.streams.channels import ERROR, RESIZE, STDERR, STDIN, STDOUT, Input
@@ -38,7 +39,8 @@ async def accept_channels(link: SpdyLink, expected: set[int], version: int) -> "
                 await link.send(link.codec.reset(event.stream, REFUSED_STREAM))
                 continue
             streams[channel] = event.stream
-            await link.send(link.codec.reply(event.stream))
+            with suppress(ConnectionError):  # the client may have sent its input and left
+                await link.send(link.codec.reply(event.stream))
             if event.fin:
                 early.append(Data(event.stream, b"", fin=True))
     return SpdyChannels(link, streams, version, early)

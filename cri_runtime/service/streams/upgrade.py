@@ -3,6 +3,7 @@ port-forward."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -124,7 +125,8 @@ class Connection:
                 return None
             protocol = channels.PROTOCOLS.get(chosen or "", ChannelProtocol(1))
             opened = WebSocketChannels(self._upgrade_to_websocket(chosen), protocol)
-            await opened.greet()
+            with suppress(ConnectionError):  # the client may have sent its input and left
+                await opened.greet()
             return opened
         chosen = self._upgrade_to_spdy(list(SPDY_PROTOCOLS))
         if chosen is None:

@@ -58,6 +58,16 @@ def prompt(attempt: Callable[[Any, Any, bytes, "UnaryCall"], bool]) -> Callable[
     return mark
 
 
+def keeps_requests(method: F) -> F:
+    """Mark a bidirectional handler that needs the requests which arrived before the call ended.
+
+    They stay readable, and then the requests end. If the client cancels, the handler gets one more turn to pass the
+    iterator to another task before it is cancelled.
+    """
+    method.keeps_requests = True  # type: ignore[attr-defined]
+    return method
+
+
 class Call(Stream, ABC):
     """One call, which is one stream of the connection. Subclasses run the handler."""
 
@@ -288,6 +298,7 @@ class StreamCall(Call):
         super().__init__(connection, id, head, handler)
         self._inbox: deque[bytes] = deque()
         self._wanted: asyncio.Future[None] | None = None
+        self._keeps_requests = getattr(handler.stream_stream, "keeps_requests", False)
         if handler.stream_stream is not None:
             self.run(_stream_out, self, handler.stream_stream, self)
         else:
@@ -322,9 +333,10 @@ class StreamCall(Call):
             self._wanted = self.connection.loop.create_future()
             await self._wanted
         message = self._inbox.popleft()
-        self.connection.hold(-len(message))
-        if self.received >= _STREAM_CREDIT_BYTES and not self.has_ended and not self._inbox:
-            self.connection.sender.credit(self)
+        if not self.done:
+            self.connection.hold(-len(message))
+            if self.received >= _STREAM_CREDIT_BYTES and not self.has_ended and not self._inbox:
+                self.connection.sender.credit(self)
         try:
             return self.handler.request_deserializer(message)
         except Exception as err:  # protobuf's DecodeError
@@ -333,7 +345,17 @@ class StreamCall(Call):
     def _stop(self, code: int) -> None:
         super()._stop(code)
         self.connection.hold(-sum(map(len, self._inbox)))
-        self._inbox.clear()
+        if self._keeps_requests:
+            self._notify()
+        else:
+            self._inbox.clear()
+
+    def cancel_handler(self) -> None:
+        """See Call."""
+        if self._keeps_requests:
+            self.connection.loop.call_soon(super().cancel_handler)
+        else:
+            super().cancel_handler()
 
 
 async def _stream_out(call: Call, behaviour: Any, request: Any) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import deque
+from contextlib import suppress
 from typing import Protocol
 
 from knarr.streams.channels import Messages
@@ -18,6 +19,9 @@ class ByteStream(Protocol):
 
     async def write(self, data: bytes) -> None:
         """Send ``data`` in one piece, waiting while the peer is slow. Raises ConnectionError."""
+
+    async def flush(self) -> None:
+        """Wait until closing the connection cannot lose what was sent."""
 
 
 class MessageStream:
@@ -36,6 +40,9 @@ class MessageStream:
     async def write(self, data: bytes) -> None:
         """Send ``data`` as one message."""
         await self._websocket.send(data)
+
+    async def flush(self) -> None:
+        """Do nothing: a WebSocket is closed with a handshake."""
 
 
 class SpdyLink:
@@ -59,11 +66,16 @@ class SpdyLink:
             event = self._events.popleft()
             if not isinstance(event, Pinged):
                 return event
-            await self.send(self.codec.ping(event.number))
+            with suppress(ConnectionError):  # a peer that has left may have sent more
+                await self.send(self.codec.ping(event.number))
 
     async def send(self, frames: bytes) -> None:
         """Send whole frames, waiting while the peer is slow."""
         await self._stream.write(frames)
+
+    async def flush(self) -> None:
+        """Wait until closing the connection cannot lose what was sent."""
+        await self._stream.flush()
 
     async def finish(self) -> None:
         """Send GOAWAY, and wait a little for the peer to close: closing first could discard data in transit."""

@@ -6,7 +6,9 @@ and 7.
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 
+from knarr.streams.transport import is_writable, send
 from knarr.streams.websocket.frames import (
     BINARY,
     CLOSE,
@@ -22,7 +24,8 @@ from knarr.streams.websocket.frames import (
 )
 
 MESSAGE_BYTES = 1 << 20
-"""The longest message that a server accepts; clients send 32 KiB. A client accepts any: it has chosen its server."""
+"""The longest message that a server accepts by default; most clients send 32 KiB. A client accepts any: it has chosen
+its server."""
 CLOSE_TIMEOUT_S = 5.0
 
 NORMAL, PROTOCOL_ERROR, TOO_BIG = 1000, 1002, 1009
@@ -53,12 +56,14 @@ class WebSocket:
         protocol: str = "",
         touch: Callable[[], None] = lambda: None,
         is_client: bool = False,
+        message_bytes: int = MESSAGE_BYTES,
     ) -> None:
         self.protocol = protocol
         self._reader, self._writer = reader, writer
         self._touch = touch
-        self._is_client = is_client
+        self._is_client, self._message_bytes = is_client, message_bytes
         self._closing = False
+        self._header, self._parts = b"", bytearray()  # kept here, so that a cancelled receive loses nothing
 
     async def receive(self) -> bytes | None:
         """The next message; None once the peer has closed or the connection is lost.
@@ -98,42 +103,52 @@ class WebSocket:
         """Send a close frame, unless one was sent before. Does not wait: the peer may read no more."""
         if not self._closing:
             self._closing = True
-            self._writer.write(encode_frame(CLOSE, code.to_bytes(2), masked=self._is_client))
+            self._send_control(CLOSE, code.to_bytes(2))
+
+    def ping(self) -> None:
+        """Send a ping, which keeps an idle connection open and lets TCP detect a dead peer. Does not wait."""
+        self._send_control(PING, b"")
+
+    def _send_control(self, opcode: int, payload: bytes) -> None:
+        if is_writable(self._writer):
+            self._writer.write(encode_frame(opcode, payload, masked=self._is_client))
 
     async def _send_frame(self, opcode: int, payload: bytes) -> None:
         try:
-            self._writer.write(encode_frame(opcode, payload, masked=self._is_client))
-            await self._writer.drain()
+            await send(self._writer, encode_frame(opcode, payload, masked=self._is_client))
         except ConnectionError as err:
             raise Broken(str(err)) from err
         self._touch()
 
     async def _next_message(self) -> bytes | None:
-        parts = bytearray()
         while True:
-            opcode, final, payload = await self._frame(len(parts))
+            opcode, final, payload = await self._frame(len(self._parts))
             self._touch()
             if opcode == CLOSE:
                 self.send_close()
                 return None
             if opcode == PING:
-                await self._send_frame(PONG, payload)
+                with suppress(Broken):  # a peer that has left may have sent more
+                    await self._send_frame(PONG, payload)
             elif opcode in (TEXT, BINARY, CONTINUATION):
-                parts += payload
+                self._parts += payload
                 if final:
-                    return bytes(parts)
+                    message, self._parts = bytes(self._parts), bytearray()
+                    return message
 
     async def _frame(self, received: int) -> tuple[int, bool, bytes]:
         """The next frame: opcode, whether it ends its message, and payload. ``received``: the message's size so far."""
-        first, second = await self._reader.readexactly(2)
+        self._header = self._header or await self._reader.readexactly(2)
+        first, second = self._header[:2]
         if first & RESERVED or bool(second & MASKED) == self._is_client:
             raise ProtocolViolation(PROTOCOL_ERROR, "reserved bits are set, or the mask is wrong for this direction")
         size = second & 0x7F
         if size >= 126:
-            size = int.from_bytes(await self._reader.readexactly(2 if size == 126 else 8))
-        if received + size > MESSAGE_BYTES and not self._is_client:
-            raise ProtocolViolation(TOO_BIG, f"a message of more than {MESSAGE_BYTES} bytes")
-        if self._is_client:
-            return first & 0xF, bool(first & FIN), await self._reader.readexactly(size)
-        key = await self._reader.readexactly(4)
-        return first & 0xF, bool(first & FIN), mask(await self._reader.readexactly(size), key)
+            if len(self._header) == 2:
+                self._header += await self._reader.readexactly(2 if size == 126 else 8)
+            size = int.from_bytes(self._header[2:])
+        if received + size > self._message_bytes and not self._is_client:
+            raise ProtocolViolation(TOO_BIG, f"a message of more than {self._message_bytes} bytes")
+        body = await self._reader.readexactly(size if self._is_client else 4 + size)
+        self._header = b""
+        return first & 0xF, bool(first & FIN), body if self._is_client else mask(body[4:], body[:4])

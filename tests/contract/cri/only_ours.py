@@ -43,7 +43,6 @@ ONLY_OURS: dict[str, tuple[str, ...]] = {
     "containerd lets users do that since 2.0": ("test_users_may_open_low_ports_and_ping",),
     "its WebSocket has no half-close, and it lets nobody hear what was said before they were attached": (
         "test_the_end_of_the_input_reaches_the_container",
-        "test_a_client_that_leaves_takes_its_command_along",
         "test_the_client_with_the_only_input_gets_the_earlier_output",
         "test_a_client_that_attaches_before_the_start_gets_every_byte",
         "test_a_client_that_attaches_before_the_start_of_a_terminal_sees_its_first_words",

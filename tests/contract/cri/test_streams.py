@@ -140,16 +140,18 @@ def test_exec_with_a_terminal(runtime: Any, sandbox: Any) -> None:
     assert answer["details"]["causes"][0]["message"] == "6"
 
 
-def test_a_client_that_leaves_takes_its_command_along(runtime: Any, sandbox: Any) -> None:
+@pytest.mark.parametrize("tty", [False, True])
+def test_a_command_outlives_its_client(runtime: Any, sandbox: Any, tty: bool) -> None:
     container = runtime.run(sandbox)
-    request = cri.ExecRequest(container_id=container, cmd=["sh", "-c", "echo up; sleep 34567"], stdout=True)
+    command = ["sh", "-c", "echo up; until test -e /left; do sleep 0.05; done; touch /finished"]
+    request = cri.ExecRequest(container_id=container, cmd=command, stdin=True, stdout=True, tty=tty)
 
     async def script(client: Client) -> None:
-        await client.until(1, b"up\n")
+        await client.until(1, b"up")
 
     talk(runtime.cri.Exec(request).url, script)
-    left = "ps ax -o args | grep 34567 | grep -v grep || true"
-    runtime.wait_for(lambda: runtime.sh(container, left) == "", "end of the command")
+    runtime.sh(container, "touch /left")
+    runtime.wait_for(lambda: runtime.sh(container, "ls /").count("finished"), "the command's end")
 
 
 def test_attach_sees_what_comes_and_feeds_stdin_once(runtime: Any, sandbox: Any) -> None:

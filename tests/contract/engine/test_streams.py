@@ -5,6 +5,7 @@ import os
 import socket
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -161,6 +162,28 @@ def test_an_exec_has_its_streams_settings_and_exit_code(client: docker.DockerCli
         container.exec_run("grep CapEff /proc/self/status", privileged=p).output for p in (False, True)
     )
     assert [int(line.split()[1], 16) >> 21 & 1 for line in (plain, privileged)] == [0, 1]
+
+
+@pytest.mark.parametrize("way", ["exec", "attach"])
+def test_the_input_of_a_client_that_has_left_is_delivered(
+    client: docker.DockerClient, eventually: Eventually, way: str
+) -> None:
+    script = "echo unread; until test -e /left; do sleep 0.05; done; head -c 900000 /dev/zero && wc -c >/size"
+    if way == "exec":
+        container = run(client)
+        connection = container.exec_run(["sh", "-c", script], stdin=True, socket=True).output
+    else:
+        container = create(client, f"{script}; exec sleep 600", stdin_open=True)
+        connection = attach(container, stdin=1)
+        container.start()
+    size = 0
+    connection._sock.settimeout(0.5)
+    with suppress(TimeoutError):
+        while True:  # until all buffers on the way are full
+            size += connection._sock.send(bytes(65536))
+    connection._sock.shutdown(socket.SHUT_RDWR)
+    container.exec_run("touch /left")
+    assert eventually(lambda: container.exec_run("cat /size", stderr=False).output) == b"%d\n" % size
 
 
 def test_output_waits_until_the_client_has_read_the_head(

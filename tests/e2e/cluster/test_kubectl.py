@@ -1,5 +1,6 @@
 """ctl beside the real kubectl on one cluster: the same words print the same text."""
 
+import asyncio
 import base64
 import json
 import os
@@ -8,16 +9,23 @@ import shutil
 import subprocess
 import sys
 import time
+import urllib.parse
 import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
+
+from knarr.streams.spdy import opening as spdy
+from knarr.streams.websocket import opening as websocket
+from protos.k8s import core_v1_pb2
+from protos.knarr import stream_pb2
 
 KUBECTL = shutil.which("kubectl", path=f"{Path(sys.executable).parent}:{os.environ.get('PATH', '')}")
 pytestmark = pytest.mark.skipif(KUBECTL is None, reason="kubectl is not installed")
@@ -341,6 +349,61 @@ def test_old_versions_of_kubectl_exec_over_spdy(populated: Any, monkeypatch: pyt
     words = ["exec", "-i", "rc/web", "--", "python3", "-c", "print(len(input())); raise SystemExit(3)"]
     done = subprocess.run([str(KUBECTL), *words], input="x" * 100_000, capture_output=True, text=True, timeout=60)
     assert (done.stdout, done.returncode) == ("100000\n", 3)
+
+
+async def send_and_leave(cluster: Any, transport: str, pod: str, command: list[str], data: bytes) -> None:
+    """Start a command, send its input, and disconnect without closing stdin or reading the output."""
+    if transport == "grpc":
+        target = stream_pb2.ContainerRef(namespace="default", pod=pod)
+        start = stream_pb2.ExecStart(target=target, command=command, stdin=True, stdout=True)
+        async with cluster.client() as client:
+            call = client.exec()
+            await call.write(stream_pb2.ExecRequest(start=start))
+            await call.write(stream_pb2.ExecRequest(stdin=data))
+            await client.get(core_v1_pb2.Pod, pod, "default")  # by then the client has sent what it had buffered
+            call.cancel()
+        return
+    server = yaml.safe_load(cluster.layout.kubeconfig.read_text())["clusters"][0]["cluster"]["server"]
+    query = urllib.parse.urlencode({"command": command, "stdin": "true", "stdout": "true"}, doseq=True)
+    url = f"{server}/api/v1/namespaces/default/pods/{pod}/exec?{query}"
+    tls = cluster.layout.admin_tls().client_context(["http/1.1"])
+    if transport == "websocket":
+        async with websocket.connect(url, ["v4.channel.k8s.io"], tls) as socket:
+            await socket.send(b"\0" + data)
+            await socket.close()
+        return
+    async with spdy.connect(url, ["v4.channel.k8s.io"], tls) as link:
+        for number, name in ((1, "error"), (3, "stdin"), (5, "stdout")):
+            await link.send(link.codec.open(number, {"streamtype": name}))
+            await link.next_event()
+        for offset in range(0, len(data), 32768):
+            await link.send(link.codec.data(3, data[offset : offset + 32768]))
+        await link.flush()
+
+
+@pytest.mark.parametrize("transport", ["websocket", "spdy", "grpc"])
+def test_exec_delivers_the_input_of_a_client_that_has_left(
+    populated: Any, transport: str, eventually: Callable[..., Any]
+) -> None:
+    """The commands write more than a pipe holds, and only then read their input."""
+    pod = populated.ctl("get", "pods", "-l", "run=web", "-o", "name").split()[0].removeprefix("pod/")
+    sizes, directory = [1, 300_000, 1_500_000], f"/dev/shm/{transport}"
+    script = f"""import os, sys, time
+while not os.path.exists("{directory}"): time.sleep(0.05)
+for _ in range(30): print("x" * 10_000, flush=True); time.sleep(0.005)
+open(f"{directory}/{{len(sys.stdin.buffer.read())}}", "w")"""
+
+    async def send_all() -> None:
+        command = ["python3", "-c", script]
+        await asyncio.gather(*(send_and_leave(populated, transport, pod, command, bytes(size)) for size in sizes))
+
+    def received() -> list[int] | None:
+        program = f"import os; os.makedirs('{directory}', exist_ok=True); print(*os.listdir('{directory}'))"
+        names = populated.ctl("exec", pod, "--", "python3", "-c", program).split()
+        return sorted(map(int, names)) if len(names) == len(sizes) else None
+
+    asyncio.run(send_all())
+    assert eventually(received, "the end of the commands") == sizes
 
 
 def test_the_pages_of_a_kubelet_are_behind_the_api(populated: Any, kubectl: Callable[..., Any]) -> None:
