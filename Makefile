@@ -91,7 +91,8 @@ test-upgrade: $(VENV)/tests judges
 # about fifteen minutes; GUEST_TESTS=tests/contract/cri/test_security.py runs less.
 GUEST_TESTS ?= tests/unit/cri_runtime/cgroups tests/unit/cri_runtime/linux tests/unit/cri_runtime/pod \
 	tests/unit/cri_runtime/shim tests/unit/cri_runtime/network tests/unit/knarr/test_mount.py \
-	tests/unit/knarr/test_paths.py tests/unit/knarr/test_trees.py tests/contract/cri
+	tests/unit/knarr/test_paths.py tests/unit/knarr/test_trees.py tests/contract/cri \
+	tests/contract/engine/test_cgroups.py tests/contract/engine/test_isolation.py
 # An emulated processor would compile all modules for minutes.
 COMPILE = $(BIN)/python -m compileall -q $(ROOMS)
 test-guest: $(VENV)/tests judges
@@ -102,6 +103,7 @@ test-guest: $(VENV)/tests judges
 test-machine: $(VENV)/tests judges
 	@$(COMPILE)
 	KNARR_TEST_MACHINE=1 $(BIN)/python -m pytest -v tests/guest/test_machine.py
+	$(BIN)/python -m tests.guest --systemd -- $(BIN)/python -m pytest --timeout 1800 tests/contract/engine/test_cgroups.py -k in_a_container
 
 # The guest of test-guest joins a cluster whose first machine has this one's kernel. Then machines in such a guest encrypt
 # their traffic, since its kernel has WireGuard. Emulated, so slow.
