@@ -136,6 +136,7 @@ async def serve(config: Config) -> None:
             )
         log.info("serving", extra={"listen": config.listen, "cgroups": world.cgroups.version})
         stack.callback(world.events.close)  # else the server would wait for the streams of events
+        stack.push_async_callback(images.workloads.aclose)  # and for the kubelet's stream of prunes
         stack.callback(world.tasks.create_task(aftercare.serve(), name="aftercare").cancel)
         if isinstance(world.cgroups, Watched):
             world.tasks.create_task(world.cgroups.watch(), name="memory")

@@ -164,6 +164,14 @@ class Client(Objects, Subresources, Insight):
         """The server's version."""
         return await self._call(self._stub.Version, pb.VersionRequest())
 
+    async def workload_images(self, known: Sequence[str] | None = None) -> list[str]:
+        """The images that workloads name, sorted. With ``known``, wait up to 20 seconds for them to differ from it.
+
+        Only knarr's gRPC API offers this.
+        """
+        request = pb.WorkloadImagesRequest(wait=known is not None, known=known)
+        return list((await self._call(self._stub.WorkloadImages, request)).images)
+
     async def open_page(self, owner: int | None = None) -> pb.OpenPageResponse:
         """Let one browser sign in to the cluster's page. ``owner`` is the Linux user who runs it; None for any.
 

@@ -18,7 +18,7 @@ from protos.knarr.stream_pb2 import LogRequest
 
 READS = frozenset(
     {"Get", "List", "Tables", "Documents", "Describe", "Resources", "Definitions", "ReadElsewhere", "Version"}
-    | {"Moment", "History", "Changes", "Why", "Tree", "Trace"}
+    | {"Moment", "History", "Changes", "Why", "Tree", "Trace", "WorkloadImages"}
 )
 STREAMS = frozenset({"Exec", "Attach", "PortForward", "WatchTables"})
 """Streams that end with their server."""

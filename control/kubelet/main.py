@@ -25,6 +25,7 @@ from control.kubelet.cri.neighbours import Neighbours
 from control.kubelet.cri.podnetwork import PodNetwork, uses_systemd
 from control.kubelet.cri.pullrecords import PullRecords
 from control.kubelet.cri.runtime import Runtime, RuntimeFailed
+from control.kubelet.cri.workload_images import WorkloadImages
 from control.kubelet.csi.mounter import Mounter
 from control.kubelet.csi.plugins import Plugins
 from control.kubelet.decisions.config import DNS, Node, parse_resolv_conf
@@ -140,6 +141,7 @@ async def serve(args: argparse.Namespace) -> None:
                     tasks.create_task(run_rotation(shared.client, args.node_name, own), name="rotation")
                 if args.apiservers_file:
                     tasks.create_task(follow(shared.client, args.apiservers_file), name="apiservers")
+                tasks.create_task(WorkloadImages(shared.client, shared.runtime).run(), name="workload-images")
                 tasks.create_task(kubelet.run(service_informer), name="kubelet")
 
 

@@ -31,6 +31,7 @@ class WorkloadImages:
         self._names: list[str] = []
         self._asked = self._reported = self._kubelets = 0
         self._changed = asyncio.Condition()
+        self._is_closed = False
         try:
             self._names = list(json.loads(self._path.read_bytes())["names"])
         except FileNotFoundError:
@@ -69,6 +70,12 @@ class WorkloadImages:
                 except OSError as err:  # the kubelet must stay connected: on a full disk, a prune is likely to follow
                     log.warning("cannot store the images of workloads", extra={"cause": str(err)})
 
+    async def aclose(self) -> None:
+        """End the iterations over :meth:`prunes`."""
+        async with self._changed:
+            self._is_closed = True
+            self._changed.notify_all()
+
     async def prunes(self) -> AsyncGenerator[int, None]:
         """Yield the number of each prune that waits for a :meth:`report`. The caller counts as a connected kubelet."""
         seen = self._asked
@@ -76,8 +83,10 @@ class WorkloadImages:
         try:
             while True:
                 async with self._changed:
-                    while self._asked == seen:
+                    while self._asked == seen and not self._is_closed:
                         await self._changed.wait()
+                    if self._is_closed:
+                        return
                     seen = self._asked
                 yield seen
         finally:

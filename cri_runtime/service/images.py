@@ -33,6 +33,7 @@ class ImageSubsystem:
     puller: Puller
     pusher: Pusher
     builder: Builder
+    workloads: WorkloadImages
 
 
 @asynccontextmanager
@@ -45,7 +46,8 @@ async def open_images(root: Path, registries: Path | None = None) -> AsyncIterat
     store = await asyncio.to_thread(ImageStore, root)
     async with Session() as session:
         puller = Puller(store, hosts, session)
-        yield ImageSubsystem(store, puller, Pusher(store, hosts, session), Builder(store, puller.pull, session))
+        builder = Builder(store, puller.pull, session)
+        yield ImageSubsystem(store, puller, Pusher(store, hosts, session), builder, WorkloadImages(store))
 
 
 def add_image_services(
@@ -55,9 +57,8 @@ def add_image_services(
 
     ``streaming`` serves shells in failed builds.
     """
-    workloads = WorkloadImages(subsystem.store)
-    own = Images(subsystem.store, subsystem.puller, subsystem.pusher, subsystem.builder, streaming, workloads)
+    own = Images(subsystem.store, subsystem.puller, subsystem.pusher, subsystem.builder, streaming, subsystem.workloads)
     runtime_pb2_grpc.add_ImageServiceServicer_to_server(
-        ImageService(subsystem.store, subsystem.puller, subsystem.builder.cache, workloads), server
+        ImageService(subsystem.store, subsystem.puller, subsystem.builder.cache, subsystem.workloads), server
     )
     images_pb2_grpc.add_ImagesServicer_to_server(own, server)

@@ -58,7 +58,9 @@ async def rm(images: "ImagesStub", names: tuple[str, ...], force: bool, no_prune
 @cli.option("-f", "--force", is_flag=True, help="Do not ask for confirmation.")
 async def prune(images: "ImagesStub", every: bool, filters: tuple[str, ...], force: bool) -> None:
     """Remove nameless images and the build cache; with a filter only images."""
-    what = "images that no container uses" if every else "images without a name, and the build cache"
+    what = (
+        "images that no container uses and no workload names" if every else "images without a name, and the build cache"
+    )
     if not force:
         import click
 

@@ -28,6 +28,7 @@ from control.apiserver.nodes.relay import NodeRelay
 from control.apiserver.objects import accounts, pods
 from control.apiserver.objects.reading import Event, Listing, select
 from control.apiserver.objects.registry import DeleteOptions, Registry
+from control.apiserver.objects.workload_images import wait_for_change, workload_images
 from control.apiserver.rpc import tables
 from control.apiserver.rpc.answers import Answers
 from control.apiserver.rpc.handling import answering, streaming
@@ -364,6 +365,20 @@ class Cluster(Answers):
             raise errors.NotImplementedYet("this apiserver serves no page: give it --ui-listen")
         address, secret = await self._page.invite(user, request.owner if request.HasField("owner") else None)
         return pb.OpenPageResponse(address=address, secret=secret, machine=gethostname(), boot_id=boot_id())
+
+    @answering
+    async def WorkloadImages(
+        self, request: pb.WorkloadImagesRequest, context: grpc.aio.ServicerContext
+    ) -> pb.WorkloadImagesResponse:
+        """List the images that workloads name."""
+        feed = self._registry.feed
+        if not self._caller(context).node:
+            self._authorized(context, "watch", PODS, "")
+        if request.wait:
+            await wait_for_change(feed, request.known)
+        else:
+            await self._registry.has_caught_up(feed.revision)
+        return pb.WorkloadImagesResponse(images=sorted(workload_images(feed)))
 
     def _caller(self, context: grpc.aio.ServicerContext) -> User:
         """The caller, or the user whom they impersonate. Raises Unauthorized, Forbidden."""

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import tempfile
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable
 from dataclasses import dataclass
 from typing import Any
 
@@ -110,6 +110,24 @@ class Runtime:
             await self._own.Load(chunks)
         except grpc.aio.AioRpcError as err:
             raise _failed("Load", err) from err
+
+    async def keep_images(self, images: Iterable[str], prune: int) -> None:
+        """Protect exactly these images from pruning. Only our own runtime offers this, and :meth:`prunes`."""
+        try:
+            await self._own.Keep(images_pb2.KeepRequest(images=images, prune=prune), timeout=CALL_TIMEOUT_S)
+        except grpc.aio.AioRpcError as err:
+            raise _failed("Keep", err) from err
+
+    async def prunes(self) -> AsyncGenerator[int, None]:
+        """The number of each prune that waits for :meth:`keep_images`."""
+        stream = self._own.WatchPrunes(images_pb2.WatchPrunesRequest())
+        try:
+            async for prune in stream:
+                yield prune.number
+        except grpc.aio.AioRpcError as err:
+            raise _failed("WatchPrunes", err) from err
+        finally:
+            stream.cancel()
 
     async def _import(self, chunks: AsyncIterator[images_pb2.Chunk]) -> None:
         with tempfile.TemporaryFile() as archive:

@@ -96,6 +96,26 @@ def test_objects_images_containers_and_volumes_are_there_again_after_down_and_up
     cluster.ctl("delete", "pod", "finished")
 
 
+def test_pruning_keeps_the_images_of_workloads_also_without_the_kubelet(cluster: Any, tmp_path: Path) -> None:
+    def pruned() -> set[str]:
+        cluster.ctl("image", "prune", "--all", "--force", "--filter", "label=pruned")
+        return names - set(cluster.ctl("image", "ls", "--format", "{{.Repository}}").split())
+
+    names = {"nightly", "weekly", "unused"}
+    for name in names:
+        (tmp_path / "Dockerfile").write_text(f"FROM python:host\nLABEL pruned={name}\n")
+        cluster.ctl("image", "build", "--tag", name, str(tmp_path))
+    for name in ("nightly", "weekly"):
+        cluster.ctl("create", "cronjob", name, f"--image={name}", "--schedule=0 0 30 2 *")
+    assert pruned() == {"unused"}
+    cluster.ctl("delete", "cronjob", "weekly")
+    assert pruned() == {"unused", "weekly"}
+    cluster.kill("supervisor", "kubelet", "cri_runtime")
+    assert pruned() == {"unused", "weekly"}
+    cluster.up()
+    cluster.ctl("delete", "cronjob", "nightly")
+
+
 def test_down_removes_pods_whose_cluster_was_killed(cluster: Any) -> None:
     container = {
         "name": "orphan",

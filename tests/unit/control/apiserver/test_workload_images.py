@@ -1,13 +1,17 @@
 """Which images an object names."""
 
+import asyncio
 import json
 from typing import Any
 
 import pytest
 
+from control.api import errors
 from control.api.decode import from_json
 from control.apiserver.objects.workload_images import KINDS, images_of
+from control.client import Client
 from protos.k8s.apps_v1_pb2 import ControllerRevision
+from protos.k8s.core_v1_pb2 import PodTemplate
 
 SPEC = {
     "containers": [{"name": "app", "image": "app:1"}],
@@ -34,3 +38,28 @@ def test_a_revision_of_another_controller_may_have_any_content(data: object) -> 
     revision = ControllerRevision()
     revision.data.raw = json.dumps(data).encode()
     assert images_of(revision) == set()
+
+
+@pytest.mark.parametrize("store_kind", ["raftstore"])
+async def test_a_node_follows_the_images_and_a_user_without_a_role_cannot(
+    store: Any, authority: Any, make_server: Any
+) -> None:
+    server = make_server(store.url, authority.issue("kube-apiserver", "system:masters"))
+    await server.start()
+    try:
+        async with (
+            Client(server.address, authority.issue("admin", "system:masters")) as admin,
+            Client(server.address, authority.issue("system:node:n1", "system:nodes")) as node,
+            Client(server.address, authority.issue("guest")) as guest,
+        ):
+            change = asyncio.create_task(node.workload_images([]))
+            await admin.create(
+                from_json({"metadata": {"name": "app", "namespace": "default"}, **TEMPLATE}, PodTemplate)
+            )
+            assert await change == await admin.workload_images() == ["app:1", "data:1", "init:1"]
+            with pytest.raises(errors.Forbidden):
+                await guest.workload_images()
+            await admin.delete(PodTemplate, "app", namespace="default")
+            assert await node.workload_images() == []
+    finally:
+        await server.stop()
