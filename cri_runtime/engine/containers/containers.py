@@ -125,8 +125,9 @@ class Containers(Lifecycle):
                 await self._attempts.make_first(container)
                 await container.on_disk(self._pending.commit, container.id)
             except BaseException:
-                await self._attempts.find_lost(container)
-                await self.discard(container, with_volumes=True)
+                with suppress(CallFailed):  # the runtime is gone: the journal leaves the removal to the next engine
+                    await self._attempts.find_lost(container)
+                    await self.discard(container, with_volumes=True)
                 raise
         self.announce(container, "create")
 

@@ -1,6 +1,6 @@
 """Power cuts and kills under load: what was acknowledged survives, and what was not leaves nothing behind.
 
-``KNARR_POWER_CUTS`` and ``KNARR_CHAOS_KILLS`` set the number of random crashes, ``KNARR_CHAOS_SEED`` their seed.
+``KNARR_CHAOS_CUTS`` and ``KNARR_CHAOS_KILLS`` set the number of random crashes, ``KNARR_CHAOS_SEED`` their seed.
 """
 
 import itertools
@@ -22,7 +22,7 @@ import urllib3
 from crashhost import Host, wait_until
 from crashload import BASE, SCENARIOS, Workload, base_archive
 
-CUTS = int(os.environ.get("KNARR_POWER_CUTS", "3"))
+CUTS = int(os.environ.get("KNARR_CHAOS_CUTS", "3"))
 KILLS = int(os.environ.get("KNARR_CHAOS_KILLS", "8"))
 KILLS_PER_ROUND = 4
 INTERRUPTED = (OSError, AssertionError, grpc.RpcError, requests.RequestException, urllib3.exceptions.HTTPError)
@@ -158,6 +158,7 @@ def test_after_kills_of_engine_and_runtime_a_container_exists_or_nothing_of_it(h
 def churn(workload: Workload, dice: random.Random, is_over: threading.Event) -> None:
     while not is_over.wait(0.02):
         with suppress(*INTERRUPTED):
+            workload.api.ping()
             workload.prepare(dice.choice(("remove", "remove", "remove", "create", "restart", "remove_volume")))()
 
 
