@@ -11,6 +11,8 @@ from protos.k8s import core_v1_pb2 as core
 RENEW_AFTER = 0.8
 """The part of a token's lifetime after which it is renewed."""
 AGE_S_MAX = 86400.0
+SKEW_S = 300.0
+"""How far the API server's clock may differ from ours. The clocks of two hosts do not jump at the same moment."""
 
 
 def wanted_tokens(pod: core.Pod) -> Iterator[TokenKey]:
@@ -42,4 +44,7 @@ class Tokens:
     async def _ask(self, pod: core.Pod, audience: str, life_s: int) -> tuple[str, float, float]:
         began = self._services.now()
         issued = await request_token(self._services.client, pod, audience, life_s)
+        expires_at = issued.status.expirationTimestamp.seconds
+        if expires_at and abs(expires_at - issued.spec.expirationSeconds - began) > SKEW_S:
+            return issued.status.token, began, began  # the next refresh requests another
         return issued.status.token, began, began + min(RENEW_AFTER * issued.spec.expirationSeconds, AGE_S_MAX)

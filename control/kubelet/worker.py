@@ -8,7 +8,6 @@ runtime before that other action ended: the observation is stale.
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -74,6 +73,7 @@ class PodWorker:
         self._forced = False
         self._wake = asyncio.Event()
         self._refresh = asyncio.Event()
+        self._has_inherited_volumes = False
         self._busy: set[tuple[str, ...]] = set()
         # Per action: how often it ran since the runtime's state last changed, and when it may run again.
         self._tried: dict[Action, tuple[int, float]] = {}
@@ -200,7 +200,12 @@ class PodWorker:
             return now + RETRY_S
         if runtime != self.subject.runtime:
             self._tried.clear()
+        if self.subject.runtime is None:
+            self._has_inherited_volumes = any(container.running for container in runtime.containers)
         self.subject.runtime, pod = runtime, self.subject.pod
+        if self._has_inherited_volumes and pod is not None:  # the tokens of an earlier kubelet may have expired
+            self._has_inherited_volumes = False
+            self._refresh.set()
         self._sync_probes(pod, runtime, tasks)
         refusal = self.judge_resize(pod) if pod is not None and grows(pod) else None
         self.subject.is_resize_refused = refusal is not None
@@ -284,13 +289,15 @@ class PodWorker:
         return min([*wakes, *(at for at in shows if at > now)], default=None)
 
     async def _refresh_volumes(self) -> None:
-        retry_s = REFRESH_S
+        wait_s = REFRESH_S
         while True:
-            wait_s, retry_s = retry_s, REFRESH_S
-            with suppress(TimeoutError):
+            try:
                 async with asyncio.timeout(wait_s):
                     await self._refresh.wait()
-                wait_s = RETRY_S  # after a clock jump, the API may be unreachable until certificates are renewed
+                # Repeat soon: after a clock jump, the API server may need new certificates, or still have the old time.
+                wait_s = 2 * RETRY_S
+            except TimeoutError:
+                wait_s = min(2 * wait_s, REFRESH_S)
             self._refresh.clear()
             pod = self.subject.pod
             if pod is None or meta.is_deleting(pod) or self.subject.runtime is None:
@@ -301,7 +308,6 @@ class PodWorker:
                 try:
                     await self._executor.refresh_volumes()
                 except (ConfigError, errors.ApiError, OSError) as err:
-                    retry_s = min(2 * wait_s, REFRESH_S)
                     log.info(
                         "cannot update files of mounted objects", extra={"pod": self.subject.key, "cause": str(err)}
                     )

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from ctl.doctor.facts import Facts
-from ctl.doctor.finding import Finding, error, note, ok
+from ctl.doctor.finding import Finding, error, note, ok, warning
 
 TOLERANCE_S = 300
 SET_IT = "timedatectl set-ntp true"
@@ -19,7 +19,7 @@ def time(facts: Facts) -> Iterator[Finding]:
         yield error(what, f"if the clock is right, '{facts.ctl} up' reissues them; otherwise set it: {SET_IT}")
     elif facts.now_s < facts.store_written_s - TOLERANCE_S:
         what = f"the clock is {_span(facts.store_written_s - facts.now_s)} behind the last write of the cluster's store"
-        yield error(what, f"set it: {SET_IT}")
+        yield warning(what, f"if the clock is wrong, set it: {SET_IT}")
     else:
         yield ok("the clock is not behind the cluster's files")
 

@@ -11,7 +11,7 @@ from knarr.clock import POLL_S, JumpDetector
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Mapping
 
 INTERVAL_S = 3600.0
 RETRY_S_MIN, RETRY_S_MAX = 3.0, 60.0
@@ -24,7 +24,7 @@ class Renewer:
 
     def __init__(self, wait: Callable[[int, Callable[[int], None]], None], log: Callable[[str], None]) -> None:
         self._wait, self._log = wait, log
-        self._argv: Sequence[str] = ()
+        self._argv: list[str] = []
         self._env: Mapping[str, str] = {}
         self._clock = JumpDetector()
         self._pid, self._started_at = 0, 0.0
@@ -33,7 +33,7 @@ class Renewer:
         self.failure = ""
         """Why the last run failed; empty if it succeeded."""
 
-    def configure(self, argv: Sequence[str], env: Mapping[str, str], now: float) -> None:
+    def configure(self, argv: list[str], env: Mapping[str, str], now: float) -> None:
         """Set the program. The caller may have removed the cause of a failure, so the next run decides about that."""
         self._argv, self._env = argv, env
         self._runs_at = min(self._runs_at, now if self.failure else now + INTERVAL_S)

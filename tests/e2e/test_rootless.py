@@ -145,6 +145,10 @@ def test_the_differences_are_told_once(many: User, one: User) -> None:
     assert "note:" not in one.sh("ctl up; ctl status")
 
 
+def test_status_shows_the_port_forwarder(one: User) -> None:
+    assert ["forwarder", "Healthy"] in [line.split()[:2] for line in one.ctl("status").splitlines()]
+
+
 def test_a_command_in_the_namespaces_reaches_a_pods_address(one: User) -> None:
     one.ctl("wait", "rc/kubia", "--for=jsonpath={.status.readyReplicas}=3", "--timeout=90s")
     address = one.ctl("get", "pods", "-l", "run=kubia", "-o", "jsonpath={.items[0].status.podIP}")

@@ -1,4 +1,4 @@
-"""Renews the client certificate of a joined worker when its kubelet no longer can: TLS refuses the old one.
+"""Renews the certificates of a joined worker when its kubelet no longer can: TLS refuses its client certificate.
 
 The worker has no CA key. It requests a certificate over the HTTP API, with a token that proves possession of its key.
 """
@@ -23,9 +23,10 @@ from ctl.local.running.servers import api_servers
 from ctl.local.state.components import SERVING, kubelet
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
-from ctl.local.state.nodes import nodes
+from ctl.local.state.nodes import Node, nodes
 from ctl.local.state.pki import LEAF_LIFE, write_private
 from ctl.local.state.settings import PORTS, Settings
+from ctl.parsing import cli
 from knarr.rpc.tls import TLS, default_context
 
 KUBELET_S = 8.0
@@ -42,7 +43,7 @@ def renew_worker(layout: Layout, settings: Settings, patience_s: float = 0.0) ->
     node = nodes(settings)[0]
     tls = layout.tls(node.kubelet)
     is_running = processes.find(kubelet(layout, settings, node), layout) is not None
-    began = time.monotonic()
+    began, reported = time.monotonic(), ""
     _update_ca(tls, api_servers(layout, settings))
     while is_running and not _is_valid(_read(tls)) and time.monotonic() < began + KUBELET_S:
         time.sleep(0.2)
@@ -51,13 +52,17 @@ def renew_worker(layout: Layout, settings: Settings, patience_s: float = 0.0) ->
     with waiting_for("a control plane to renew this node's certificate"):
         while not _is_valid(_read(tls)):
             try:
-                return _request(tls, node.name, api_servers(layout, settings))
+                return _request(layout, node, api_servers(layout, settings))
             except LabError as err:
                 is_final = isinstance(err, discovery.Refused) and err.code in (401, 403)
                 if is_final or time.monotonic() > began + patience_s:
                     remedy = f"; to join again, {REJOIN}" if is_final and "--again" not in str(err) else ""
                     raise LabError(f"the certificate of this node is out of date: {err}{remedy}") from err
+                if str(err) != reported:
+                    cli.echo(f"warning: cannot renew the certificate of this node yet: {err}", err=True)
+                reported = str(err)
             time.sleep(RETRY_S)
+            _update_ca(tls, api_servers(layout, settings))
 
 
 def _read(tls: TLS) -> x509.Certificate:
@@ -80,19 +85,28 @@ def _complete(tls: TLS) -> None:
             write_private(tls.cert, newest.public_bytes(Encoding.PEM))
 
 
-def _request(tls: TLS, node: str, servers: list[str]) -> None:
-    """Get a certificate for the same key, so that a single file changes. Raises LabError."""
-    try:
-        key = load_pem_private_key(tls.key.read_bytes(), None)
-    except ValueError as err:
-        raise LabError(f"{tls.key} is damaged: {REJOIN}") from err
-    assert isinstance(key, ec.EllipticCurvePrivateKey)
-    token, trusting = renewaltokens.create(_read(tls), key, time.time()), default_context(cafile=str(tls.ca))
+def _read_key(tls: TLS) -> ec.EllipticCurvePrivateKey:
+    with suppress(ValueError):
+        if isinstance(key := load_pem_private_key(tls.key.read_bytes(), None), ec.EllipticCurvePrivateKey):
+            return key
+    raise LabError(f"{tls.key} is damaged: {REJOIN}")
+
+
+def _request(layout: Layout, node: Node, servers: list[str]) -> None:
+    """Get both certificates for the same keys, so that a single file of each pair changes. Raises LabError."""
+    tls, serving = layout.tls(node.kubelet), layout.tls(SERVING)
+    token = renewaltokens.create(_read(tls), _read_key(tls), time.time())
+    trusting = default_context(cafile=str(tls.ca))
+    # The client certificate comes last: with it the kubelet sends heartbeats, and the token is refused.
+    hosts = (node.name, node.ip, "localhost", "127.0.0.1")
+    requests = ((serving, nodecertificates.SERVING, hosts), (tls, nodecertificates.CLIENT, ()))
     failures, silent = [], set[str]()
     for host, port in (address for address in _http_addresses(servers) if address[0] not in silent):
         api = discovery.ClusterApi(host, port, trusting, token)
         try:
-            return write_private(tls.cert, discovery.certificate(api, nodecertificates.CLIENT, key, node))
+            for pair, signer, names in requests:
+                write_private(pair.cert, discovery.certificate(api, signer, _read_key(pair), node.name, names))
+            return
         except discovery.Refused:
             raise
         except LabError as err:

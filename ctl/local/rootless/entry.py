@@ -265,7 +265,12 @@ def _members_of(namespace: os.stat_result) -> Iterator[Process]:
 def _tidy(layout: Layout, owns_directory: bool) -> None:
     """If no cluster came to be, remove what :func:`inside` has made."""
     if not layout.settings.exists():
-        for file in (layout.rootless, layout.log("outside"), layout.logs / outside.REPORT):
+        for file in (
+            layout.rootless,
+            layout.log("outside"),
+            layout.logs / outside.REPORT,
+            layout.logs / outside.RESTARTS,
+        ):
             file.unlink(missing_ok=True)
         for directory in (layout.logs, *([layout.state_dir] if owns_directory else [])):
             with suppress(OSError):  # it has files of the user's

@@ -21,7 +21,7 @@ class Api:
     """Numbers its tokens."""
 
     def __init__(self) -> None:
-        self.issued = 0
+        self.issued, self.expires_at = 0, 0
 
     async def create_token(self, namespace: str, account: str, request: TokenRequest) -> TokenRequest:
         if account == "nobody":
@@ -29,6 +29,7 @@ class Api:
         self.issued += 1
         answer: TokenRequest = meta.copy_of(request)
         answer.status.token = f"{account}-{self.issued}"
+        answer.status.expirationTimestamp.seconds = self.expires_at
         return answer
 
 
@@ -44,6 +45,15 @@ async def test_a_token_is_renewed_when_most_of_its_life_has_passed(tmp_path: Pat
         services.now = lambda at=at: at
         volume = Volumes(tmp_path).mount(web, Sources(tokens=await tokens.of(web)))["v"]
         assert (Path(volume) / "token").read_text() == expected
+
+
+async def test_a_token_is_requested_again_until_the_clock_of_the_api_server_has_jumped_too(pod: Any) -> None:
+    web, api = with_token(pod, serviceAccountName="robot"), Api()
+    tokens = Tokens(SimpleNamespace(client=api, now=lambda: 90_000.0))  # type: ignore[arg-type]
+    for server_time, requests in ((5, 1), (90_000, 2), (90_000, 2)):
+        api.expires_at = server_time + 1000
+        await tokens.of(web)
+        assert api.issued == requests
 
 
 async def test_a_pod_whose_account_is_gone_says_so(pod: Any) -> None:

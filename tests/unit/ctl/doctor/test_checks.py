@@ -187,7 +187,13 @@ def disk_with(**changes: Any) -> Any:
             "9 days behind the cluster's certificates",
             "timedatectl set-ntp true",
         ),
-        (clock.time, {"certificates": [], "store_written_s": 7200, "now_s": 3600}, ERROR, "60 minutes", "timedatectl"),
+        (
+            clock.time,
+            {"certificates": [], "store_written_s": 7200, "now_s": 3600},
+            WARNING,
+            "60 minutes",
+            "timedatectl",
+        ),
         (clock.synchronised, {"is_clock_synchronised": False}, NOTE, "nothing keeps", "timedatectl set-ntp true"),
         (network.ports, {"ports_taken": []}, OK, "free", ""),
         (
