@@ -211,7 +211,13 @@ class Bind(Tree):
         """Open the source in the host's peer group, and map the node's ids to the container's if it asks for that.
         Raises OSError: ELOOP when the source has become a link, EINVAL when its file system cannot map ids."""
         with Held(open_plain(self.source)) as source:
-            self.tree = open_tree(source, self.recursive)
+            try:
+                self.tree = open_tree(source, self.recursive)
+            except OSError as err:
+                if err.errno != errno.EINVAL or self.recursive or not RIGHTS.is_confined:
+                    raise
+                text = "without root, the mounts below a source cannot be left out: omit bind-recursive=disabled"
+                raise OSError(errno.EINVAL, text, self.source) from None
         if self.idmap and not RIGHTS.is_confined:
             mount_setattr(self.tree, MOUNT_ATTR_IDMAP, recursive=True, userns=user_namespace, subject=self.source)
 
