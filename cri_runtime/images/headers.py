@@ -51,16 +51,22 @@ class Header:
 def headers(layer: LayerReader) -> Iterator[tuple[Header, tarfile.TarFile]]:
     """Yield every entry up to the end mark. The content of the entry is next in ``layer``; its unread rest is skipped.
 
+    As with Go's archive/tar, the stream may be empty, and may end right after the content of its last file.
     Raises UnsafeLayer if the layer is not a tar stream or ends inside a file.
     """
+    if not layer.peek(1):
+        return
     try:
         with tarfile.open(fileobj=layer, mode="r:", tarinfo=BoundedTarInfo) as tar:  # reads the first header
             header = _by_tarfile(tar)
             while header is not None:
                 end = tar.offset
+                content_end = end if header.sparse else layer.tell() + header.size
                 yield header, tar
-                if layer.seek(end) < end:
+                if layer.seek(end) < content_end:
                     raise UnsafeLayer(f'"{header.name}": the layer ends inside the file')
+                if layer.tell() < end:
+                    return
                 header = _next(layer, tar)
     except tarfile.TarError as err:
         raise UnsafeLayer(f"the layer is no proper tar stream: {err}") from err

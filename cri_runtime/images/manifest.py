@@ -144,7 +144,7 @@ class Index:
             entry
             for entry in self.manifests
             if entry.media_type in (*MANIFESTS, *INDEXES, "")
-            and not entry.artifact_type
+            and entry.artifact_type in (*CONFIGS, "")  # go-containerregistry copies the type of the config there
             and _SPEAKS not in entry.annotations
         ]
 

@@ -108,6 +108,28 @@ class Puller:
         async with self._store.holding() as hold:
             return await self._first(reference, auth, pull_from, report)
 
+    async def pull_base(
+        self, name: str, platform: Platform | None = None, auth: Auth | None = None, report: Report = silent
+    ) -> Image:
+        """As :meth:`pull`, for the base image of a build.
+
+        An index's image for another platform is named only by its own digest. The tag and the digest of the index
+        keep meaning the image that runs on this host.
+        """
+        reference, host = normalize(name), Platform.host()
+
+        async def pull_from(remote: Remote) -> Image:
+            resolved = await self._resolve_at(remote, reference, platform or host, hold)
+            if resolved.document.artifact_type:
+                raise NotAnImage(reference.familiar, resolved.document.artifact_type)
+            if resolved.target == resolved.manifest or (platform or host).fits(host):
+                return await self._pull(reference, resolved, hold, report, False, False)
+            own = _Resolved(remote, resolved.manifest, resolved.manifest, resolved.document)
+            return await self._pull(reference.by_digest(own.manifest.digest), own, hold, report, False, False)
+
+        async with self._store.holding() as hold:
+            return await self._first(reference, auth, pull_from, report)
+
     async def fetch(
         self,
         name: str,

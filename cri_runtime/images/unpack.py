@@ -115,6 +115,8 @@ class _Unpacker:
             self._root(entry)
         elif self._whiteouts and rel[-1].startswith(WHITEOUT_PREFIX):
             self._upper.hide(rel, entry.name)
+        elif self._whiteouts and entry.type == tarfile.CHRTYPE and entry.device == (0, 0):  # overlayfs' own whiteout
+            self._upper.hide((*rel[:-1], WHITEOUT_PREFIX + rel[-1]), entry.name)
         else:
             self._make(tar, entry, rel)
 

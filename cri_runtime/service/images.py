@@ -46,7 +46,7 @@ async def open_images(root: Path, registries: Path | None = None) -> AsyncIterat
     store = await asyncio.to_thread(ImageStore, root)
     async with Session() as session:
         puller = Puller(store, hosts, session)
-        builder = Builder(store, puller.pull, session)
+        builder = Builder(store, puller.pull_base, session)
         yield ImageSubsystem(store, puller, Pusher(store, hosts, session), builder, WorkloadImages(store))
 
 

@@ -163,6 +163,9 @@ class Images(images_pb2_grpc.ImagesServicer):
         platform = Platform.parse(request.platform) if request.platform else None
 
         async def operation(offer: Offer) -> str:
+            if request.is_base:
+                auth = _auth(request)
+                return (await self._puller.pull_base(request.image, platform, auth, lambda p: offer(_progress(p)))).id
             pulled = await self._puller.fetch(
                 request.image,
                 platform,

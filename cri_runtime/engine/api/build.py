@@ -11,7 +11,7 @@ from aiohttp import web
 from cri_runtime.engine.api.wire import Hijacked, Lines, answer, engine_of, filters_of, flag, hijack, number
 from cri_runtime.engine.errors import FAILURES, BadRequest, Unsupported, worded
 from cri_runtime.engine.images.names import new_name
-from cri_runtime.engine.images.registries import decoded, login_of, platform_of, registry_of
+from cri_runtime.engine.images.registries import decoded, logins_of, platform_of
 from cri_runtime.engine.shapes import Map, Pointer, conform
 from cri_runtime.images.errors import ImageError
 from knarr.redaction import redacted
@@ -70,8 +70,6 @@ def _start_of(request: web.Request) -> pb.BuildStart:
     if network not in ("", "default", "bridge", "none", "host"):
         raise Unsupported(f'network mode "{network}" is not supported for builds: use default, none or host')
     args = _json(request, "buildargs", Map(Pointer(str))) or {}
-    configs = decoded(request.headers.get("X-Registry-Config", ""))
-    logins = {registry_of(address): login_of(each) for address, each in configs.items() if isinstance(each, dict)}
     gateway = engine_of(request).networks.host_gateway([])
     return pb.BuildStart(
         dockerfile_path=query.get("dockerfile") or "Dockerfile",
@@ -83,7 +81,7 @@ def _start_of(request: web.Request) -> pb.BuildStart:
         platform=platform_of(query.get("platform", "")),
         pull=flag(request, "pull"),
         network="default" if network == "bridge" else network,
-        logins={registry: login for registry, login in logins.items() if login},
+        logins=logins_of(decoded(request.headers.get("X-Registry-Config", ""))),
         hosts=[re.sub(r"(?<=[:=])host-gateway\Z", gateway, each) for each in query.getall("extrahosts", ())],
         shm_bytes=min(max(number(request, "shmsize") or 0, 0), 1 << 62),
     )

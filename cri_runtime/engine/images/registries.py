@@ -18,6 +18,7 @@ from protos.knarr import images_pb2 as pb
 _PULLING = {"downloading": "Downloading", "exists": "Already exists", "done": "Download complete"}
 _PUSHING = {"pushing": "Pushing", "exists": "Layer already exists", "mounted": "Mounted", "done": "Pushed"}
 _ARCHITECTURES = ("386", "amd64", "arm", "arm64", "loong64", "mips64le", "ppc64le", "riscv64", "s390x")
+_HUB_ADDRESS = "https://index.docker.io/v1/"
 _ALIASES = {"x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64", "i386": "386", "armhf": "arm"}
 
 Line = dict[str, Any]
@@ -44,6 +45,19 @@ def login_of(config: Mapping[str, Any]) -> pb.Auth | None:
         identity_token=fields.get("identitytoken"),
     )
     return login if login.username or login.registry_token or login.identity_token else None
+
+
+def logins_of(configs: Mapping[str, Any]) -> dict[str, pb.Auth]:
+    """Pure: the logins by registry, from AuthConfigs by address. Of several for a registry, the shortest address wins.
+
+    Docker Hub's browser login stores its OAuth tokens as two more entries, which are not logins of the registry.
+    """
+    logins: dict[str, pb.Auth] = {}
+    for address in sorted(configs, key=lambda address: (address != _HUB_ADDRESS, len(address))):
+        is_token = address in (f"{_HUB_ADDRESS}access-token", f"{_HUB_ADDRESS}refresh-token")
+        if not is_token and isinstance(configs[address], dict) and (login := login_of(configs[address])):
+            logins.setdefault(registry_of(address), login)
+    return logins
 
 
 def registry_of(address: str) -> str:

@@ -181,22 +181,25 @@ class Frontend:
             except CallFailed as err:
                 if err.code != "NOT_FOUND":
                     raise
-                await self._pull(reference, platform, step)
+                request.image = await self._pull(reference, platform, step)
                 config = (await self._engine.images.Inspect(request)).config
             if self._start.pull or platform:  # the builder may pull it again
                 await self._maybe_login(reference.domain)
         self._bases[name] = parse_config(config)
 
-    async def _pull(self, reference: Reference, platform: str, step: Step) -> None:
-        request = pb.PullRequest(image=str(reference), platform=platform)
+    async def _pull(self, reference: Reference, platform: str, step: Step) -> str:
+        """Pull a base image, and return its id."""
+        request, image_id = pb.PullRequest(image=str(reference), platform=platform, is_base=True), ""
         if login := await self._maybe_login(reference.domain):
             request.auth.CopyFrom(login)
         try:
             async with aclosing(self._engine.images.Pull(request)) as messages:
                 async for progress in messages:
                     step.blob(progress)
+                    image_id = progress.result
         except CallFailed as err:
             raise BuildError(0, f"failed to resolve source metadata for {reference}: {err.details}") from err
+        return image_id
 
     async def _maybe_login(self, registry: str) -> pb.Auth | None:
         """The login for a registry, which the builder then has, too."""

@@ -12,6 +12,7 @@ from cri_runtime.engine import events
 from cri_runtime.engine.api.containers import CREATION
 from cri_runtime.engine.errors import BadRequest, Unavailable
 from cri_runtime.engine.filters import Filters, parse_time
+from cri_runtime.engine.images.registries import logins_of
 from cri_runtime.engine.shapes import Map, Pointer, Words, conform
 
 SHAPE = {"Name": str, "Count": int, "On": bool, "Cmd": Words, "Labels": Map(str), "Limit": Pointer(int)}
@@ -123,3 +124,12 @@ def test_filters_of_events(filters, is_wanted):
     actor = {"ID": "abcdef", "Attributes": {"name": "web", "image": "nginx:1", "team": "a"}}
     event = {"Type": "container", "Action": "health_status: healthy", "Actor": actor, "scope": "local"}
     assert events.is_wanted(event, Filters(filters)) == is_wanted
+
+
+@pytest.mark.parametrize("step", [1, -1])
+def test_the_tokens_of_docker_hubs_browser_login_are_not_registry_logins(step):
+    names = ["", "access-token", "refresh-token"][::step]
+    configs = {f"https://index.docker.io/v1/{name}": {"username": "u", "password": f"<{name}>"} for name in names}
+    assert logins_of(configs)["docker.io"].password == "<>"
+    del configs["https://index.docker.io/v1/"]
+    assert logins_of(configs) == {}

@@ -202,3 +202,13 @@ def test_more_layers_than_can_be_mounted_are_refused_before_they_are_unpacked() 
 def test_docker_manifests_keep_their_type() -> None:
     manifest = Manifest(DOCKER_MANIFEST, Descriptor(DOCKER_CONFIG, A, 1), ())
     assert parse_document(manifest.to_bytes(), DOCKER_MANIFEST) == manifest
+
+
+@pytest.mark.parametrize(
+    ("artifact_type", "is_image"), [(OCI_CONFIG, True), (DOCKER_CONFIG, True), ("application/spdx+json", False)]
+)
+def test_an_index_entry_with_the_artifact_type_of_an_image_config_is_an_image(
+    artifact_type: str, is_image: bool
+) -> None:
+    entry = Descriptor(OCI_MANIFEST, Digest.of(b""), 0, Platform.host(), artifact_type=artifact_type)
+    assert Index(OCI_INDEX, (entry,)).images == ([entry] if is_image else [])

@@ -23,7 +23,7 @@ from cri_runtime.images.errors import (
     UnsafeLayer,
 )
 from cri_runtime.images.hosts import Auth, Registries, Settings
-from cri_runtime.images.manifest import OCI_INDEX, OCI_MANIFEST, Platform, dump
+from cri_runtime.images.manifest import OCI_CONFIG, OCI_INDEX, OCI_MANIFEST, Platform, dump
 from cri_runtime.images.pull import Puller
 from cri_runtime.images.push import Pusher
 from cri_runtime.images.remote import Session
@@ -385,6 +385,7 @@ async def test_the_platform_is_chosen_from_an_index(lab: Lab, add: Make, tmp_pat
                 "digest": digest,
                 "size": lab.store.blobs.size(digest),
                 "platform": {"os": system, "architecture": architecture},
+                "artifactType": OCI_CONFIG,  # as ko and crane write it
             }
         )
     index = dump({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": entries})
@@ -392,6 +393,10 @@ async def test_the_platform_is_chosen_from_an_index(lab: Lab, add: Make, tmp_pat
     async with lab.session.http(lab.address).put(url, data=index, headers={"Content-Type": OCI_INDEX}) as response:
         assert response.status == 201
     puller = Puller(ImageStore(tmp_path / "o"), Registries(), lab.session)
+    base = await puller.pull_base(f"{lab.address}/multi:all", Platform.parse("linux/riscv64"))
+    assert (base.config.cmd, base.repo_tags) == (("other",), ())
+    assert base.repo_digests == (f"{lab.address}/multi@{entries[0]['digest']}",)
+    assert (await puller.pull_base(f"{lab.address}/multi:all")).repo_tags == (f"{lab.address}/multi:all",)
     pulled = await puller.pull(f"{lab.address}/multi:all")
     assert pulled.id == mine.id
     assert pulled.repo_digests == (f"{lab.address}/multi@{Digest.of(index)}",)

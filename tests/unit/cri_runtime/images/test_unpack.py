@@ -84,9 +84,17 @@ def test_hard_links_do_not_reach_out(target: str, tar: Make, e: Make, unpacked: 
         )
 
 
-def test_a_device_that_would_hide_files_is_refused(tar: Make, e: Make, unpacked: Make) -> None:
-    with pytest.raises(UnsafeLayer, match="hides"):
-        unpacked(tar(e("x", type=tarfile.CHRTYPE, devmajor=0, devminor=0)))
+def test_a_device_0_0_is_a_whiteout(tar: Make, e: Make, unpacked: Make) -> None:
+    lower, _ = unpacked(tar(e("x", b"old")))
+    root, _ = unpacked(tar(*(e(name, type=tarfile.CHRTYPE, devmajor=0, devminor=0) for name in "xy")), [lower])
+    assert is_whiteout(root / "x") and [*root.iterdir()] == [root / "x"]
+
+
+@pytest.mark.parametrize("length", [0, 517, 600, 1024, 1100])
+def test_a_layer_needs_neither_padding_nor_an_end_mark(tar: Make, e: Make, unpacked: Make, length: int) -> None:
+    archive = tar(e("f", b"12345"))
+    root, _ = unpacked(archive[: length and archive.index(b"12345") - 512 + length])
+    assert [path.read_bytes() for path in root.iterdir()] == ([b"12345"] if length else [])
 
 
 def test_overlay_attributes_of_an_image_are_dropped(tar: Make, e: Make, unpacked: Make) -> None:
