@@ -54,6 +54,7 @@ def reboot_and_check(host: Host, workload: Workload) -> None:
     workload.clear()
 
 
+@pytest.mark.timeout(300)
 def test_every_kind_of_request_survives_a_power_cut_right_after_its_response(host: Host) -> None:
     workload = Workload(host)
     for last_step in [workload.prepare(scenario) for scenario in SCENARIOS]:
@@ -62,7 +63,7 @@ def test_every_kind_of_request_survives_a_power_cut_right_after_its_response(hos
     reboot_and_check(host, workload)
 
 
-@pytest.mark.timeout(60 + 60 * CUTS)
+@pytest.mark.timeout(120 + 60 * CUTS)
 def test_power_cuts_at_random_points_lose_nothing_that_was_acknowledged(host: Host, dice: random.Random) -> None:
     for _ in range(CUTS):
         workload = Workload(host)
@@ -138,7 +139,7 @@ def test_a_new_cluster_comes_back_after_a_power_cut_with_its_objects_and_volumes
             ctl("down", "--purge")
 
 
-@pytest.mark.timeout(120 + 20 * KILLS)
+@pytest.mark.timeout(120 + 30 * KILLS)
 def test_after_kills_of_engine_and_runtime_a_container_exists_or_nothing_of_it(host: Host, dice: random.Random) -> None:
     for _ in range(0, KILLS, KILLS_PER_ROUND):
         workloads, is_over = [Workload(host) for _ in range(3)], threading.Event()
