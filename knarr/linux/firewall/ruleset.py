@@ -6,6 +6,7 @@ Source: Linux uapi header linux/netfilter/nf_tables.h.
 import sys
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import NamedTuple
 
 from knarr.linux import nft
@@ -102,12 +103,17 @@ def rules(answers: Iterable[Message]) -> dict[str, list[Rule]]:
     """The rules of one table's dump, by chain."""
     by_chain: dict[str, list[Rule]] = {}
     for answer in answers:
-        attributes = parse_attrs(answer.payload[4:])
-        steps = tuple(expressions(attributes.get(LISTS, b"")))
-        comment = next((text(each.attributes[3]) for each in steps if is_match(each, "comment")), "")
-        rule = Rule(number(attributes[3]), steps, comment or _comment(attributes.get(7, b"")))
-        by_chain.setdefault(text(attributes[2]), []).append(rule)
+        chain, rule = _parse_rule(answer.payload)
+        by_chain.setdefault(chain, []).append(rule)
     return by_chain
+
+
+@lru_cache(maxsize=1024)  # each network adds a rule to foreign chains, and reads them all again
+def _parse_rule(payload: bytes) -> tuple[str, Rule]:
+    attributes = parse_attrs(payload[4:])
+    steps = tuple(expressions(attributes.get(LISTS, b"")))
+    comment = next((text(each.attributes[3]) for each in steps if is_match(each, "comment")), "")
+    return text(attributes[2]), Rule(number(attributes[3]), steps, comment or _comment(attributes.get(7, b"")))
 
 
 def expressions(listed: bytes) -> Iterable[Expression]:
