@@ -8,7 +8,7 @@ from ctl.connecting.context import Context
 from ctl.errors import CtlError, Failure, explain
 from ctl.objects.learning import Learning
 from ctl.parsing import cli
-from ctl.parsing.flags import all_namespaces, dry_run, filenames, output, saving, selectors, validation
+from ctl.parsing.flags import all_namespaces, dry_run, filenames, output, saving, selectors, validation, warn_ignored
 from knarr.rpc.calls import finish
 
 __all__ = [
@@ -38,6 +38,7 @@ def cluster_command(
     def decorate(function: Callable[..., Coroutine[Any, Any, None]]) -> Any:
         def command(context: Context, /, **values: Any) -> None:
             if "kustomization" in values:
+                warn_ignored("without -f", {"--recursive": values["recursive"] and not values["files"]})
                 values["files"] = named_files(values["files"], values.pop("kustomization"))
 
             async def work(client: Any) -> None:

@@ -10,7 +10,7 @@ import os
 import sys
 
 from ctl.connecting.context import Context
-from ctl.parsing.cli import Group, echo, option
+from ctl.parsing.cli import Group, Ignored, echo, option
 from ctl.parsing.words import HelpWanted, UsageError, read
 
 TYPE_CHECKING = False
@@ -138,11 +138,11 @@ FLAGS = (
     option("--field-manager", metavar="NAME", help="Name for this writer in the managedFields of objects."),
     # Flags of kubectl about the way to a result, which is the same without them:
     *(
-        option(name, hidden=True)
+        Ignored(name)
         for name in ("--pod-running-timeout", "--cache-dir", "--chunk-size", "--concurrency", "--log-flush-frequency")
     ),
     *(
-        option(name, is_flag=True, hidden=True)
+        Ignored(name, is_flag=True)
         for name in ("--cached", "--disable-compression", "--openapi-patch", "--server-print", "--use-protocol-buffers")
     ),
 )

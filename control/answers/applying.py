@@ -1,9 +1,13 @@
-"""Changes objects to match manifests, and keeps fields that the manifests do not mention."""
+"""Client-side apply: changes objects to match manifests, and keeps the fields that other writers have set.
+
+It works on the JSON that the user wrote. A decoded object cannot replace that, because it does not distinguish a field
+that is empty (``namespaceSelector: {}``) from one that was omitted.
+"""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 from control.answers.documents import json_text
@@ -13,6 +17,7 @@ from control.api.encode import to_json
 from control.api.kinds import by_message
 
 if TYPE_CHECKING:
+    from control.api.documents import Manifest
     from control.client import Client
 
 LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
@@ -20,117 +25,74 @@ LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 
 
 async def apply_one(
-    client: Client, obj: Any, mode: str, run: Callable[..., Awaitable[Any]] = directly
+    client: Client, manifest: Manifest, mode: str, run: Callable[..., Awaitable[Any]] = directly, overwrite: bool = True
 ) -> tuple[Any, str]:
-    """Apply one object; returns the result and what was done. ``mode`` is the value of ``--dry-run``."""
-    wanted = await run(manifest_of, obj)
-    text = await run(applied_text, wanted)
+    """Apply one manifest; returns the result and what was done. ``mode`` is the value of ``--dry-run``.
+
+    Without ``overwrite``, raises BadRequest if it would overwrite a field that was changed since the last apply.
+    """
+    obj = manifest.obj
+    name, namespace = obj.metadata.name, obj.metadata.namespace
+    if not name and obj.metadata.generateName:
+        raise errors.BadRequest(f"from {obj.metadata.generateName}: cannot use generate name with apply; use create")
     try:
-        live = await client.get(type(obj), obj.metadata.name, namespace=obj.metadata.namespace)
+        live = await client.get(type(obj), name, namespace=namespace)
     except errors.NotFound:
-        obj.metadata.annotations[LAST_APPLIED] = text
+        await run(remember, obj, manifest.document)
+        obj.metadata.ClearField("resourceVersion")
         return (obj if mode == "client" else await client.create(obj, dry_run=mode == "server")), "created"
-    patch = await run(lambda: apply_patch(*map(_with_maps, (_last_applied(live), wanted, to_json(live)))))
+    patch, patch_type = await run(create_patch, manifest, live, overwrite)
     if not patch:
         return live, "unchanged"
-    if _last_applied_text(live) != text:
-        patch.setdefault("metadata", {}).setdefault("annotations", {})[LAST_APPLIED] = text
     if mode == "client":
         return live, "configured"
-    return await client.patch(
-        type(obj),
-        obj.metadata.name,
-        patch,
-        namespace=obj.metadata.namespace,
-        patch_type="merge",
-        dry_run=mode == "server",
-    ), "configured"
+    stored = await client.patch(type(obj), name, patch, namespace, patch_type, dry_run=mode == "server")
+    return stored, "configured"
 
 
-def remember(obj: Any) -> None:
-    """Let a new object remember its manifest, as if it had been applied."""
-    obj.metadata.annotations[LAST_APPLIED] = applied_text(manifest_of(obj))
+def create_patch(manifest: Manifest, live: Any, overwrite: bool = True) -> tuple[dict[str, Any], str]:
+    """The patch that applies the manifest to ``live``, and its type. Raises BadRequest. Pure."""
+    from control.api.threeway import three_way_patch
+
+    kind, obj = by_message(live), manifest.obj
+    desired = configuration_of(obj, manifest.known_fields())
+    desired["metadata"]["annotations"][LAST_APPLIED] = applied_text(configuration_of(obj, manifest.document))
+    is_strategic = not kind.custom and kind.kind != "CustomResourceDefinition"  # schemas have keys such as $ref
+    descriptor = live.DESCRIPTOR if is_strategic else None
+    patch, conflicts = three_way_patch(_last_applied(live), desired, to_json(live), descriptor)
+    conflicts = [path for path in conflicts if not path.endswith(LAST_APPLIED)]
+    if conflicts and not overwrite:
+        raise errors.BadRequest(
+            f'{kind.kind} "{obj.metadata.name}" was changed since the last apply, and --overwrite is false: '
+            + ", ".join(conflicts)
+        )
+    return patch, "strategic" if is_strategic else "merge"
 
 
-def manifest_of(obj: Any) -> dict[str, Any]:
-    """The manifest as JSON, without status and fields that only the server sets."""
-    data = to_json(obj)
-    kind = by_message(obj)
-    if kind.custom:  # its JSON is exactly what the file has
-        return {**data, "metadata": _without_empty(data["metadata"])}
-    data.pop("status", None)
-    if kind.kind == "CustomResourceDefinition":  # an empty object has a meaning there: "subresources: {status: {}}"
-        return {**data, "metadata": _without_empty(data["metadata"])}
-    for key in ("creationTimestamp", "resourceVersion", "uid", "managedFields"):
-        data.get("metadata", {}).pop(key, None)
-    return {"apiVersion": kind.api_version, "kind": kind.kind, **_without_empty(data)}
+def remember(obj: Any, document: dict[str, Any] | None = None) -> None:
+    """Record the manifest in a new object, as if it had been applied. A generated object has no ``document``."""
+    obj.metadata.annotations[LAST_APPLIED] = applied_text(configuration_of(obj, document or to_json(obj)))
 
 
-def _without_empty(data: dict[str, Any]) -> dict[str, Any]:
-    """Remove empty values (``resources: {}``, ``targetPort: 0``), which the JSON has although no manifest does. Keep
-    empty strings, which a label may have."""
-    written = {key: value for key, value in data.items() if value not in (None, {}, [])}
-    return {key: _pruned(value) for key, value in written.items() if (key, value) != ("targetPort", 0)}
+def configuration_of(obj: Any, document: dict[str, Any]) -> dict[str, Any]:
+    """The user's JSON with the namespace that ``obj`` was placed in, and without an earlier manifest's annotation."""
+    metadata = {key: value for key, value in (document.get("metadata") or {}).items() if key != "namespace"}
+    if obj.metadata.namespace:
+        metadata["namespace"] = obj.metadata.namespace
+    annotations = metadata.get("annotations") or {}
+    metadata["annotations"] = {key: value for key, value in annotations.items() if key != LAST_APPLIED}
+    return {**document, "metadata": metadata}
 
 
-def _pruned(value: Any) -> Any:
-    if isinstance(value, dict):
-        return _without_empty(value)
-    return [_pruned(item) for item in value] if isinstance(value, list) else value
-
-
-def applied_text(wanted: dict[str, Any]) -> str:
+def applied_text(configuration: dict[str, Any]) -> str:
     """The annotation's text, identical to kubectl's, so that users can alternate between the two."""
-    metadata = wanted.get("metadata", {})
-    annotations = {key: value for key, value in metadata.get("annotations", {}).items() if key != LAST_APPLIED}
-    data = {**wanted, "metadata": {**metadata, "annotations": annotations}}
-    return json_text(data) + "\n"
-
-
-def _with_maps(data: dict[str, Any]) -> dict[str, Any]:
-    """Add missing labels and annotations as empty maps. Their entries may have different owners, so the maps must never
-    be removed as a whole."""
-    metadata = data.get("metadata", {})
-    return {**data, "metadata": {**metadata, **{key: metadata.get(key) or {} for key in ("labels", "annotations")}}}
-
-
-def _last_applied_text(live: Any) -> str:
-    return str(live.metadata.annotations.get(LAST_APPLIED, ""))
+    return json_text(configuration) + "\n"
 
 
 def _last_applied(live: Any) -> dict[str, Any]:
+    """The manifest that was applied last; empty if the annotation is missing or damaged."""
     try:
-        applied = json.loads(_last_applied_text(live))
+        applied = json.loads(live.metadata.annotations.get(LAST_APPLIED, ""))
     except ValueError:
         return {}
-    return _without_empty(applied) if isinstance(applied, dict) else {}
-
-
-def apply_patch(last: Mapping[str, Any], wanted: Mapping[str, Any], live: Mapping[str, Any]) -> dict[str, Any]:
-    """The merge patch (RFC 7386) that changes ``live`` to match ``wanted``; empty if it does already. Pure.
-
-    A field that ``last`` has and ``wanted`` lacks is removed. A field that only ``live`` has belongs to somebody else
-    and stays. Lists are compared as a whole, but additional fields in their items do not count as a difference unless
-    ``last`` had them, because the server adds defaults.
-    """
-    patch: dict[str, Any] = {}
-    for key, value in wanted.items():
-        if isinstance(value, Mapping) and isinstance(live.get(key), Mapping):
-            before = last.get(key)
-            if inner := apply_patch(before if isinstance(before, Mapping) else {}, value, live[key]):
-                patch[key] = inner
-        elif key not in live or not _covers(live[key], value) or not _covers(value, last.get(key, value)):
-            patch[key] = value
-    for key in last:
-        if key not in wanted and key in live and key not in ("apiVersion", "kind"):
-            patch[key] = None
-    return patch
-
-
-def _covers(live: Any, wanted: Any) -> bool:
-    """Whether ``live`` has everything that ``wanted`` asks for."""
-    if isinstance(wanted, Mapping) and isinstance(live, Mapping):
-        return all(key in live and _covers(live[key], value) for key, value in wanted.items())
-    if isinstance(wanted, list) and isinstance(live, list):
-        return len(live) == len(wanted) and all(map(_covers, live, wanted))
-    return bool(live == wanted)
+    return applied if isinstance(applied, dict) else {}

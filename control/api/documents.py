@@ -4,6 +4,7 @@ import json
 import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass
 from functools import cache, partial
 from itertools import islice
 from typing import Any
@@ -81,27 +82,77 @@ def typed_in(text: str) -> Callable[[int, str], str | None]:
     return lambda number, path: yamltext.typed_at(nodes(), number, path)
 
 
+@dataclass(frozen=True)
+class Manifest:
+    """One object of a file: decoded, and as the data that the user wrote. ``unknown``: the paths of unknown fields."""
+
+    obj: Any
+    data: JSON
+    unknown: tuple[str, ...] = ()
+
+    @property
+    def document(self) -> dict[str, Any]:
+        """A copy of the user's data as JSON."""
+        document: dict[str, Any] = _as_json(self.data)
+        return document
+
+    def known_fields(self) -> dict[str, Any]:
+        """The document without its unknown fields."""
+        document = self.document
+        for path in self.unknown:
+            _remove_field(document, f".{path}")
+        return document
+
+
+def _as_json(data: Any) -> Any:
+    """Convert YAML data as Kubernetes does: keys become strings, and 1.0 becomes 1."""
+    if isinstance(data, dict):
+        return {str(key).lower() if isinstance(key, bool) else str(key): _as_json(item) for key, item in data.items()}
+    if isinstance(data, list):
+        return [_as_json(item) for item in data]
+    if isinstance(data, bytes):
+        return data.decode(errors="replace")
+    return int(data) if isinstance(data, float) and data.is_integer() else data
+
+
+def _remove_field(data: JSON, path: str) -> None:
+    """Remove the member at a path such as ``.spec.containers[0].name``. Keys may contain dots."""
+    if isinstance(data, dict) and path[1:] in data:
+        del data[path[1:]]
+    elif isinstance(data, dict | list):
+        for key, item in data.items() if isinstance(data, dict) else enumerate(data):
+            for step in (f".{key}", f"[{key}]"):
+                if path.startswith((f"{step}.", f"{step}[")):
+                    _remove_field(item, path.removeprefix(step))
+
+
 def from_yaml_documents(text: str, doubtful: list[str] | None = None) -> list[Any]:
-    """The objects of a manifest. A ``kind: List`` is replaced by its items.
+    """The decoded objects of ``parse_manifests``."""
+    return [manifest.obj for manifest in parse_manifests(text, doubtful)]
+
+
+def parse_manifests(text: str, doubtful: list[str] | None = None) -> list[Manifest]:
+    """The objects in YAML or JSON text. A ``kind: List`` is replaced by its items.
 
     ``doubtful`` receives a sentence for each unknown or duplicate field; without it they are errors. Raises DecodeError
     with the errors of all documents. If there are several, each path begins with ``document N:``.
     """
-    unknown: list[tuple[str, str]] | None = None if doubtful is None else []
     documents = [item for data in yaml_documents(text, doubtful) for item in _flattened(data)]
-    objects, errors = [], []
+    manifests, errors = [], []
     typed = typed_in(text)
     for number, data in enumerate(documents, 1):
+        unknown: list[tuple[str, str]] | None = None if doubtful is None else []
         try:
-            objects.append(from_json(data, unknown=unknown, typed=partial(typed, number - 1)))
+            obj = from_json(data, unknown=unknown, typed=partial(typed, number - 1))
+            manifests.append(Manifest(obj, data, tuple(path for path, _ in unknown or ())))
         except DecodeError as err:
             lead = [f"document {number}"] if len(documents) > 1 else []
             errors += [(": ".join(filter(None, (*lead, path))), fault) for path, fault in err.errors]
     if errors:
         raise DecodeError(errors)
     if doubtful is not None:
-        doubtful += [f'unknown field "{path}"' for path, _ in unknown or ()]
-    return objects
+        doubtful += [f'unknown field "{path}"' for manifest in manifests for path in manifest.unknown]
+    return manifests
 
 
 def _flattened(data: JSON) -> list[JSON]:

@@ -221,7 +221,7 @@ def _merge_object(target: JSON, patch: JSON, descriptor: Descriptor | None, path
 def _merge_member(
     result: dict[str, JSON], key: str, value: JSON, patch: dict[str, JSON], descriptor: Descriptor | None, path: str
 ) -> None:
-    field = _field(descriptor, key)
+    field = find_field(descriptor, key)
     if value is None:
         result.pop(key, None)
     elif isinstance(value, list) and field is not None and "merge" in field.strategy:
@@ -229,7 +229,8 @@ def _merge_member(
         order = patch.get(ORDER + key) or [item for item in value if not (isinstance(item, dict) and DIRECTIVE in item)]
         result[key] = _ordered(_merge_list(before, value, field, path), before, order, field.merge_key)
     elif isinstance(value, dict):
-        merged = _merge_object(result.get(key), value, _inner(field), path)
+        is_replaced = field is not None and "replace" in field.strategy
+        merged = _merge_object(None if is_replaced else result.get(key), value, field_descriptor(field), path)
         if merged is None:
             result.pop(key, None)
         else:
@@ -242,7 +243,7 @@ def _order_untouched(result: dict[str, JSON], patch: dict[str, JSON], descriptor
     """Apply $setElementOrder to lists that the patch does not otherwise change."""
     for key, order in patch.items():
         name = key.removeprefix(ORDER)
-        field = _field(descriptor, name)
+        field = find_field(descriptor, name)
         if key.startswith(ORDER) and name not in patch and field is not None and isinstance(result.get(name), list):
             result[name] = _ordered(result[name], result[name], order, field.merge_key)
 
@@ -269,9 +270,11 @@ def _merge_list(target: list[JSON], patch: list[JSON], field: Field, path: str) 
             while same:
                 del result[same.pop()]
         elif same:
-            result[same[0]] = _merge_object(result[same[0]], item, _inner(field), f"{path}[{key}={item[key]}]")
+            result[same[0]] = _merge_object(
+                result[same[0]], item, field_descriptor(field), f"{path}[{key}={item[key]}]"
+            )
         else:
-            result[end] = _merge_object({}, item, _inner(field), path)
+            result[end] = _merge_object({}, item, field_descriptor(field), path)
             same.append(end)
     return [*result.values()]
 
@@ -303,12 +306,13 @@ def _identity(item: JSON, key: str) -> JSON:
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
-def _field(descriptor: Descriptor | None, member: str) -> Field | None:
+def find_field(descriptor: Descriptor | None, member: str) -> Field | None:
+    """The field of a JSON member. None if the message has no such member, or there is no descriptor."""
     entry = fields_of(descriptor).members.get(member) if descriptor is not None else None
     return entry[1] if entry else None
 
 
-def _inner(field: Field | None) -> Any:
+def field_descriptor(field: Field | None) -> Any:
     """The descriptor of a field's message. None for maps, and for messages that are one JSON value."""
     if field is None or field.map or not field.message:
         return None

@@ -6,7 +6,8 @@ from glob import glob
 from pathlib import Path
 from typing import Any
 
-from control.api.codec import DecodeError, from_json, from_yaml_documents, yaml_documents
+from control.api.codec import DecodeError, from_json, yaml_documents
+from control.api.documents import Manifest, parse_manifests
 from control.api.kinds import by_message, define
 from ctl.connecting.context import Context
 from ctl.console.reading import SUFFIXES, download, read_text, text_of
@@ -24,16 +25,29 @@ class Kustomization(str):
 
 
 def read_objects(files: Sequence[str], recursive: bool = False, validation: str = "strict") -> list[Any]:
+    """The decoded objects of ``read_manifests``."""
+    return [manifest.obj for manifest in read_manifests(files, recursive, validation)]
+
+
+def read_manifests(
+    files: Sequence[str], recursive: bool = False, validation: str = "strict", selector: str = ""
+) -> list[Manifest]:
     """All objects in ``files`` (``-`` is stdin), in order. ``recursive``: also those in subdirectories.
 
-    ``validation``: the value of ``--validate``, which decides about unknown and duplicate fields.
+    ``validation``: the value of ``--validate``, which decides about unknown and duplicate fields. ``selector``:
+    return only the objects whose labels in the file match it.
 
     Raises CtlError, which names file and field, also if there is no object at all.
     """
-    objects = [obj for name, text in _texts(files, recursive) for obj in _objects(name, text, validation)]
-    if not objects:
+    manifests = [manifest for name, text in _texts(files, recursive) for manifest in _parse(name, text, validation)]
+    if not manifests:
         raise CtlError(f"no objects in {', '.join('standard input' if name == '-' else name for name in files)}")
-    return objects
+    if not selector:
+        return manifests
+    from control.api.selectors import parse_labels
+
+    labels = parse_labels(selector)
+    return [manifest for manifest in manifests if labels.matches(manifest.obj.metadata.labels)]
 
 
 def _texts(files: Sequence[str], recursive: bool) -> Iterator[tuple[str, str]]:
@@ -74,15 +88,15 @@ def _is_manifest(path: Path) -> bool:
     return path.suffix.lower() in SUFFIXES and not path.is_dir()
 
 
-def _objects(name: str, text: str, validation: str) -> list[Any]:
+def _parse(name: str, text: str, validation: str) -> list[Manifest]:
     doubtful: list[str] | None = None if validation == "strict" else []
     try:
         if DEFINITION in text:
             _know(text)
-        objects = from_yaml_documents(text, doubtful)
+        manifests = parse_manifests(text, doubtful)
         for warning in doubtful or () if validation == "warn" else ():
             cli.echo(f"Warning: {warning}", err=True)
-        return objects
+        return manifests
     except DecodeError as err:
         if KUSTOMIZE in text and any(path.endswith("kind") for path, _ in err.errors):
             raise CtlError(f"{name} is a kustomization: name its directory with -k") from err
@@ -106,9 +120,11 @@ def _know(text: str) -> None:
                 define(definition.metadata.name, kinds_of(definition))
 
 
-def requests_of(context: Context, words: Sequence[str], files: Sequence[str], recursive: bool) -> list[Request]:
+def requests_of(
+    context: Context, words: Sequence[str], files: Sequence[str], recursive: bool, selector: str = ""
+) -> list[Request]:
     """The objects that ``words`` or the manifests in ``files`` name. Raises CtlError, also if both or neither are
-    given."""
+    given. ``selector`` filters the manifests."""
     if not files:
         return parse_requests(words)
     if words:
@@ -116,7 +132,9 @@ def requests_of(context: Context, words: Sequence[str], files: Sequence[str], re
             "when paths, URLs, or stdin is provided as input, you may not specify resource arguments as well"
         )
     namespace, explicit = context.current_namespace(), context.namespace is not None
-    objects = [place(obj, namespace, explicit) for obj in read_objects(files, recursive)]
+    objects = [
+        place(manifest.obj, namespace, explicit) for manifest in read_manifests(files, recursive, selector=selector)
+    ]
     return [Request(by_message(obj), (obj.metadata.name,), obj.metadata.namespace) for obj in objects]
 
 

@@ -95,6 +95,13 @@ class Parameter:
         return self.attributes.get("default", False if self.is_flag else None)
 
 
+class Ignored(Parameter):
+    """A hidden option that is accepted for compatibility. Using it prints a warning."""
+
+    def __init__(self, *names: str, **attributes: Any) -> None:
+        super().__init__("option", names, {**attributes, "hidden": True})
+
+
 def option(*names: str, **attributes: Any) -> Parameter:
     """An option, declared as with ``click.option``."""
     return Parameter("option", names, attributes)

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from ctl.errors import CtlError
 from ctl.parsing import cli
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
     from typing import Any
 
     Function = Callable[..., Any]
@@ -27,6 +28,20 @@ class Format(str):
 
     owners = False
     """Whether ``--show-managed-fields`` was given."""
+
+
+def warn_ignored(reason: str, flags: Mapping[str, object]) -> None:
+    """Warn about flags that have no effect, for a ``reason`` such as "without --prune". A true value means given."""
+    for name, is_given in flags.items():
+        if is_given:
+            cli.echo(f"Warning: {name} has no effect {reason}", err=True)
+
+
+def refuse_with(other: str, flags: Mapping[str, object]) -> None:
+    """Raise CtlError for a flag that cannot be combined with the flag ``other``. A true value means given."""
+    for name, is_given in flags.items():
+        if is_given:
+            raise CtlError(f"{name} cannot be used with {other}")
 
 
 def all_namespaces(function: Function) -> Function:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from ctl.errors import CtlError
-from ctl.parsing.cli import Choice, Command, Group, Parameter
+from ctl.parsing.cli import Choice, Command, Group, Ignored, Parameter, echo
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -163,6 +163,8 @@ def _split(parameters: Iterable[Parameter], words: Iterable[str], options_first:
             option, value = _take(names, word, left)
             if option is HELP:
                 raise HelpWanted
+            if isinstance(option, Ignored):
+                echo(f"Warning: {option.names[0]} has no effect in ctl", err=True)
             given.setdefault(option, []).append(value)
             continue
         others.append(word)

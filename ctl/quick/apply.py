@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ctl.parsing import cli
 from ctl.parsing.flags import deletion, dry_run, filenames, output, validation
-from ctl.quick.server import in_general, server_of
+from ctl.quick.server import in_general, server_of, uses_only
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -28,7 +28,11 @@ if TYPE_CHECKING:
     "--prune-allowlist", "allowed", multiple=True, metavar="GROUP/VERSION/KIND", help="Kinds to prune; repeatable."
 )
 @cli.option("--force", is_flag=True, help="Delete and create an object that cannot be changed as the file says.")
-@cli.option("--overwrite/--no-overwrite", default=True, hidden=True)
+@cli.option(
+    "--overwrite/--no-overwrite",
+    default=True,
+    help="Overwrite fields that were changed since the last apply (default).",
+)
 @deletion
 def from_files(context: Context, **values: Any) -> None:
     """Make objects be as a file says: create those that are missing, change those that differ."""
@@ -46,21 +50,20 @@ apply = cli.Group(
     alone=from_files,
 )
 
-USUAL = {"dry_run": "none", "validate": "strict"}
-"""The values of options that the server knows. It knows no other options but files."""
+FAST_OPTIONS = ("files",)
+"""The options that the fast path implements."""
 
 
 def _done(context: Context, values: dict[str, Any]) -> bool:
     """Whether the server has applied the manifests. If not, nothing has changed."""
-    has_more = any(values[name] for name in ("output_format", "server_side", "selector", "prune", "force"))
-    if not values["files"] or has_more or any(values[name] != value for name, value in USUAL.items()):
+    if not values["files"] or not uses_only(FAST_OPTIONS, from_files, values):
         return False
     server = server_of(context)
     if server is None:
         return False
     from ctl.quick.files import manifests_of
 
-    texts = manifests_of(values["files"], values)
+    texts = manifests_of(values["files"])
     if texts is None:
         return False
     request = server.messages.ApplyRequest(

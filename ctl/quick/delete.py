@@ -6,13 +6,18 @@ from ctl.connecting.access import has_more_servers
 from ctl.errors import CtlError
 from ctl.parsing import cli
 from ctl.parsing.flags import CASCADES, all_namespaces, dry_run, selection
-from ctl.quick.server import in_general, server_of, split, wanted_of
+from ctl.quick.server import in_general, server_of, split, uses_only, wanted_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
     from ctl.connecting.context import Context
+
+FAST_OPTIONS = ("output_format", "grace_period", "now", "force", "wait", "ignore_not_found")
+"""The options that the fast path implements, in addition to ``-f`` or to ``FAST_SELECTORS``."""
+FAST_SELECTORS = ("selector", "field_selector", "everything", "all_namespaces")
+"""The options that it implements for types without names."""
 
 
 @cli.command()
@@ -44,11 +49,13 @@ def delete(context: Context, **values: Any) -> None:
 
 def _done(context: Context, values: dict[str, Any]) -> bool:
     """Whether the server has deleted the objects. If not, nothing has changed."""
-    usual = {"dry_run": "none", "cascade": "background", "timeout": "0s"}
     files, wanted = values["files"], split(values["resources"])
     if bool(files) == bool(wanted) or values["output_format"] not in ("", "name"):
         return False
-    if values["interactive"] or values["raw"] or any(values[name] != value for name, value in usual.items()):
+    selection = ("files",) if files else () if any(names for _, names in wanted) else FAST_SELECTORS
+    if not uses_only((*FAST_OPTIONS, *selection), delete, values):
+        return False
+    if values["everything"] and (values["selector"] or values["field_selector"]):
         return False
     if values["wait"] and has_more_servers(context):  # the general form goes on waiting when this server is lost
         return False
@@ -59,8 +66,8 @@ def _done(context: Context, values: dict[str, Any]) -> bool:
     if files:
         from ctl.quick.files import manifests_of
 
-        texts = manifests_of(files, values)
-    if texts is None or values["kustomization"]:
+        texts = manifests_of(files)
+    if texts is None:
         return False
     request = server.messages.RemoveRequest(
         wanted=wanted_of(server, values["resources"]),

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from ctl.parsing import cli
 from ctl.parsing.flags import all_namespaces, filenames, selectors
-from ctl.quick.server import in_general, server_of, split, wanted_of
+from ctl.quick.server import in_general, server_of, split, uses_only, wanted_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
     from ctl.connecting.context import Context
+
+FAST_OPTIONS = ("all_namespaces", "selector", "field_selector")
+"""The options that the fast path implements."""
 
 
 @cli.command()
@@ -31,7 +34,7 @@ def _print(context: Context, values: dict[str, Any]) -> bool:
     """Print what the server describes. False if it cannot, or if something is wrong."""
     wanted = split(values["resources"])
     has_selectors = values["selector"] or values["field_selector"]
-    if not wanted or values["files"] or values["kustomization"] or values["show_events"] is not None:
+    if not wanted or not uses_only(FAST_OPTIONS, describe, values):
         return False
     if any(names for _, names in wanted) and (has_selectors or values["all_namespaces"]):
         return False

@@ -9,7 +9,6 @@ from knarr.text import decode_text
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
-    from typing import Any
 
 BYTES_MAX = 1 << 16
 """How much the server parses for a command."""
@@ -17,9 +16,9 @@ DEFINITION = "CustomResourceDefinition"
 """Kinds that a manifest defines may also be used in it. Only ctl can do that."""
 
 
-def manifests_of(files: Sequence[str], values: dict[str, Any]) -> list[str] | None:
+def manifests_of(files: Sequence[str]) -> list[str] | None:
     """The texts of ``-f``. None if there is a directory, a URL or something else that only ``verbs`` reads."""
-    if values["recursive"] or values["kustomization"] or any("://" in name for name in files):
+    if any("://" in name for name in files):
         return None
     try:
         texts = [decode_text(_bytes_of(name)) for name in files]

@@ -6,7 +6,7 @@ from ctl.connecting.access import has_more_servers
 from ctl.parsing import cli
 from ctl.parsing.flags import FORMATS, all_namespaces, filenames, output, selectors
 from ctl.printing.table import Growing, render
-from ctl.quick.server import DETAILS, in_general, server_of, split, wanted_of
+from ctl.quick.server import DETAILS, in_general, server_of, split, uses_only, wanted_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -14,8 +14,10 @@ if TYPE_CHECKING:
 
     from ctl.connecting.context import Context
 
-UNTOUCHED = ("files", "kustomization", "sort_by", "moment", "raw", "ignore_not_found", "subresource", "with_events")
-"""Options of which the server knows nothing."""
+FAST_OPTIONS = ("all_namespaces", "selector", "field_selector", "output_format", "no_headers")
+"""The options that the fast path implements."""
+FAST_TABLE_OPTIONS = ("watch", "watch_only", "show_labels", "label_columns", "show_kind")
+"""The options that it implements only for tables."""
 DOCUMENTS = ("yaml", "json", "name")
 """Forms of output that the server makes."""
 PATIENCE_S, PAUSE_S = 3.0, 0.1
@@ -55,7 +57,8 @@ def _print(context: Context, values: dict[str, Any]) -> bool:
     wanted = split(values["resources"])
     form, _, template = values["output_format"].partition("=")
     is_table = form in ("", "wide")
-    if not wanted or any(values[name] for name in UNTOUCHED) or bool(template) != (form in TEMPLATES):
+    allowed = FAST_OPTIONS + FAST_TABLE_OPTIONS if is_table else FAST_OPTIONS
+    if not wanted or not uses_only(allowed, get, values) or bool(template) != (form in TEMPLATES):
         return False
     if not is_table and form not in DOCUMENTS + TEMPLATES:
         return False
@@ -63,7 +66,7 @@ def _print(context: Context, values: dict[str, Any]) -> bool:
     if has_names and (values["all_namespaces"] or values["selector"] or values["field_selector"]):
         return False
     is_watch = values["watch"] or values["watch_only"]
-    if is_watch and (not is_table or has_more_servers(context)):  # the general form goes on when this server is lost
+    if is_watch and has_more_servers(context):  # the general form goes on when this server is lost
         return False
     server = server_of(context, "tables" if is_table else "answers")
     if server is None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ctl.connecting.access import has_more_servers
 from ctl.console.writing import write_all
 from ctl.parsing import cli
-from ctl.quick.server import NotDone, in_general, server_of
+from ctl.quick.server import NotDone, in_general, server_of, uses_only
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -14,8 +14,8 @@ if TYPE_CHECKING:
     from ctl.connecting.context import Context
 
 STDOUT = 1
-UNTOUCHED = ("selector", "all_containers", "all_pods", "prefix", "since", "since_time", "ignore_errors")
-"""Options that only the general form knows."""
+FAST_OPTIONS = ("container", "follow", "previous", "timestamps", "tail", "limit_bytes")
+"""The options that the fast path implements."""
 
 
 @cli.command()
@@ -34,7 +34,7 @@ UNTOUCHED = ("selector", "all_containers", "all_pods", "prefix", "since", "since
 @cli.option("--all-pods", is_flag=True, help="Print the logs of all pods of TYPE/NAME, with --prefix.")
 @cli.option("--ignore-errors", is_flag=True, help="Go on with the other containers if one has no log.")
 @cli.option("--max-log-requests", "most", type=int, metavar="N", help="With -f: refuse to follow more containers.")
-@cli.option("--insecure-skip-tls-verify-backend", is_flag=True, hidden=True)
+@cli.Ignored("--insecure-skip-tls-verify-backend", is_flag=True)
 def logs(context: Context, **values: Any) -> None:
     """Print a container's log: 'ctl logs POD', 'ctl logs -f rc/kubia', 'ctl logs -l run=kubia --prefix'."""
     if not _print(context, values):
@@ -44,7 +44,7 @@ def logs(context: Context, **values: Any) -> None:
 def _print(context: Context, values: dict[str, Any]) -> bool:
     """Print the log of a container of a pod. False if something else is named, or the server refuses."""
     words = values["words"]
-    if len(words) not in (1, 2) or any(values[name] for name in UNTOUCHED):
+    if len(words) not in (1, 2) or not uses_only(FAST_OPTIONS, logs, values):
         return False
     if values["follow"] and has_more_servers(context):  # the general form goes on when this server is lost
         return False

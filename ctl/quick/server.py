@@ -8,7 +8,7 @@ from ctl.parsing import cli
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Collection, Iterator, Sequence
     from typing import Any
 
     from ctl.connecting.context import Context
@@ -18,6 +18,8 @@ TIMEOUT_S = 30.0
 """The default of ``--request-timeout``."""
 DETAILS = "grpc-status-details-bin"
 """The trailer that all errors of a server have, other than those of a connection."""
+GLOBAL_FLAGS = ("config", "state_dir", "namespace")
+"""The global flags that the fast path implements."""
 
 
 class Server:
@@ -99,11 +101,24 @@ class NotDone(Exception):
     """The server has not done the work: ctl does it."""
 
 
+def uses_only(allowed: Collection[str], command: cli.Command, values: dict[str, Any]) -> bool:
+    """Whether all options of ``command`` have their defaults, except the ``allowed`` ones.
+
+    Each fast path lists the options that it implements. Any other option, including one that is added later, sends the
+    command to its general form.
+    """
+    return all(
+        values[option.name] == (() if option.is_many else option.default)
+        for option in command.parameters
+        if option.kind == "option" and option.name in values and option.name not in allowed
+    )
+
+
 def server_of(context: Context, file: str = "answers") -> Server | None:
     """The server to ask with the messages of a .proto file. None if the flags or the config need more than this."""
     from ctl.connecting.access import access_of
 
-    has_more = context.request_timeout is not None or context.field_manager is not None
+    has_more = any(value for name, value in vars(context).items() if name[0] != "_" and name not in GLOBAL_FLAGS)
     access = None if has_more else access_of(context)
     if access is None:
         return None

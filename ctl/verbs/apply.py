@@ -3,17 +3,15 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.answers.applying import LAST_APPLIED, applied_text, apply_one, apply_patch, manifest_of, remember
-from control.api.encode import to_json
-from control.api.selectors import parse_labels
+from control.answers.applying import apply_one, configuration_of, remember
+from control.api.documents import Manifest
 from control.client import Client, errors
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.objects.manifests import place, read_objects
+from ctl.objects.manifests import place, read_manifests
+from ctl.parsing.flags import refuse_with, warn_ignored
 from ctl.verbs.pruning import Deletion, pruned
 from ctl.verbs.writing import write_each
-
-__all__ = ["LAST_APPLIED", "applied_text", "apply", "apply_one", "apply_patch", "manifest_of"]
 
 YIELD = """Others own these fields. Take them over with --force-conflicts; or take them out of the file to leave them to
 their owners; or have the value there that they have now, and own them together."""
@@ -52,53 +50,67 @@ async def apply(
         raise CtlError("--subresource can only be specified for --server-side")
     if force and (server_side or dry_run == "server"):
         raise CtlError(f"--force cannot be used with {'--server-side' if server_side else '--dry-run=server'}")
+    if force_conflicts and not server_side:
+        raise CtlError("--force-conflicts only works with --server-side")
+    if everything:
+        refuse_with("--all", {"--selector": selector})
     rules = Deletion(**deletion)
+    if prune:
+        refuse_with("--prune", {"--force": force})
+    else:
+        warn_ignored("without --prune", {"--all": everything, "--prune-allowlist": allowed})
+        warn_ignored("without --prune or --force", {} if force else rules.given_flags())
+    warn_ignored("with --server-side", {"--overwrite": server_side and not overwrite})
     namespace, explicit = context.current_namespace(), context.namespace is not None
-    chosen = parse_labels(selector)
-    objects = [obj for obj in read_objects(files, recursive, validate) if chosen.matches(obj.metadata.labels)]
-    if not objects:
+    manifests = read_manifests(files, recursive, validate, selector)
+    if not manifests:
         raise CtlError("no objects passed to apply")
     applied: list[Any] = []
 
-    async def one(obj: Any) -> tuple[Any, str]:
-        place(obj, namespace, explicit)
+    async def one(manifest: Manifest) -> tuple[Any, str]:
+        place(manifest.obj, namespace, explicit)
         if server_side:
-            done = await apply_on_server(client, obj, dry_run, force_conflicts, context.field_manager, subresource)
+            done = await apply_on_server(client, manifest, dry_run, force_conflicts, context.field_manager, subresource)
         else:
             try:
-                done = await apply_one(client, obj, dry_run)
+                done = await apply_one(client, manifest, dry_run, overwrite=overwrite)
             except (errors.Conflict, errors.Invalid):
                 if not force:
                     raise
-                done = await _recreate(client, obj, rules), "configured"
+                done = await _recreate(client, manifest, rules), "configured"
         applied.append(done[0])
         return done
 
-    await write_each(objects, one, output_format, dry_run)
+    await write_each(manifests, one, output_format, dry_run)
     if prune:
         await pruned(client, applied, selector, allowed, explicit, dry_run, output_format, rules)
 
 
-async def _recreate(client: Client, obj: Any, rules: Deletion) -> Any:
+async def _recreate(client: Client, manifest: Manifest, rules: Deletion) -> Any:
     """Replace an object by a new one. Returns that."""
+    obj = manifest.obj
     await rules.delete(client, obj, waits=True)
     obj.metadata.resourceVersion = ""
-    remember(obj)
+    remember(obj, manifest.document)
     return await client.create(obj)
 
 
 async def apply_on_server(
-    client: Client, obj: Any, mode: str, force: bool, manager: str | None, subresource: str
+    client: Client, manifest: Manifest, mode: str, force: bool, manager: str | None, subresource: str
 ) -> tuple[Any, str]:
     """Apply one object with server-side apply; returns the result and what was done. Raises CtlError if others own
     fields of it, unless ``force`` takes them over."""
     if mode == "client":
         raise CtlError("--dry-run=client doesn't work with --server-side (did you mean --dry-run=server instead?)")
+    obj = manifest.obj
+    configuration = configuration_of(obj, manifest.known_fields())
+    if not configuration["metadata"]["annotations"]:
+        del configuration["metadata"]["annotations"]
     try:
         stored = await client.patch(
             type(obj),
             obj.metadata.name,
-            to_json(obj) if subresource else manifest_of(obj),
+            configuration,
             namespace=obj.metadata.namespace,
             patch_type="apply",
             subresource=subresource,

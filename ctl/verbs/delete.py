@@ -13,6 +13,7 @@ from ctl.connecting.context import Context
 from ctl.errors import CtlError, Failure, explain
 from ctl.parsing import cli
 from ctl.parsing.durations import parse_duration
+from ctl.parsing.flags import refuse_with, warn_ignored
 from ctl.printing.output import dry_run_note
 from ctl.quick.delete import grace_s
 from ctl.verbs.targets import Target, find_targets
@@ -42,15 +43,25 @@ async def delete(
     if raw:
         from ctl.verbs.raw import send_raw
 
+        selectors = {"--selector": which["selector"], "--field-selector": which["field_selector"]}
+        refuse_with("--raw", {"TYPE or NAME": resources, **selectors, "--all": which["everything"]})
+        refuse_with("--raw", {"--dry-run": dry_run != "none", "--output": output_format, "--interactive": interactive})
+        refuse_with("--raw", {"--cascade": cascade != "background", "--grace-period": grace_period >= 0})
+        warn_ignored("with --raw", {"--now": now, "--force": force, "--ignore-not-found": ignore_not_found})
+        warn_ignored("with --raw", {"--timeout": timeout != "0s", "--all-namespaces": which["all_namespaces"]})
         return send_raw(context, "DELETE", raw, which["files"])
-    targets = await find_targets(context, client, resources, **which)
+    if output_format not in ("", "name"):
+        raise CtlError(f"unexpected -o output mode: {output_format}; only '-o name' is supported")
+    grace, timeout_s = grace_s(grace_period, now, force), parse_duration(timeout)
+    if force or not wait:
+        warn_ignored("with --force or --wait=false", {"--timeout": timeout_s})
+    targets = await find_targets(context, client, resources, by_file_labels=True, **which)
     ignore_not_found |= which["everything"]
     if not targets:
         cli.echo("No resources found", err=True)
         return
     if interactive and dry_run == "none" and not _agreed(targets):
         return
-    grace = grace_s(grace_period, now, force)
     if force:
         cli.echo(FORCE_WARNING, err=True)
     if dry_run == "client":
@@ -58,14 +69,14 @@ async def delete(
             _say(target, force, dry_run, output_format)
         return
     planes = _control_planes(context, targets, force) if dry_run == "none" else []
-    done = await _delete(client, targets, grace, cascade, force, ignore_not_found, dry_run, output_format)
+    done, failed = await _delete(client, targets, grace, cascade, force, ignore_not_found, dry_run, output_format)
     for name in planes:
         from ctl.local.machines.controlplane import forget
 
         cli.echo(forget(context.layout, name), err=output_format == "name")
     if wait and not force and dry_run == "none":
-        await _wait(client, done, parse_duration(timeout))
-    if len(done) < len(targets) and not ignore_not_found and not planes:  # a plane's node may be gone already
+        await _wait(client, done, timeout_s)
+    if failed and not planes:  # a plane's node may be gone already
         raise Failure(1)
 
 
@@ -100,9 +111,9 @@ async def _delete(
     ignore_not_found: bool,
     dry_run: str,
     output_format: str,
-) -> list[tuple[Target, Any]]:
-    """Delete all targets. Returns those that existed, with the server's answers."""
-    done = []
+) -> tuple[list[tuple[Target, Any]], bool]:
+    """Delete all targets. Returns the deleted ones with the server's responses, and whether any failed."""
+    done, failed = [], False
     for target in targets:
         try:
             answer = await client.delete(
@@ -113,13 +124,16 @@ async def _delete(
                 propagation=cascade.capitalize(),
                 dry_run=dry_run == "server",
             )
-        except errors.NotFound as err:
-            if not ignore_not_found:
+        except errors.Unavailable:
+            raise
+        except errors.ApiError as err:
+            if not (ignore_not_found and isinstance(err, errors.NotFound)):
+                failed = True
                 cli.echo(explain(err) or str(err), err=True)
             continue
         done.append((target, answer))
         _say(target, force, dry_run, output_format)
-    return done
+    return done, failed
 
 
 def _say(target: Target, force: bool, dry_run: str, output_format: str) -> None:

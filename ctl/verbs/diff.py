@@ -4,18 +4,20 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from difflib import unified_diff
 from typing import Any
 
+from control.answers.applying import LAST_APPLIED, apply_one
+from control.api.documents import Manifest
 from control.api.encode import neat
 from control.api.kinds import by_message
-from control.api.selectors import parse_labels
 from control.client import Client, errors
 from ctl.command import cluster_command, filenames
 from ctl.connecting.context import Context
 from ctl.errors import CtlError, Failure
-from ctl.objects.manifests import place, read_objects
+from ctl.objects.manifests import place, read_manifests
 from ctl.objects.resources import named, one_object
 from ctl.parsing import cli
+from ctl.parsing.flags import refuse_with
 from ctl.printing.output import to_yaml
-from ctl.verbs.apply import LAST_APPLIED, apply_on_server, apply_one
+from ctl.verbs.apply import apply_on_server
 
 FAILED = 2
 """The exit code for errors. Like diff, 1 means that there are differences."""
@@ -50,20 +52,23 @@ async def diff(
         raise CtlError("must specify -f, or TYPE/NAME to see what has changed")
     if files and (start or end):
         raise CtlError("--from and --to compare an object with its past: name it as TYPE/NAME")
+    if words:
+        refuse_with("TYPE/NAME", {"--selector": selector, "--server-side": server_side})
+    if force_conflicts and not server_side:
+        cli.echo("error: --force-conflicts only works with --server-side", err=True)
+        raise Failure(FAILED)
     namespace, explicit = context.current_namespace(), context.namespace is not None
-    differs, chosen = False, parse_labels(selector)
+    differs = False
 
-    async def applied(obj: Any) -> Any:
+    async def applied(manifest: Manifest) -> Any:
         if server_side:
-            return (await apply_on_server(client, obj, "server", force_conflicts, context.field_manager, ""))[0]
-        return (await apply_one(client, obj, "server"))[0]
+            return (await apply_on_server(client, manifest, "server", force_conflicts, context.field_manager, ""))[0]
+        return (await apply_one(client, manifest, "server"))[0]
 
     try:
-        for obj in read_objects(files, recursive) if files else ():
-            if not chosen.matches(obj.metadata.labels):
-                continue
-            place(obj, namespace, explicit)
-            for line in await _difference(client, obj, applied):
+        for manifest in read_manifests(files, recursive, selector=selector) if files else ():
+            place(manifest.obj, namespace, explicit)
+            for line in await _difference(client, manifest, applied):
                 differs = True
                 cli.echo(line)
         for line in await _past(context, client, words, start, end) if words else ():
@@ -76,13 +81,16 @@ async def diff(
         raise Failure(1)
 
 
-async def _difference(client: Client, obj: Any, applied: Callable[[Any], Awaitable[Any]]) -> Iterator[str]:
+async def _difference(
+    client: Client, manifest: Manifest, applied: Callable[[Manifest], Awaitable[Any]]
+) -> Iterator[str]:
+    obj = manifest.obj
     kind, name = by_message(obj), obj.metadata.name
     try:
         before = _data(await client.get(type(obj), name, namespace=obj.metadata.namespace))
     except errors.NotFound:
         before = {}
-    after = _data(await applied(obj))
+    after = _data(await applied(manifest))
     if kind.native == "Secret":
         hide_values(before, after)
     title = ".".join(filter(None, (kind.api_version.replace("/", "."), kind.kind, obj.metadata.namespace, name)))

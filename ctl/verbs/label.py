@@ -8,7 +8,7 @@ from ctl.command import all_namespaces, cluster_command, dry_run, output
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
 from ctl.parsing import cli
-from ctl.parsing.flags import expected_version, local
+from ctl.parsing.flags import expected_version, local, refuse_with
 from ctl.verbs.targets import Target, find_targets, selection
 from ctl.verbs.writing import write_each, write_local
 
@@ -61,13 +61,17 @@ async def _change(
     ``shows``."""
     named_ones, changes = split_changes(words, has_files=bool(which["files"]), may_be_none=shows)
     if local:
-        return await write_local(
-            lambda obj: change_map(getattr(obj.metadata, field), changes),
-            outcome(field, {}, changes),
-            output_format,
-            **which,
-        )
+        refuse_with("--local", {"TYPE or NAME": named_ones, "--list": shows, "--resource-version": version})
+
+        def edit(obj: Any) -> None:
+            if not overwrite:
+                check_overwrites(getattr(obj.metadata, field), changes)
+            change_map(getattr(obj.metadata, field), changes)
+
+        return await write_local(edit, outcome(field, {}, changes), output_format, **which)
     targets = await find_targets(context, client, named_ones, **which)
+    if version and (len(targets) > 1 or which["selector"] or which["field_selector"] or which["everything"]):
+        raise CtlError("--resource-version may only be used with a single resource")
 
     async def one(target: Target) -> tuple[Any, str]:
         obj = await client.get(target.kind.message, target.name, namespace=target.namespace)

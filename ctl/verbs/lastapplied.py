@@ -4,14 +4,15 @@ import json
 from collections.abc import Sequence
 from typing import Any
 
-from control.answers.applying import LAST_APPLIED, applied_text, manifest_of
+from control.answers.applying import LAST_APPLIED, applied_text, configuration_of
 from control.answers.documents import json_text, to_yaml
+from control.api.documents import Manifest
 from control.api.kinds import by_message
 from control.client import Client
 from ctl.command import cluster_command, dry_run, filenames, output
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.objects.manifests import place, read_objects
+from ctl.objects.manifests import place, read_manifests
 from ctl.objects.resources import named
 from ctl.parsing import cli
 from ctl.verbs.edit import edited
@@ -63,16 +64,17 @@ async def set_(
         raise CtlError("must specify one of -f and -k")
     namespace, explicit = context.current_namespace(), context.namespace is not None
 
-    async def one(obj: Any) -> tuple[Any, str]:
-        place(obj, namespace, explicit)
+    async def one(manifest: Manifest) -> tuple[Any, str]:
+        obj = place(manifest.obj, namespace, explicit)
         target = Target(by_message(obj), obj.metadata.name, obj.metadata.namespace)
         if not creates:
             await _text(client, target)
         if dry_run == "client":
             return obj, "configured"
-        return await _remember(client, target, applied_text(manifest_of(obj)), dry_run == "server"), "configured"
+        text = applied_text(configuration_of(obj, manifest.document))
+        return await _remember(client, target, text, dry_run == "server"), "configured"
 
-    await write_each(read_objects(files, recursive), one, output_format, dry_run)
+    await write_each(read_manifests(files, recursive), one, output_format, dry_run)
 
 
 @cluster_command("edit-last-applied")

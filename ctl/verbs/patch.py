@@ -10,7 +10,7 @@ from ctl.connecting.context import Context
 from ctl.console.reading import read_text
 from ctl.errors import CtlError
 from ctl.parsing import cli
-from ctl.parsing.flags import local
+from ctl.parsing.flags import local, refuse_with
 from ctl.verbs.patching import parse_patch, patched
 from ctl.verbs.targets import Target, find_targets
 from ctl.verbs.writing import write_each, write_local
@@ -49,16 +49,17 @@ async def patch(
         raise CtlError("must specify one of -p and --patch-file")
     given = read_text(patch_file) if patch_file else str(text)
     if local:
+        refuse_with("--local", {"TYPE or NAME": words, "--subresource": subresource})
         return await write_local(
             lambda obj: obj.CopyFrom(patched(obj, given, patch_type or "strategic")), "patched", output_format, **which
         )
-    if dry_run == "client":
-        raise CtlError("only the server can patch: --dry-run=server")
 
     async def one(target: Target) -> tuple[Any, str]:
         form = patch_type or ("merge" if target.kind.custom else "strategic")
         content = parse_patch(given, form)
         before = await client.get(target.kind.message, target.name, namespace=target.namespace)
+        if dry_run == "client":
+            return patched(before, given, form), "patched"
         stored = await client.patch(
             target.kind.message,
             target.name,

@@ -36,6 +36,10 @@ class Deletion:
     wait: bool = False
     timeout: str = "0s"
 
+    def given_flags(self) -> dict[str, bool]:
+        """For each flag, whether it differs from its default."""
+        return {f"--{name.replace('_', '-')}": value != getattr(Deletion, name) for name, value in vars(self).items()}
+
     async def delete(self, client: Client, obj: Any, waits: bool = False) -> None:
         """Delete the object with the name of ``obj``, if there is one. ``waits``: return when it is gone. Raises
         CtlError if it is not gone in time."""

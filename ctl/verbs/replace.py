@@ -4,13 +4,14 @@ from collections.abc import Sequence
 from typing import Any
 
 from control.answers.applying import LAST_APPLIED, remember
+from control.api.documents import Manifest
 from control.client import Client
 from ctl.command import cluster_command, dry_run, filenames, output, saving, validation
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.objects.manifests import place, read_objects
+from ctl.objects.manifests import place, read_manifests
 from ctl.parsing import cli
-from ctl.parsing.flags import deletion
+from ctl.parsing.flags import deletion, refuse_with, warn_ignored
 from ctl.verbs.pruning import Deletion
 from ctl.verbs.raw import send_raw
 from ctl.verbs.writing import write_each
@@ -44,17 +45,25 @@ async def replace(
     """Replace objects by those of a file. Fields that the file lacks are removed, or get their defaults."""
     if not files:
         raise CtlError("must specify one of -f and -k")
+    rules = Deletion(**deletion)
+    if force:
+        refuse_with("--force", {"--subresource": subresource, "--raw": raw})
+    elif rules.grace_period >= 0 or rules.timeout != Deletion.timeout:
+        raise CtlError("--grace-period and --timeout must have --force specified")
+    else:
+        warn_ignored("without --force", rules.given_flags())
     if raw:
+        refuse_with("--raw", {"--dry-run": dry_run != "none", "--output": output_format, "--subresource": subresource})
+        warn_ignored("with --raw", {"--save-config": saves, "--validate": validate != "strict"})
         return send_raw(context, "PUT", raw, files)
     if force and dry_run != "none":
         raise CtlError("--dry-run can not be used when --force is set")
     namespace, explicit = context.current_namespace(), context.namespace is not None
-    rules = Deletion(**deletion)
 
-    async def one(obj: Any) -> tuple[Any, str]:
-        place(obj, namespace, explicit)
+    async def one(manifest: Manifest) -> tuple[Any, str]:
+        obj = place(manifest.obj, namespace, explicit)
         if saves or LAST_APPLIED in obj.metadata.annotations:
-            remember(obj)
+            remember(obj, manifest.document)
         if force:
             await rules.delete(client, obj, waits=True)
             obj.metadata.resourceVersion = ""
@@ -67,7 +76,7 @@ async def replace(
             return obj, "replaced"
         return await (client.update_status if subresource else client.update)(obj, is_dry), "replaced"
 
-    await write_each(read_objects(files, recursive, validate), one, output_format, dry_run)
+    await write_each(read_manifests(files, recursive, validate), one, output_format, dry_run)
 
 
 def _scale_of(obj: Any) -> Scale:

@@ -50,7 +50,9 @@ async def scale(
     if replicas < 0:
         raise CtlError("The --replicas=COUNT flag is required, and COUNT must be greater than or equal to 0")
     seconds = parse_duration(timeout)
-    targets = await find_targets(context, client, words, **which)
+    targets = await find_targets(context, client, words, by_file_labels=True, **which)
+    if not targets:
+        raise CtlError("no objects passed to scale")
     for target in targets:
         if "scale" not in target.kind.subresources:
             raise CtlError(f"a {target.kind.singular} cannot be scaled")

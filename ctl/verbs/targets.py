@@ -9,7 +9,7 @@ from control.client import Client
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
 from ctl.objects.manifests import requests_of
-from ctl.parsing.flags import selection
+from ctl.parsing.flags import refuse_with, selection
 
 __all__ = ["Target", "find_targets", "selection"]
 
@@ -33,14 +33,28 @@ async def find_targets(
     field_selector: str = "",
     everything: bool = False,
     all_namespaces: bool = False,
+    by_file_labels: bool = False,
 ) -> list[Target]:
-    """The objects that ``words`` and the options of :func:`selection` select. Raises CtlError, ApiError."""
+    """The objects that ``words`` and the options of :func:`selection` select. Raises CtlError, ApiError.
+
+    With files, ``selector`` filters their objects by the live labels, or with ``by_file_labels`` by those in the files.
+    kubectl does the latter for delete and scale.
+    """
+    if everything:
+        refuse_with("--all", {"--selector": selector, "--field-selector": field_selector})
+    if files:
+        refuse_with("-f or -k", {"--field-selector": field_selector, "--all-namespaces": all_namespaces})
+        requests = requests_of(context, words, files, recursive, selector if by_file_labels else "")
+        named = [Target(request.kind, request.names[0], request.namespace) for request in requests]
+        return await _filter_by_labels(client, named, selector) if selector and not by_file_labels else named
     targets: list[Target] = []
     for request in requests_of(context, words, files, recursive):
         namespace = request.within("" if all_namespaces else context.current_namespace())
         if request.names:
             if selector or field_selector or everything:
                 raise CtlError("name cannot be provided when a selector is specified")
+            if all_namespaces and request.kind.namespaced:
+                raise CtlError("a resource cannot be retrieved by name across all namespaces")
             targets += [Target(request.kind, name, namespace) for name in request.names]
         elif selector or field_selector or everything:
             listed = await list_all(client, request.kind, namespace, selector, field_selector)
@@ -48,3 +62,15 @@ async def find_targets(
         else:
             raise CtlError("resource(s) were provided, but no name was specified: name objects, or use -l or --all")
     return targets
+
+
+async def _filter_by_labels(client: Client, targets: Sequence[Target], selector: str) -> list[Target]:
+    """The targets whose live labels match. Raises NotFound for one that does not exist."""
+    from control.api.selectors import parse_labels
+
+    labels = parse_labels(selector)
+    return [
+        target
+        for target in targets
+        if labels.matches((await client.get(target.kind.message, target.name, target.namespace)).metadata.labels)
+    ]

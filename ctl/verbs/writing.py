@@ -7,6 +7,7 @@ from ctl.command import for_each
 from ctl.errors import CtlError
 from ctl.objects.manifests import read_objects
 from ctl.parsing import cli
+from ctl.parsing.flags import refuse_with
 from ctl.printing.output import dry_run_note, echo_objects, parse_output, warnings_about
 
 
@@ -41,6 +42,8 @@ async def write_local(
     there are no files."""
     if not files:
         raise CtlError("you must specify resources by --filename when --local is set")
+    selectors = {"--selector": which.get("selector"), "--field-selector": which.get("field_selector")}
+    refuse_with("--local", {**selectors, "--all-namespaces": which.get("all_namespaces")})
 
     async def one(obj: Any) -> tuple[Any, str]:
         edit(obj)

@@ -30,6 +30,7 @@ from protos.knarr import answers_pb2 as pb
 from protos.knarr.cluster_pb2_grpc import ClusterServicer
 
 if TYPE_CHECKING:
+    from control.api.documents import Manifest
     from control.client import Client
 
 MOST = 200
@@ -78,15 +79,15 @@ class Answers(ClusterServicer):
 
         warnings = _Warnings()
         client = _client(self, context, warnings)
-        for kind, obj in await compute(_manifest, request):
+        for kind, manifest in await compute(_manifest, request):
             try:
-                _, done = await apply_one(client, obj, "none", compute)
+                _, done = await apply_one(client, manifest, "none", compute)
             except errors.Unavailable:
                 raise
             except errors.ApiError as err:
                 yield pb.Said(err=f"{refusal(err)}\n", failed=True)
             else:
-                yield pb.Said(out=f"{named(kind, obj.metadata.name)} {done}\n", err=warnings.new())
+                yield pb.Said(out=f"{named(kind, manifest.obj.metadata.name)} {done}\n", err=warnings.new())
 
     @streaming
     async def Remove(self, request: pb.RemoveRequest, context: Call) -> AsyncGenerator[pb.Said, None]:
@@ -101,8 +102,10 @@ class Answers(ClusterServicer):
         for kind, namespace, name in targets:
             try:
                 obj = await client.delete(kind.message, name, namespace, grace_s, "Background")
-            except errors.NotFound as err:
-                if not request.ignore_not_found:
+            except errors.Unavailable:
+                raise
+            except errors.ApiError as err:
+                if not (request.ignore_not_found and isinstance(err, errors.NotFound)):
                     yield pb.Said(err=f"{refusal(err)}\n", failed=True)
                 continue
             gone.append((kind, obj.metadata))
@@ -189,16 +192,18 @@ def _text(objects: KindsAndObjects, form: str, with_owners: bool, is_single: boo
     return json_text(document, 4) + "\n" if form == "json" else json_text(document)
 
 
-def _manifest(request: pb.ApplyRequest | pb.RemoveRequest) -> KindsAndObjects:
+def _manifest(request: pb.ApplyRequest | pb.RemoveRequest) -> list[tuple[Kind, "Manifest"]]:
     """The objects in manifests, each in its namespace. Raises BadRequest, also for kinds with which ctl does more."""
-    from control.api.codec import DecodeError, from_yaml_documents
+    from control.api.codec import DecodeError
+    from control.api.documents import parse_manifests
 
     try:
-        objects = [obj for text in request.manifests for obj in from_yaml_documents(text)]
+        manifests = [manifest for text in request.manifests for manifest in parse_manifests(text)]
     except DecodeError as err:
         raise errors.BadRequest(str(err)) from err
-    pairs = [(_plain(by_class(obj)), obj) for obj in objects]
-    for kind, obj in pairs:
+    pairs = [(_plain(by_class(manifest.obj)), manifest) for manifest in manifests]
+    for kind, manifest in pairs:
+        obj = manifest.obj
         own = obj.metadata.namespace
         if not kind.namespaced:
             obj.metadata.namespace = ""
@@ -220,10 +225,12 @@ def _plain(kind: Kind | None) -> Kind:
 
 async def _targets(registry: Registry, client: "Client", request: pb.RemoveRequest) -> list[tuple[Kind, str, str]]:
     """Kind, namespace and name of the objects to delete. Raises an ApiError if something is wrong with the request."""
-    if request.manifests:
-        from_manifest = await compute(_manifest, request)
-        return [(kind, obj.metadata.namespace, obj.metadata.name) for kind, obj in from_manifest]
     has_selectors = bool(request.label_selector or request.field_selector or request.everything)
+    if request.manifests:
+        if has_selectors:  # an older ctl sends them; after this error it does the command itself
+            raise errors.BadRequest("selectors cannot be combined with manifests")
+        manifests = await compute(_manifest, request)
+        return [(kind, manifest.obj.metadata.namespace, manifest.obj.metadata.name) for kind, manifest in manifests]
     targets: dict[tuple[Kind, str, str], None] = {}
     for wanted in request.wanted:
         if has_selectors == bool(wanted.names):

@@ -2,13 +2,13 @@
 
 from collections.abc import Sequence
 
-from control.api.selectors import parse_labels
 from ctl.command import dry_run, filenames, named_files, output, saving, validation
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
 from ctl.objects.learning import Learning
-from ctl.objects.manifests import read_objects
+from ctl.objects.manifests import read_manifests
 from ctl.parsing import cli
+from ctl.parsing.flags import refuse_with, warn_ignored
 from ctl.verbs.create.storing import create_objects
 
 
@@ -39,11 +39,16 @@ def from_files(
     if raw:
         from ctl.verbs.raw import send_raw
 
+        refuse_with("--raw", {"--dry-run": dry_run != "none", "--output": output_format, "--selector": selector})
+        warn_ignored("with --raw", {"--save-config": saves, "--validate": validate != "strict"})
         return send_raw(context, "POST", raw, files)
-    chosen = parse_labels(selector)
     with Learning(context):
-        objects = [obj for obj in read_objects(files, recursive, validate) if chosen.matches(obj.metadata.labels)]
-        create_objects(context, objects, dry_run, output_format, saves)
+        manifests = read_manifests(files, recursive, validate, selector)
+        if not manifests:
+            raise CtlError("no objects passed to create")
+        objects = [manifest.obj for manifest in manifests]
+        documents = [manifest.document for manifest in manifests] if saves else []
+        create_objects(context, objects, dry_run, output_format, saves, documents)
 
 
 create = cli.Group(

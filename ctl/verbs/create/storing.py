@@ -1,6 +1,7 @@
 """Creates the objects that the subcommands of ``ctl create`` build."""
 
 from collections.abc import Callable, Sequence
+from itertools import zip_longest
 from typing import Any
 
 from ctl.command import dry_run, output, saving, validation
@@ -31,19 +32,25 @@ def generator(name: str) -> Callable[[Callable[..., Any]], cli.Command]:
 
 
 def create_objects(
-    context: Context, objects: Sequence[Any], mode: str, output_format: str, saves: bool = False
+    context: Context,
+    objects: Sequence[Any],
+    mode: str,
+    output_format: str,
+    saves: bool = False,
+    documents: Sequence[dict[str, Any]] = (),
 ) -> None:
     """Create all objects and print the result for each, also if the server refuses one. Raises Failure then.
 
     ``mode`` is the value of ``--dry-run``; with "client" no server is needed. ``saves``: remember the manifests.
+    ``documents``: the JSON of objects that were read from files.
     """
     if saves:
         from control.answers.applying import remember
 
-        for obj in objects:
+        for obj, document in zip_longest(objects, documents):
             if mode != "client":
                 place(obj, context.current_namespace(), context.namespace is not None)
-            remember(obj)
+            remember(obj, document)
     finish(
         _show(context, objects, output_format) if mode == "client" else _create(context, objects, mode, output_format)
     )
@@ -62,6 +69,7 @@ async def _create(context: Context, objects: Sequence[Any], mode: str, output_fo
 
     async def one(obj: Any) -> tuple[Any, str]:
         place(obj, namespace, explicit)
+        obj.metadata.ClearField("resourceVersion")  # as kubectl does, so that the output of get can be created again
         return await client.create(obj, dry_run=mode == "server"), "created"
 
     async with context.client(blocking=True) as client:

@@ -8,67 +8,10 @@ from typing import Any
 import pytest
 
 from control.api import errors
-from control.api.codec import from_yaml_documents
 from ctl.errors import CtlError
-from ctl.verbs.apply import applied_text, apply_patch, manifest_of
 from ctl.verbs.edit import kept_on_failure, merge_patch
 from ctl.verbs.label import check_overwrites, outcome, split_changes
 from ctl.verbs.run import patched
-
-
-def test_apply_sends_nothing_when_nothing_differs() -> None:
-    wanted = {"spec": {"replicas": 3, "template": {"containers": [{"name": "a"}]}}}
-    live = {"spec": {"replicas": 3, "template": {"containers": [{"name": "a", "imagePullPolicy": "Always"}]}, "x": 1}}
-    assert apply_patch(wanted, wanted, live) == {}
-
-
-def test_apply_changes_what_differs_and_leaves_other_fields_alone() -> None:
-    assert apply_patch({}, {"spec": {"replicas": 5}}, {"spec": {"replicas": 3, "paused": True}}) == {
-        "spec": {"replicas": 5}
-    }
-
-
-def test_apply_removes_what_was_applied_before_and_is_gone_from_the_file() -> None:
-    last = {"metadata": {"labels": {"a": "1", "b": "2"}}}
-    wanted = {"metadata": {"labels": {"a": "1"}}}
-    live = {"metadata": {"labels": {"a": "1", "b": "2", "other": "3"}}}
-    assert apply_patch(last, wanted, live) == {"metadata": {"labels": {"b": None}}}
-
-
-def test_apply_replaces_a_list_whose_length_changed() -> None:
-    wanted = {"spec": {"ports": [{"port": 80}]}}
-    live = {"spec": {"ports": [{"port": 80}, {"port": 81}]}}
-    assert apply_patch({}, wanted, live) == wanted
-
-
-def test_apply_removes_what_is_gone_from_inside_a_list() -> None:
-    last = {"containers": [{"name": "a", "livenessProbe": {"exec": {"command": ["true"]}}}]}
-    wanted = {"containers": [{"name": "a"}]}
-    live = {"containers": [{**last["containers"][0], "imagePullPolicy": "Always"}]}
-    assert apply_patch(last, wanted, live) == wanted
-    assert apply_patch(wanted, wanted, live) == {}  # somebody else's
-
-
-def test_apply_sends_empty_text_where_the_file_has_it() -> None:
-    head = "{apiVersion: v1, kind: ConfigMap, metadata: {name: x, labels: {edge: ''}}, data: "
-    before, after = (from_yaml_documents(head + data)[0] for data in ("{a: text}}", "{a: '', b: ''}}"))
-    wanted = manifest_of(after)
-    assert wanted["metadata"]["labels"] == {"edge": ""}
-    assert apply_patch(manifest_of(before), wanted, manifest_of(before)) == {"data": {"a": "", "b": ""}}
-
-
-def test_apply_leaves_alone_a_service_whose_file_names_no_target_port() -> None:
-    text = "{apiVersion: v1, kind: Service, metadata: {name: x}, spec: {ports: [{port: 80}]}}"
-    wanted = manifest_of(from_yaml_documents(text)[0])
-    assert apply_patch(wanted, wanted, {**wanted, "spec": {"ports": [{"port": 80, "targetPort": 80}]}}) == {}
-
-
-def test_the_applied_text_is_kubectls() -> None:
-    wanted = {"kind": "ConfigMap", "apiVersion": "v1", "data": {"a": "<&>"}, "metadata": {"name": "x"}}
-    assert applied_text(wanted) == (
-        '{"apiVersion":"v1","data":{"a":"\\u003c\\u0026\\u003e"},"kind":"ConfigMap",'
-        '"metadata":{"annotations":{},"name":"x"}}\n'
-    )
 
 
 def test_edit_sends_only_what_the_user_changed() -> None:

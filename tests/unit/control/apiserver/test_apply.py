@@ -8,6 +8,7 @@ import pytest
 
 from control.answers.applying import apply_one
 from control.api.codec import to_json
+from control.api.documents import Manifest
 from control.client import Client, errors
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
@@ -239,7 +240,7 @@ async def test_a_field_that_its_creator_still_owns_stays(apply: Applier, client:
 async def test_apply_can_change_sides_and_back(apply: Applier, client: Client) -> None:
     async def on_the_client(**data: str) -> Any:
         manifest = core.ConfigMap(metadata={"name": "m", "namespace": "default"}, data=data)
-        return (await apply_one(client, manifest, "none"))[0]
+        return (await apply_one(client, Manifest(manifest, to_json(manifest)), "none"))[0]
 
     await on_the_client(a="1")
     await apply(config_map(a="1", b="2"), by="kubectl")

@@ -1,0 +1,110 @@
+"""The patches of client-side apply, and the flags of kubectl's commands that select a path or have no effect."""
+
+import json
+from typing import Any
+
+import pytest
+
+from control.answers.applying import LAST_APPLIED, create_patch, remember
+from control.api.documents import Manifest, parse_manifests
+from control.api.errors import BadRequest
+from control.api.kinds import by_message
+from control.apiserver.objects.patching import apply_patch
+from ctl.connecting.context import Context
+from ctl.errors import CtlError
+from ctl.main import ROOT, run
+from ctl.parsing import cli
+from ctl.parsing.words import read
+from ctl.quick.server import uses_only
+
+
+def manifest_of(kind: str, spec: str, version: str = "v1") -> Manifest:
+    return parse_manifests(f"apiVersion: {version}\nkind: {kind}\nmetadata: {{name: x}}\nspec: {spec}", [])[0]
+
+
+def created(manifest: Manifest) -> Any:
+    live = type(manifest.obj)()
+    live.CopyFrom(manifest.obj)
+    remember(live, manifest.document)
+    return live
+
+
+def applied(manifest: Manifest, live: Any) -> Any:
+    patch, patch_type = create_patch(manifest, live)
+    return apply_patch(by_message(live), live, patch_type, patch)
+
+
+def test_an_unchanged_manifest_needs_no_patch_despite_defaults() -> None:
+    manifest = manifest_of("Service", "{ports: [{port: 80}]}")
+    live = created(manifest)
+    live.spec.ports[0].protocol = "TCP"
+    assert create_patch(manifest, live)[0] == {}
+
+
+def test_list_items_are_removed_only_if_they_were_applied() -> None:
+    live = created(manifest_of("Pod", "{containers: [{name: a, args: [x]}, {name: b}]}"))
+    live.spec.containers.add(name="sidecar")
+    containers = applied(manifest_of("Pod", "{containers: [{name: a}]}"), live).spec.containers
+    assert [(container.name, container.args) for container in containers] == [("a", []), ("sidecar", [])]
+
+
+def test_an_annotation_of_an_earlier_release_without_empty_values_is_understood() -> None:
+    live = manifest_of("Pod", "{volumes: [{name: v, emptyDir: {}}, {name: w, emptyDir: {}}]}").obj
+    live.metadata.annotations[LAST_APPLIED] = json.dumps({"spec": {"volumes": [{"name": "v"}, {"name": "w"}]}})
+    [volume] = applied(
+        manifest := manifest_of("Pod", "{volumes: [{name: v, secret: {secretName: s}}]}"), live
+    ).spec.volumes
+    assert volume == manifest.obj.spec.volumes[0]
+
+
+def test_items_with_the_same_merge_key_stay_apart() -> None:
+    live = created(manifest_of("Service", "{ports: [{port: 53, protocol: UDP}]}"))
+    live.spec.ports.add(port=9, protocol="TCP")
+    manifest = manifest_of("Service", "{ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]}")
+    ports = applied(manifest, live).spec.ports
+    assert [(port.port, port.protocol) for port in ports] == [(53, "UDP"), (53, "TCP"), (9, "TCP")]
+
+
+def test_the_selector_of_a_disruption_budget_is_replaced() -> None:
+    live = created(manifest_of("PodDisruptionBudget", "{selector: {matchLabels: {a: b}}}", "policy/v1"))
+    manifest = manifest_of("PodDisruptionBudget", "{selector: {matchLabels: {c: d}}}", "policy/v1")
+    assert applied(manifest, live).spec.selector.matchLabels == {"c": "d"}
+
+
+def test_unknown_fields_are_recorded_but_not_sent() -> None:
+    live = created(manifest_of("Pod", "{containers: [{name: a}]}"))
+    stored = applied(manifest_of("Pod", "{containers: [{name: a, image: i, imgae: j}]}"), live)
+    assert stored.spec.containers[0].image == "i" and "imgae" in stored.metadata.annotations[LAST_APPLIED]
+
+
+def test_without_overwrite_only_changes_of_other_writers_conflict() -> None:
+    live, manifest = created(manifest_of("Pod", "{hostname: a}")), manifest_of("Pod", "{hostname: b}")
+    assert create_patch(manifest, live, overwrite=False)[0]["spec"] == {"hostname": "b"}
+    live.spec.hostname = "c"
+    with pytest.raises(BadRequest, match=r"--overwrite is false: \.spec\.hostname$"):
+        create_patch(manifest, live, overwrite=False)
+
+
+def test_the_annotation_has_the_text_that_kubectl_writes() -> None:
+    [manifest] = parse_manifests("{kind: ConfigMap, apiVersion: v1, data: {a: <&>, 1: ''}, metadata: {name: x}}")
+    assert created(manifest).metadata.annotations[LAST_APPLIED] == (
+        '{"apiVersion":"v1","data":{"1":"","a":"\\u003c\\u0026\\u003e"},"kind":"ConfigMap",'
+        '"metadata":{"annotations":{},"name":"x"}}\n'
+    )
+
+
+def test_a_new_option_leaves_the_fast_path() -> None:
+    command = cli.Command(cli.option("--known")(cli.option("--new", multiple=True)(lambda: None)))
+    assert uses_only(["known"], command, {"known": "x", "new": ()})
+    assert not uses_only(["known"], command, {"known": "x", "new": ("y",)})
+
+
+def test_a_flag_without_effect_is_named_in_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
+    read(ROOT, ["get", "pods", "--chunk-size=5"], Context)
+    assert capsys.readouterr().err == "Warning: --chunk-size has no effect in ctl\n"
+
+
+@pytest.mark.parametrize("line", ["delete", "create -f x", "replace -f x"])
+def test_a_raw_request_is_never_sent_in_a_dry_run(line: str) -> None:
+    with pytest.raises(CtlError, match="--dry-run cannot be used with --raw"):
+        run(["--server=127.0.0.1:1", *line.split(), "--raw=/x", "--dry-run=server"])
