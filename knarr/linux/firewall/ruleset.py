@@ -103,14 +103,14 @@ def rules(answers: Iterable[Message]) -> dict[str, list[Rule]]:
     """The rules of one table's dump, by chain."""
     by_chain: dict[str, list[Rule]] = {}
     for answer in answers:
-        chain, rule = _parse_rule(answer.payload)
+        chain, rule = _parse_rule(answer.payload[4:])  # the header changes with every transaction
         by_chain.setdefault(chain, []).append(rule)
     return by_chain
 
 
 @lru_cache(maxsize=1024)  # each network adds a rule to foreign chains, and reads them all again
-def _parse_rule(payload: bytes) -> tuple[str, Rule]:
-    attributes = parse_attrs(payload[4:])
+def _parse_rule(encoded: bytes) -> tuple[str, Rule]:
+    attributes = parse_attrs(encoded)
     steps = tuple(expressions(attributes.get(LISTS, b"")))
     comment = next((text(each.attributes[3]) for each in steps if is_match(each, "comment")), "")
     return text(attributes[2]), Rule(number(attributes[3]), steps, comment or _comment(attributes.get(7, b"")))
