@@ -15,7 +15,7 @@ help:
 	@echo 'make demo          install everything and run the demo'
 	@echo 'make check         lint and test the files that changed since main, or FILE=..., in about a minute'
 	@echo 'make test          run all tests (root)'
-	@echo 'make test-versions run the demo with Python 3.11 to 3.14, and with the oldest and newest dependencies (root)'
+	@echo 'make test-versions run the demo with Python 3.11 to 3.14 and that of conda-forge, and the oldest and newest dependencies (root)'
 	@echo 'make judges        install the programs that the tests compare with: etcd, containerd and others; needs apt (root)'
 	@echo 'make test-guest    test the node runtime in a virtual machine with pure cgroup v2 and AppArmor (root)'
 	@echo 'make test-machine  test the first steps of a user in a virtual machine with Docker, a firewall and systemd-resolved (root)'

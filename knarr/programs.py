@@ -12,6 +12,8 @@ import subprocess
 from collections.abc import Sequence
 from typing import IO, Any
 
+from knarr.linux import compat
+
 Done = subprocess.CompletedProcess[bytes]
 Process = subprocess.Popen[bytes]
 
@@ -42,7 +44,7 @@ async def ended(process: Process) -> int:
 
     Cancelling leaves the process running."""
     while (code := process.poll()) is None:
-        pidfd = os.pidfd_open(process.pid)
+        pidfd = compat.pidfd_open(process.pid)
         try:
             await wait_readable(pidfd)
         finally:
@@ -67,7 +69,7 @@ def _settle(ready: "asyncio.Future[None]") -> None:
 
 
 def _memory(content: bytes = b"") -> IO[bytes]:
-    file = open(os.memfd_create("program"), "w+b", buffering=0)  # noqa: PTH123, SIM115
+    file = open(compat.memfd_create("program"), "w+b", buffering=0)  # noqa: PTH123, SIM115
     file.write(content)
     file.seek(0)
     return file

@@ -10,6 +10,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from knarr.linux import compat
+
 EXTENSION = "knarr"
 """The name of knarr's extension. Its fields: ``grpc``, the gRPC address; ``state-dir``, the cluster's directory."""
 
@@ -80,7 +82,7 @@ def _in_memory(data: str) -> Path:
     from binascii import a2b_base64
 
     content = a2b_base64(data)
-    descriptor = os.memfd_create("credentials", os.MFD_CLOEXEC)
+    descriptor = compat.memfd_create("credentials", compat.MFD_CLOEXEC)
     with os.fdopen(descriptor, "wb", closefd=False) as file:
         file.write(content)
     return Path(f"/proc/self/fd/{descriptor}")

@@ -6,6 +6,7 @@ import os
 import signal
 
 from cri_runtime.cgroups.base import Cgroups
+from knarr.linux import compat
 from knarr.programs import wait_readable
 
 log = logging.getLogger(__name__)
@@ -31,11 +32,11 @@ async def remove_cgroup(cgroups: Cgroups, path: str) -> None:
 
 async def _ended(pid: int) -> None:
     try:
-        pidfd = os.pidfd_open(pid)
+        pidfd = compat.pidfd_open(pid)
     except ProcessLookupError:
         return
     try:
-        signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+        compat.pidfd_send_signal(pidfd, signal.SIGKILL)
         await wait_readable(pidfd)
     except ProcessLookupError:
         pass

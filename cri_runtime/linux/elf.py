@@ -8,13 +8,15 @@ import fcntl
 import os
 import struct
 
+from knarr.linux import compat
+
 BASE = 0x400000
 START = 64 + 3 * 56
 """Where the code begins in the file, behind the ELF header and three program headers. The file begins at BASE in
 memory."""
 SCRATCH = BASE + (1 << 24)
 """The address of 64 bytes that a program may write to."""
-SEALS = fcntl.F_SEAL_SEAL | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_WRITE
+SEALS = compat.F_SEAL_SEAL | compat.F_SEAL_SHRINK | compat.F_SEAL_GROW | compat.F_SEAL_WRITE
 NUMBERS = {"x86_64": 62, "aarch64": 183}
 """ELF's numbers of the supported machines."""
 
@@ -33,10 +35,10 @@ def elf(machine: str, code: bytes) -> bytes:
 
 def in_memory(name: str, content: bytes) -> int:
     """A descriptor of a file in memory that can be executed, and that nobody can change. Raises OSError."""
-    writable = os.memfd_create(name, os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+    writable = compat.memfd_create(name, compat.MFD_CLOEXEC | compat.MFD_ALLOW_SEALING)
     try:
         os.write(writable, content)
-        fcntl.fcntl(writable, fcntl.F_ADD_SEALS, SEALS)
+        fcntl.fcntl(writable, compat.F_ADD_SEALS, SEALS)
         # A file that is open for writing cannot be executed: keep only a descriptor for reading.
         return os.open(f"/proc/self/fd/{writable}", os.O_RDONLY | os.O_CLOEXEC)
     finally:

@@ -16,6 +16,7 @@ from cri_runtime.pod import files, interpreter
 from cri_runtime.pod.errors import ShimFailed, SupervisorGone
 from cri_runtime.shim import messages
 from cri_runtime.shim.supervisor import SOCKET, SPARE, name_of
+from knarr.linux import compat
 from knarr.linux.rights import NO_CONTAINERS, may_isolate
 from knarr.programs import wait_readable
 
@@ -238,7 +239,7 @@ class Supervisor:
     async def quit(self) -> None:
         """Make the supervisor unmount and exit; kill it if it does not. Returns when it is gone."""
         try:
-            pidfd = os.pidfd_open(self.pid)
+            pidfd = compat.pidfd_open(self.pid)
         except ProcessLookupError:
             self.connection.close()
             return
@@ -269,7 +270,7 @@ async def _end_hung(state: Path) -> None:
     """Kill the supervisor with this state directory, and wait for its end."""
     try:
         pid = int((state / PID).read_text())
-        pidfd = os.pidfd_open(pid)
+        pidfd = compat.pidfd_open(pid)
     except (OSError, ValueError):
         return
     try:
@@ -284,6 +285,6 @@ async def _end_hung(state: Path) -> None:
 
 def _kill(pidfd: int) -> None:
     try:
-        signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+        compat.pidfd_send_signal(pidfd, signal.SIGKILL)
     except ProcessLookupError:
         pass

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from cri_runtime.linux.namespace import clone3, setns
 from cri_runtime.shim import hooks, init, messages, reaper, user, volumes
 from cri_runtime.shim.stages import Failure, Steps, whole
+from knarr.linux import compat
 from knarr.linux.constants import CLONE_NEWNS, CLONE_NEWPID, TIOCGPTPEER, TIOCSPTLCK, TIOCSWINSZ
 from knarr.linux.paths import Held
 
@@ -80,7 +81,7 @@ class Newborn:
         os.waitid(os.P_PID, born, os.WEXITED | os.WNOHANG | os.WNOWAIT)
         os.close(self.pidfd)
         self.pid, self.pidfd = born, -1
-        self.pidfd = os.pidfd_open(born)
+        self.pidfd = compat.pidfd_open(born)
 
     def _hear(self) -> dict:
         end = time.monotonic() + PATIENCE_S

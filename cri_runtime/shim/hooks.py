@@ -12,6 +12,7 @@ import signal
 from cri_runtime.linux.namespace import clone3
 from cri_runtime.linux.process import IGNORED
 from cri_runtime.shim.stages import Failure
+from knarr.linux import compat
 from knarr.linux.paths import Held
 
 TYPE_CHECKING = False
@@ -43,7 +44,7 @@ def run(spec: "Spec", name: str, pid: int, enter: "Callable[[], None] | None" = 
         if hook["name"] == name:
             bundle = os.path.dirname(spec["upper"])
             state = {"ociVersion": OCI_VERSION, "id": spec["container"], "status": STATES[name], "bundle": bundle}
-            with Held(os.memfd_create("state")) as given, Held(os.memfd_create("output")) as output:
+            with Held(compat.memfd_create("state")) as given, Held(compat.memfd_create("output")) as output:
                 os.pwrite(given, json.dumps({**state, "pid": pid} if pid > 0 else state).encode(), 0)
                 if problem := _execute(hook, (given, output, output), enter):
                     last = os.pread(output, OUTPUT_BYTES, max(os.fstat(output).st_size - OUTPUT_BYTES, 0))

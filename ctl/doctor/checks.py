@@ -36,6 +36,7 @@ CHECKS = (
     Check("other-clusters", neighbours.clusters),
     Check("other-cni", neighbours.cni),
     Check("python-version", environment.python),
+    Check("python-syscalls", environment.system_calls),
     Check("python-dependencies", environment.dependencies),
     Check("python-names", environment.names),
     Check("cluster-components", cluster.components),

@@ -23,6 +23,15 @@ def python(facts: Facts) -> Iterator[Finding]:
         yield ok(f"Python {text}")
 
 
+def system_calls(facts: Facts) -> Iterator[Finding]:
+    """Whether this Python can make the system calls that every component needs."""
+    if failure := facts.system_call_failure:
+        remedy = "use a Python with the module ctypes, on Linux 5.3 or newer, without a seccomp filter against the call"
+        yield error(f"Python cannot make a system call that knarr needs: {failure}", remedy)
+    else:
+        yield ok("pidfd_open, pidfd_send_signal, memfd_create and posix_spawn work")
+
+
 def dependencies(facts: Facts) -> Iterator[Finding]:
     """Whether the installed packages have the versions that knarr requires."""
     bad = 0

@@ -24,6 +24,7 @@ from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import nodes
 from ctl.local.state.reservations import TABLE
 from ctl.local.state.settings import read_settings
+from knarr.linux import compat
 from knarr.linux.constants import CLONE_NEWNET
 
 BOOT = """
@@ -137,10 +138,10 @@ class Machine:
     def end(self) -> None:
         """End every process there at once, and remove what stays in the kernel. Raises LabError if something does."""
         with suppress(ProcessLookupError):
-            end = os.pidfd_open(self.process.pid)
+            end = compat.pidfd_open(self.process.pid)
             try:
                 if self.process.alive():  # checked after pidfd_open, which keeps the pid from being reused
-                    signal.pidfd_send_signal(end, signal.SIGKILL)
+                    compat.pidfd_send_signal(end, signal.SIGKILL)
                     select.select([end], [], [], END_S)
             finally:
                 os.close(end)

@@ -11,6 +11,7 @@ from pathlib import Path
 from cri_runtime.linux.namespace import setns
 from ctl.outside.forwarder import serve
 from knarr import process
+from knarr.linux import compat
 from knarr.linux.constants import CLONE_NEWUSER
 
 
@@ -21,7 +22,7 @@ def main(holder: int, report: Path) -> None:
     process.configure_logging("outside")
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
-    pidfd = os.pidfd_open(holder)
+    pidfd = compat.pidfd_open(holder)
     setns(pidfd, CLONE_NEWUSER)
     process.run(serve(sys.stdin.fileno(), pidfd, report, lambda: print("ready", flush=True)))
 

@@ -26,8 +26,10 @@ class Monitor:
     """Starts forwarders for the namespaces of the process ``holder``, and exits with it."""
 
     def __init__(self, holder: int, report: str, restarts: str) -> None:
+        from knarr.linux import compat  # run as a script, this module can import others only once sys.path is set
+
         self._holder, self._report, self._restarts_file = holder, report, restarts
-        self._holder_fd = os.pidfd_open(holder)
+        self._holder_fd = compat.pidfd_open(holder)
         self._log = os.open("/proc/self/fd/2", os.O_WRONLY | os.O_APPEND)  # a lock of our own needs a new descriptor
 
     def run(self) -> None:
@@ -52,12 +54,14 @@ class Monitor:
 
     def _start(self) -> int:
         """Start a forwarder and wait until it is ready or has failed. Returns its pid; 0 if another one runs."""
+        from knarr.linux import compat
+
         if (namespace := self._lock_network()) is None:
             return 0
         response, ready = os.pipe()
         argv = [sys.executable, "-P", "-m", "ctl.outside", str(self._holder), self._report]
         streams = [(os.POSIX_SPAWN_DUP2, namespace, 0), (os.POSIX_SPAWN_DUP2, ready, 1)]
-        pid = os.posix_spawn(sys.executable, argv, os.environ, file_actions=streams, setsid=True)
+        pid = compat.spawn_session(argv, os.environ, streams)
         os.close(namespace)  # the forwarder has inherited the lock
         os.close(ready)
         with os.fdopen(response, "rb") as lines:

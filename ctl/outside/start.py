@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from ctl.local.state.errors import ComponentFailed
+from knarr.linux import compat
 
 REPORT = "outside.json"
 """The file that lists the forwarded ports."""
@@ -95,7 +96,7 @@ def _launch(holder: int, directory: Path, namespace: int, log: int) -> None:
     streams = [(os.POSIX_SPAWN_DUP2, fd, number) for number, fd in enumerate((namespace, ready, log))]
     with os.fdopen(answer, "rb") as answers:
         try:
-            os.posix_spawn(sys.executable, argv, os.environ, file_actions=streams, setsid=True)
+            compat.spawn_session(argv, os.environ, streams)
         finally:
             os.close(ready)
         answers.readline()

@@ -7,6 +7,8 @@ import os
 import signal
 from contextlib import suppress
 
+from knarr.linux import compat
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from ctl.supervisor.part import Part
@@ -26,8 +28,7 @@ def writable(log: str) -> str:
 
 def spawn(part: Part) -> int:
     """Start a component in a session of its own, its output appended to its log. Returns its pid. Raises OSError."""
-    return os.posix_spawn(
-        part.argv[0],
+    return compat.spawn_session(
         part.argv,
         part.env,
         file_actions=[
@@ -35,7 +36,6 @@ def spawn(part: Part) -> int:
             (os.POSIX_SPAWN_OPEN, 1, writable(part.log), os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644),
             (os.POSIX_SPAWN_DUP2, 1, 2),
         ],
-        setsid=True,
         setsigdef=[signal.SIGPIPE, signal.SIGXFSZ],  # Python ignores these, and the component would inherit that
     )
 

@@ -9,6 +9,7 @@ import signal
 from contextlib import suppress
 
 from ctl.supervisor.children import writable
+from knarr.linux import compat
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -29,9 +30,7 @@ class ForkServer:
         self.is_ready = False
         self.connection, theirs = _socket.socketpair(_socket.AF_UNIX, _socket.SOCK_SEQPACKET)
         try:
-            self._pid = os.posix_spawn(
-                argv[0], argv, env, file_actions=[(os.POSIX_SPAWN_DUP2, theirs.fileno(), 0)], setsid=True
-            )
+            self._pid = compat.spawn_session(argv, env, [(os.POSIX_SPAWN_DUP2, theirs.fileno(), 0)])
         finally:
             theirs.close()
 

@@ -23,6 +23,7 @@ from ctl.supervisor.forks import ForkServer
 from ctl.supervisor.part import Part, end_of, reason_of
 from ctl.supervisor.renewer import Renewer
 from ctl.supervisor.state import Child, Request, unknown
+from knarr.linux import compat
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -225,7 +226,7 @@ class Supervisor:
 
     def wait(self, pid: int, then: Callable[[int], None]) -> None:
         """Like ``reap``, but ``then`` gets the wait status."""
-        pidfd = os.pidfd_open(pid)
+        pidfd = compat.pidfd_open(pid)
 
         def ended() -> None:
             status = reap(pid)
@@ -266,7 +267,7 @@ class Supervisor:
 
     def watch(self, child: Child, pid: int, reap: Callable[[int], int | None]) -> None:
         """Watch the process ``pid`` of a component for its end. Raises ProcessLookupError."""
-        child.pidfd = os.pidfd_open(pid)
+        child.pidfd = compat.pidfd_open(pid)
         child.pid, child.reap, child.starts_at = pid, reap, None
         child.started_at = time.monotonic()
         child.has_answered, child.kill_reason = False, ""
@@ -345,7 +346,7 @@ class Supervisor:
                 child.hangs += 1
                 child.kill_reason = f"did not answer for {now - question.asked_at:.0f} s and was killed"
                 with suppress(ProcessLookupError):  # it has just ended
-                    signal.pidfd_send_signal(child.pidfd, signal.SIGKILL)
+                    compat.pidfd_send_signal(child.pidfd, signal.SIGKILL)
 
     def drop_question(self, child: Child) -> None:
         """Do not wait for a component's answer any more."""

@@ -8,6 +8,7 @@ import signal
 from ctl.supervisor import children
 from ctl.supervisor.part import end_of
 from knarr.clock import POLL_S, JumpDetector
+from knarr.linux import compat
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -49,7 +50,7 @@ class Renewer:
         if self._pid or now < self._runs_at:
             return
         self._runs_at, self._started_at = now + INTERVAL_S, now
-        errors = os.memfd_create("renewal")  # not the log: a full disk is a likely cause of failure
+        errors = compat.memfd_create("renewal")  # not the log: a full disk is a likely cause of failure
         try:
             to_memory = [(os.POSIX_SPAWN_DUP2, errors, 2)]
             self._pid = os.posix_spawn(self._argv[0], self._argv, self._env, file_actions=to_memory)

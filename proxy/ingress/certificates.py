@@ -5,6 +5,7 @@ import os
 import ssl
 from collections.abc import Iterable, Sequence
 
+from knarr.linux import compat
 from proxy.ingress.routes import host_rank, is_host
 
 log = logging.getLogger("proxy.ingress")
@@ -49,7 +50,7 @@ class Certificates:
 def _load(pem: str, names: Sequence[str]) -> ssl.SSLContext | None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.set_alpn_protocols(PROTOCOLS)
-    file = os.memfd_create("certificate")  # ssl only reads files; this one is never on a disk
+    file = compat.memfd_create("certificate")  # ssl only reads files; this one is never on a disk
     try:
         os.write(file, pem.encode())
         context.load_cert_chain(f"/proc/self/fd/{file}")

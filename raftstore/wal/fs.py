@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Protocol
 
 from knarr.files import remove_durably, sync_directory
+from knarr.linux import compat
 
 
 class File(Protocol):
@@ -68,10 +69,10 @@ class _OSFile:
             self._filled = min(end + _FILL_BYTES, self._reserved)
             data += bytes(self._filled - end)
         # RWF_DSYNC replaces a separate fdatasync: after every system call this thread waits for the interpreter lock.
-        written = os.pwritev(self._fd, [data], offset, os.RWF_DSYNC)
+        written = compat.pwrite_durably(self._fd, data, offset)
         while written < len(data):
             rest = memoryview(data)[written:]
-            written += os.pwritev(self._fd, [rest], offset + written, os.RWF_DSYNC)
+            written += compat.pwrite_durably(self._fd, rest, offset + written)
 
     def sync(self) -> None:
         os.fdatasync(self._fd)

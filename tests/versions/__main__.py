@@ -22,6 +22,7 @@ from versions.interpreters import Interpreter, Missing, find
 from versions.requirements import PROJECT, oldest
 
 PYTHONS = ("3.11", "3.12", "3.13", "3.14")
+PORTABLE = "conda-3.14"
 LOAD = """
 import importlib, pkgutil, sys, warnings
 warnings.simplefilter("error", SyntaxWarning)
@@ -50,7 +51,7 @@ def main() -> int:
         action="store_true",
         help="one set of dependencies for each Python; load every module, but do not run the demo",
     )
-    parser.add_argument("versions", nargs="*", default=PYTHONS, metavar="VERSION", help="such as 3.12; default all")
+    parser.add_argument("versions", nargs="*", metavar="VERSION", help="such as 3.12 or conda-3.14; default all")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="versions-", dir="/var/tmp") as folder:
         place = Path(folder)
@@ -60,7 +61,7 @@ def main() -> int:
         )  # left by an earlier build, if somebody built in the checkout
         _run([sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "-w", str(place), str(source)], place)
         rounds: list[tuple[str, Sequence[str]]] = []
-        for version in options.versions:
+        for version in options.versions or (PYTHONS if options.quick else (*PYTHONS, PORTABLE)):
             kinds = [[], oldest()] if version == PYTHONS[0] else [[]]
             rounds += [(version, constraints) for constraints in (kinds[-1:] if options.quick else kinds)]
         with ThreadPoolExecutor(2 if options.quick else 1) as threads:  # the demo needs the machine's default ports

@@ -10,6 +10,8 @@ from pathlib import Path
 
 SUITE = "forky"
 """The Debian release whose packages have the Pythons that this machine lacks."""
+CONDA = "conda-"
+"""Begins the name of a Python of conda-forge. It is built for old systems, and lacks functions of ``os``."""
 
 ENTER = """
 root=$1; shift
@@ -36,10 +38,12 @@ class Interpreter:
 
 
 def find(version: str, shared: Path) -> Interpreter:
-    """The Python ``version``, such as 3.12. ``shared`` is the directory that a root of its own sees too.
+    """The Python ``version``, such as 3.12 or conda-3.14. ``shared`` is the directory that a root of its own sees too.
 
     Raises Missing.
     """
+    if version.startswith(CONDA):
+        return Interpreter(version, str(_conda_python(version.removeprefix(CONDA), shared / f"{version}-prefix")))
     pyenv = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv")) / "versions"
     candidates = [shutil.which(f"python{version}"), *sorted(pyenv.glob(f"{version}.*/bin/python3"))]
     for candidate in candidates:
@@ -48,6 +52,17 @@ def find(version: str, shared: Path) -> Interpreter:
     root = debian_root(version, SUITE, f"pythons/{version}")
     prefix = ("unshare", "--mount", "--propagation", "private", "sh", "-ec", ENTER, "sh", str(root), str(shared))
     return Interpreter(version, f"/usr/bin/python{version}", prefix)
+
+
+def _conda_python(version: str, prefix: Path) -> Path:
+    """Install conda-forge's Python in ``prefix``. Raises Missing."""
+    if not shutil.which("micromamba"):
+        raise Missing("micromamba is not installed")
+    command = ["micromamba", "create", "-qy", "-p", str(prefix), "-c", "conda-forge", f"python={version}"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise Missing(f"micromamba failed: {done.stderr[-500:]}")
+    return prefix / "bin/python"
 
 
 def _version(path: str) -> str:

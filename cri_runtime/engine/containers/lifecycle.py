@@ -35,6 +35,7 @@ from cri_runtime.engine.events import Events
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.finishing import to_its_end, together
 from cri_runtime.pod.lifecycle import LOST_CODE
+from knarr.linux import compat
 from knarr.linux.trees import remove_tree
 from knarr.rpc.calls import CallFailed
 from protos.cri import runtime_pb2 as cri
@@ -307,11 +308,11 @@ class Lifecycle:
         if not container.pid:  # it has ended meanwhile
             return
         with suppress(ProcessLookupError):
-            fd = os.pidfd_open(pid := container.pid)
+            fd = compat.pidfd_open(pid := container.pid)
             try:
                 if (await self._status(container))[1].get("pid") == pid:  # so the pid was not reused
                     self.announce(container, "kill", signal=str(int(number)))
-                    signal.pidfd_send_signal(fd, number)
+                    compat.pidfd_send_signal(fd, number)
             finally:
                 os.close(fd)
         if number == _stop_signal(container):

@@ -14,6 +14,7 @@ from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings, read_settings, settle
 from ctl.sudo import as_typed, with_sudo
 from knarr import ours
+from knarr.linux import compat
 
 
 class Program:
@@ -69,6 +70,18 @@ class Program:
     def python(self) -> tuple[int, ...]:
         """The version of Python."""
         return tuple(sys.version_info[:3])
+
+    @cached_property
+    def system_call_failure(self) -> str:
+        """The error of a trial of the system calls that a build of Python may lack; empty if they work."""
+        try:
+            os.close(compat.memfd_create("doctor"))
+            with os.fdopen(compat.pidfd_open(os.getpid())) as pidfd:
+                compat.pidfd_send_signal(pidfd.fileno(), 0)
+            os.waitpid(compat.spawn_session([sys.executable, "-I", "-S", "-c", ""], os.environ, []), 0)
+        except (OSError, ImportError) as err:
+            return str(err)
+        return ""
 
     @cached_property
     def requirements(self) -> dict[str, str]:

@@ -32,6 +32,7 @@ from ctl.outside import start as outside
 from ctl.outside.plan import SHIFT
 from ctl.parsing import cli
 from knarr.files import make_directory
+from knarr.linux import compat
 from knarr.linux import constants as linux
 from knarr.linux.mount import mount, mount_sysfs
 from knarr.linux.paths import Held
@@ -220,7 +221,7 @@ def _join(record: Record, is_fresh: bool) -> None:
         limits.join(record.pid, os.getpid())
     try:
         here = Path.cwd()
-        with Held(os.pidfd_open(record.pid)) as holder:
+        with Held(compat.pidfd_open(record.pid)) as holder:
             setns(holder, NAMESPACES)
         if is_fresh:
             _furnish(record.has_cgroup)

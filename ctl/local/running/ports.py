@@ -15,6 +15,7 @@ from ctl.local.state.errors import AddressTaken, NetworkTaken
 from ctl.local.state.reservations import offsets
 from ctl.local.state.settings import PORTS
 from ctl.sudo import as_typed
+from knarr.linux import compat
 
 TEARDOWN_DEADLINE_S = 60.0
 FLAG = "--port-offset"
@@ -80,7 +81,7 @@ def _home(flags: Mapping[str, str]) -> str:
 
 def _wait_for_end(pid: int) -> None:
     with suppress(ProcessLookupError):
-        end = os.pidfd_open(pid)
+        end = compat.pidfd_open(pid)
         select.select([end], [], [], TEARDOWN_DEADLINE_S)
         os.close(end)
 

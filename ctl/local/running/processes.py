@@ -17,6 +17,7 @@ from typing import Protocol
 from ctl.local.state.components import Component
 from ctl.local.state.layout import Layout
 from knarr.files import replace_file
+from knarr.linux import compat
 from knarr.stored import from_stored
 
 TAIL_LINES = 15
@@ -224,13 +225,13 @@ async def stop(process: Process, grace_s: float, first: signal.Signals = signal.
 def _signal(process: Process, number: signal.Signals) -> bool:
     """Signal this process; False if it has ended."""
     try:
-        pidfd = os.pidfd_open(process.pid)
+        pidfd = compat.pidfd_open(process.pid)
     except ProcessLookupError:
         return False
     try:
         if not process.alive():  # checked after pidfd_open, which keeps the pid from being reused
             return False
-        signal.pidfd_send_signal(pidfd, number)
+        compat.pidfd_send_signal(pidfd, number)
     except ProcessLookupError:
         return False
     finally:
@@ -241,7 +242,7 @@ def _signal(process: Process, number: signal.Signals) -> bool:
 async def wait_for_exit(pid: int) -> None:
     """Return when the process has ended, or if there is none."""
     try:
-        pidfd = os.pidfd_open(pid)
+        pidfd = compat.pidfd_open(pid)
     except OSError as err:
         if err.errno == errno.ESRCH:
             return

@@ -22,6 +22,7 @@ from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
 from ctl.supervisor.children import writable
 from ctl.supervisor.rules import BACKOFF_MAX_S, BACKOFF_SHORT_S
+from knarr.linux import compat
 
 NAME = "supervisor"
 PROGRAM = Path(__file__).parents[2] / NAME / "__main__.py"
@@ -123,10 +124,10 @@ def stop(layout: Layout) -> None:
     """Stop the supervisor; the components continue. It has nothing to save, so SIGTERM ends it at once."""
     if (process := running(layout)) is not None:
         with suppress(ProcessLookupError):
-            end = os.pidfd_open(process.pid)
+            end = compat.pidfd_open(process.pid)
             try:
                 if process.alive():  # checked after pidfd_open, which keeps the pid from being reused
-                    signal.pidfd_send_signal(end, signal.SIGTERM)
+                    compat.pidfd_send_signal(end, signal.SIGTERM)
                     select.select([end], [], [])
             finally:
                 os.close(end)

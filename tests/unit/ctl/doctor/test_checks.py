@@ -265,6 +265,8 @@ def disk_with(**changes: Any) -> Any:
         (neighbours.clusters, {"programs": {"kubelet"}}, WARNING, "kubelet runs", "systemctl disable --now kubelet"),
         (neighbours.cni, {"cni_files": ["10-calico.conflist"]}, NOTE, "10-calico.conflist", "--cni-conf-dir"),
         (environment.python, {"python": (3, 14, 1)}, OK, "3.14.1", ""),
+        (environment.system_calls, {"system_call_failure": ""}, OK, "pidfd_open", ""),
+        (environment.system_calls, {"system_call_failure": "memfd_create: no"}, ERROR, "memfd_create: no", "ctypes"),
         (environment.python, {"python": (3, 15, 0)}, NOTE, "newer", ""),
         (environment.python, {"python": (3, 10, 0)}, ERROR, "older than 3.11", "environment"),
         (environment.dependencies, {"requirements": {"protobuf>=6.31": "6.31"}}, OK, "1 packages", ""),

@@ -1,0 +1,103 @@
+"""Functions of the standard library that some builds of Python lack.
+
+A Python that is built against an old glibc or old kernel headers, such as conda-forge's, omits them although the host
+supports them. Each function here uses Python's own if it exists, and otherwise the system call or the host's libc.
+Small processes import this module, so it loads ctypes only for a fallback. All functions raise OSError.
+"""
+
+from __future__ import annotations
+
+import os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from typing import Any
+
+MFD_CLOEXEC, MFD_ALLOW_SEALING = 1, 2
+F_ADD_SEALS = 1033
+F_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW, F_SEAL_WRITE = 1, 2, 4, 8
+_POSIX_SPAWN_SETSIGDEF, _POSIX_SPAWN_SETSID = 0x04, 0x80
+_OPAQUE_WORDS = 128
+"""More than the size of any of posix_spawn's structures, in glibc and in musl."""
+
+
+def _syscall(name: str, *args: object) -> int:
+    from knarr.linux.libc import syscall
+
+    return syscall(name, *args)
+
+
+def pidfd_open(pid: int) -> int:
+    """pidfd_open(2)."""
+    return os.pidfd_open(pid) if hasattr(os, "pidfd_open") else _syscall("pidfd_open", pid, 0)
+
+
+def pidfd_send_signal(pidfd: int, number: int) -> None:
+    """pidfd_send_signal(2)."""
+    import signal
+
+    if hasattr(signal, "pidfd_send_signal"):
+        signal.pidfd_send_signal(pidfd, number)
+    else:
+        _syscall("pidfd_send_signal", pidfd, number, None, 0)
+
+
+def memfd_create(name: str, flags: int = MFD_CLOEXEC) -> int:
+    """memfd_create(2)."""
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create(name, flags)
+    return _syscall("memfd_create", os.fsencode(name), flags)
+
+
+def pwrite_durably(fd: int, data: bytes | memoryview, offset: int) -> int:
+    """pwritev2(2) with RWF_DSYNC, or else a write and fdatasync(2). Returns the number of bytes written."""
+    if hasattr(os, "RWF_DSYNC"):
+        return os.pwritev(fd, [data], offset, os.RWF_DSYNC)
+    written = os.pwrite(fd, data, offset)
+    os.fdatasync(fd)
+    return written
+
+
+def spawn_session(
+    argv: Sequence[str], env: Mapping[str, str], file_actions: Sequence[Any], setsigdef: Sequence[int] = ()
+) -> int:
+    """``os.posix_spawn`` of the program ``argv[0]`` in a new session. Returns its pid."""
+    try:
+        return os.posix_spawn(argv[0], [*argv], env, file_actions=file_actions, setsid=True, setsigdef=setsigdef)
+    except NotImplementedError:
+        return _spawn_with_libc(argv, env, file_actions, setsigdef)
+
+
+def _spawn_with_libc(
+    argv: Sequence[str], env: Mapping[str, str], file_actions: Sequence[Any], setsigdef: Sequence[int]
+) -> int:
+    import ctypes
+
+    libc = ctypes.CDLL(None)
+
+    def call(name: str, *args: object) -> None:
+        if code := getattr(libc, name)(*args):
+            raise OSError(code, os.strerror(code), argv[0])
+
+    def to_array(texts: Sequence[str]) -> Any:
+        return (ctypes.c_char_p * (len(texts) + 1))(*map(os.fsencode, texts))
+
+    names = {os.POSIX_SPAWN_OPEN: "addopen", os.POSIX_SPAWN_CLOSE: "addclose", os.POSIX_SPAWN_DUP2: "adddup2"}
+    actions, attributes, signals = ((ctypes.c_uint64 * _OPAQUE_WORDS)() for _ in range(3))
+    call("posix_spawnattr_init", attributes)
+    call("posix_spawn_file_actions_init", actions)
+    try:
+        for kind, *args in file_actions:
+            encoded = [arg if isinstance(arg, int) else os.fsencode(arg) for arg in args]
+            call(f"posix_spawn_file_actions_{names[kind]}", actions, *encoded)
+        for number in setsigdef:
+            libc.sigaddset(signals, number)
+        call("posix_spawnattr_setsigdefault", attributes, signals)
+        call("posix_spawnattr_setflags", attributes, _POSIX_SPAWN_SETSID | _POSIX_SPAWN_SETSIGDEF)
+        pid, variables = ctypes.c_int(), to_array([f"{name}={value}" for name, value in env.items()])
+        call("posix_spawn", ctypes.byref(pid), os.fsencode(argv[0]), actions, attributes, to_array(argv), variables)
+        return pid.value
+    finally:
+        libc.posix_spawn_file_actions_destroy(actions)
+        libc.posix_spawnattr_destroy(attributes)
