@@ -109,6 +109,8 @@ class _Differ:
             return False
         if stat.S_ISDIR(st.st_mode):
             return not self._upper.listdir(rel)
+        if stat.S_ISLNK(st.st_mode):
+            return rel == ("etc", "mtab")  # the caller lists it if it is the runtime's link
         return stat.S_ISREG(st.st_mode) and st.st_size == 0
 
     def _directory(self, rel: Rel, st: os.stat_result) -> Iterator[Change]:

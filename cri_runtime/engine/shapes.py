@@ -4,6 +4,7 @@ A shape is ``str``, ``int``, ``bool``, ``object`` (anything), ``[shape]`` (a lis
 of the classes below. Lists, maps and pointers are None when they are absent.
 """
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
@@ -46,6 +47,28 @@ def conform(value: Any, shape: Any, path: str = "the body") -> Any:
     if isinstance(shape, Pointer):
         return conform(value, shape.shape, path)
     return value if shape is object else _checked(value, shape, path)
+
+
+def unknown_fields(value: Any, shape: Any, path: str = "") -> Iterator[str]:
+    """The paths of the fields that :func:`conform` drops from a valid ``value``, unless they are empty."""
+    if isinstance(shape, Pointer):
+        yield from unknown_fields(value, shape.shape, path)
+    elif isinstance(shape, list):
+        for item in value or ():
+            yield from unknown_fields(item, shape[0], path)
+    elif isinstance(shape, Map):
+        for item in (value or {}).values():
+            yield from unknown_fields(item, shape.values, path)
+    elif isinstance(shape, dict) and isinstance(value, dict):
+        known = {name.lower(): inner for name, inner in shape.items()}
+        last = {name.lower(): name for name in value}  # of several spellings, conform reads the last
+        for name in last.values():
+            item = value[name]
+            place = f"{path}.{name}" if path else name
+            if name.lower() in known:
+                yield from unknown_fields(item, known[name.lower()], place)
+            elif item:
+                yield place
 
 
 def _checked(value: Any, kind: type, path: str) -> Any:

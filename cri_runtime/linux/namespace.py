@@ -16,7 +16,7 @@ from knarr.linux.constants import (
     SIOCGIFFLAGS,
     SIOCSIFFLAGS,
 )
-from knarr.linux.libc import check, libc
+from knarr.linux.libc import check, libc, syscall
 from knarr.linux.syscalls import number_of
 
 
@@ -35,6 +35,12 @@ def sethostname(name: str) -> None:
     """sethostname(2) in this process's UTS namespace. Raises OSError."""
     data = os.fsencode(name)
     libc("sethostname", data, len(data), subject=name)
+
+
+def setdomainname(name: str) -> None:
+    """setdomainname(2) in this process's UTS namespace. Raises OSError."""
+    data = os.fsencode(name)
+    syscall("setdomainname", data, len(data), subject=name)
 
 
 def loopback_up() -> None:

@@ -140,9 +140,10 @@ def _is_dead(sandbox: Sandbox | None) -> bool:
 
 def kind_of(config: cri.PodSandboxConfig) -> cri.PodSandboxConfig | None:
     """The part of the config that a pre-created sandbox must match: the namespace options. None for pods that cannot
-    use one, because they need another network than the pod network, or a user namespace."""
+    use one, because they need another network than the pod network, or other special namespaces."""
     options = config.linux.security_context.namespace_options
-    if extensions.wanted_network(config) or extensions.UTS in config.annotations or has_user_namespace(options):
+    is_special = any(name in config.annotations for name in (extensions.UTS, extensions.IPC, extensions.SHM_SIZE))
+    if extensions.wanted_network(config) or is_special or has_user_namespace(options):
         return None
     kind = cri.PodSandboxConfig()
     kind.linux.security_context.namespace_options.CopyFrom(options)

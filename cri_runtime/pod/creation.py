@@ -12,11 +12,12 @@ from pathlib import Path
 from cri_runtime.cgroups.base import CgroupError
 from cri_runtime.cgroups.removal import remove_cgroup
 from cri_runtime.finishing import to_its_end
+from cri_runtime.linux.process import start_ticks
 from cri_runtime.pod import cdi, lifecycle, signals, spec
 from cri_runtime.pod.documents import read_spec, write_durable, write_spec
 from cri_runtime.pod.errors import InvalidConfig, NameTaken
 from cri_runtime.pod.events import Kind
-from cri_runtime.pod.extensions import LATE, is_started_again
+from cri_runtime.pod.extensions import IPC, LATE, is_started_again, trusted
 from cri_runtime.pod.records import ContainerRecord
 from cri_runtime.pod.shifting import shifted
 from cri_runtime.pod.users import User, Wanted, read_from_layers, resolve
@@ -24,7 +25,7 @@ from cri_runtime.pod.validate import validate_container, validate_user_namespace
 from cri_runtime.pod.world import Container, ImageLike, Sandbox, World
 from cri_runtime.shim.report import take_room
 from cri_runtime.shim.spec import Hook
-from cri_runtime.shim.supervisor import SHARED
+from cri_runtime.shim.supervisor import SHARED, SHM
 from knarr.linux.rights import RIGHTS
 from knarr.linux.trees import remove_tree
 from protos.cri import runtime_pb2 as cri
@@ -107,6 +108,13 @@ async def _make(
         volumes=volume_layers,
     )
     document = spec.build(container_id, config, pod, image.config, user, places, MACHINE, world.available_capabilities)
+    if donor := ipc_donor(world, pod):
+        document["shm"] = str(world.sandbox_state(donor.record.id) / SHARED / SHM)
+    if (
+        document["pid"] == "target"
+        and (target := world.container(document["target"]).record).sandbox_id != sandbox.record.id
+    ):
+        document["target_process"] = target.status.pid, start_ticks(target.status.pid)
     # The record comes before the cgroup, so that recovery finds everything that exists.
     durable = world.records.create(record, functools.partial(take_room, str(home)))
     limits = replace(spec.limits_of(config.linux.resources), devices=spec.device_rules(config, document["devices"]))
@@ -131,6 +139,12 @@ async def _make(
     return Container(record)
 
 
+def ipc_donor(world: World, pod: cri.PodSandboxConfig) -> Sandbox | None:
+    """The sandbox whose IPC namespace and /dev/shm a pod shares, if any. Raises NotFound."""
+    name = trusted(pod, pod.annotations, IPC)
+    return world.sandbox(name) if name else None
+
+
 def _require_target(world: World, sandbox: Sandbox, options: cri.NamespaceOption) -> None:
     """Require that a container whose processes this one joins (pid mode TARGET) is running. The check is in create,
     since the kubelet retries a failed create but never a failed start of a debug container. Raises NotFound,
@@ -138,7 +152,8 @@ def _require_target(world: World, sandbox: Sandbox, options: cri.NamespaceOption
     if options.pid != cri.TARGET:
         return
     target = world.container(options.target_id).record
-    if target.sandbox_id != sandbox.record.id:
+    pods = sandbox.record.message, world.sandbox(target.sandbox_id).record.message
+    if target.sandbox_id != sandbox.record.id and not all(map(is_started_again, pods)):  # only the engine's may
         field = "config.linux.security_context.namespace_options.target_id"
         raise InvalidConfig(field, f'container "{target.id[:13]}" is in another pod sandbox')
     lifecycle.require_running(target)

@@ -16,7 +16,16 @@ NETWORK = "dev.knarr/network"
 """Sandbox annotation: ``none`` for a network with only loopback, or the id of another sandbox, whose network, host name
 and hosts file it shares."""
 UTS = "dev.knarr/uts"
-"""Sandbox annotation: ``host`` for the node's host name, although the pod has a network of its own."""
+"""Sandbox annotation: ``host`` for the node's host name, although the pod has a network of its own; ``private`` for a
+host name of its own, although it is in the node's network."""
+IPC = "dev.knarr/ipc"
+"""Sandbox annotation: the id of another sandbox, whose IPC namespace and /dev/shm it shares."""
+SHM_SIZE = "dev.knarr/shm-size"
+"""Sandbox annotation: the size of its /dev/shm in bytes."""
+UNSET_ENV = "dev.knarr/unset-env"
+"""Container annotation: the variables of its image that it does not get, separated by ``=``."""
+MTAB = "dev.knarr/mtab"
+"""Container annotation: ``true`` links /etc/mtab to /proc/mounts, unless the image has that file."""
 ULIMITS = "dev.knarr/ulimits"
 """Container annotation: resource limits, ``nofile=1024:2048,core=0:0``; -1 is no limit."""
 INIT = "dev.knarr/init"
@@ -75,8 +84,24 @@ def wanted_network(config: cri.PodSandboxConfig) -> str:
 
 def has_nodes_name(config: cri.PodSandboxConfig) -> bool:
     """True if the pod is in the node's UTS namespace."""
-    is_asked = config.annotations.get(UTS) == "host" and KUBELETS_LABEL not in config.labels
-    return is_asked or config.linux.security_context.namespace_options.network == cri.NODE
+    if (mode := trusted(config, config.annotations, UTS)) in ("host", "private"):
+        return mode == "host"
+    return config.linux.security_context.namespace_options.network == cri.NODE
+
+
+def trusted(sandbox: cri.PodSandboxConfig, annotations: Mapping[str, str], name: str) -> str:
+    """An annotation of a sandbox or of one of its containers; empty if it is absent, or if the pod is a kubelet's."""
+    return "" if KUBELETS_LABEL in sandbox.labels else annotations.get(name, "")
+
+
+def shm_bytes(config: cri.PodSandboxConfig) -> int:
+    """The size of the pod's /dev/shm; 0 for the default. Raises InvalidConfig."""
+    text = trusted(config, config.annotations, SHM_SIZE)
+    if not text:
+        return 0
+    if not text.isdecimal():
+        raise InvalidConfig(f'config.annotations["{SHM_SIZE}"]', f'"{text}" is not a number of bytes')
+    return max(int(text), 1 << 18)  # the pod's hostname, hosts and resolv.conf are on the same tmpfs
 
 
 def cgroup_namespace(config: cri.ContainerConfig, sandbox: cri.PodSandboxConfig) -> Literal["private", "host"]:

@@ -18,6 +18,7 @@ from cri_runtime.pod import extensions, files, lifecycle, spec
 from cri_runtime.pod.ahead import Ahead
 from cri_runtime.pod.client import Supervisor
 from cri_runtime.pod.containers import Containers
+from cri_runtime.pod.creation import ipc_donor
 from cri_runtime.pod.errors import InvalidConfig, NameTaken, NotFound, ShimFailed, SupervisorGone
 from cri_runtime.pod.events import Kind
 from cri_runtime.pod.records import SandboxRecord
@@ -199,6 +200,9 @@ class Sandboxes:
         netns = str(self._world.sandbox_state(joined.id) / NETNS) if joined else ""
         rest = {"ahead": True} if hostname is None else _settled(record, hostname)
         pod = _shim_pod(record, state, netns) | rest
+        if donor := ipc_donor(self._world, record.message):
+            lifecycle.require_ready(donor.record)
+            pod["join_ipc"] = donor.require_supervisor().pid
         sandbox.supervisor = await Supervisor.start(self._world.zygote, pod, state, *self.callbacks(sandbox))
 
     def callbacks(self, sandbox: Sandbox) -> tuple[Any, Any]:
@@ -384,7 +388,7 @@ def _shim_pod(record: SandboxRecord, state: Path, joined_netns: str) -> dict[str
         "ipc": "host" if options.ipc == cri.NODE else "pod",
         "pid": "pod" if options.pid == cri.POD else "container",
         "userns": spec.user_namespace(options),
-        "shm_bytes": SHM_BYTES,
+        "shm_bytes": extensions.shm_bytes(config) or SHM_BYTES,
     }
 
 

@@ -105,6 +105,7 @@ def build(
         "masked": [] if security.privileged else list(security.masked_paths or (() if bare else MASKED)),
         "readonly": [] if security.privileged else list(security.readonly_paths or (() if bare else READONLY)),
         "readonly_rootfs": security.readonly_rootfs,
+        "mtab": extensions.trusted(sandbox, config.annotations, extensions.MTAB) == "true",
         "tty": config.tty,
         "stdin": config.stdin,
         "stdin_once": config.stdin_once,
@@ -155,12 +156,15 @@ def wanted_user(config: cri.ContainerConfig, image: ImageConfig) -> Wanted:
     return Wanted(user, group, tuple(security.supplemental_groups), merge)
 
 
-def environment(config: cri.ContainerConfig, image: ImageConfig, user: User, hostname: str) -> list[str]:
-    """The environment as ``NAME=value``. The config's variables override the image's, and these override defaults."""
+def environment(
+    config: cri.ContainerConfig, image: ImageConfig, user: User, hostname: str, unset: Sequence[str] = ()
+) -> list[str]:
+    """The environment as ``NAME=value``. The config's variables override the image's, and these override defaults.
+    ``unset``: the image's variables to omit."""
     values = {"PATH": PATH, "HOSTNAME": hostname, "HOME": user.home}
     if config.tty:
         values["TERM"] = "xterm"
-    values.update(image.environment)
+    values.update({name: value for name, value in image.environment.items() if name not in unset})
     values.update({pair.key: os.fsdecode(pair.value) for pair in config.envs})
     return [f"{name}={value}" for name, value in values.items()]
 
@@ -181,9 +185,10 @@ def _process(
     ambient = capabilities.parse(given.add_ambient_capabilities, f"{field}.add_ambient_capabilities")
     held = capabilities.mask(names | ambient) & available
     raised = capabilities.mask(ambient) & available
+    unset = extensions.trusted(sandbox, config.annotations, extensions.UNSET_ENV).split("=")
     return {
         "args": command_of(config, image),
-        "env": environment(config, image, user, sandbox.hostname),
+        "env": environment(config, image, user, sandbox.hostname, unset),
         "cwd": config.working_dir or image.working_dir or "/",
         "uid": user.uid,
         "gid": user.gid,

@@ -75,6 +75,9 @@ def make(spec: "Spec", user_namespace: int, step: Steps) -> int:
         _mount_cgroups(root, spec["cgroup_mounts"], kernels)
     if not taken("/dev"):
         _make_devices(root, spec, taken, step)
+    if spec.get("mtab"):
+        with suppress(OSError), Held(ensure(root, "/etc")) as etc:  # the image or an earlier start may have created it
+            os.symlink("/proc/mounts", "mtab", dir_fd=etc)
     return root
 
 

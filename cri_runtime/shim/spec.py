@@ -93,6 +93,8 @@ class Spec(TypedDict):
     pid: PidMode
     target: str
     """The id of the container whose processes it sees, if ``pid`` is ``target``."""
+    target_process: NotRequired[tuple[int, int]]
+    """The pid and start time of that container's first process, if it is in another pod."""
     oom_score_adj: int | None
     """None: leave it."""
     privileged: bool
@@ -119,6 +121,8 @@ class Spec(TypedDict):
     masked: list[str]
     readonly: list[str]
     readonly_rootfs: bool
+    mtab: NotRequired[bool]
+    """/etc/mtab is created as a link to /proc/mounts if it is absent."""
     tty: bool
     stdin: bool
     stdin_once: bool

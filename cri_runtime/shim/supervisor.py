@@ -9,8 +9,8 @@ import os
 import signal
 import socket
 
-from cri_runtime.linux.namespace import loopback_up, sethostname, setns, unshare
-from cri_runtime.linux.process import prctl, set_name, write
+from cri_runtime.linux.namespace import loopback_up, setdomainname, sethostname, setns, unshare
+from cri_runtime.linux.process import prctl, set_name, start_ticks, write
 from cri_runtime.shim import messages, pause, user
 from cri_runtime.shim.birth import Home, set_size
 from cri_runtime.shim.container import Container
@@ -18,6 +18,7 @@ from cri_runtime.shim.execs import Exec
 from cri_runtime.shim.loop import Channel, Loop, close_all
 from cri_runtime.shim.stages import Failure, Steps
 from cri_runtime.shim.volumes import Processes
+from knarr.linux import compat
 from knarr.linux.constants import (
     CLONE_NEWIPC,
     CLONE_NEWNET,
@@ -30,6 +31,7 @@ from knarr.linux.constants import (
     PR_SET_CHILD_SUBREAPER,
 )
 from knarr.linux.mount import mount, umount2
+from knarr.linux.paths import Held
 from knarr.linux.rights import RIGHTS
 
 TYPE_CHECKING = False
@@ -114,12 +116,11 @@ class Supervisor:
         prctl(PR_SET_CHILD_SUBREAPER, 1)
         step("make namespaces")
         own_network = kind["network"] == "pod"
-        flags = (CLONE_NEWUTS if own_network and kind.get("uts") != "host" else 0) | (
-            CLONE_NEWIPC if kind["ipc"] == "pod" else 0
-        )
+        own_name = (kind.get("uts") or kind["network"]) == "pod"
+        flags = (CLONE_NEWUTS if own_name else 0) | (CLONE_NEWIPC if kind["ipc"] == "pod" else 0)
         if kind["join"]:
             step("enter the other pod's network")
-            _enter_network(kind["join"])
+            _enter_namespace(kind["join"], CLONE_NEWNET)
         elif own_network:
             flags |= CLONE_NEWNET
         if kind["userns"]:
@@ -144,6 +145,9 @@ class Supervisor:
             path = f"{self._state}/{NETNS}"
             os.close(os.open(path, os.O_CREAT | os.O_RDONLY | os.O_CLOEXEC, 0o600))
             mount("/proc/self/ns/net", path, "", MS_BIND)
+        if donor := pod.get("join_ipc"):  # the pid of another pod's supervisor
+            step("enter the other pod's IPC namespace")
+            _enter_namespace(f"/proc/{donor}/ns/ipc", CLONE_NEWIPC)
         if pod.get("loopback"):  # only for a pod without a network; otherwise the network's code does it
             step("bring loopback up")
             loopback_up()
@@ -256,7 +260,11 @@ class Supervisor:
 
     def _prepare(self, directory: str) -> Container:
         container = Container(self._loop, directory)
-        container.prepare(self._home, self._user_namespace, self._others(container.spec))
+        if process := container.spec.get("target_process"):
+            with _open_process(*process) as target:
+                container.prepare(self._home, self._user_namespace, (target, Processes("/proc", target)))
+        else:
+            container.prepare(self._home, self._user_namespace, self._others(container.spec))
         return container
 
     def _do_start(self, request: dict, outputs: list) -> None:
@@ -463,16 +471,33 @@ def _settle(pod: dict, step: Steps) -> None:
         sethostname(pod["hostname"])
     for name, value in pod["sysctls"].items():
         step(f"set sysctl {name}")
-        _write_sysctl(name, value)
+        if name == "kernel.domainname":  # only the node's root may write its file
+            setdomainname(value)
+        else:
+            _write_sysctl(name, value)
+
+
+def _open_process(pid: int, ticks: int) -> Held:
+    """A pidfd of the first process of another pod's container, which started at ``ticks``. Raises Failure."""
+    pidfd = -1
+    try:
+        pidfd = compat.pidfd_open(pid)
+        if start_ticks(pid) == ticks:
+            return Held(pidfd)
+    except (ProcessLookupError, FileNotFoundError):
+        pass
+    if pidfd >= 0:
+        os.close(pidfd)
+    raise Failure("join the other container's process namespace", 0, "", "it is not running")
 
 
 def _write_sysctl(name: str, value: str) -> None:
     write("/proc/sys/" + name.replace(".", "/"), value)
 
 
-def _enter_network(path: str) -> None:
+def _enter_namespace(path: str, nstype: int) -> None:
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        setns(fd, CLONE_NEWNET)
+        setns(fd, nstype)
     finally:
         os.close(fd)

@@ -7,6 +7,7 @@ lower layers. A directory with ``trusted.overlay.opaque`` hides all that lower l
 import os
 import stat
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +20,16 @@ RUNTIME_MOUNTS = ("/dev", "/proc", "/sys")
 
 def changes_in(spec: dict[str, Any]) -> list[tuple[str, str]]:
     """(A, C or D; path) of what was added, changed and deleted. ``spec`` has the runtime's upper, lower and mounts."""
-    return visible(list(changes(Path(spec["upper"]), [Path(layer) for layer in spec["lower"]])), mount_points(spec))
+    hidden = mount_points(spec) | runtime_links(spec)
+    return visible(list(changes(Path(spec["upper"]), [Path(layer) for layer in spec["lower"]])), hidden)
+
+
+def runtime_links(spec: dict[str, Any]) -> set[str]:
+    """The links that the runtime has created in the writable layer, unless the container has replaced them."""
+    with suppress(OSError):
+        if spec.get("mtab") and Path(spec["upper"], "etc/mtab").readlink() == Path("/proc/mounts"):
+            return {"/etc/mtab"}
+    return set()
 
 
 def visible(differences: list[tuple[str, str]], hidden: set[str]) -> list[tuple[str, str]]:

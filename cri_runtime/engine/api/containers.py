@@ -23,7 +23,7 @@ from cri_runtime.engine.containers.record import Container, Document
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import BadRequest, Conflict, NotFound
 from cri_runtime.engine.filters import Filters, parse_time
-from cri_runtime.engine.shapes import Map
+from cri_runtime.engine.shapes import Map, unknown_fields
 from knarr.rpc.calls import CallFailed
 from protos.cri import runtime_pb2 as cri
 from protos.knarr import images_pb2
@@ -39,6 +39,8 @@ async def create(request: web.Request) -> web.Response:
     host, endpoints = config.pop("HostConfig"), config.pop("NetworkingConfig")["EndpointsConfig"] or {}
     name, platform = request.query.get("name", ""), request.query.get("platform", "")
     container, warnings = await engine_of(request).containers.create(name, config, host, endpoints, platform)
+    unknown = unknown_fields(json.loads(await request.read()), {**CREATION, "ArgsEscaped": object})  # it is for Windows
+    warnings += map(settings.discard_warning, dict.fromkeys(unknown))
     return answer({"Id": container.id, "Warnings": warnings}, 201)
 
 

@@ -16,7 +16,7 @@ from typing import Any
 from cri_runtime.engine.containers import translate
 from cri_runtime.engine.containers.mounts import with_shm
 from cri_runtime.engine.containers.record import Attempt, Container, Mount
-from cri_runtime.engine.containers.settings import security_options
+from cri_runtime.engine.containers.settings import SHARED_MODES, security_options
 from cri_runtime.engine.containers.translate import Wiring
 from cri_runtime.engine.errors import BadRequest, NotFound
 from cri_runtime.engine.networks.networks import Networks
@@ -53,7 +53,7 @@ class Attempts:
         await container.on_disk(make_directory, container.folder, 0o700)
         if not (profile := security_options(host).get("seccomp", "/")).startswith(("/", "builtin", "unconfined")):
             await container.on_disk(replace_file, container.folder / translate.SECCOMP_FILE, profile)
-        is_late = self.networks.is_late(container) or host["GroupAdd"]
+        is_late = self.networks.is_late(container) or host["GroupAdd"] or any(map(container.donor, SHARED_MODES))
         if is_late or any(each.kind == "volume" for each in container.mounts):
             await self._create_stand_in(container)
         else:
@@ -82,8 +82,22 @@ class Attempts:
     async def _renew(self, container: Container) -> None:
         groups = _group_ids(container, await self._spec(container.attempts[0]) if container.host["GroupAdd"] else {})
         await self._cri.StopPodSandbox(cri.StopPodSandboxRequest(pod_sandbox_id=container.sandbox_id))
-        await self._make(container, await self.networks.wiring(container), await self._sources(container), groups)
+        await self._make(container, await self._wiring(container), await self._sources(container), groups)
         await self.hand_over(container)
+
+    async def _wiring(self, container: Container) -> Wiring:
+        """The network of the next attempt, and the namespaces of other containers that it joins."""
+        ipc = pid_target = ""
+        if name := container.donor("PidMode"):
+            pid_target = self.networks.require_running(name, "failed to join PID namespace").cri_id
+        donor = container
+        while name := donor.donor("IpcMode"):
+            donor = self.networks.require_running(name, "failed to join IPC namespace")
+            if donor.host["IpcMode"] in ("private", "none"):
+                hint = "hint: use IpcMode:shareable for the donor container"
+                raise BadRequest(f"failed to join IPC namespace: container {donor.name}: non-shareable IPC ({hint})")
+            ipc = "host" if donor.host["IpcMode"] == "host" else donor.sandbox_id
+        return replace(await self.networks.wiring(container), ipc=ipc, pid_target=pid_target)
 
     async def hand_over(self, container: Container) -> None:
         """Leave a container one attempt: the newest that is complete, with the writable layer. Idempotent.

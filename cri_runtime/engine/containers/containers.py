@@ -104,6 +104,10 @@ class Containers(Lifecycle):
         if container.joined:
             container.host["NetworkMode"] = f"container:{(other := self.find(container.joined)).id}"
             config = {**config, "Hostname": other.config["Hostname"]}
+        for mode in filter(container.donor, settings.SHARED_MODES):
+            host[mode] = f"container:{self.find(container.donor(mode)).id}"
+        if config["Domainname"] and host["UTSMode"]:
+            warnings.append("Domainname does not change the host's UTS namespace, and is used only in /etc/hosts.")
         if host["NetworkMode"] == "host" or host["UTSMode"]:
             config = {**config, "Hostname": config["Hostname"] or socket.gethostname()}
         container.config = settings.completed(config, image.get("config") or {}, id)

@@ -35,8 +35,11 @@ def wanted_mounts(config: Document, host: Document, find: Callable[[str], Contai
             raise BadRequest(f"Duplicate mount point: {each.mount.target}")
     for mount in _inherited(host["VolumesFrom"] or [], find):
         by_target.setdefault(mount.target, Wanted(mount))
-    for target in map(_target, sorted(config["Volumes"] or ())):
+    for path in sorted(config["Volumes"] or ()):
+        target = _target(f"/{path}")  # an image's VOLUME may be relative
         by_target.setdefault(target, Wanted(Mount("volume", target)))
+    if any(request.mount.kind == "volume" for request in by_target.values()):
+        _check_driver(host["VolumeDriver"])
     return list(by_target.values())
 
 
@@ -95,13 +98,17 @@ def _parse_mount(given: Document) -> Wanted:
             raise BadRequest(f"{invalid}bind source path does not exist: {source}")
         return Wanted(Mount(kind, target, source, readonly, propagation=propagation))
     driver, subpath = options.get("DriverConfig") or {}, options.get("Subpath", "")
-    if driver.get("Name") not in (None, "", "local"):
-        raise NotFound(f'error looking up volume plugin {driver["Name"]}: plugin "{driver["Name"]}" not found')
+    _check_driver(driver.get("Name", ""))
     if subpath.startswith("/") or os.path.normpath(subpath).split("/")[0] == "..":
         raise BadRequest(f"{invalid}subpath must be a relative path within the volume")
     nocopy = bool(options.get("NoCopy") or subpath)
     mount = Mount(kind, target, "", readonly, source, nocopy=nocopy, subpath=subpath, is_kept=bool(source))
     return Wanted(mount, options.get("Labels") or {}, driver.get("Options") or {})
+
+
+def _check_driver(name: str) -> None:
+    if name not in ("", "local"):
+        raise NotFound(f'error looking up volume plugin {name}: plugin "{name}" not found')
 
 
 def _tmpfs(target: str, options: str) -> Mount:
@@ -125,6 +132,7 @@ def _target(path: str, context: str = "") -> str:
 def with_shm(container: Container) -> list[Mount]:
     """A container's mounts, and a tmpfs for /dev/shm if the pod's own has not the size that it wants."""
     host, mounts = container.host, container.mounts
-    if host["ShmSize"] == SHM_BYTES or host["IpcMode"] == "host" or any(each.target == "/dev/shm" for each in mounts):
+    is_shared = host["IpcMode"] not in ("private", "none")
+    if host["ShmSize"] == SHM_BYTES or is_shared or any(each.target == "/dev/shm" for each in mounts):
         return mounts
     return [*mounts, Mount("tmpfs", "/dev/shm", options=f"size={host['ShmSize']}")]

@@ -158,7 +158,11 @@ class Container:
     @property
     def joined(self) -> str:
         """The container whose network it shares; empty if there is none."""
-        mode: str = self.host["NetworkMode"]
+        return self.donor("NetworkMode")
+
+    def donor(self, field: str) -> str:
+        """The container whose namespace it shares by NetworkMode, PidMode or IpcMode; empty if there is none."""
+        mode: str = self.host[field]
         return mode.removeprefix("container:") if mode.startswith("container:") else ""
 
     @property

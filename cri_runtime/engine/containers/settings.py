@@ -7,7 +7,7 @@ from typing import Any
 
 from cri_runtime.engine.containers.record import Document
 from cri_runtime.engine.containers.restarts import check_policy, has_policy
-from cri_runtime.engine.errors import BadRequest, Unsupported
+from cri_runtime.engine.errors import BadRequest
 from cri_runtime.engine.shapes import Map, Pointer, Words, conform
 from cri_runtime.pod.errors import InvalidConfig
 from cri_runtime.pod.extensions import LIMITS
@@ -77,11 +77,24 @@ HOST_CONFIG = {
         {"Driver": str, "Count": int, "DeviceIDs": [str], "Capabilities": [[str]], "Options": Map(str)},
     ],
 }
-WITHOUT_EFFECT = (
-    *("MemoryReservation", "OomKillDisable", "CpuRealtimePeriod", "CpuRealtimeRuntime", "DeviceCgroupRules"),
-    *("StorageOpt", *(name for name in HOST_CONFIG if name.startswith("Blkio"))),
+SUPPORTED = (
+    *("Memory", "MemorySwap", "NanoCpus", "CpuShares", "CpuPeriod", "CpuQuota", "CpusetCpus", "CpusetMems"),
+    *("PidsLimit", "OomScoreAdj", "Ulimits", "NetworkMode", "IpcMode", "PidMode", "UTSMode", "UsernsMode"),
+    *("CgroupnsMode", "CgroupParent", "Runtime", "Privileged", "ReadonlyRootfs", "Init", "CapAdd", "CapDrop"),
+    *("GroupAdd", "SecurityOpt", "MaskedPaths", "ReadonlyPaths", "Sysctls", "Devices", "DeviceRequests"),
+    *("Annotations", "Binds", "Mounts", "Tmpfs", "VolumesFrom", "VolumeDriver", "ShmSize", "AutoRemove"),
+    *("RestartPolicy", "LogConfig", "ConsoleSize", "PortBindings", "PublishAllPorts", "Dns", "DnsOptions"),
+    *("DnsSearch", "ExtraHosts", "Links"),
 )
-"""The runtime has no such limits. Docker discards limits that its kernel lacks, with a warning, and so does this."""
+"""The fields of HostConfig that are implemented, or whose values are refused."""
+FOR_CLIENTS = ("ContainerIDFile", "AttachStdin", "AttachStdout", "AttachStderr")
+"""The fields that Docker, too, only stores."""
+WITHOUT_EFFECT = tuple(name for name in HOST_CONFIG if name not in (*SUPPORTED, *FOR_CLIENTS))
+"""Docker discards limits that its kernel lacks, with a warning, and so does this with all that it does not support."""
+_DEFAULTS = {"MemorySwappiness": (None, -1), "Isolation": (None, "", "default")}
+"""The values that request nothing, where these are not simply the empty ones."""
+SHARED_MODES = ("PidMode", "IpcMode")
+"""The fields besides NetworkMode that may be ``container:NAME``."""
 
 
 def completed(config: Document, image: Document, id: str) -> Document:
@@ -138,7 +151,7 @@ def check_config(config: Document) -> None:
 
 
 def check_host(host: Document) -> list[str]:
-    """The warnings for a HostConfig with its defaults. Raises BadRequest, Unsupported."""
+    """The warnings for a HostConfig with its defaults. Raises BadRequest."""
     check_policy(host["RestartPolicy"])
     if host["AutoRemove"] and has_policy(host):
         raise BadRequest("can't create 'AutoRemove' container with restart policy")
@@ -154,9 +167,7 @@ def check_host(host: Document) -> list[str]:
         ("UsernsMode", "USER", ("", "host")),
         ("CgroupnsMode", "cgroup namespace", ("private", "host")),
     ):
-        if host[name].startswith("container:") and name in ("PidMode", "IpcMode"):
-            raise Unsupported(f"{what} mode {host[name]}: containers share networks and volumes; use exec, or a pod")
-        if host[name] not in modes:
+        if host[name] not in modes and not (name in SHARED_MODES and re.fullmatch("container:.+", host[name])):
             raise BadRequest(f"invalid {what} mode: {host[name]}")
     if host["Runtime"] not in ("knarr", "runc", "io.containerd.runc.v2"):
         raise BadRequest(f"unknown or invalid runtime name: {host['Runtime']}")
@@ -171,7 +182,16 @@ def check_host(host: Document) -> list[str]:
 
 def discarded(host: Document) -> list[str]:
     """A warning for each field that is set and has no effect."""
-    return [f"{name} is not supported by this runtime, and was discarded." for name in WITHOUT_EFFECT if host.get(name)]
+    return [
+        discard_warning(name)
+        for name in WITHOUT_EFFECT
+        if (host.get(name) not in _DEFAULTS[name] if name in _DEFAULTS else host.get(name))
+    ]
+
+
+def discard_warning(field: str) -> str:
+    """The warning for a field of a request that has no effect."""
+    return f"{field} is not supported by this runtime, and was discarded."
 
 
 def check_resources(host: Document) -> None:

@@ -26,7 +26,7 @@ GPU_KINDS = {"": "nvidia.com/gpu", "nvidia": "nvidia.com/gpu", "amd": "amd.com/g
 
 @dataclass(frozen=True)
 class Wiring:
-    """The network of one attempt's sandbox."""
+    """The network of one attempt's sandbox, and the other namespaces that it shares."""
 
     network: str = ""
     """Empty for the pod network, ``host``, ``none``, or the id of the sandbox whose network it shares."""
@@ -36,13 +36,17 @@ class Wiring:
     """The node's files that take the place of the runtime's, by path in the container, such as /etc/hosts."""
     env: Sequence[str] = ()
     """Further variables, which the container's own replace."""
+    ipc: str = ""
+    """``host``, or the id of the sandbox whose IPC namespace it shares; empty leaves it to IpcMode."""
+    pid_target: str = ""
+    """The CRI container whose PID namespace it shares."""
 
 
 def sandbox_config(container: Container, attempt: int, wiring: Wiring) -> cri.PodSandboxConfig:
     """The sandbox of one attempt. Its uid is the container's id, so the runtime refuses a second for the attempt."""
     config = cri.PodSandboxConfig(
         metadata=cri.PodSandboxMetadata(name=container.name, namespace=NAMESPACE, uid=container.id, attempt=attempt),
-        hostname=container.config["Hostname"] if wiring.network in ("", "none") else "",
+        hostname=container.config["Hostname"] if wiring.network in ("", "none", "host") else "",
         log_directory=str(container.folder),
         labels=_labels(container),
         annotations={extensions.CONTAINER: takeover.annotation(container)},
@@ -52,6 +56,14 @@ def sandbox_config(container: Container, attempt: int, wiring: Wiring) -> cri.Po
         config.annotations[extensions.NETWORK] = wiring.network
     if container.host["UTSMode"] == "host":
         config.annotations[extensions.UTS] = "host"
+    elif wiring.network == "host":
+        config.annotations[extensions.UTS] = "private"
+    if container.config["Domainname"] and container.host["UTSMode"] != "host":
+        config.linux.sysctls["kernel.domainname"] = container.config["Domainname"]
+    if wiring.ipc not in ("", "host"):
+        config.annotations[extensions.IPC] = wiring.ipc
+    if container.host["IpcMode"] == "shareable":
+        config.annotations[extensions.SHM_SIZE] = str(container.host["ShmSize"])
     config.linux.cgroup_parent = container.host["CgroupParent"]
     config.linux.sysctls.update(container.host["Sysctls"] or {})
     config.linux.security_context.privileged = container.host["Privileged"]
@@ -72,16 +84,17 @@ def container_config(
     """The container of one attempt. Each of ``mounts`` has its source on the node. Raises BadRequest."""
     settings, host = container.config, container.host
     pairs = (entry.partition("=") for entry in (*wiring.env, *(settings["Env"] or ())))
+    env = {name: value if equals else None for name, equals, value in pairs}
     stop_signal: Any = signals.to_cri(parse_signal(settings["StopSignal"])) if settings["StopSignal"] else 0
     config = cri.ContainerConfig(
         metadata=cri.ContainerMetadata(name=container.name, attempt=attempt),
         image=cri.ImageSpec(image=container.image_id, user_specified_image=settings["Image"]),
         command=container.command,
         working_dir=settings["WorkingDir"],
-        envs=[cri.KeyValue(key=name, value=value.encode()) for name, equals, value in pairs if equals],
+        envs=[cri.KeyValue(key=name, value=value.encode()) for name, value in env.items() if value is not None],
         CDI_devices=[cri.CDIDevice(name=name) for each in host["DeviceRequests"] or () for name in cdi_names(each)],
         labels=_labels(container),
-        annotations=_annotations(host, mounts),
+        annotations=_annotations(host, mounts, [name for name, value in env.items() if value is None]),
         log_path="" if host["LogConfig"]["Type"] == "none" else LOG_NAME,
         stdin=settings["OpenStdin"],
         stdin_once=settings["StdinOnce"],
@@ -101,6 +114,9 @@ def container_config(
     config.linux.resources.CopyFrom(resources(host))
     config.linux.resources.oom_score_adj = host["OomScoreAdj"]
     config.linux.security_context.CopyFrom(_security(container, wiring, groups))
+    if wiring.pid_target:
+        options = config.linux.security_context.namespace_options
+        options.pid, options.target_id = cri.TARGET, wiring.pid_target
     return config
 
 
@@ -113,11 +129,11 @@ def _namespaces(host: Document, wiring: Wiring) -> cri.NamespaceOption:
     return cri.NamespaceOption(
         network=cri.NODE if wiring.network == "host" else cri.POD,
         pid=cri.NODE if host["PidMode"] == "host" else cri.CONTAINER,
-        ipc=cri.NODE if host["IpcMode"] == "host" else cri.POD,
+        ipc=cri.NODE if "host" in (host["IpcMode"], wiring.ipc) else cri.POD,
     )
 
 
-def _annotations(host: Document, mounts: Sequence[Mount]) -> dict[str, str]:
+def _annotations(host: Document, mounts: Sequence[Mount], unset: Sequence[str]) -> dict[str, str]:
     size, files = log_limits(host)
     annotations = {
         **(host["Annotations"] or {}),
@@ -125,6 +141,8 @@ def _annotations(host: Document, mounts: Sequence[Mount]) -> dict[str, str]:
         extensions.INIT: "true" if host["Init"] else "",
         extensions.LATE: "true",  # the last attempt's layer, a tmpfs and copied files arrive before the start
         extensions.EXACT_LOG: "true",
+        extensions.MTAB: "true",
+        extensions.UNSET_ENV: "=".join(unset),
         extensions.CGROUPNS: host["CgroupnsMode"],
         extensions.SUBMOUNTS: json.dumps(_submounts(host, mounts)),
         extensions.LOG_LIMITS: f"{size}:{files}" if size else "",

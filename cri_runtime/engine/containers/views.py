@@ -19,6 +19,8 @@ FILTERS = (
 )
 OMITTED = ("MacAddress", "StopSignal", "StopTimeout", "Healthcheck", "ExposedPorts", "Shell", "NetworkDisabled")
 """The fields of Config that Docker leaves out when they are empty."""
+HOST_OMITTED = ("Mounts", "Annotations", "StorageOpt", "Tmpfs", "Sysctls")
+"""The same for HostConfig."""
 
 
 def inspected(container: Container, spec: Document, network: Document, exec_ids: list[str]) -> Document:
@@ -60,10 +62,10 @@ def inspected(container: Container, spec: Document, network: Document, exec_ids:
         "ProcessLabel": "",
         "AppArmorProfile": spec.get("process", {}).get("apparmor", ""),
         "ExecIDs": exec_ids or None,
-        "HostConfig": container.host,
+        "HostConfig": _host_config(container.host),
         "GraphDriver": {"Name": "overlay2", "Data": layers},
         "Mounts": _mount_points(container),
-        "Config": {name: value for name, value in container.config.items() if name not in OMITTED or _is_set(value)},
+        "Config": _config(container.config),
         "NetworkSettings": network,
         "Knarr": {
             "Sandbox": container.sandbox_id,
@@ -72,6 +74,31 @@ def inspected(container: Container, spec: Document, network: Document, exec_ids:
             "Cgroup": container.cgroup,
         },
     }
+
+
+def _config(config: Document) -> Document:
+    shown = {name: value for name, value in config.items() if name not in OMITTED or _is_set(value)}
+    return {name: _omit_empty(value) if name == "Healthcheck" else value for name, value in shown.items()}
+
+
+def _host_config(host: Document) -> Document:
+    shown = {name: value for name, value in host.items() if value or name not in HOST_OMITTED}
+    if "Mounts" in shown:
+        shown["Mounts"] = [*map(_omit_empty, shown["Mounts"])]
+    if host["Init"] is None:
+        del shown["Init"]
+    return shown
+
+
+def _omit_empty(struct: Document) -> Document:
+    """Go's ``omitempty`` on all fields of a struct and of the structs in it. A pointer to an empty struct stays."""
+    shown = {}
+    for name, value in struct.items():
+        if isinstance(value, dict) and name not in ("Labels", "Options"):  # these are maps
+            shown[name] = _omit_empty(value)
+        elif value:
+            shown[name] = value
+    return shown
 
 
 def _is_set(value: Any) -> bool:

@@ -12,6 +12,7 @@ from cri_runtime.engine.errors import BadRequest, Conflict
 from cri_runtime.engine.images.names import announce, find, publish, reference_of, share
 from cri_runtime.finishing import to_its_end
 from cri_runtime.images.dockers import familiar
+from knarr.linux.changes import runtime_links
 from knarr.redaction import redacted
 from protos.knarr import images_pb2 as pb
 
@@ -32,7 +33,7 @@ async def commit(engine: Engine, container: Container, new: pb.NewImage, config:
                 image=new,
                 base=container.image_id,
                 upper=spec["upper"],
-                mount_points=[mount["target"] for mount in spec.get("mounts", [])],
+                mount_points=[*(mount["target"] for mount in spec.get("mounts", [])), *runtime_links(spec)],
                 config=json.dumps(merged).encode(),
             )
             with _paused(engine, container, pause):

@@ -61,7 +61,7 @@ def check_settings(container: Container) -> None:
         if " " in server or not parsed(ip_address, server.partition("%")[0]):
             raise BadRequest(f'invalid DNS server "{server}": it is an IP address')
     for word in (*(host["DnsSearch"] or ()), *(host["DnsOptions"] or ())):
-        if not re.fullmatch(r"\S+", word):
+        if not re.fullmatch(r"\S*", word):
             raise BadRequest(f'invalid DNS search domain or option "{word}": it is one word')
     for name, address in extra_hosts(container):
         if not re.fullmatch(r"\S+", name) or not (address == HOST_GATEWAY or parsed(ip_address, address)):

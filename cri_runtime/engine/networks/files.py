@@ -17,7 +17,8 @@ DNS_ADDRESS = "127.0.0.11"
 def hosts(container: Container, base: str, ips: Iterable[str], more: Iterable[tuple[str, str]]) -> str:
     """Pure: ``base``, a line for each name and address of ``more``, and the container's own name for its ``ips``."""
     name, domain = container.config["Hostname"], container.config["Domainname"]
-    own = f"{name}.{domain} {name}" if domain else name
+    full = f"{name}.{domain}" if domain else name
+    own = f"{full} {full.partition('.')[0]}" if "." in full else full
     lines = [*base.splitlines(), *(f"{ip}\t{names}" for names, ip in more), *(f"{ip}\t{own}" for ip in ips)]
     return "".join(f"{line}\n" for line in lines)
 
@@ -27,8 +28,8 @@ def resolv_conf(host: Document, node: str, has_names: bool) -> str:
     if not (has_names or host["Dns"] or host["DnsSearch"] or host["DnsOptions"]):
         return node
     servers = [DNS_ADDRESS] if has_names else host["Dns"] or resolver.servers(node)
-    searches = [domain for domain in host["DnsSearch"] or resolver.searches(node) if domain != "."]
-    options = host["DnsOptions"] or resolver.options(node)
+    searches = [domain for domain in host["DnsSearch"] or resolver.searches(node) if domain not in ("", ".")]
+    options = [*filter(None, host["DnsOptions"] or ())] or resolver.options(node)
     if has_names and not any(option.startswith("ndots:") for option in host["DnsOptions"] or ()):
         options = [*(option for option in options if not option.startswith("ndots:")), "ndots:0"]
     return files.resolv_conf(cri.DNSConfig(servers=servers, searches=searches, options=options))

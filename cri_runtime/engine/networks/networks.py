@@ -19,7 +19,7 @@ from cri_runtime.engine.networks.definition import BRIDGE, CLUSTER, HOST, HOST_B
 from cri_runtime.engine.networks.member import Member
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.shapes import conform
-from cri_runtime.pod.files import LOCALHOST
+from cri_runtime.pod.files import LOCALHOST, write
 from cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux import resolver
 from protos.cri import runtime_pb2 as cri
@@ -91,12 +91,13 @@ class Networks:
     async def wiring(self, container: Container) -> Wiring:
         """The network of the sandbox that is made next."""
         if container.joined:
-            target = self._running(container.joined, "cannot join network namespace of a non running container")
+            target = self.require_running(container.joined, "cannot join network namespace of a non running container")
             while target.joined:
-                target = self._running(target.joined, "cannot join network namespace of a non running container")
+                target = self.require_running(target.joined, "cannot join network namespace of a non running container")
             return Wiring(target.sandbox_id, files=_mounted(target))
         for name in files.NAMES:
             (container.folder / name).touch(0o644)
+        write(container.folder / "hostname", f"{container.config['Hostname']}\n")  # programs find their id in its path
         network = HOST if HOST in container.endpoints else "" if container.endpoints.keys() & OF_PODS else NONE
         env = [
             line
@@ -213,7 +214,8 @@ class Networks:
         matches = named or [each for each in self._table.values() if name and each.id.startswith(name)]
         return matches[0] if len(matches) == 1 else None
 
-    def _running(self, name: str, refusal: str) -> Container:
+    def require_running(self, name: str, refusal: str) -> Container:
+        """The container whose namespace another one joins. Raises NotFound, and Conflict with ``refusal``."""
         if (container := self._find(name)) is None:
             raise NotFound(f"No such container: {name}")
         if not container.is_running:
@@ -369,7 +371,9 @@ class Networks:
 
 
 def _mounted(container: Container) -> dict[str, str]:
-    return {f"/etc/{name}": str(path) for name in files.NAMES if (path := container.folder / name).exists()}
+    return {
+        f"/etc/{name}": str(path) for name in (*files.NAMES, "hostname") if (path := container.folder / name).exists()
+    }
 
 
 def _file(member: Member, name: str) -> Path:

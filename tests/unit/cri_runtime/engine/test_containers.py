@@ -2,6 +2,7 @@
 
 import json
 import random
+from pathlib import Path
 
 import pytest
 
@@ -9,7 +10,7 @@ from cri_runtime.engine.containers import names, record, restarts, settings, tak
 from cri_runtime.engine.containers.lifecycle import start_failure
 from cri_runtime.engine.containers.mounts import wanted_mounts
 from cri_runtime.engine.containers.record import Container, Mount, Port, State
-from cri_runtime.engine.errors import BadRequest, Conflict, Unsupported
+from cri_runtime.engine.errors import BadRequest, Conflict
 from cri_runtime.engine.shapes import conform
 
 IMAGE = {"Entrypoint": ["entry"], "Cmd": ["cmd"], "Env": ["A=image", "B=image"], "Labels": {"from": "image"}}
@@ -80,8 +81,10 @@ def test_an_invalid_host_config_is_refused(fields, words):
 
 
 def test_what_the_runtime_cannot_do_is_refused_or_named_in_a_warning():
-    with pytest.raises(Unsupported):
-        settings.check_host(host_of(PidMode="container:a"))
+    with pytest.raises(BadRequest, match="invalid UTS mode"):
+        settings.check_host(host_of(UTSMode="container:a"))
+    assert settings.check_host(host_of(MemorySwappiness=-1, Isolation="default")) == []
+    assert len(settings.check_host(host_of(MemorySwappiness=0, Isolation="hyperv", CpuCount=2))) == 3
     assert [each.split()[0] for each in settings.check_host(host_of(BlkioWeight=300))] == ["BlkioWeight"]
 
 
@@ -214,3 +217,20 @@ def test_a_container_of_the_command_line_is_taken_over_with_its_later_changes(tm
     assert container.state == State(restarts=2, delay_ms=400, ports=[Port(80, 8080)])
     config = translate.container_config(container, 1, translate.Wiring(), [], [])
     assert config.annotations["dev.knarr/ulimits"] == "nofile=1:2" and config.stop_signal
+
+
+def test_every_field_of_a_creation_is_read_by_the_engine_or_discarded_with_a_warning():
+    source = "".join(path.read_text() for path in Path(settings.__file__).parents[1].rglob("*.py"))
+    fields = {*settings.CONFIG, *settings.HOST_CONFIG} - {*settings.WITHOUT_EFFECT, *settings.FOR_CLIENTS}
+    assert [
+        name
+        for name in fields
+        if f'["{name}"]' not in source and f'"{name}")' not in source and f'("{name}",' not in source
+    ] == []
+    for name in settings.WITHOUT_EFFECT:
+        assert settings.discarded({name: 1}) == [settings.discard_warning(name)]
+
+
+def test_a_relative_volume_of_an_image_is_below_the_root():
+    mounts = wanted_mounts(config_of(Volumes={"data": {}, "./data/": {}}), host_of(), None)
+    assert [request.mount.target for request in mounts] == ["/data"]
