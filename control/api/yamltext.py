@@ -64,6 +64,19 @@ class Loader(_Base):
         return super().construct_mapping(node, deep)
 
 
+class _RedefiningComposer(yaml.composer.Composer):
+    """Lets a document define an anchor again, as YAML does: an alias means the latest. PyYAML's own refuse that."""
+
+    def __init__(self, stream: str) -> None:
+        _Base.__init__(self, stream)
+        self.anchors = {}
+
+    def compose_node(self: Any, parent: Any, index: Any) -> Any:
+        if not self.check_event(yaml.AliasEvent):
+            self.anchors.pop(self.peek_event().anchor, None)
+        return yaml.composer.Composer.compose_node(self, parent, index)
+
+
 def _is_misread(node: Any) -> bool:
     """Whether the node is text only because of a no-break space: ``note:\u00a0x``."""
     if not isinstance(node, yaml.ScalarNode) or node.style or node.value.isascii():
@@ -97,7 +110,17 @@ def load(text: str, loader: type[Any] = Loader, duplicates: list[str] | None = N
     try:
         if "*" in text or sum(map(text.count, "[{-:?")) > DEPTH_MAX:
             _check_extent(text)
-        return [data for data in yaml.load_all(text, Loader=loader) if data is not None]
+        known = len(duplicates or ())
+        try:
+            return [data for data in yaml.load_all(text, Loader=loader) if data is not None]
+        except yaml.composer.ComposerError as err:
+            if "duplicate anchor" not in (err.context or ""):
+                raise
+        del (duplicates or [])[known:]
+        slower = type(loader.__name__, (_RedefiningComposer, loader), {})
+        return [data for data in yaml.load_all(text, Loader=slower) if data is not None]
+    except RecursionError:
+        raise DecodeError([("", f"yaml: {TOO_DEEP}")]) from None
     except yaml.YAMLError as err:
         raise DecodeError([("", f"not YAML: {_cause(err, text)}")]) from err
     except DecodeError:

@@ -4,7 +4,7 @@ Labels and names are those of ``docker compose``, so each of the two programs ma
 """
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -21,6 +21,13 @@ HASH, IMAGE, ONE_OFF, DEPENDS_ON = (f"{LABEL}.{name}" for name in ("config-hash"
 FILES = f"{PROJECT}.config_files"
 
 UNSUPPORTED = ("provider", "models", "pre_start", "use_api_socket", "credential_spec", "blkio_config")
+_GROUPS = (
+    "deploy",
+    "deploy.restart_policy",
+    "deploy.resources",
+    "deploy.resources.limits",
+    "deploy.resources.reservations",
+)
 _UNHASHED = ("build", "pull_policy", "scale", "deploy", "depends_on", "profiles", "develop")
 
 
@@ -37,7 +44,7 @@ _HOST = _table(
     "runtime group_add oom_score_adj oom_kill_disable pids_limit cgroup_parent cpu_shares cpu_quota cpu_period "
     "cpu_rt_period:CpuRealtimePeriod cpu_rt_runtime:CpuRealtimeRuntime cpuset:CpusetCpus device_cgroup_rules "
     "mem_swappiness:MemorySwappiness read_only:ReadonlyRootfs cgroup:CgroupnsMode userns_mode network_mode ipc:IpcMode "
-    "pid:PidMode uts:UTSMode volumes_from"
+    "pid:PidMode uts:UTSMode volumes_from cpu_count cpu_percent isolation"
 )
 _SIZES = _table("shm_size mem_limit:Memory mem_reservation:MemoryReservation memswap_limit:MemorySwap")
 _TIMES = _table("interval timeout start_period start_interval")
@@ -46,7 +53,36 @@ _ENDPOINT = _table("mac_address driver_opts gw_priority")
 _NETWORK = _table("name driver driver_opts:Options internal attachable enable_ipv4:EnableIPv4 enable_ipv6:EnableIPv6")
 _POOL = _table("subnet gateway ip_range:IPRange aux_addresses:AuxiliaryAddresses")
 _REQUEST = _table("driver count options device_ids:DeviceIDs")
+_IFNAME = "com.docker.network.endpoint.ifname"
 _DEVICE = _table("source:PathOnHost target:PathInContainer permissions:CgroupPermissions")
+SUPPORTED = {
+    *_CONFIG,
+    *_HOST,
+    *_SIZES,
+    *("image", "build", "platform", "pull_policy", "container_name", "profiles", "depends_on", "scale", "attach"),
+    *("environment", "env_file", "labels", "label_file", "extends", "healthcheck", "post_start", "pre_stop", "restart"),
+    *("ports", "expose", "networks", "mac_address", "links", "external_links", "extra_hosts", "logging", "cpus"),
+    *("volumes", "tmpfs", "secrets", "configs", "devices", "gpus", "ulimits", "stop_grace_period"),
+    *("deploy.replicas", "deploy.restart_policy.condition", "deploy.restart_policy.max_attempts"),
+    *(f"deploy.resources.limits.{key}" for key in ("cpus", "memory", "pids")),
+    *(f"deploy.resources.reservations.{key}" for key in ("memory", "devices")),
+    "develop",  # only for 'docker compose watch'
+}
+"""The keys of a service that ``up`` implements. It refuses UNSUPPORTED, and warns of all others."""
+
+
+def keys_of(service: Data, prefix: str = "") -> Iterator[str]:
+    """The keys that a service sets, without extensions. Those below ``deploy`` are paths: ``deploy.replicas``."""
+    for key, value in service.items():
+        if (path := prefix + key) in _GROUPS:
+            yield from keys_of(value, f"{path}.")
+        elif not key.startswith("x-") and (path, value) != ("deploy.mode", "replicated"):
+            yield path
+
+
+def ignored_keys(service: Data) -> list[str]:
+    """The keys of a service that have no effect on its containers."""
+    return [key for key in keys_of(service) if key not in SUPPORTED and key not in UNSUPPORTED]
 
 
 def _renamed(fields: Data, table: Mapping[str, str], convert: Any = lambda value: value) -> Data:
@@ -152,6 +188,8 @@ def _endpoints(project: Project, name: str, service: Data, aliases: list[str]) -
         service.get("networks", {}).items(), key=lambda pair: (-pair[1].get("priority", 0), pair[0])
     ):
         use = use if endpoints else {"mac_address": service.get("mac_address"), **use}
+        if "interface_name" in use:
+            use = use | {"driver_opts": use.get("driver_opts", {}) | {_IFNAME: use["interface_name"]}}
         endpoints[project.model["networks"][key]["name"]] = _renamed(use, _ENDPOINT) | {
             "Aliases": [*aliases, *(use.get("aliases", ()) if name in aliases else ())],
             "IPAMConfig": _renamed(use, _ADDRESSES) or None,

@@ -2,6 +2,8 @@
 
 import re
 from base64 import b64encode
+from collections.abc import Callable
+from ipaddress import ip_address
 from math import ceil
 from pathlib import Path
 from typing import Any
@@ -9,6 +11,12 @@ from typing import Any
 import yaml
 
 from control.answers.yamltext import is_plain
+from control.api.decode import DecodeError
+from control.api.defaults import set_defaults
+from control.api.documents import from_json
+from control.api.podsecurity import SAFE_SYSCTLS
+from control.api.validation import validate
+from ctl.compose.bodies import keys_of
 from ctl.compose.fields import Data
 from ctl.compose.project import Project, replicas_of
 from ctl.errors import fail
@@ -17,11 +25,16 @@ from knarr.units import duration_s
 FILE_BYTES_MAX = 512 << 10
 """A mounted file up to this size becomes a ConfigMap."""
 CLAIM_SIZE = "1Gi"
+_DNS_NAME = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*"
+_ANNOTATION_KEY = rf"({_DNS_NAME}/)?[a-z0-9]([-a-z0-9_.]{{0,61}}[a-z0-9])?"
+_VARIABLE = re.compile(r"[ -<>-~]+")
+"""Printable ASCII without ``=``."""
 _TRANSLATED = (
     "image build command entrypoint environment working_dir tty stdin_open ports expose healthcheck volumes tmpfs "
     "shm_size secrets configs user group_add cap_add cap_drop privileged read_only cpus mem_limit mem_reservation "
-    "deploy scale restart hostname extra_hosts stop_grace_period sysctls networks container_name links labels "
-    "annotations depends_on profiles pull_policy attach develop"
+    "scale restart hostname extra_hosts stop_grace_period sysctls networks container_name links labels "
+    "annotations depends_on profiles pull_policy attach develop deploy.replicas deploy.resources.limits.cpus "
+    "deploy.resources.limits.memory deploy.resources.reservations.cpus deploy.resources.reservations.memory"
 )
 
 
@@ -53,6 +66,9 @@ class Conversion:
         for name, service in project.services.items():
             self._workload(name, service)
             self._services(name, service)
+        for (kind, name), manifest in self.objects.items():
+            if errors := validation_errors(manifest):
+                fail(f"a cluster would reject the {kind} {name}: {errors}. Change that value in the Compose file")
 
     def text(self) -> str:
         """The manifests as YAML, after the notes as comments."""
@@ -67,8 +83,13 @@ class Conversion:
             fail(f"two objects of the kind {kind} would have the name {name}: rename {key}")
         return name
 
+    def _keep(self, name: str, what: str, values: Data, is_valid: Callable[[str], object]) -> Data:
+        """The entries with a key that a cluster accepts. Each other one gets a note."""
+        self.notes += [f"{name}: left out: the {what} {key!r}" for key in values if not is_valid(key)]
+        return {key: value for key, value in values.items() if is_valid(key)}
+
     def _workload(self, name: str, service: Data) -> None:
-        if left_out := sorted(key for key in service if key not in _TRANSLATED.split() and not key.startswith("x-")):
+        if left_out := sorted(key for key in keys_of(service) if key not in _TRANSLATED.split()):
             self.notes.append(f"{name}: left out: {', '.join(left_out)}")
         if "build" in service:
             self.notes.append(f"{name}: 'ctl compose build' makes the image {self._project.image_of(name)}")
@@ -76,21 +97,28 @@ class Conversion:
             self.notes.append(f"{name}: it does not wait for {', '.join(dependencies)}, and is restarted if it fails")
         volumes, mounts = self._volumes(name, service)
         hosts = [text.split("=", 1) for text in service.get("extra_hosts", ())]
-        if any(address == "host-gateway" for _, address in hosts):
-            self.notes.append(f"{name}: left out: the extra host with the address host-gateway")
+        aliases = []
+        for host, address in hosts:
+            if _is_address(address) and re.fullmatch(_DNS_NAME, host.lower()):
+                aliases.append({"ip": str(ip_address(address)), "hostnames": [host.lower()]})
+            else:
+                self.notes.append(f"{name}: left out: the extra host {host} with the address {address}")
         groups = [int(group) for group in service.get("group_add", ()) if group.isdecimal()]
-        sysctls = [{"name": key, "value": value} for key, value in service.get("sysctls", {}).items()]
+        self._keep(name, "group", dict.fromkeys(service.get("group_add", ())), str.isdecimal)
+        safe = self._keep(name, "unsafe sysctl", service.get("sysctls", {}), SAFE_SYSCTLS.__contains__)
+        sysctls = [{"name": key, "value": value} for key, value in safe.items()]
         pod = _set(
             containers=[self._container(name, service) | _set(volumeMounts=mounts)],
             volumes=volumes,
             hostname=service.get("hostname") and _name(service["hostname"]),
-            hostAliases=[{"ip": address, "hostnames": [host]} for host, address in hosts if address != "host-gateway"],
+            hostAliases=aliases,
             securityContext=_set(supplementalGroups=groups, sysctls=sysctls),
             terminationGracePeriodSeconds=_seconds(service.get("stop_grace_period", "0")),
         )
         pod["enableServiceLinks"] = False  # variables such as REDIS_PORT=tcp://... mislead programs
         selector = {"app": _name(name)}
-        annotations = service.get("labels", {}) | service.get("annotations", {})
+        labels = service.get("labels", {}) | service.get("annotations", {})
+        annotations = self._keep(name, "label", labels, lambda key: re.fullmatch(_ANNOTATION_KEY, key.lower()))
         template = {"metadata": _set(labels=selector, annotations=annotations), "spec": pod}
         if self._project.is_job(name):
             pod["restartPolicy"] = "OnFailure"
@@ -106,7 +134,7 @@ class Conversion:
         command, arguments = ([*map(_literal, service.get(key) or ())] for key in ("entrypoint", "command"))
         if service.get("entrypoint") == []:
             command, arguments = arguments, []
-        variables = service.get("environment", {}).items()
+        variables = self._keep(name, "variable", service.get("environment", {}), _VARIABLE.fullmatch).items()
         user, _, group = re.sub(r"\broot\b", "0", service.get("user", "")).partition(":")
         if not re.fullmatch(r"\d*", user + group):
             self.notes.append(f"{name}: left out: user {service['user']}; a cluster needs its number as runAsUser")
@@ -118,6 +146,10 @@ class Conversion:
         resources = service.get("deploy", {}).get("resources", {})
         limits = {"cpus": service.get("cpus"), "memory": service.get("mem_limit"), **resources.get("limits", {})}
         requests = {"memory": service.get("mem_reservation"), **resources.get("reservations", {})}
+        for key in ("cpus", "memory"):
+            if 0 < float(limits[key] or 0) < float(requests.get(key) or 0):
+                self.notes.append(f"{name}: the reservation of {key} is lowered to its limit")
+                requests[key] = limits[key]
         return _set(
             name=_name(name),
             image=self._project.image_of(name),
@@ -136,9 +168,12 @@ class Conversion:
     def _volumes(self, name: str, service: Data) -> tuple[list[Data], list[Data]]:
         """The volumes of the pod, and the mounts of its container."""
         volumes: Data = {}
-        mounts = []
+        mounts: list[Data] = []
 
         def mount(key: str, target: str, source: Data, **options: Any) -> None:
+            if any(earlier["mountPath"] == target for earlier in mounts):
+                self.notes.append(f"{name}: left out: a second mount at {target}")
+                return
             key = _name(key)
             while volumes.setdefault(key, source) != source:
                 key = f"{key[:55]}-{len(volumes)}"
@@ -175,7 +210,7 @@ class Conversion:
                 self.notes.append(f"{name}: create the {kind} {key} with the key 'content'")
             else:
                 key = self._file(kind, use["source"], self._project.content_of(resource))
-            source = {reference: key, **_set(defaultMode=int(use.get("mode", "0"), 8))}
+            source = {reference: key, **_set(defaultMode=int(use.get("mode", "0"), 8) & 0o777)}
             mount(key, target, {field: source}, subPath="content")
         return [{"name": key, **source} for key, source in volumes.items()], mounts
 
@@ -200,8 +235,11 @@ class Conversion:
         aliases = [alias for network in service.get("networks", {}).values() for alias in network.get("aliases", ())]
         links = [link.partition(":") for other in self._project.services.values() for link in other.get("links", ())]
         aliases += [service.get("container_name"), *(alias for key, _, alias in links if key == name)]
+        headless: Data = {"clusterIP": "None", "selector": selector}
+        if _probe(service.get("healthcheck", {})):  # as in Compose, its name resolves before it is healthy
+            headless["publishNotReadyAddresses"] = True
         for alias in dict.fromkeys(filter(None, (name, *aliases))) if not self._project.is_job(name) else ():
-            if self._add("v1", "Service", alias, spec={"clusterIP": "None", "selector": selector}) != alias.lower():
+            if self._add("v1", "Service", alias, spec=headless) != alias.lower():
                 self.notes.append(f"{name}: other pods must call it {_name(alias)} instead of {alias}")
         ports = {}
         for port in service.get("ports", ()):
@@ -226,7 +264,30 @@ def _set(**fields: Any) -> Data:
 
 def _name(text: str) -> str:
     """A name that objects of every kind may have."""
-    return re.sub(r"^(?=\d)", "n", re.sub(r"[^a-z0-9]+", "-", text.lower()).strip("-"))[:63].rstrip("-")
+    return re.sub(r"^(?=\d)", "n", re.sub(r"[^a-z0-9]+", "-", text.lower()).strip("-"))[:63].rstrip("-") or "x"
+
+
+def _is_address(text: str) -> bool:
+    try:
+        return bool(ip_address(text)) and "%" not in text
+    except ValueError:
+        return False
+
+
+def validation_errors(manifest: Data) -> str:
+    """Why the API server would reject a manifest; empty if it is valid."""
+    try:
+        decoded = from_json(manifest)
+    except DecodeError as err:
+        return str(err)
+    decoded.metadata.namespace = "default"  # these stand for what the server fills in before it validates
+    if manifest["kind"] == "Service" and decoded.spec.clusterIP:
+        decoded.spec.clusterIPs.append(decoded.spec.clusterIP)
+    elif manifest["kind"] == "Job":
+        decoded.spec.manualSelector = True
+        decoded.spec.selector.matchLabels.update(decoded.spec.template.metadata.labels)
+    set_defaults(decoded)
+    return "; ".join(f"{cause.field}: {cause.message}" for cause in validate(decoded))
 
 
 def _literal(text: str) -> str:
@@ -247,7 +308,7 @@ def _resources(amounts: Data) -> Data:
 def _probe(health: Data) -> Data:
     """A health check decides readiness only, because Docker does not restart an unhealthy container either."""
     kind, *words = health.get("test") or ["NONE"]
-    if kind == "NONE" or health.get("disable"):
+    if kind == "NONE" or not words or health.get("disable"):
         return {}
     return _set(
         exec={"command": ["/bin/sh", "-c", " ".join(words)] if kind == "CMD-SHELL" else words},

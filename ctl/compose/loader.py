@@ -192,15 +192,15 @@ class _Reader:
         return values
 
     def documents(self, files: Sequence[Path]) -> list[tuple[Path, Any]]:
-        """The YAML documents of Compose files, each with its file."""
+        """The YAML documents of Compose files, each with its file. Some of the files may be empty."""
         documents = []
         for file in files:
             text = text_of("stdin", sys.stdin.buffer.read()) if file == STDIN else read_text(file, TEXT_MAX)
             with _reported(file):
                 self.budget.charge_file()
                 self.budget.charge(text)
-                documents += [(file, document) for document in yamltext.load(text, _Yaml) or fail(f"{file} is empty")]
-        return documents
+                documents += [(file, document) for document in yamltext.load(text, _Yaml)]
+        return documents or fail(f"{files[0]} is empty")
 
     def merged(self, documents: Sequence[tuple[Path, Any]]) -> Data:
         """The documents as one model, with what they extend and include."""

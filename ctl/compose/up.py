@@ -7,6 +7,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import cache
 
 from ctl.compose import bodies
 from ctl.compose.containers import Container, containers_of, in_order, remove_container, run_hooks, say, stop_container
@@ -149,6 +150,8 @@ class Up:
         service["links"] += service.get("external_links", ())
         service["security_opt"] = [self._with_profile(option) for option in service.get("security_opt", ())]
         body = bodies.container_body(self._project, name, service, aliases)
+        if ignored := bodies.ignored_keys(service):
+            _warn_once(f'service "{name}": ctl compose does not support, and ignores: {", ".join(ignored)}')
         body["Labels"][bodies.IMAGE] = self._client.get(f"/images/{body['Image']}/json")["Id"]
         return body
 
@@ -261,6 +264,11 @@ def _differs(wanted: Data, existing: Data) -> bool:
         or not subnets[0] <= subnets[1]
         or not options.items() <= (existing.get("Options") or {}).items()
     )
+
+
+@cache
+def _warn_once(text: str) -> None:
+    say(f"Warning: {text}")
 
 
 def _with_volumes_of(old: Container, body: Data) -> list[Data]:

@@ -1,10 +1,15 @@
 """The manifests of ``ctl compose convert``. tests/e2e/cluster/test_verbs.py runs some in a cluster."""
 
-import pytest
+import json
 
+import pytest
+from hypothesis import HealthCheck, Phase, given, settings
+from hypothesis import strategies as st
+
+from control.api import yamltext
 from control.api.documents import from_yaml_documents
 from control.kubelet.decisions.env import expand
-from ctl.compose.convert import Conversion
+from ctl.compose.convert import Conversion, validation_errors
 from ctl.errors import CtlError
 
 SHOP = """
@@ -64,3 +69,66 @@ def test_what_is_left_out_or_renamed_has_a_note(project):
 def test_two_services_with_one_name_in_the_cluster_are_refused(project):
     with pytest.raises(CtlError, match="would have the name a-b"):
         Conversion(project("services: {a_b: {image: a}, a-b: {image: b}}"))
+
+
+def test_the_name_of_a_service_with_a_health_check_resolves_before_it_is_ready(project):
+    assert Conversion(project(SHOP, FILES)).objects["Service", "web"]["spec"]["publishNotReadyAddresses"]
+
+
+def test_a_value_that_no_cluster_accepts_is_refused(project):
+    with pytest.raises(CtlError, match=r"would reject the Deployment a: .*runAsUser"):
+        Conversion(project("services: {a: {image: a, user: '4294967294'}}"))
+
+
+def some(*values):
+    return st.lists(st.sampled_from(values), unique_by=repr, max_size=4)
+
+
+NAMES = st.text("aZ09_.-", min_size=1, max_size=70)
+KEYS = st.text("aZ0_./- é[", min_size=1, max_size=70)
+SIZES, CPUS = st.sampled_from(["7m", "1g", "10000001"]), st.sampled_from([0.0001, 0.25, 2])
+RESOURCES = st.fixed_dictionaries({}, optional={"cpus": CPUS, "memory": SIZES})
+SERVICES = st.fixed_dictionaries(
+    {"image": st.just("app:1")},
+    optional={
+        **dict.fromkeys(("hostname", "container_name"), NAMES),
+        **dict.fromkeys(("environment", "labels", "annotations"), st.dictionaries(KEYS, KEYS, max_size=3)),
+        **dict.fromkeys(("mem_limit", "mem_reservation", "shm_size"), SIZES),
+        **dict.fromkeys(("privileged", "read_only", "tty"), st.booleans()),
+        **dict.fromkeys(("command", "entrypoint"), st.lists(KEYS, max_size=2)),
+        "deploy": st.fixed_dictionaries(
+            {"resources": st.fixed_dictionaries({"limits": RESOURCES, "reservations": RESOURCES})}
+        ),
+        "user": st.sampled_from(["root", "1:2", "web:0", ":5"]),
+        "group_add": some("7", "audio"),
+        "cap_add": some("ALL", "cap_net_admin"),
+        "sysctls": some("net.core.somaxconn=1024", "net.ipv4.tcp_syncookies=0"),
+        "extra_hosts": some("A.test:10.0.0.1", "a_b:10.0.0.2", "c=[::1]", "d:host-gateway"),
+        "ports": some("80", "80:81", "80:80/udp", "0:82", "8000-8002:90", "127.0.0.1:70:70", "7000-7001:7000-7001"),
+        "volumes": some(
+            "data:/a", "data:/b:ro", "/_", "./site.conf:/c", "./src:/d", "/var/run:/e", "/dev/shm:/dev/shm"
+        ),
+        "tmpfs": some("/a", "/run:size=1m", "/dev/shm"),
+        "secrets": some("key", {"source": "key", "target": "/c", "mode": 0o4440}),
+        "stop_grace_period": st.sampled_from(["0s", "1ms", "1h"]),
+        "healthcheck": st.fixed_dictionaries(
+            {"test": st.sampled_from(["true", ["CMD"], ["CMD", "true"], ["NONE"]])},
+            optional={"retries": st.integers(0, 3), "interval": st.just("1ms"), "timeout": st.just("0s")},
+        ),
+    },
+)
+
+
+@settings(
+    max_examples=80, deadline=None, phases=[Phase.generate], derandomize=True, suppress_health_check=list(HealthCheck)
+)
+@given(name=NAMES, service=SERVICES, is_job=st.booleans())
+def test_the_cluster_accepts_whatever_is_written(project, name, service, is_job):
+    model = {"services": {name: service}, "volumes": {"data": {}}, "secrets": {"key": {"file": "key.bin"}}}
+    if is_job:
+        model["services"]["waits"] = {
+            "image": "b",
+            "depends_on": {name: {"condition": "service_completed_successfully"}},
+        }
+    for manifest in yamltext.load(Conversion(project(json.dumps(model), FILES)).text()):
+        assert validation_errors(manifest) == ""

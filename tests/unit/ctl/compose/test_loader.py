@@ -183,3 +183,12 @@ def test_profiles_and_dependencies_choose_the_services(project):
     assert [*project(text).choose(["app"], with_dependencies=False).services] == ["app"]
     with pytest.raises(CtlError, match="no such service: web"):
         project(text).choose(["web"])
+
+
+def test_an_override_file_may_have_only_comments(project):
+    assert [*project("services: {a: {image: a}}", {"compose.override.yaml": "# none yet\n"}).services] == ["a"]
+
+
+def test_an_alias_means_the_latest_definition_of_its_anchor(project):
+    services = project("services: {a: &s {image: one}, b: *s, c: &s {image: two}, d: {<<: *s, tty: yes}}").services
+    assert [service["image"] for service in services.values()] == ["one", "one", "two", "two"]
