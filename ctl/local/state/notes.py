@@ -69,6 +69,43 @@ NOTES = (
         "an image that was pulled with a secret is used only by pods with valid credentials: add imagePullSecrets to "
         "the others",
     ),
+    Note(
+        "exec outlives its client",
+        _has_cluster,
+        "a command such as 'tail -f' keeps running after its client disconnects: run it under 'timeout', or kill it",
+    ),
+    Note(
+        "Certificates are renewed automatically",
+        _has_cluster,
+        "copies that you made, such as a kubeconfig for CI, still expire: copy them again within a year. To retire a "
+        "node, delete it or revoke its certificate",
+    ),
+    Note(
+        "Default tokens are valid for a year",
+        _has_cluster,
+        "give programs that verify tokens offline a projected token with its own audience and expirationSeconds",
+    ),
+    Note(
+        "Containers are durable after a restart",
+        _has_containers,
+        "restart running Docker containers: until then, fsync has no effect in them",
+    ),
+    Note(
+        "Other hosts reach only published ports",
+        _has_containers,
+        "publish a Docker container's port with -p, on an address other than 127.0.0.1, if other hosts need it",
+    ),
+    Note(
+        "Container logs are rotated",
+        _has_containers,
+        "a Docker container keeps 5 files of 20 MiB from its next start; --log-opt max-size=-1 keeps everything",
+    ),
+    Note(
+        "Containers are isolated as in Docker",
+        _has_containers,
+        "mounts below a read-only mount are read-only, --privileged has a private cgroup namespace on cgroup v2, and "
+        "conditions in seccomp profiles apply: see bind-recursive=writable, --cgroupns=host and --cap-add",
+    ),
 )
 
 

@@ -41,6 +41,8 @@ def test_notes_are_printed_once(tmp_path):
 def test_only_the_notes_that_apply_are_printed(tmp_path):
     text = printed(state(tmp_path, "pki/ca.crt"))
     assert "ReadWriteOncePod" in text and "ctl env" not in text and "Docker" not in text
+    text = printed(state(tmp_path, "containers/a/log"))
+    assert "restart running Docker containers" in text
 
 
 def test_notes_stay_due_after_a_failed_upgrade(tmp_path):
