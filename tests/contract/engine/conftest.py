@@ -20,6 +20,8 @@ import pytest
 from leftovers import sandboxes_ahead
 
 IMAGE = "busybox"
+PATIENCE = int(os.environ.get("KNARR_TEST_PATIENCE", "1"))
+"""A factor for time limits, for an emulated machine."""
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -32,7 +34,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 def eventually(condition: Callable[[], Any], seconds: float = 60) -> Any:
     """The result of ``condition`` once it is true."""
-    deadline = time.monotonic() + seconds
+    deadline = time.monotonic() + seconds * PATIENCE
     while not (value := condition()):
         assert time.monotonic() < deadline, "it did not happen"
         time.sleep(0.02)
@@ -74,18 +76,19 @@ class Node:
         """End the runtime; its containers go on."""
         engines = self.engine_pids()
         self.process.send_signal(number)
-        self.process.wait(60)
+        self.process.wait(60 * PATIENCE)
         eventually(lambda: not any(_command_of(pid) for pid in engines))
 
     def ctl(self, *words: str) -> str:
         """``ctl words...`` must succeed; what it prints."""
-        done = preloaded.run(["ctl", "--runtime-endpoint", self.endpoint, "--state-dir", str(self.state_dir), *words])
+        command = ["ctl", "--runtime-endpoint", self.endpoint, "--state-dir", str(self.state_dir), *words]
+        done = preloaded.run(command, timeout=120 * PATIENCE)
         assert done.returncode == 0, done.stderr
         return done.stdout
 
     def client(self, version: str = "auto") -> docker.DockerClient:
         """A new client."""
-        return docker.DockerClient(self.host, version=version, timeout=90)
+        return docker.DockerClient(self.host, version=version, timeout=90 * PATIENCE)
 
     def engine_pids(self) -> list[int]:
         """The engine's process, if it runs."""

@@ -13,7 +13,6 @@ from cri_runtime.cgroups import detect
 TOP = Path("/sys/fs/cgroup")
 IS_V2 = (TOP / "cgroup.subtree_control").exists()
 needs_v2 = pytest.mark.skipif(not IS_V2, reason="needs cgroup v2 as the only hierarchy")
-PATIENCE_S = 60 * int(os.environ.get("KNARR_TEST_PATIENCE", "1"))
 SECOND = 10**9
 SLEEP = ["sleep", "6000"]
 NESTING = """
@@ -44,7 +43,7 @@ def health(container):
 
 
 def check(*command):
-    return {"test": ["CMD", *command], "interval": SECOND // 5, "timeout": PATIENCE_S * SECOND, "retries": 10**6}
+    return {"test": ["CMD", *command], "interval": SECOND // 5, "timeout": 1800 * SECOND, "retries": 10**6}
 
 
 def cgroup_of(container):
@@ -81,7 +80,7 @@ def test_cgroup_namespace_modes(client, mode, privileged):
 def test_the_lifecycle_covers_nested_cgroups(client, eventually, pid_mode):
     options = {"privileged": True, "cgroupns": "private", "network_mode": "none", "pid_mode": pid_mode, "detach": True}
     container = client.containers.run("busybox", ["sh", "-c", NESTING], **options)
-    eventually(lambda: any(change["Path"] == "/ready" for change in container.diff() or ()), PATIENCE_S)
+    eventually(lambda: any(change["Path"] == "/ready" for change in container.diff() or ()))
     cgroups, path = detect(), cgroup_of(container)
     assert cgroups.children(path) == ["first", "other"]
     assert not [*TOP.glob("first"), *TOP.glob("*/first")]
@@ -138,7 +137,7 @@ def test_systemd_in_a_container(client, host_programs, eventually):
         exec /usr/lib/systemd/systemd --unit=idle.service"""
     is_active = check("systemctl", "is-active", "idle.service")
     container = client.containers.run(command=["sh", "-c", script], healthcheck=is_active, **host_programs)
-    eventually(lambda: health(container) == "healthy", PATIENCE_S)
+    eventually(lambda: health(container) == "healthy")
     path = cgroup_of(container)
     assert Path(f"{TOP}{path}/system.slice/idle.service/memory.max").read_text() == f"{64 << 20}\n"
     assert output(container, "cat", "/proc/self/cgroup") == "0::/init.scope"
@@ -156,7 +155,7 @@ def test_dockerd_in_a_container(client, host_programs, eventually):
     container = client.containers.run(
         command=["sh", "-c", script], healthcheck=check("test", "-S", "/var/run/docker.sock"), **host_programs
     )
-    eventually(lambda: health(container) == "healthy", PATIENCE_S)
+    eventually(lambda: health(container) == "healthy")
     output(container, "sh", "-c", "tar -c /bin /lib /lib64 | docker import - inner")
     flags = [
         "--detach",
