@@ -231,6 +231,15 @@ def test_docker_runs_a_container(one: User) -> None:
     assert one.sh(script % "import os; print(os.getuid())").startswith("33\n")
 
 
+def test_a_container_joins_the_namespaces_of_another(one: User) -> None:
+    run, python = ("container", "run", "--pull=never"), ("python:host", "python3", "-c")
+    one.ctl(*run, "-d", "--name=donor", "--ipc=shareable", *python, "import time; time.sleep(601)")
+    show = "import os; print(os.readlink('/proc/self/ns/ipc'), open('/proc/1/cmdline').read())"
+    expected = one.ctl("container", "exec", "donor", "python3", "-c", show)
+    assert one.ctl(*run, "--rm", "--pid=container:donor", "--ipc=container:donor", *python, show) == expected
+    one.ctl("container", "rm", "-f", "donor")
+
+
 @pytest.mark.skipif(not IS_WHOLE, reason="make test-rootless")
 def test_the_demo_and_a_cluster_of_a_program_run_beside_the_users_own(one: User) -> None:
     assert "All 10 steps passed" in one.sh("ctl demo")
