@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from typing import Any
 
+from control.answers.listing import page_size
 from control.api import errors
 from ctl.connecting.context import Context
 from ctl.errors import CtlError, Failure, explain
@@ -37,6 +38,8 @@ def cluster_command(
 
     def decorate(function: Callable[..., Coroutine[Any, Any, None]]) -> Any:
         def command(context: Context, /, **values: Any) -> None:
+            if context.chunk_size is not None:
+                page_size.set(context.chunk_size)
             if "kustomization" in values:
                 warn_ignored("without -f", {"--recursive": values["recursive"] and not values["files"]})
                 values["files"] = named_files(values["files"], values.pop("kustomization"))

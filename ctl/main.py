@@ -10,7 +10,7 @@ import os
 import sys
 
 from ctl.connecting.context import Context
-from ctl.parsing.cli import Group, Ignored, echo, option
+from ctl.parsing.cli import Group, Ignored, at_least, echo, option
 from ctl.parsing.words import HelpWanted, UsageError, read
 
 TYPE_CHECKING = False
@@ -136,11 +136,11 @@ FLAGS = (
     ),
     option("--endpoints", metavar="URLS", help="The store's client URLs, comma separated."),
     option("--field-manager", metavar="NAME", help="Name for this writer in the managedFields of objects."),
-    # Flags of kubectl about the way to a result, which is the same without them:
-    *(
-        Ignored(name)
-        for name in ("--pod-running-timeout", "--cache-dir", "--chunk-size", "--concurrency", "--log-flush-frequency")
+    option(
+        "--chunk-size", type=at_least(0), metavar="N", help="Objects per list request; default 500, and 0 means all."
     ),
+    # Flags of kubectl about the way to a result, which is the same without them:
+    *(Ignored(name) for name in ("--pod-running-timeout", "--cache-dir", "--concurrency", "--log-flush-frequency")),
     *(
         Ignored(name, is_flag=True)
         for name in ("--cached", "--disable-compression", "--openapi-patch", "--server-print", "--use-protocol-buffers")

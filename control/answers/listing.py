@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -10,8 +11,8 @@ if TYPE_CHECKING:
     from control.api.kind import Kind
     from control.client import Client
 
-PAGE = 500
-"""The number of objects per list request, like kubectl's chunk size."""
+page_size = ContextVar("page_size", default=500)
+"""The number of objects per list request, which ``--chunk-size`` sets; 0 for no limit."""
 
 
 async def directly(function: Callable[..., Any], *args: Any) -> Any:
@@ -27,7 +28,7 @@ async def list_all(
     token = ""
     while True:
         at = (version, "Exact") if version and not token else ("", "")
-        page = await client.list(kind.message, namespace or None, selector, field_selector, PAGE, token, *at)
+        page = await client.list(kind.message, namespace or None, selector, field_selector, page_size.get(), token, *at)
         items += page.items
         token = page.continue_token
         if not token:

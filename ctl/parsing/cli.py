@@ -99,7 +99,7 @@ class Ignored(Parameter):
     """A hidden option that is accepted for compatibility. Using it prints a warning."""
 
     def __init__(self, *names: str, **attributes: Any) -> None:
-        super().__init__("option", names, {**attributes, "hidden": True})
+        super().__init__("option", names, {**attributes, "hidden": True, "default": None})
 
 
 def option(*names: str, **attributes: Any) -> Parameter:

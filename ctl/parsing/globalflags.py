@@ -44,6 +44,7 @@ class GlobalFlags:
     endpoints: str | None = None
     request_timeout: str | None = None
     field_manager: str | None = None
+    chunk_size: int | None = None
     act_as: str | None = None
     act_as_groups: Sequence[str] = ()
     of_cri: Mapping[str, Any] = {}

@@ -118,7 +118,11 @@ def server_of(context: Context, file: str = "answers") -> Server | None:
     """The server to ask with the messages of a .proto file. None if the flags or the config need more than this."""
     from ctl.connecting.access import access_of
 
-    has_more = any(value for name, value in vars(context).items() if name[0] != "_" and name not in GLOBAL_FLAGS)
+    has_more = any(
+        value is not None and value != ()
+        for name, value in vars(context).items()
+        if name[0] != "_" and name not in GLOBAL_FLAGS
+    )
     access = None if has_more else access_of(context)
     if access is None:
         return None

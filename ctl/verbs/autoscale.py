@@ -53,18 +53,22 @@ async def autoscale(
     saves: bool,
 ) -> None:
     """Scale by use: 'ctl autoscale deployment kubia --min=2 --max=5 --cpu=80%'."""
-    [(kind, target), *others] = [
-        (request.kind, name) for request in requests_of(context, words, files, recursive) for name in request.names
-    ] or [one_object(words)]
+    if cpu and cpu_percent is not None:
+        raise CtlError("--cpu-percent and --cpu are mutually exclusive")
+    requests = requests_of(context, words, files, recursive)
+    [(kind, target), *others] = [(request.kind, name) for request in requests for name in request.names] or [
+        one_object(words)
+    ]
     if others:
         raise CtlError("name exactly one object, as TYPE NAME or TYPE/NAME")
     if "scale" not in kind.subresources:
         raise CtlError(f"a {kind.singular} cannot be scaled")
-    namespace = context.current_namespace()
+    namespace = requests[0].within(context.current_namespace())
     await client.get_scale(kind.message, target, namespace)
     targets = {"cpu": cpu or (f"{cpu_percent}%" if cpu_percent is not None else ""), "memory": memory}
-    scaler = place(autoscaler(kind, target, name or target, least, most, targets), namespace, False)
+    scaler = autoscaler(kind, target, name or target, least, most, targets)
     if saves:
         remember(scaler)
+    place(scaler, namespace, False)
     stored = scaler if dry_run == "client" else await client.create(scaler, dry_run=dry_run == "server")
     cli.echo(echo_objects(parse_output(output_format), [stored], "autoscaled", dry_run_note(dry_run)), nl=False)

@@ -11,7 +11,7 @@ from ctl.connecting.context import Context
 from ctl.connecting.contexts import Foreign, Source, source_of
 from ctl.errors import CtlError
 from ctl.parsing import cli
-from ctl.parsing.flags import output
+from ctl.parsing.flags import output, warn_ignored
 from ctl.printing.output import format_document, parse_output
 from ctl.printing.table import render
 
@@ -53,10 +53,11 @@ def _require(config: dict[str, Any], name: str) -> dict[str, Any]:
 @cli.option("--raw", is_flag=True, help="Show tokens, passwords and keys.")
 @cli.option("--minify", is_flag=True, help="Show only the current context, its cluster and its user.")
 @cli.option("--flatten", is_flag=True, help="Put keys and certificates from files into the config.")
-@cli.option("--merge", is_flag=True, hidden=True)
+@cli.option("--merge", is_flag=True, default=True, hidden=True)
 @output("yaml|kyaml|json|jsonpath=...")
 def view(context: Context, raw: bool, minify: bool, flatten: bool, merge: bool, output_format: str) -> None:
     """Print the config; keys and certificates stay in their files."""
+    warn_ignored("in ctl", {"--merge=false": not merge})
     source = config_source(context)
     config = minified(source.config, source.name) if minify else source.config
     if flatten:

@@ -16,6 +16,7 @@ from ctl.parsing.durations import parse_duration
 from ctl.parsing.flags import refuse_with, warn_ignored
 from ctl.printing.output import dry_run_note
 from ctl.quick.delete import grace_s
+from ctl.quick.server import split
 from ctl.verbs.targets import Target, find_targets
 
 WATCH_S = 300
@@ -52,6 +53,8 @@ async def delete(
         return send_raw(context, "DELETE", raw, which["files"])
     if output_format not in ("", "name"):
         raise CtlError(f"unexpected -o output mode: {output_format}; only '-o name' is supported")
+    if which["everything"] and any(names for _, names in split(resources)):
+        raise CtlError("name cannot be provided when a selector is specified")
     grace, timeout_s = grace_s(grace_period, now, force), parse_duration(timeout)
     if force or not wait:
         warn_ignored("with --force or --wait=false", {"--timeout": timeout_s})

@@ -10,6 +10,7 @@ from ctl.errors import CtlError
 from ctl.objects.learning import Learning
 from ctl.objects.resources import kind_named
 from ctl.parsing import cli
+from ctl.parsing.flags import warn_ignored
 
 WIDTH = 76
 
@@ -24,6 +25,7 @@ Named = Mapping[str, Schema]
 @cli.option("-o", "--output", type=cli.choice("plaintext", "plaintext-openapiv2"), hidden=True)
 def explain(context: Context, path: str, recursive: bool, version: str, output: str | None) -> None:
     """Show the fields of a kind: 'ctl explain pod', 'ctl explain pod.spec.containers'."""
+    warn_ignored("in ctl", {f"--output={output}": output == "plaintext-openapiv2"})
     word, *steps = path.split(".")
     with Learning(context):
         kind = kind_named(word)

@@ -6,6 +6,7 @@ from control.answers.applying import remember
 from control.client import Client
 from ctl.command import cluster_command, dry_run, filenames, output, saving
 from ctl.connecting.context import Context
+from ctl.errors import CtlError
 from ctl.objects.generators import SERVICE_TYPES, parse_pairs, service
 from ctl.objects.manifests import place, read_objects
 from ctl.objects.resources import one_object
@@ -66,7 +67,10 @@ async def expose(
     """Make a service: 'ctl expose rc kubia --type=LoadBalancer --name=kubia-http'."""
     namespace = context.current_namespace()
     if files:
-        obj = read_objects(files, recursive)[0]
+        obj, *others = read_objects(files, recursive)
+        if others or words:
+            raise CtlError("name exactly one object, as TYPE NAME, TYPE/NAME or a file with one object")
+        namespace = place(obj, namespace, context.namespace is not None).metadata.namespace or namespace
         object_name = obj.metadata.name
     else:
         kind, object_name = one_object(words)
@@ -89,9 +93,9 @@ async def expose(
         new_service.spec.externalIPs.append(external_ip)
     if overrides:
         new_service = patched(new_service, overrides, override_type)
-    if dry_run != "client" or context.namespace is not None:
-        place(new_service, namespace, context.namespace is not None)
     if saves:
         remember(new_service)
+    if dry_run != "client" or context.namespace is not None:
+        place(new_service, namespace, context.namespace is not None)
     stored = new_service if dry_run == "client" else await client.create(new_service, dry_run=dry_run == "server")
     cli.echo(echo_objects(parse_output(output_format), [stored], "exposed", dry_run_note(dry_run)), nl=False)

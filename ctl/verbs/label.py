@@ -31,7 +31,10 @@ def split_changes(
         key, equals, value = word.partition("=")
         if not equals and not word.endswith("-"):
             raise CtlError(f'"{word}" is neither KEY=VALUE nor KEY-')
-        changes[key if equals else word[:-1]] = value if equals else None
+        key = key if equals else word[:-1]
+        if key in changes and (changes[key] is None) == bool(equals):
+            raise CtlError(f'cannot both set and remove "{key}" in the same command')
+        changes[key] = value if equals else None
     if not (changes or may_be_none):
         raise CtlError("at least one update is required: KEY=VALUE sets, KEY- removes")
     return list(words[:first]), changes

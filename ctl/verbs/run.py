@@ -10,6 +10,7 @@ from ctl.errors import CtlError, Failure
 from ctl.objects.generators import check_name, container, parse_pairs, pod, replication_controller, service
 from ctl.objects.manifests import place
 from ctl.parsing import cli
+from ctl.parsing.flags import warn_ignored
 from ctl.verbs.create.storing import create_objects
 from ctl.verbs.patching import patched
 
@@ -102,8 +103,12 @@ def run(
     if overrides:
         obj = patched(obj, overrides, override_type)
     if exposes:
-        create_objects(context, [service(obj, name, labels=marks)], dry_run, output_format, saves)
+        exposed = service(obj, name, labels=marks)
+        if not marks:
+            exposed.metadata.labels.clear()
+        create_objects(context, [exposed], dry_run, output_format, saves)
     if attaches and dry_run == "none":
+        warn_ignored("for attached containers", {"--output": output_format, "--save-config": saves})
         place(obj, context.current_namespace(), context.namespace is not None)
         run_in_loop(context, lambda client: _create_and_attach(client, obj, interactive, tty, remove, quiet))
     else:

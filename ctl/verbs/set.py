@@ -11,7 +11,7 @@ from ctl.errors import CtlError
 from ctl.objects.generators import parse_pairs
 from ctl.objects.resources import one_object
 from ctl.parsing import cli
-from ctl.parsing.flags import local
+from ctl.parsing.flags import local, refuse_with, warn_ignored
 from ctl.verbs.create.access import SUBJECTS, subjects_of
 from ctl.verbs.label import split_changes
 from ctl.verbs.targets import Target, find_targets, selection
@@ -67,6 +67,7 @@ async def _each(
 ) -> None:
     """Call ``edit`` for each object that ``words`` and options select, and print ``done`` for those that changed."""
     if local:
+        refuse_with("--local", {"TYPE or NAME": words})
         return await write_local(edit, done, output_format, **which)
 
     async def one(target: Target) -> tuple[Any, str]:
@@ -98,7 +99,7 @@ async def image(context: Context, client: Client, words: Sequence[str], **how: A
 @cli.option("-c", "--containers", "name", default="*", metavar="NAME", help="Container name; default all.")
 @cli.option("--from", "source", default="", metavar="TYPE/NAME", help="ConfigMap or secret to take variables from.")
 @cli.option("--keys", default="", metavar="KEY,...", help="With --from: keys to take, comma-separated; default all.")
-@cli.option("--prefix", default="", metavar="TEXT", help="With --from: prefix for the variables' names.")
+@cli.option("--prefix", default="", metavar="TEXT", help="Prefix for the names of the variables that are set.")
 @cli.option("--list", "shows", is_flag=True, help="List the variables.")
 @cli.option("--resolve", is_flag=True, help="With --list: also the values that config maps and secrets have.")
 @cli.option("-e", "--env", "more", multiple=True, metavar="KEY=VALUE", help="Variable to set; repeatable.")
@@ -119,12 +120,16 @@ async def env(
     **how: Any,
 ) -> None:
     """Set variables (KEY=VALUE) or remove them (KEY-): 'ctl set env deployment/web LEVEL=debug OLD-'."""
+    warn_ignored("without --list", {"--resolve": resolve and not shows})
+    warn_ignored("without --from", {"--keys": keys and not source})
     if shows:
+        refuse_with("--list", {"--from": source, "--env": more, "--output": how["output_format"]})
+        warn_ignored("with --list", {"--local": how["local"], "--prefix": prefix})
         which = {key: value for key, value in how.items() if key not in ("dry_run", "output_format", "local")}
         return await _list_env(client, await find_targets(context, client, words, **which), name, resolve)
     objects, changes = split_changes(words, has_files=bool(how["files"]), may_be_none=bool(source or more))
     changes |= parse_pairs(more, "--env")
-    given = [core.EnvVar(name=key, value=value) for key, value in changes.items() if value is not None]
+    given = [core.EnvVar(name=prefix + key, value=value) for key, value in changes.items() if value is not None]
     given += await _variables_from(context, client, source, keys, prefix) if source else []
     gone = {key for key, value in changes.items() if value is None}
 

@@ -45,7 +45,9 @@ def apply_taints(node: core.Node, changes: Sequence[tuple[core.Taint, bool]], ov
         if not removes:
             present[taint.key, taint.effect] = taint
         done.add("untainted" if removes else "modified" if same else "tainted")
-    taints = [core.Taint.FromString(each.SerializeToString()) for each in present.values()]
+    added = {(taint.key, taint.effect): taint for taint, removes in changes if not removes}
+    keys = [key for key in added | present if key in present]  # new taints come first, as with kubectl
+    taints = [core.Taint.FromString(present[key].SerializeToString()) for key in keys]
     del node.spec.taints[:]
     node.spec.taints.extend(taints)
     return done.pop() if len(done) == 1 else "modified"

@@ -9,7 +9,7 @@ from control.client import Client
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
 from ctl.objects.manifests import requests_of
-from ctl.parsing.flags import refuse_with, selection
+from ctl.parsing.flags import refuse_with, selection, warn_ignored
 
 __all__ = ["Target", "find_targets", "selection"]
 
@@ -44,6 +44,7 @@ async def find_targets(
         refuse_with("--all", {"--selector": selector, "--field-selector": field_selector})
     if files:
         refuse_with("-f or -k", {"--field-selector": field_selector, "--all-namespaces": all_namespaces})
+        warn_ignored("with -f or -k", {"--all": everything})
         requests = requests_of(context, words, files, recursive, selector if by_file_labels else "")
         named = [Target(request.kind, request.names[0], request.namespace) for request in requests]
         return await _filter_by_labels(client, named, selector) if selector and not by_file_labels else named
@@ -51,8 +52,9 @@ async def find_targets(
     for request in requests_of(context, words, files, recursive):
         namespace = request.within("" if all_namespaces else context.current_namespace())
         if request.names:
-            if selector or field_selector or everything:
+            if selector or field_selector:
                 raise CtlError("name cannot be provided when a selector is specified")
+            warn_ignored("with a name", {"--all": everything})
             if all_namespaces and request.kind.namespaced:
                 raise CtlError("a resource cannot be retrieved by name across all namespaces")
             targets += [Target(request.kind, name, namespace) for name in request.names]

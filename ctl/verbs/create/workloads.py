@@ -106,7 +106,7 @@ async def _instantiate(context: Context, source: str, target: Any) -> None:
     target.metadata.labels.update(template.metadata.labels)
     target.metadata.annotations.update({**MANUAL, **template.metadata.annotations})
     target.metadata.ownerReferences.append(
-        OwnerReference(apiVersion="batch/v1", kind="CronJob", name=name, uid=owner.metadata.uid)
+        OwnerReference(apiVersion="batch/v1", kind="CronJob", name=name, uid=owner.metadata.uid, controller=True)
     )
     target.spec.CopyFrom(template.spec)
 

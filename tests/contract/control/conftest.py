@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import ssl
 import subprocess
 import sys
 import tempfile
@@ -40,7 +41,13 @@ def rest_url(addresses: tuple[str, str]) -> str:
 
 
 @pytest.fixture(scope="module")
-def addresses(workdir: Path) -> Iterator[tuple[str, str]]:
+def certificate() -> Path | None:
+    """A PEM file that is the server's certificate, its key and the clients' CA. A module overrides it to get TLS."""
+    return None
+
+
+@pytest.fixture(scope="module")
+def addresses(workdir: Path, certificate: Path | None) -> Iterator[tuple[str, str]]:
     """Where the gateway is, and the gRPC service."""
     if shutil.which("etcd") is None:
         pytest.skip("etcd is not installed (Debian package etcd-server)")
@@ -78,13 +85,17 @@ def addresses(workdir: Path) -> Iterator[tuple[str, str]]:
         "--rest-listen",
         f"127.0.0.1:{rest}",
     ]
-    url = f"http://127.0.0.1:{rest}"
+    url, tls = f"{'https' if certificate else 'http'}://127.0.0.1:{rest}", None
+    if certificate:
+        server += [f"--{flag}={certificate}" for flag in ("tls-cert-file", "tls-private-key-file", "client-ca-file")]
+        tls = ssl.create_default_context(cafile=certificate)
+        tls.load_cert_chain(certificate)
     processes = []
     try:
         for name, command in (("etcd", etcd), ("apiserver", server)):
             with (workdir / f"{name}.log").open("wb") as log:
                 processes.append(subprocess.Popen(command, stdout=log, stderr=log))
-        _wait_ready(url, workdir)
+        _wait_ready(url, workdir, tls)
         yield url, f"127.0.0.1:{grpc}"
         processes[1].terminate()
         assert processes[1].wait(20) == 0, "SIGTERM must end the apiserver with 0"
@@ -94,11 +105,11 @@ def addresses(workdir: Path) -> Iterator[tuple[str, str]]:
             process.wait()
 
 
-def _wait_ready(url: str, workdir: Path) -> None:
+def _wait_ready(url: str, workdir: Path, tls: ssl.SSLContext | None) -> None:
     deadline = time.monotonic() + START_S
     while True:
         try:
-            with urllib.request.urlopen(f"{url}/readyz", timeout=5):
+            with urllib.request.urlopen(f"{url}/readyz", timeout=5, context=tls):
                 return
         except (urllib.error.URLError, ConnectionError):
             if time.monotonic() > deadline:

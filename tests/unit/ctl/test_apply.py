@@ -100,8 +100,8 @@ def test_a_new_option_leaves_the_fast_path() -> None:
 
 
 def test_a_flag_without_effect_is_named_in_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
-    read(ROOT, ["get", "pods", "--chunk-size=5"], Context)
-    assert capsys.readouterr().err == "Warning: --chunk-size has no effect in ctl\n"
+    read(ROOT, ["get", "pods", "--cache-dir=x"], Context)
+    assert capsys.readouterr().err == "Warning: --cache-dir has no effect in ctl\n"
 
 
 @pytest.mark.parametrize("line", ["delete", "create -f x", "replace -f x"])

@@ -1,0 +1,28 @@
+"""Runs ctl command lines in one process, because starting Python takes longer than a command.
+
+Reads one JSON array of words per line. Writes the exit code, stderr, and whether the fast path did the work.
+"""
+
+import io
+import json
+import sys
+from contextlib import redirect_stderr, redirect_stdout
+from unittest import mock
+
+from ctl.connecting.context import Context
+from ctl.errors import report
+from ctl.main import run
+
+requests = sys.stdin
+for line in requests:
+    sys.stdin = io.StringIO("y\n")
+    with (
+        redirect_stdout(io.StringIO()),
+        redirect_stderr(io.StringIO()) as stderr,
+        mock.patch.object(Context, "client", autospec=True, side_effect=Context.client) as full_client,
+    ):
+        try:
+            code = run(json.loads(line)) or 0
+        except BaseException as error:
+            code = report(error)
+    print(json.dumps([code, stderr.getvalue(), not full_client.called]), flush=True)

@@ -1,0 +1,10 @@
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web, labels: {tier: back}}
+spec:
+  replicas: 3
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec: {containers: [{name: c, image: new, ports: [{containerPort: 80}], env: [{name: MINE, value: "1"}]}]}
+status: {replicas: 1}
