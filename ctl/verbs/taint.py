@@ -82,6 +82,8 @@ async def taint(
         raise CtlError("at least one taint update is required: KEY=VALUE:EFFECT sets, KEY- removes")
     if bool(names) == bool(selector or everything):
         raise CtlError("name the nodes, or use -l or --all")
+    if selector and everything:
+        raise CtlError("--selector cannot be used with --all")
     if not names:
         names = [node.metadata.name for node in (await client.list(core.Node, label_selector=selector)).items]
     done = ""
