@@ -5,19 +5,20 @@ Reads one JSON array of words per line. Writes the exit code, stderr, and whethe
 
 import io
 import json
+import os
 import sys
-from contextlib import redirect_stderr, redirect_stdout
+from contextlib import redirect_stderr
 from unittest import mock
 
 from ctl.connecting.context import Context
 from ctl.errors import report
 from ctl.main import run
 
-requests = sys.stdin
+requests, responses = sys.stdin, os.fdopen(os.dup(1), "w")
+os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # some commands write to the descriptor itself
 for line in requests:
     sys.stdin = io.StringIO("y\n")
     with (
-        redirect_stdout(io.StringIO()),
         redirect_stderr(io.StringIO()) as stderr,
         mock.patch.object(Context, "client", autospec=True, side_effect=Context.client) as full_client,
     ):
@@ -25,4 +26,4 @@ for line in requests:
             code = run(json.loads(line)) or 0
         except BaseException as error:
             code = report(error)
-    print(json.dumps([code, stderr.getvalue(), not full_client.called]), flush=True)
+    print(json.dumps([code, stderr.getvalue(), not full_client.called]), file=responses, flush=True)
