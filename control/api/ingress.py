@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator, Mapping
 
+from control.api.ingressaccess import AUTH_SECRET, auth_secret_name
 from protos.k8s.core_v1_pb2 import Secret
 from protos.k8s.networking_v1_pb2 import Ingress, IngressClass
 
@@ -25,6 +26,12 @@ def is_served(ingress: Ingress, classes: Mapping[str, IngressClass]) -> bool:
     """Whether the class of the ingress, looked up in ``classes``, is one that the cluster's proxies serve."""
     ingress_class = classes.get(ingress.spec.ingressClassName)
     return ingress_class is not None and ingress_class.spec.controller == CONTROLLER
+
+
+def secrets_of(ingress: Ingress) -> set[tuple[str, str]]:
+    """The name and the type of each Secret that the proxies read to serve an Ingress."""
+    named = {(auth_secret_name(ingress), AUTH_SECRET), *((tls.secretName, TLS_SECRET) for tls in ingress.spec.tls)}
+    return {(name, type_) for name, type_ in named if name}
 
 
 def certificate_faults(ingress: Ingress, secret_of: Callable[[str], Secret | None]) -> Iterator[tuple[str, str]]:

@@ -10,6 +10,8 @@ from typing import Any
 
 from control.api import podwarnings
 from control.api.custom.definitions import deprecation
+from control.api.ingress import CLASS
+from control.api.ingressaccess import AccessError, ignored_annotations, restrictions
 from control.api.kind import Kind, load
 from control.api.validation import names
 from protos.k8s import core_v1_pb2 as core
@@ -33,6 +35,8 @@ def deprecations(kind: Kind) -> list[str]:
 def warnings_of(kind: Kind, new: Any, old: Any | None = None) -> list[str]:
     """The warnings for ``new``. ``old`` is the object that it replaces, or None if it is created."""
     warnings = [*kind.custom.unenforced, *_bare_finalizers(new, old)] if kind.custom else []
+    if kind.plural == "ingresses" and not kind.custom:  # a change of annotations does not increase the generation
+        warnings += _ingress_annotation_warnings(new)
     if old is not None and old.metadata.generation == new.metadata.generation != 0:
         return warnings
     return [*warnings, *load(kind.warnings)(new, old is None)]
@@ -146,3 +150,12 @@ def ingress_warnings(ingress: Any, is_new: bool) -> Iterator[str]:
     """The warnings about an ingress."""
     if is_new and INGRESS_CLASS in ingress.metadata.annotations and not ingress.spec.HasField("ingressClassName"):
         yield f"annotation \"{INGRESS_CLASS}\" is deprecated, please use 'spec.ingressClassName' instead"
+
+
+def _ingress_annotation_warnings(ingress: Any) -> Iterator[str]:
+    if ingress.spec.ingressClassName == CLASS:
+        yield from ignored_annotations(ingress)
+        try:
+            restrictions(ingress)
+        except AccessError as err:
+            yield f"this Ingress is not served: {err}"

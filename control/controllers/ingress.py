@@ -1,7 +1,8 @@
 """Ingresses: report the address that serves them. It belongs to a service that is created for the first ingress."""
 
 from control.api import meta
-from control.api.ingress import NAME, NAMESPACE, certificate_faults, is_served
+from control.api.ingress import NAME, NAMESPACE, certificate_faults, is_served, secrets_of
+from control.api.ingressaccess import AccessError, access_of, ignored_annotations
 from control.client import errors
 from control.controllers.controller import Controller, Environment
 from protos.k8s.core_v1_pb2 import Secret, Service
@@ -12,7 +13,7 @@ PORTS = {"http": 80, "https": 443}
 
 
 class IngressController(Controller):
-    """Writes to each ingress's status where it can be reached, and warns of missing certificates."""
+    """Writes to each ingress's status where it can be reached, and warns about what cannot be served."""
 
     name = "ingress"
 
@@ -32,7 +33,7 @@ class IngressController(Controller):
     def _secret_changed(self, old: Secret | None, new: Secret | None) -> None:
         for about in (secret.metadata for secret in (old, new) if secret is not None):
             for ingress in self.env.in_namespace(Ingress, about.namespace):
-                if any(entry.secretName == about.name for entry in ingress.spec.tls):
+                if any(name == about.name for name, _ in secrets_of(ingress)):
                     self.queue.add(meta.key(ingress))
 
     def _enqueue_all(self) -> None:
@@ -48,6 +49,8 @@ class IngressController(Controller):
         for name, fault in certificate_faults(ingress, self.secrets.get) if is_ours else ():
             message = f"Secret {name} {fault}: clients get the certificate of another host, or none"
             self.recorder.warning(ingress, "MissingCertificate", message)
+        if is_ours:
+            self._check_annotations(ingress)
         service = self.services.get(SERVICE)
         if service is None:
             service = await self._make_service() if is_ours else Service()
@@ -59,6 +62,14 @@ class IngressController(Controller):
             del changed.status.loadBalancer.ingress[:]
             changed.status.loadBalancer.ingress.extend(wanted)
             await self.client.update_status(changed)
+
+    def _check_annotations(self, ingress: Ingress) -> None:
+        try:
+            access_of(ingress, self.secrets.get)
+        except AccessError as err:
+            self.recorder.warning(ingress, "NotServed", f"All requests get status 503: {err}")
+        if ignored := "; ".join(ignored_annotations(ingress)):
+            self.recorder.warning(ingress, "UnsupportedAnnotation", ignored)
 
     async def _make_service(self) -> Service:
         service = Service(metadata={"name": NAME, "namespace": NAMESPACE})

@@ -6,11 +6,13 @@ A subclass writes to the client (``client.py``, ``http2/client.py``), an ``Upstr
 """
 
 import asyncio
+import posixpath
 from collections.abc import Sequence
 from typing import Any, Protocol
 from urllib.parse import unquote_to_bytes
 
 from proxy.balancer import Balancer, Slot
+from proxy.ingress.access import Access
 from proxy.ingress.gateway import Gateway
 from proxy.ingress.messages import Answer, Refusal, Request, value_of
 from proxy.ingress.routes import without_port
@@ -100,7 +102,42 @@ class Exchange:
         target = route.rewritten(request.target)
         if target is not request.target:
             self.request = request._replace(target=target)
-        return self._choose()
+        return self._authorize(*location) if client.gateway.access else self._choose()
+
+    def _authorize(self, host: str, path: str) -> None:
+        """Enforce the restrictions of the request's Ingress, then find a backend."""
+        gateway = self.client.gateway
+        if "/." in path or "//" in path or "#" in path:  # a backend may resolve this to a restricted path
+            resolved = posixpath.normpath("/" + path.partition("#")[0].lstrip("/"))
+            name = gateway.router.find(host, resolved.rstrip("/") + "/" if path.endswith("/") else resolved)
+            if name != self._name and name in gateway.access:
+                return self._refuse(Refusal(400, "the path of a restricted resource must be normalized"))
+        access = gateway.access.get(self._name)
+        if access is None:
+            return self._choose()
+        if (refusal := access.check_source(self.client.address)) is not None:
+            return self._refuse(refusal)
+        if not access.needs_password:
+            return self._choose()
+        authorization = value_of(self.request.headers, b"authorization")
+        if authorization is None:
+            return self._refuse(access.unauthorized)
+        headers = [header for header in self.request.headers if header[2] != b"authorization"]
+        self.request = self.request._replace(headers=headers, lines=None)  # backends do not get the password
+        if access.is_verified(authorization):
+            return self._choose()
+        self.hold_back_client(not self.is_whole)
+        self._connecting = asyncio.get_running_loop().create_task(self._authenticate(access, authorization))
+        return None
+
+    async def _authenticate(self, access: Access, authorization: bytes) -> None:
+        is_valid = await access.verify(authorization)
+        self._connecting = None
+        self.hold_back_client(False)
+        if is_valid:
+            self._choose()
+        else:
+            self._refuse(access.unauthorized)
 
     def body(self, data: bytes) -> None:
         """A part of the request's body."""

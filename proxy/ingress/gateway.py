@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
 from proxy.balancer import Backend, Balancer, Policy
+from proxy.ingress.access import Access
 from proxy.ingress.routes import Router
 from proxy.ingress.upstream import Pool
 
@@ -37,6 +38,8 @@ class Gateway:
         self.balancers: dict[str, Balancer] = {}
         self.protocols: dict[str, str] = {}
         """The protocol of each target's backends, see ``upstream.Address``."""
+        self.access: dict[str, Access] = {}
+        """The restrictions of the targets that have any."""
         self.pool = Pool()
         self.clients: set[Client] = set()
         self.clock = time.monotonic
@@ -56,6 +59,11 @@ class Gateway:
             balancer.affinity_s = target["affinity_s"]
             self.protocols[name] = target.get("protocol", "")
             balancer.update([Backend(*backend) for backend in target["backends"]])
+        previous, self.access = self.access, {}
+        for name, target in targets.items():
+            if rules := target.get("access"):
+                is_unchanged = name in previous and previous[name].rules == rules
+                self.access[name] = previous[name] if is_unchanged else Access(rules)
         self.router = Router(plan["routes"], plan["default"])
 
     async def sweep(self, then: Callable[[], None] = lambda: None) -> None:

@@ -77,6 +77,8 @@ class Refusal(NamedTuple):
     status: int
     text: str
     location: bytes = b""
+    challenge: bytes = b""
+    """The value of the WWW-Authenticate header."""
 
 
 def value_of(headers: Iterable[Header], wanted: bytes) -> bytes | None:
@@ -187,5 +189,7 @@ def refused(why: Refusal, method: bytes, is_last: bool) -> bytes:
     more = b"content-type: text/plain; charset=utf-8\r\ncontent-length: %d\r\n" % len(body)
     if why.location:
         more += b"location: %b\r\n" % why.location
+    if why.challenge:
+        more += b"www-authenticate: %b\r\n" % why.challenge
     head = response_head(why.status, reason, (), more + CLOSE * is_last)
     return head if method == b"HEAD" else head + body

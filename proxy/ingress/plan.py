@@ -6,6 +6,7 @@ from typing import Any, Protocol
 
 from control.api import meta
 from control.api.ingress import NAME, NAMESPACE, is_served
+from control.api.ingressaccess import NGINX, AccessError, access_of
 from protos.k8s.core_v1_pb2 import Endpoints, Secret, Service, ServicePort
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from protos.k8s.networking_v1_pb2 import Ingress, IngressBackend, IngressClass
@@ -24,9 +25,6 @@ ONLY_TLS = "knarr.dev/ssl-redirect"
 REWRITE = "knarr.dev/rewrite-target"
 """Annotation of an ingress: the path that the backends get in place of the rule's path."""
 
-NGINX = "nginx.ingress.kubernetes.io/"
-"""The annotations of ingress-nginx that are understood, as people's manifests have them: ``ssl-redirect`` (for hosts
-with a certificate), ``force-ssl-redirect``, ``rewrite-target``, ``use-regex`` and ``backend-protocol``."""
 EXPRESSION = re.compile(r"[()\[\]*+?{}|^$\\]")
 """These characters make a path a regular expression, if the ingress may have some."""
 
@@ -78,7 +76,7 @@ def plan(
     gateway = directory.service(SERVICE)
     if not ours or gateway is None or not is_gateway(gateway):
         return {}
-    targets = _Targets(directory)
+    targets = _Targets(directory, {meta.key(ingress): _access(ingress, secrets) for ingress in ours})
     routes = [route for ingress in ours for route in _routes(ingress, targets)]
     defaults = [targets.name(i, i.spec.defaultBackend) for i in ours if i.spec.HasField("defaultBackend")]
     return {
@@ -95,6 +93,14 @@ def plan(
         "targets": targets.by_name,
         "certificates": [pair for ingress in ours for pair in _certificates(ingress, secrets)],
     }
+
+
+def _access(ingress: Ingress, secrets: Mapping[str, Secret]) -> Plan:
+    """The restrictions of an Ingress. A blocked one keeps its routes, so that no other route gets its requests."""
+    try:
+        return access_of(ingress, secrets.get)
+    except AccessError:  # the ingress controller reports it in an event
+        return {"blocked": True}
 
 
 def _age(ingress: Ingress) -> tuple[int, str]:
@@ -138,8 +144,8 @@ def _certificates(ingress: Ingress, secrets: Mapping[str, Secret]) -> Iterable[l
 class _Targets:
     """Collects the service ports to which routes lead, each with a name and its backends."""
 
-    def __init__(self, directory: Directory) -> None:
-        self._directory = directory
+    def __init__(self, directory: Directory, access: Mapping[str, Plan]) -> None:
+        self._directory, self._access = directory, access
         self.by_name: dict[str, Plan] = {}
 
     def name(self, ingress: Ingress, backend: IngressBackend) -> str:
@@ -150,8 +156,10 @@ class _Targets:
         protocol = PROTOCOLS.get(ingress.metadata.annotations.get(f"{NGINX}backend-protocol", "").upper(), "")
         if protocol:
             name += f" ({protocol})"
+        if access := self._access[meta.key(ingress)]:
+            name += f" (ingress {ingress.metadata.name})"
         if name not in self.by_name:
-            self.by_name[name] = self._describe(key, wanted, protocol)
+            self.by_name[name] = self._describe(key, wanted, protocol) | ({"access": access} if access else {})
         return name
 
     def _describe(self, key: str, wanted: Any, protocol: str) -> Plan:

@@ -7,6 +7,7 @@
      "certificates": [[hosts, PEM]]}
 
 A route may have the further members of ``routes.Route``; the last is then whether its path is a regular expression.
+A target may have ``"access"``, the rules of ``access.Access``.
 ``"shared": true`` lets other processes of this program listen on the same addresses.
 
 The server answers with lines, too: ``first ADDRESS`` when a backend has got its first connection, and ``load 0.7`` for

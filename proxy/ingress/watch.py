@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from control.api import meta
-from control.api.ingress import TLS_SECRET, is_served
+from control.api.ingress import is_served, secrets_of
 from control.client import Client, Informer
 from protos.k8s.core_v1_pb2 import Secret
 from protos.k8s.networking_v1_pb2 import Ingress, IngressClass
@@ -31,7 +31,7 @@ class IngressWatch:
         self._directory, self._on_first = directory, on_first
         self._ingresses, self._classes = Informer(client, Ingress), Informer(client, IngressClass)
         self._client = client
-        self._secrets: dict[tuple[str, str], tuple[Informer[Secret], asyncio.Task[None]]] = {}
+        self._secrets: dict[tuple[str, str, str], tuple[Informer[Secret], asyncio.Task[None]]] = {}
         self._wake = asyncio.Event()
 
     def wake(self) -> None:
@@ -57,22 +57,18 @@ class IngressWatch:
     async def _plan(self, tasks: asyncio.TaskGroup) -> Plan:
         ingresses, classes = self._ingresses.list(), {each.metadata.name: each for each in self._classes.list()}
         served = (each for each in ingresses if is_served(each, classes))
-        named = {
-            (each.metadata.namespace, tls.secretName) for each in served for tls in each.spec.tls if tls.secretName
-        }
-        return plan(ingresses, classes, await self._certificates(named, tasks), self._directory)
+        named = {(ingress.metadata.namespace, *secret) for ingress in served for secret in secrets_of(ingress)}
+        return plan(ingresses, classes, await self._read_secrets(named, tasks), self._directory)
 
-    async def _certificates(self, named: set[tuple[str, str]], tasks: asyncio.TaskGroup) -> dict[str, Secret]:
-        """The secrets with these namespaces and names. Each has its own watch, since a node may read no others."""
+    async def _read_secrets(self, named: set[tuple[str, str, str]], tasks: asyncio.TaskGroup) -> dict[str, Secret]:
+        """The secrets with these namespaces, names and types. Each has its own watch: a node may read no others."""
         for key in self._secrets.keys() - named:
             self._secrets.pop(key)[1].cancel()
         fresh = []
-        for namespace, name in named - self._secrets.keys():
-            informer = Informer(
-                self._client, Secret, namespace, field_selector=f"metadata.name={name},type={TLS_SECRET}"
-            )
+        for namespace, name, type_ in named - self._secrets.keys():
+            informer = Informer(self._client, Secret, namespace, field_selector=f"metadata.name={name},type={type_}")
             informer.add_handler(lambda old, new: self.wake())
-            self._secrets[namespace, name] = informer, tasks.create_task(informer.run(), name="certificate")
+            self._secrets[namespace, name, type_] = informer, tasks.create_task(informer.run(), name="secret")
             fresh.append(informer)
         with suppress(TimeoutError):
             async with asyncio.timeout(SECRET_S):

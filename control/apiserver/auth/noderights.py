@@ -51,18 +51,17 @@ def node_may(node: str, request: Attributes, feed: Feed) -> bool:
 
 
 def proxy_may(request: Attributes, feed: Feed) -> bool:
-    """Whether a proxy needs ``request`` now: pods and namespaces for network policies, certificates for ingresses."""
+    """Whether a proxy needs ``request`` now: pods and namespaces for network policies, secrets for ingresses."""
     if request.group or request.verb not in READ.split():
         return False
     if request.resource in ("pods", "namespaces"):
         return len(feed.cache(by_name("networkpolicies"))) > 0
     if request.resource != "secrets" or not request.namespace or not request.name:
         return False
-    if required_value(request.field_selector, "type") != ingress.TLS_SECRET:
-        return False
+    secret = (request.name, required_value(request.field_selector, "type"))
     classes = {each.metadata.name: each for each in _all("ingressclasses", "", feed)}
     served = (each for each in _all("ingresses", request.namespace, feed) if ingress.is_served(each, classes))
-    return any(tls.secretName == request.name for each in served for tls in each.spec.tls)
+    return any(secret in ingress.secrets_of(each) for each in served)
 
 
 def is_old(node: str, feed: Feed) -> bool:

@@ -12,8 +12,8 @@ from proxy.ingress.http2.session import Session
 from proxy.ingress.http2.streams import Stream
 from proxy.ingress.messages import WITHOUT_BODY, Answer, Refusal, Request, answered, fault_of, value_of
 
-GRPC_STATUS = {404: 12, 502: 14, 503: 14}
-"""UNIMPLEMENTED and UNAVAILABLE, as gRPC's clients translate these statuses of HTTP; 13 is INTERNAL."""
+GRPC_STATUS = {401: 16, 403: 7, 404: 12, 502: 14, 503: 14}
+"""The gRPC status codes into which gRPC's clients translate these HTTP statuses; 13 is INTERNAL."""
 
 
 class ClientSession(Session):
@@ -154,6 +154,7 @@ class Visit(Exchange):
         body = f"{why.text}\n".encode()
         fields = [(b"content-type", b"text/plain; charset=utf-8"), (b"content-length", b"%d" % len(body))]
         fields += [(b"location", why.location)] if why.location else []
+        fields += [(b"www-authenticate", why.challenge)] if why.challenge else []
         has_body = self.request.method != b"HEAD"
         self.stream.head(response_block(why.status, fields), is_end=not has_body)
         if has_body:

@@ -120,3 +120,13 @@ async def test_an_ingress_gets_its_address_and_that_of_another_class_keeps_its_o
     await until(lambda: is_warned("Secret shop does not exist"))
     await client.create(core.Secret(metadata={"name": "shop", "namespace": "default"}))
     await until(lambda: is_warned("Secret shop has the type Opaque, not kubernetes.io/tls"))
+
+    async def has_event(reason: str, text: str) -> bool:
+        events = (await client.list(core.Event, "default")).items
+        return any(event.reason == reason and text in event.message for event in events)
+
+    annotations = {"auth-type": "basic", "auth-secret": "users", "enable-cors": "true"}
+    prefixed = {f"nginx.ingress.kubernetes.io/{key}": value for key, value in annotations.items()}
+    await client.patch(networking.Ingress, "ours", {"metadata": {"annotations": prefixed}}, namespace="default")
+    await until(lambda: has_event("NotServed", "Secret users does not exist"))
+    await until(lambda: has_event("UnsupportedAnnotation", "enable-cors"))

@@ -1,0 +1,124 @@
+"""The annotations of an Ingress: which ones are supported, and how they restrict access. Pure.
+
+An unsupported annotation causes a warning. If it would restrict access, or if a supported restriction cannot be
+enforced, the Ingress is not served.
+"""
+
+import ipaddress
+import re
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from protos.k8s.core_v1_pb2 import Secret
+from protos.k8s.networking_v1_pb2 import Ingress
+
+NGINX = "nginx.ingress.kubernetes.io/"
+SUPPORTED = frozenset(
+    NGINX + name
+    for name in (
+        *("ssl-redirect", "force-ssl-redirect", "rewrite-target", "use-regex", "backend-protocol"),
+        *("allowlist-source-range", "whitelist-source-range", "denylist-source-range"),
+        *("auth-type", "auth-secret", "auth-secret-type", "auth-realm"),
+    )
+)
+"""The annotations of ingress-nginx that the proxies implement."""
+
+CONTROLLER_PREFIX = re.compile(r"([^/]*\.)?(ingress\.kubernetes\.io|nginx\.(org|com)|haproxy[^/]*|konghq\.com)/")
+"""Matches the annotations that configure an ingress controller."""
+RESTRICTION = re.compile(
+    r"(?<!global-)auth|jwt|(allow|white|deny|black)-?list|snippet|modsecurity|owasp|proxy-ssl-verify$|middlewares"
+)
+"""Matches the names of annotations that restrict access, or can do so."""
+DISABLED = ("", "false", "off")
+
+AUTH_SECRET = "Opaque"
+"""The type of the Secrets that hold password hashes."""
+PASSWORD_HASH = re.compile(
+    r"\{(PLAIN|SHA|SSHA)\}.+|\$(apr1|1)\$[^$]{0,8}\$.{22}|\$2[aby]\$(0\d|1[0-4])\$.{53}"
+    r"|\$[56]\$(rounds=\d{1,6}\$)?[^$]{0,16}\$[^$]+|[./0-9A-Za-z]{13}"
+)
+"""The formats that htpasswd and ``openssl passwd`` write, with a cost that a request can afford."""
+
+
+class AccessError(Exception):
+    """A restriction of an Ingress cannot be enforced."""
+
+
+def unsupported_annotations(ingress: Ingress) -> list[str]:
+    """The annotations that are meant for an ingress controller and that the proxies do not implement."""
+    return sorted(key for key in ingress.metadata.annotations if CONTROLLER_PREFIX.match(key) and key not in SUPPORTED)
+
+
+def _is_restriction(ingress: Ingress, key: str) -> bool:
+    is_enabled = ingress.metadata.annotations[key].strip().lower() not in DISABLED
+    return is_enabled and RESTRICTION.search(key.partition("/")[2]) is not None
+
+
+def ignored_annotations(ingress: Ingress) -> Iterator[str]:
+    """A warning for each unsupported annotation that does not keep the Ingress from being served."""
+    for key in unsupported_annotations(ingress):
+        if not _is_restriction(ingress, key):
+            yield f"annotation {key} is not supported and has no effect"
+
+
+def auth_secret_name(ingress: Ingress) -> str:
+    """The name of the Secret with the users of basic authentication; "" if none is in the Ingress's namespace."""
+    annotations = ingress.metadata.annotations
+    name = annotations.get(f"{NGINX}auth-secret", "").removeprefix(f"{ingress.metadata.namespace}/")
+    is_valid = re.fullmatch(r"[a-z0-9.-]+", name) is not None
+    return name if is_valid and annotations.get(f"{NGINX}auth-type") == "basic" else ""
+
+
+def restrictions(ingress: Ingress) -> dict[str, Any]:
+    """The restrictions that the annotations state: ``allow``, ``deny`` and ``realm``, if set. Raises AccessError."""
+    annotations = ingress.metadata.annotations
+    if keys := [key for key in unsupported_annotations(ingress) if _is_restriction(ingress, key)]:
+        raise AccessError(f"unsupported annotations may restrict access; remove them: {', '.join(keys)}")
+    access: dict[str, Any] = {}
+    for field, name in (("allow", "whitelist"), ("allow", "allowlist"), ("deny", "denylist")):
+        key = f"{NGINX}{name}-source-range"
+        if annotations.get(key, "").strip():
+            try:
+                ranges = (ipaddress.ip_network(text.strip(), strict=False) for text in annotations[key].split(","))
+                access[field] = [str(network) for network in ranges]
+            except ValueError as err:
+                raise AccessError(f"annotation {key} must be a comma-separated list of CIDRs: {err}") from err
+    if annotations.get(f"{NGINX}auth-type") or annotations.get(f"{NGINX}auth-secret"):
+        if annotations.get(f"{NGINX}auth-type") != "basic":
+            raise AccessError(f'annotation {NGINX}auth-type must be "basic"; other types are not supported')
+        if not auth_secret_name(ingress):
+            raise AccessError(f"annotation {NGINX}auth-secret must name a Secret in the namespace of the Ingress")
+        if annotations.get(f"{NGINX}auth-secret-type", "auth-file") not in ("auth-file", "auth-map"):
+            raise AccessError(f'annotation {NGINX}auth-secret-type must be "auth-file" or "auth-map"')
+        access["realm"] = annotations.get(f"{NGINX}auth-realm", "")
+    return access
+
+
+def access_of(ingress: Ingress, secret_of: Callable[[str], Secret | None]) -> dict[str, Any]:
+    """``restrictions``, with the password hashes as ``users``. ``secret_of`` takes a key. Raises AccessError."""
+    access = restrictions(ingress)
+    if "realm" in access:
+        name = auth_secret_name(ingress)
+        secret = secret_of(f"{ingress.metadata.namespace}/{name}")
+        if secret is None:
+            raise AccessError(f"Secret {name} does not exist; create it from an htpasswd file, with the key auth")
+        is_map = ingress.metadata.annotations.get(f"{NGINX}auth-secret-type") == "auth-map"
+        access["users"] = _read_users(secret, is_map)
+    return access
+
+
+def _read_users(secret: Secret, is_map: bool) -> dict[str, str]:
+    name = secret.metadata.name
+    if secret.type != AUTH_SECRET:
+        raise AccessError(f"Secret {name} has the type {secret.type}, not {AUTH_SECRET}")
+    if is_map:
+        users = {user: value.decode(errors="replace").strip() for user, value in secret.data.items()}
+    else:
+        lines = secret.data.get("auth", b"").decode(errors="replace").splitlines()
+        entries = [line.strip().split(":") for line in lines if ":" in line and not line.startswith("#")]
+        users = {entry[0]: entry[1] for entry in reversed(entries)}  # the first line of a user counts
+    if not users:
+        raise AccessError(f"Secret {name} has no users; put an htpasswd file in its key auth")
+    if not all(map(PASSWORD_HASH.fullmatch, users.values())):
+        raise AccessError(f"Secret {name} has a password hash in an unsupported format; create it with htpasswd -B")
+    return users

@@ -1,0 +1,134 @@
+"""Source ranges and basic authentication, from the annotations of an Ingress to the response."""
+
+import asyncio
+import base64
+from collections.abc import AsyncIterator, Callable
+from typing import Any
+
+import aiohttp
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
+from yarl import URL
+
+from control.api import ingressaccess
+from control.api.ingress import CONTROLLER
+from control.api.kinds import by_name
+from control.api.warnings import warnings_of
+from protos.k8s.core_v1_pb2 import Secret, Service
+from protos.k8s.networking_v1_pb2 import Ingress, IngressClass
+from proxy.ingress import passwords
+from proxy.ingress.client import ClientConnection
+from proxy.ingress.gateway import Gateway
+from proxy.ingress.plan import plan
+
+HASHES = [
+    "$apr1$abcd1234$3pXHI0bijMAuO3UU4f.E./",
+    "$5$abcd1234$Nfm/fCBaDNiM2UbnvQqMg8rYPxPz/lhQG5iY1.E9VI8",
+    "$2y$04$abcdefghijklmnopqrstuuinwY/tkBVrn3xrxQI/TgnMHhkvl85RW",
+    "{SHA}CEo1Ae3vaEXy8eQZjsOiuBz1xrw=",
+    "{PLAIN}sesame",
+]
+BASIC = {"auth-type": "basic", "auth-secret": "users", "auth-realm": "Staff"}
+SECRETS = {
+    "default/users": Secret(type="Opaque", data={"auth": f"# staff\nann:{HASHES[0]}\n".encode()}),
+    "default/map": Secret(type="Opaque", data={"ann": HASHES[1].encode()}),
+    "default/clear": Secret(type="Opaque", data={"auth": b"ann:sesame"}),
+}
+
+
+def ingress(annotations: dict[str, str], path: str = "/private") -> Ingress:
+    prefixed = {ingressaccess.NGINX + key: value for key, value in annotations.items()}
+    obj = Ingress(metadata={"name": path.strip("/") or "root", "namespace": "default", "annotations": prefixed})
+    obj.metadata.generation, obj.spec.ingressClassName = 1, "knarr"
+    obj.spec.rules.add().ingressRuleValue.http.paths.add(path=path, pathType="Prefix").backend.service.name = "web"
+    return obj
+
+
+class Directory:
+    silent = host_addresses = ()
+
+    def service(self, key: str) -> Service | None:
+        return Service(metadata={"name": "ingress", "namespace": "kube-system"}) if "ingress" in key else None
+
+
+@pytest.fixture
+async def get() -> AsyncIterator[Callable[..., Any]]:
+    """``get(annotations)`` requests a restricted path, next to an unrestricted Ingress for the same backend."""
+
+    async def backend(request: web.BaseRequest) -> web.Response:
+        return web.Response(text=request.headers.get("Authorization", "") + await request.text())
+
+    gateway, classes = Gateway(), {"knarr": IngressClass(spec={"controller": CONTROLLER})}
+    server = await asyncio.get_running_loop().create_server(lambda: ClientConnection(gateway, b"http"), "127.0.0.1", 0)
+    async with server, RawTestServer(backend) as upstream, aiohttp.ClientSession() as session:
+
+        async def request(annotations: dict[str, str], login: str = "", path: str = "/private") -> tuple[int, str]:
+            config = plan([ingress(annotations), ingress({}, "/")], classes, SECRETS, Directory())
+            for target in config["targets"].values():
+                target["backends"] = [["127.0.0.1", upstream.port]]
+            gateway.follow(config)
+            url = URL(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}{path}", encoded=True)
+            headers = {"Authorization": f"Basic {base64.b64encode(login.encode()).decode()}"} if login else {}
+            async with session.post(url, headers=headers, data="body") as response:
+                return response.status, response.headers.get("WWW-Authenticate") or await response.text()
+
+        yield request
+        await gateway.drain(0)
+
+
+@pytest.mark.parametrize("hashed", HASHES)
+def test_password_hashes_are_verified(hashed: str) -> None:
+    assert ingressaccess.PASSWORD_HASH.fullmatch(hashed)
+    assert passwords.verify(b"sesame", hashed.encode())
+    assert not any(passwords.verify(wrong, hashed.encode()) for wrong in (b"", b"Sesame", b"sesame\0x"))
+
+
+async def test_basic_authentication(get: Callable[..., Any]) -> None:
+    for _ in range(4):  # also once the credentials and the request's head are cached
+        assert await get(BASIC, "ann:sesame") == (200, "body")
+        for login in ("", "ann:wrong", "bob:sesame", "ann"):
+            assert await get(BASIC, login) == (401, 'Basic realm="Staff"')
+    assert await get(BASIC, path="/public") == (200, "body")
+    as_map = {**BASIC, "auth-secret": "default/map", "auth-secret-type": "auth-map"}
+    assert await get(as_map, "ann:sesame") == (200, "body")
+
+
+async def test_an_unnormalized_path_does_not_bypass_a_restriction(get: Callable[..., Any]) -> None:
+    for path in ("/x/../private", "//private", "/./private/a", "/x/%2e%2e/private", "/private%23x"):
+        assert (await get(BASIC, path=path))[0] == 400, path
+    assert (await get(BASIC, path="/x/../public"))[0] == 200
+
+
+async def test_source_ranges(get: Callable[..., Any]) -> None:
+    for annotations, status in (
+        ({"whitelist-source-range": "192.0.2.0/24"}, 403),
+        ({"allowlist-source-range": "192.0.2.0/24, ::1, 127.0.0.1"}, 200),
+        ({"denylist-source-range": "192.0.2.0/24"}, 200),
+        ({"allowlist-source-range": "127.0.0.0/8", "denylist-source-range": "127.0.0.1/32"}, 403),
+        ({**BASIC, "allowlist-source-range": "192.0.2.0/24"}, 403),
+    ):
+        assert (await get(annotations, "ann:sesame"))[0] == status, annotations
+
+
+async def test_a_restriction_that_cannot_be_enforced_blocks_the_ingress(get: Callable[..., Any]) -> None:
+    for annotations in (
+        {"auth-url": "http://login.test"},
+        {"auth-tls-secret": "default/ca"},
+        {"configuration-snippet": "deny all;"},
+        {"allowlist-source-range": "office"},
+        {"auth-secret": "users"},
+        {**BASIC, "auth-type": "digest"},
+        *({**BASIC, "auth-secret": name} for name in ("missing", "other/users", "clear", "map")),
+    ):
+        assert (await get(annotations, "ann:sesame"))[0] == 503, annotations
+    assert (await get({"proxy-body-size": "1m", "enable-modsecurity": "false"}))[0] == 200
+
+
+def test_unsupported_annotations_cause_warnings() -> None:
+    kind, new = by_name("ingresses"), ingress({"proxy-body-size": "1m", "auth-url": "x", "use-regex": "true"})
+    for old in (None, ingress({})):
+        ignored, blocked = warnings_of(kind, new, old)
+        assert "proxy-body-size is not supported" in ignored and "not served" in blocked and "auth-url" in blocked
+    new.spec.ingressClassName = "nginx"
+    assert not warnings_of(kind, new)
