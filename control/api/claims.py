@@ -3,7 +3,7 @@
 Source: Kubernetes, Storage / Persistent Volumes; annotations of component-helpers/storage/volume.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 from control.api import quantity, selectors
 from protos.k8s import core_v1_pb2 as core
@@ -34,13 +34,65 @@ CLAIM_PROTECTION, VOLUME_PROTECTION = "kubernetes.io/pvc-protection", "kubernete
 """Finalizers: they keep a claim while a pod uses it, and a volume while a claim uses it."""
 
 
+def name_for(pod: core.Pod, volume: core.Volume) -> str:
+    """The name of the claim behind a volume of the pod; "" if the volume has none."""
+    if volume.volumeSource.HasField("ephemeral"):
+        return f"{pod.metadata.name}-{volume.name}"
+    return volume.volumeSource.persistentVolumeClaim.claimName
+
+
 def used_by(pod: core.Pod) -> list[str]:
-    """The names of the claims in the pod's volumes."""
-    return [
-        volume.volumeSource.persistentVolumeClaim.claimName
-        for volume in pod.spec.volumes
-        if volume.volumeSource.HasField("persistentVolumeClaim")
-    ]
+    """The names of the claims in the pod's volumes, including generic ephemeral volumes."""
+    return [name for volume in pod.spec.volumes if (name := name_for(pod, volume))]
+
+
+def ownership_error(pod: core.Pod, claim: core.PersistentVolumeClaim) -> str:
+    """Why the pod must not use the claim: it has the name for an ephemeral volume, but another owner. Otherwise ""."""
+    ephemeral = (name_for(pod, volume) for volume in pod.spec.volumes if volume.volumeSource.HasField("ephemeral"))
+    is_owned = any(owner.controller and owner.uid == pod.metadata.uid for owner in claim.metadata.ownerReferences)
+    if is_owned or claim.metadata.name not in ephemeral:
+        return ""
+    namespace, name = pod.metadata.namespace, pod.metadata.name
+    return f"PVC {namespace}/{claim.metadata.name} was not created for pod {namespace}/{name} (pod is not owner)"
+
+
+class DataSourceError(Exception):
+    """``NODE_DISK`` cannot populate a volume from the claim's data source, or not yet."""
+
+
+def has_data_source(claim: core.PersistentVolumeClaim) -> bool:
+    """Whether the claim's volume must be populated from a snapshot, another claim or a populator."""
+    return bool(claim.spec.dataSourceRef.name or claim.spec.dataSource.name)
+
+
+def clone_source(
+    claim: core.PersistentVolumeClaim,
+    claim_of: Callable[[str], core.PersistentVolumeClaim | None],
+    volume_of: Callable[[str], core.PersistentVolume | None],
+) -> core.PersistentVolume:
+    """The volume that ``NODE_DISK`` copies for a claim with a data source. Raises DataSourceError.
+
+    ``claim_of`` takes the name of a claim in the same namespace.
+    """
+    spec = claim.spec
+    reference = spec.dataSourceRef if spec.dataSourceRef.name else spec.dataSource
+    is_local = spec.dataSourceRef.namespace in ("", claim.metadata.namespace)
+    if reference.apiGroup or reference.kind != "PersistentVolumeClaim" or not is_local:
+        raise DataSourceError(
+            f'data source {reference.kind} "{reference.name}" is not supported: storage class '
+            f"{spec.storageClassName} can only clone a PersistentVolumeClaim in the same namespace"
+        )
+    source, subject = claim_of(reference.name), f'source claim "{reference.name}"'
+    if source is None or source.metadata.HasField("deletionTimestamp"):
+        raise DataSourceError(f"{subject} does not exist or is being deleted")
+    volume = volume_of(source.spec.volumeName) if source.spec.volumeName else None
+    if volume is None or not belongs_to(volume, source):
+        raise DataSourceError(f"{subject} is not bound to a volume yet")
+    if not node_of(volume):
+        raise DataSourceError(f"{subject} cannot be cloned: its volume was not provisioned by {NODE_DISK}")
+    if size(spec.resources.requests) < size(volume.spec.capacity):
+        raise DataSourceError(f"{subject} is larger: request at least {volume.spec.capacity['storage'].string}")
+    return volume
 
 
 def selected_node(claim: core.PersistentVolumeClaim) -> str:
@@ -99,6 +151,8 @@ def misfit(volume: core.PersistentVolume, claim: core.PersistentVolumeClaim) -> 
         return "it is being deleted"
     if spec.HasField("claimRef") and not belongs_to(volume, claim):
         return f"it belongs to claim {spec.claimRef.namespace}/{spec.claimRef.name}"
+    if has_data_source(claim) and not belongs_to(volume, claim):
+        return "it was not populated from the claim's data source"
     if spec.storageClassName != wish.storageClassName:
         return f"its storage class is {spec.storageClassName or 'none'}, not {wish.storageClassName or 'none'}"
     if (spec.volumeMode or "Filesystem") != (wish.volumeMode or "Filesystem"):

@@ -29,7 +29,7 @@ def of_pod(pod: core.Pod) -> set[Reference]:
         *(("persistentvolumeclaims", name) for name in claims.used_by(pod)),
         *(("secrets", each.name) for each in spec.imagePullSecrets),
         *(each for container in containers_of(spec) for each in _of_environment(container)),
-        *(each for volume in spec.volumes for each in _of_volume(volume, pod.metadata.name)),
+        *(each for volume in spec.volumes for each in _of_volume(volume)),
     }
     return {(plural, name) for plural, name in named if name}
 
@@ -44,7 +44,7 @@ def _of_environment(container: Any) -> Iterator[Reference]:
             yield "configmaps", variable.valueFrom.configMapKeyRef.localObjectReference.name
 
 
-def _of_volume(volume: core.Volume, pod: str) -> Iterator[Reference]:
+def _of_volume(volume: core.Volume) -> Iterator[Reference]:
     source = volume.volumeSource
     yield "configmaps", source.configMap.localObjectReference.name
     for name in (source.secret.secretName, source.azureFile.secretName, source.csi.nodePublishSecretRef.name):
@@ -54,8 +54,6 @@ def _of_volume(volume: core.Volume, pod: str) -> Iterator[Reference]:
     for part in source.projected.sources:
         yield "secrets", part.secret.localObjectReference.name
         yield "configmaps", part.configMap.localObjectReference.name
-    if source.HasField("ephemeral"):
-        yield "persistentvolumeclaims", f"{pod}-{volume.name}"
 
 
 def secrets_of(volume: core.PersistentVolume) -> set[tuple[str, str]]:

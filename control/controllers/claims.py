@@ -119,9 +119,25 @@ class ClaimController(Controller):
                 actions = plan(
                     claim, self._candidates(claim), self.classes.get(claim.spec.storageClassName), self._reach(claim)
                 )
-                await self._carry_out(claim, actions)
+                await self._carry_out(claim, self._check_data_source(claim, actions))
         except errors.NotFound:
             log.debug("claim or volume was deleted meanwhile", extra={"claim": key})
+
+    def _check_data_source(self, claim: core.PersistentVolumeClaim, actions: Plan) -> Plan:
+        """``actions``, or the reason why the claim's volume cannot be populated."""
+        storage_class = self.classes.get(claim.spec.storageClassName)
+        if actions.volume is not None or claim.spec.volumeName or not claims.has_data_source(claim):
+            return actions
+        if storage_class is None or storage_class.provisioner != claims.NODE_DISK:
+            if claims.is_provisioned_elsewhere(storage_class):
+                return actions
+            return Plan(None, "Pending", "ProvisioningFailed", "the claim has a data source, but no provisioner")
+        try:
+            namespace = claim.metadata.namespace
+            claims.clone_source(claim, lambda name: self.claims.get(f"{namespace}/{name}"), self.volumes.get)
+        except claims.DataSourceError as err:
+            return Plan(None, "Pending", "ProvisioningFailed", str(err))
+        return actions
 
     def _candidates(self, claim: core.PersistentVolumeClaim) -> list[core.PersistentVolume]:
         """The volume that the claim names, or else those that are reserved for it or free."""
@@ -173,9 +189,10 @@ class ClaimController(Controller):
         await self.client.update(changed)
 
     async def _let_go(self, claim: core.PersistentVolumeClaim) -> None:
-        """Remove the finalizer of a deleted claim, unless a pod still uses it."""
-        if not all(map(meta.pod_is_finished, self.env.informer(core.Pod).by_index("claim", meta.key(claim)))):
-            return
+        """Remove the finalizer of a deleted claim, unless a pod that is scheduled to a node still uses it."""
+        for pod in self.env.informer(core.Pod).by_index("claim", meta.key(claim)):
+            if pod.spec.nodeName and not meta.pod_is_finished(pod) and not claims.ownership_error(pod, claim):
+                return
         await self.drop_finalizer(claim, claims.CLAIM_PROTECTION)
 
 

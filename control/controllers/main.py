@@ -21,6 +21,7 @@ from control.controllers.deployment import DeploymentController
 from control.controllers.disruption import DisruptionController
 from control.controllers.endpoints import EndpointsController
 from control.controllers.endpointslices import EndpointSliceController
+from control.controllers.ephemeral import EphemeralVolumeController
 from control.controllers.garbage import GarbageCollector
 from control.controllers.ingress import IngressController
 from control.controllers.job import JobController, TrackedPods
@@ -100,6 +101,7 @@ def controllers(env: Environment, args: argparse.Namespace) -> list[Controller]:
         IngressController(env),
         ClaimController(env),
         VolumeController(env),
+        EphemeralVolumeController(env),
         AttachmentController(env),
         NodeController(env, args.node_monitor_grace_period, args.pod_eviction_timeout),
         PodGCController(env),

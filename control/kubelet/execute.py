@@ -363,7 +363,8 @@ class Executor:
     async def _claimed(self, pod: core.Pod) -> dict[str, core.PersistentVolume | None]:
         """The PersistentVolumes of the pod's claims, by claim name."""
         claimed = await self._fetch(core.PersistentVolumeClaim, set(claims.used_by(pod)), pod.metadata.namespace)
-        bound = {name: claim.spec.volumeName for name, claim in claimed.items() if claim and claims.is_bound(claim)}
+        usable = {name: claim for name, claim in claimed.items() if claim and not claims.ownership_error(pod, claim)}
+        bound = {name: claim.spec.volumeName for name, claim in usable.items() if claims.is_bound(claim)}
         volumes = await self._fetch(core.PersistentVolume, set(bound.values()), "")
         return {name: volumes.get(bound.get(name, "")) for name in claimed}
 

@@ -59,6 +59,9 @@ class VolumeBinder:
         names = claims.used_by(pod)
         if not names:
             return NO_STORAGE
+        for claim in filter(None, (self._claim(pod, name) for name in names)):
+            if conflict := claims.ownership_error(pod, claim):
+                return Storage(conflict)
         volumes = {volume.metadata.name: volume for volume in self.volumes.list()}
         needs = storage_of(
             names, lambda name: self._claim(pod, name), volumes, self.classes.get, self._node_of, self.drivers.get,

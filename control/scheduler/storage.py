@@ -19,7 +19,7 @@ class Storage:
     choices: tuple[tuple[core.PersistentVolume, ...], ...] = ()
     """For each unbound claim without a provisioner: the existing volumes that fit."""
     nodes: frozenset[str] = frozenset()
-    """The nodes on which volumes for the claims are already being created, for another pod."""
+    """The nodes on which volumes for the claims are already being created, or that have the source of a clone."""
     waiting: tuple[str, ...] = ()
     """The names of claims that are bound once the pod's node is known."""
     provisioned: tuple[Provisioning, ...] = ()
@@ -77,6 +77,11 @@ def storage_of(
         storage_class = class_of(claim.spec.storageClassName)
         if claims.is_bound(claim) or not claims.waits_for_pod(storage_class):
             return Storage("pod has unbound immediate PersistentVolumeClaims")
+        if claims.has_data_source(claim) and storage_class and storage_class.provisioner == claims.NODE_DISK:
+            try:
+                nodes.add(claims.node_of(claims.clone_source(claim, claim_of, volumes.get)))
+            except claims.DataSourceError as err:
+                return Storage(f'persistentvolumeclaim "{name}": {err}')
         waiting.append(name)
         if selected := node_of(claim):
             nodes.add(selected)

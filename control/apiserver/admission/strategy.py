@@ -377,16 +377,19 @@ def create_claim(claim: core.PersistentVolumeClaim) -> None:
 
 def update_claim(new: core.PersistentVolumeClaim, old: core.PersistentVolumeClaim) -> None:
     """Complete an update of a claim like a new one, so that the manifest it was created from changes nothing."""
-    _settle_data(new.spec)
+    spec = new.spec
+    if not old.spec.HasField("dataSourceRef"):  # Kubernetes and earlier releases drop these sources on creation
+        if spec.dataSourceRef.namespace:
+            spec.ClearField("dataSourceRef")
+        if not spec.HasField("dataSourceRef") and (spec.dataSource.apiGroup, spec.dataSource.kind) not in DATA_SOURCES:
+            spec.ClearField("dataSource")
+    _settle_data(spec)
 
 
 def _settle_data(spec: core.PersistentVolumeClaimSpec) -> None:
-    """``dataSource`` and ``dataSourceRef`` say the same; only the latter takes other kinds."""
+    """Mirror ``dataSource`` and ``dataSourceRef``. No source is dropped, or the claim would get an empty volume."""
     if spec.dataSourceRef.namespace:
-        spec.ClearField("dataSourceRef")
-    source = (spec.dataSource.apiGroup, spec.dataSource.kind)
-    if not spec.HasField("dataSourceRef") and source not in DATA_SOURCES:
-        spec.ClearField("dataSource")
+        return
     for one, other in ((spec.dataSource, "dataSourceRef"), (spec.dataSourceRef, "dataSource")):
         if one.ListFields() and not spec.HasField(other):
             getattr(spec, other).ParseFromString(one.SerializeToString())

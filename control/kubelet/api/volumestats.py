@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 
+from control.api import claims
 from control.kubelet.worker import PodWorker
 
 WAIT_S = 2.0
@@ -61,5 +62,5 @@ def _claims(worker: PodWorker) -> Iterator[tuple[str, tuple[str, str, str, str]]
     pod, paths = worker.subject.pod, worker.subject.volume_paths
     assert pod is not None
     for volume in pod.spec.volumes:
-        if (claim := volume.volumeSource.persistentVolumeClaim.claimName) and volume.name in paths:
+        if (claim := claims.name_for(pod, volume)) and volume.name in paths:
             yield paths[volume.name], (worker.uid, volume.name, pod.metadata.namespace, claim)

@@ -15,6 +15,7 @@ import grpc
 
 from control.api import meta
 from control.client import Client, errors
+from control.kubelet.decisions.hostpaths import relocate
 from knarr.rpc.serving import open_channel
 from protos.csi import csi_pb2 as csi
 from protos.csi import registration_pb2 as registration
@@ -91,6 +92,10 @@ class Plugins:
             log.info("cannot delete the devices of a driver that is gone, will retry", extra={"cause": err.message})
             self._tidy_at = time.monotonic() + GONE_S
 
+    def _endpoint(self, info: registration.PluginInfo, path: Path) -> str:
+        """The socket of the driver that has registered at ``path``."""
+        return str(relocate(info.endpoint, self._place.parent) if info.endpoint else path)
+
     async def _register(self, path: Path, inode: int) -> None:
         async with open_channel(f"unix://{path}") as channel:
             stub = RegistrationStub(channel)
@@ -103,7 +108,7 @@ class Plugins:
                     log.info("not a driver that this kubelet knows", extra={"plugin": info.name, "type": info.type})
                     self._known[path] = inode, ""
                     return
-                driver = await describe(info.name, info.endpoint or str(path))
+                driver = await describe(info.name, self._endpoint(info, path))
                 self.drivers[info.name] = driver
                 await self._tell()
                 self._known[path] = inode, info.name
@@ -122,7 +127,7 @@ class Plugins:
         """Register a driver for devices. Raises AioRpcError."""
         status = registration.RegistrationStatus(plugin_registered=DEVICE_API in info.supported_versions)
         if status.plugin_registered:
-            self.device_drivers[info.name] = info.endpoint or str(path)
+            self.device_drivers[info.name] = self._endpoint(info, path)
             log.info("device driver registered", extra={"driver": info.name})
         else:
             status.error = f"this kubelet needs a driver with {DEVICE_API}"

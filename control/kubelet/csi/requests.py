@@ -58,7 +58,7 @@ def wanted_volumes(pod: core.Pod, claimed: Mapping[str, core.PersistentVolume | 
         if source.HasField("csi"):
             volumes.append(_inline(pod, volume.name, source.csi))
         claim = source.persistentVolumeClaim
-        persistent = claimed.get(claim.claimName) if source.HasField("persistentVolumeClaim") else None
+        persistent = claimed.get(claims.name_for(pod, volume))
         if persistent is not None and persistent.spec.persistentVolumeSource.HasField("csi"):
             volumes.append(_persistent(volume.name, persistent, claim.readOnly))
     return volumes

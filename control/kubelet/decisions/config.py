@@ -2,9 +2,11 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 
 from control.kubelet.decisions import hugepages, qos
 from control.kubelet.decisions.env import ConfigError, expand
+from control.kubelet.decisions.hostpaths import STANDARD_ROOT
 from control.kubelet.decisions.plan import grace_of, spec_hash
 from control.kubelet.decisions.state import (
     BACKOFF,
@@ -325,15 +327,33 @@ def _mounts(pod: core.Pod, spec: core.Container, inputs: Inputs) -> Iterable[cri
             part = subpath_of(mount, inputs.environment)
             yield cri.Mount(container_path=target, image=image, image_sub_path=part, readonly=True)
             continue
-        yield cri.Mount(
+        result = cri.Mount(
             container_path=target,
             host_path=inputs.subpaths.get(index) or volume_path(mount, inputs.volumes),
             readonly=mount.readOnly or mount.name in readonly,
             recursive_read_only=_is_recursive(mount, inputs.can_protect_submounts),
             propagation=PROPAGATION.get(mount.mountPropagation, cri.PROPAGATION_PRIVATE),
         )
+        yield result
+        if _needs_real_path(pod, spec, mount, result.host_path):
+            twin = cri.Mount()
+            twin.CopyFrom(result)
+            twin.container_path = result.host_path
+            yield twin
     taken = {mount.mountPath for mount in spec.volumeMounts}
     yield from (mount for mount in inputs.mounts if mount.container_path not in taken)
+
+
+def _needs_real_path(pod: core.Pod, spec: core.Container, mount: core.VolumeMount, real: str) -> bool:
+    """Whether a relocated part of /var/lib/kubelet is also mounted at its ``real`` path.
+
+    A driver mounts it at the same path as on the host, because the kubelet's requests contain host paths.
+    """
+    target = Path(mount.mountPath)
+    if not target.is_relative_to(STANDARD_ROOT) or mount.subPath or mount.subPathExpr:
+        return False
+    sources = (volume.volumeSource.hostPath.path for volume in pod.spec.volumes if volume.name == mount.name)
+    return target in map(Path, sources) and all(Path(other.mountPath) != Path(real) for other in spec.volumeMounts)
 
 
 def wants_recursion(mount: core.VolumeMount) -> bool:

@@ -8,6 +8,7 @@ import shutil
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+from control.api import claims
 from control.kubelet.decisions.env import ConfigError
 from control.kubelet.storage.mounts import mount_points_in
 from knarr import programs
@@ -21,7 +22,7 @@ def wanted_mounts(pod: core.Pod, claimed: Claimed) -> Iterator[tuple[str, str, l
     """(volume name, ``SERVER:PATH``, mount options) of each NFS volume of the pod and of its claims. Pure."""
     for volume in pod.spec.volumes:
         source = volume.volumeSource
-        persistent = claimed.get(source.persistentVolumeClaim.claimName)
+        persistent = claimed.get(claims.name_for(pod, volume))
         if source.HasField("nfs"):
             share, options = source.nfs, []
         elif persistent is not None and persistent.spec.persistentVolumeSource.HasField("nfs"):

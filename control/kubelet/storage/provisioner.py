@@ -12,6 +12,7 @@ from pathlib import Path
 from control.api import claims, meta
 from control.client import Client, Informer, WorkQueue, errors
 from control.client.events import EventRecorder, reference_to
+from control.kubelet.storage.cloning import clone_directory
 from control.kubelet.storage.volumes import remove_tree
 from knarr.files import make_directory, sync_directory
 from protos.k8s import core_v1_pb2 as core
@@ -64,7 +65,7 @@ class Provisioner:
         try:
             await (self._make(name) if verb == "make" else self._remove(name))
             self.queue.forget(key)
-        except (errors.ApiError, OSError) as err:
+        except (errors.ApiError, OSError, claims.DataSourceError) as err:
             log.warning("cannot provision or remove volume", extra={"what": key, "cause": str(err)})
             self.queue.add_rate_limited(key)
         finally:
@@ -81,12 +82,26 @@ class Provisioner:
         if storage_class.provisioner != claims.NODE_DISK:
             return
         volume = volume_for(claim, storage_class, self.node, self.root)
-        await asyncio.to_thread(_create_directory, Path(volume.spec.persistentVolumeSource.local.path))
+        path = Path(volume.spec.persistentVolumeSource.local.path)
+        if claims.has_data_source(claim):
+            await self._clone(claim, path)
+        else:
+            await asyncio.to_thread(_create_directory, path)
         try:
             await self.client.create(volume)
         except errors.AlreadyExists:
             return
         self.recorder.normal(claim, "ProvisioningSucceeded", f"Successfully provisioned volume {volume.metadata.name}")
+
+    async def _clone(self, claim: core.PersistentVolumeClaim, path: Path) -> None:
+        """Copy the claim's data source to ``path``. Raises DataSourceError and OSError, after recording an event."""
+        namespace = claim.metadata.namespace
+        try:
+            source = claims.clone_source(claim, lambda name: self.claims.get(f"{namespace}/{name}"), self.volumes.get)
+            await asyncio.to_thread(clone_directory, self.root / source.metadata.name, path)
+        except (claims.DataSourceError, OSError) as err:
+            self.recorder.warning(claim, "ProvisioningFailed", f"cannot clone on node {self.node}: {err}")
+            raise
 
     async def _remove(self, name: str) -> None:
         volume = self.volumes.get(name)

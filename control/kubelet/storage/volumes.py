@@ -16,12 +16,13 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from control.api import quantity
+from control.api import claims, quantity
 from control.kubelet.allocation.userns import shift_of
 from control.kubelet.csi.ownership import group_of
 from control.kubelet.decisions import hugepages, qos
 from control.kubelet.decisions.config import full_name_of
 from control.kubelet.decisions.env import ConfigError, Sources, field_value, resource_value
+from control.kubelet.decisions.hostpaths import relocate
 from control.kubelet.storage import exclusive
 from control.kubelet.storage.mounts import mount_hugepages, mount_points_in, mount_tmpfs, unmount
 from control.kubelet.storage.subpaths import bind_subpath, release_subpaths
@@ -31,8 +32,6 @@ from protos.k8s import core_v1_pb2 as core
 log = logging.getLogger(__name__)
 
 DEFAULT_MODE = 0o644
-USUAL_DEVICE_PLUGINS = Path("/var/lib/kubelet/device-plugins")
-"""The manifests of device plugins mount this directory to reach the kubelet. They get this kubelet's in its place."""
 NODE_HOSTS = Path("/etc/hosts")
 SUBPATHS = "volume-subpaths"
 """Subdirectory of a pod's directory with the bind mounts of ``Volumes.subpath``."""
@@ -206,12 +205,11 @@ class Volumes:
         source = volume.volumeSource
         if volume.name in sources.mounted:
             return Path(sources.mounted[volume.name])
-        if source.HasField("hostPath") and Path(source.hostPath.path) == USUAL_DEVICE_PLUGINS:
-            return self.root.parent / USUAL_DEVICE_PLUGINS.name
         if source.HasField("hostPath"):
-            return _host_path(source.hostPath, volume.name)
-        if source.HasField("persistentVolumeClaim"):
-            return _claimed(source.persistentVolumeClaim.claimName, sources)
+            path = relocate(source.hostPath.path, self.root.parent)
+            return _host_path(core.HostPathVolumeSource(path=str(path), type=source.hostPath.type), volume.name)
+        if claim := claims.name_for(pod, volume):
+            return _claimed(claim, sources)
         path = self.pod_dir(pod.metadata.uid) / "volumes" / volume.name
         files = files_of(pod, volume, sources)
         shift = shift_of(self.pod_dir(pod.metadata.uid))

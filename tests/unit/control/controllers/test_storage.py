@@ -14,6 +14,7 @@ from control.client import Client, errors
 from control.client.events import EventRecorder
 from control.controllers.claims import ClaimController, plan
 from control.controllers.controller import Environment
+from control.controllers.ephemeral import EphemeralVolumeController
 from control.controllers.volumes import VolumeController
 from control.kubelet.storage.provisioner import Provisioner
 from control.scheduler.scheduler import Scheduler
@@ -123,7 +124,7 @@ async def cluster(client: Client, tmp_path: Path) -> AsyncIterator[Path]:
         await client.create(node)
         await client.update_status(node)
     env = Environment(client)
-    every = [env, Scheduler(client), ClaimController(env), VolumeController(env)]
+    every = [env, Scheduler(client), ClaimController(env), VolumeController(env), EphemeralVolumeController(env)]
     every.append(Provisioner(client, EventRecorder(client, "kubelet"), "n1", tmp_path / "claims"))
     tasks = [asyncio.create_task(one.run()) for one in every]
     yield tmp_path / "claims"
@@ -197,3 +198,77 @@ async def test_a_volume_made_by_hand_is_kept_when_its_claim_goes(client: Client,
         return True
 
     await until(gone)
+
+
+async def scheduled(client: Client, name: str) -> str:
+    return (await client.get(core.Pod, name, "default")).spec.nodeName
+
+
+async def has_warning(client: Client, text: str) -> bool:
+    events = (await client.list(core.Event, "default")).items
+    return any(event.type == "Warning" and text in event.message for event in events)
+
+
+async def test_a_clone_has_the_files_of_its_source(client: Client, cluster: Path, until: Until) -> None:
+    await client.create(claim(uid=""))
+    await client.create(pod_with("data"))
+    await until(lambda: scheduled(client, "web"))
+    source = cluster / (await client.get(core.PersistentVolumeClaim, "data", "default")).spec.volumeName
+    (source / "db").mkdir(0o750)
+    (source / "db/rows").write_text("1 2 3")
+    (source / "db/same").hardlink_to(source / "db/rows")
+    (source / "outside").symlink_to(cluster)
+
+    origin = {"kind": "PersistentVolumeClaim", "name": "data"}
+    await client.create(volume("empty", storageClassName="standard"))
+    await client.create(claim("small", "1Mi", uid="", dataSource=origin))
+    await client.create(claim("copy", uid="", dataSource=origin))
+    reader = pod_with("copy")
+    reader.metadata.name = "reader"
+    await client.create(reader)
+    await until(lambda: scheduled(client, "reader"))
+    copy = cluster / (await client.get(core.PersistentVolumeClaim, "copy", "default")).spec.volumeName
+    assert copy != source and (copy / "db/rows").read_text() == "1 2 3" and (copy / "outside").readlink() == cluster
+    assert (copy / "db/same").samefile(copy / "db/rows") and not (copy / "db/rows").samefile(source / "db/rows")
+    assert [path.stat().st_mode & 0o777 for path in (copy, copy / "db")] == [0o777, 0o750]
+    await until(lambda: has_warning(client, "request at least 1Gi"))
+
+
+async def test_other_data_sources_leave_a_claim_pending(client: Client, cluster: Path, until: Until) -> None:
+    sources = {
+        "snapshot": {"dataSource": {"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot"}},
+        "backup": {"dataSource": {"apiGroup": "example.com", "kind": "Backup"}},
+        "remote": {"dataSourceRef": {"kind": "PersistentVolumeClaim", "namespace": "other"}},
+        "absent": {"dataSourceRef": {"kind": "PersistentVolumeClaim"}},
+    }
+    for name, spec in sources.items():
+        named = {field: {**source, "name": f"{name}-source"} for field, source in spec.items()}
+        await client.create(claim(name, uid="", **named))
+        await until(lambda name=name: has_warning(client, f'"{name}-source"'))
+    await client.create(pod_with("backup"))
+    await until(lambda: has_warning(client, 'persistentvolumeclaim "backup": data source Backup'))
+    assert not (await client.list(core.PersistentVolume)).items
+
+    await client.delete(core.PersistentVolumeClaim, "backup", "default")  # a pod without a node does not protect it
+
+    async def is_deleted() -> bool:
+        return len((await client.list(core.PersistentVolumeClaim, "default")).items) == len(sources) - 1
+
+    await until(is_deleted)
+
+
+async def test_an_ephemeral_volume_gets_a_claim_that_its_pod_owns(client: Client, cluster: Path, until: Until) -> None:
+    await client.create(claim("web-scratch", uid=""))
+    pod = pod_with()
+    template = pod.spec.volumes.add(name="scratch").volumeSource.ephemeral.volumeClaimTemplate
+    template.spec.CopyFrom(claim().spec)
+    template.metadata.labels["use"] = "scratch"
+    pod = await client.create(pod)
+    await until(lambda: has_warning(client, "pod is not owner"))
+    assert not await scheduled(client, "web")
+
+    await client.delete(core.PersistentVolumeClaim, "web-scratch", "default")
+    await until(lambda: scheduled(client, "web"))
+    created = await client.get(core.PersistentVolumeClaim, "web-scratch", "default")
+    assert created.metadata.ownerReferences[0].uid == pod.metadata.uid and created.metadata.labels["use"] == "scratch"
+    assert (cluster / created.spec.volumeName).is_dir()

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from control.kubelet.cri import cgroups
 from control.kubelet.csi.ownership import is_ours
 from control.kubelet.csi.requests import Wanted
+from control.kubelet.decisions.config import Inputs, _mounts
 from control.kubelet.decisions.env import ConfigError, Sources
 from control.kubelet.logs.logformat import Assembler, Query, stamp_ns
 from control.kubelet.logs.logs import last_output, read_log
@@ -288,3 +289,17 @@ async def test_follow_through_rotation_until_the_container_ends(tmp_path: Path) 
         assert await heard.get() + await heard.get() == b"second\nthird\n"
         running = False
         await reader
+
+
+def test_host_paths_below_the_standard_directory_lead_to_the_kubelets(tmp_path: Path) -> None:
+    driver = core.Pod(metadata={"name": "driver", "uid": "u1"})
+    container = driver.spec.containers.add()
+    for name, target in (("pods", "/var/lib/kubelet/pods"), ("plugins", "/csi")):
+        source = driver.spec.volumes.add(name=name).volumeSource.hostPath
+        source.path, source.type = f"/var/lib/kubelet/{name}/", "Directory"
+        container.volumeMounts.add(name=name, mountPath=target)
+        (tmp_path / name).mkdir()
+    paths = Volumes(tmp_path / "pods").mount(driver, Sources({}, {}))
+    mounts = {mount.container_path: mount.host_path for mount in _mounts(driver, container, Inputs({}, paths, "i"))}
+    pods = str(tmp_path / "pods")
+    assert mounts == {"/var/lib/kubelet/pods": pods, pods: pods, "/csi": str(tmp_path / "plugins")}

@@ -1,0 +1,13 @@
+"""Manifests of drivers and plugins expect the kubelet's directory at ``/var/lib/kubelet``. Pure."""
+
+from pathlib import Path
+
+STANDARD_ROOT = Path("/var/lib/kubelet")
+
+
+def relocate(path: str, root: Path) -> Path:
+    """``path`` on a node whose kubelet has the directory ``root`` in place of the standard one."""
+    original = Path(path)
+    if original.is_relative_to(STANDARD_ROOT) and not original.is_relative_to(root):
+        return root / original.relative_to(STANDARD_ROOT)
+    return original
