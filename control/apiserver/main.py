@@ -20,6 +20,7 @@ from control.api import errors, quantity
 from control.apiserver.auth.authorization import authorize_path
 from control.apiserver.auth.issuer import read_issuer
 from control.apiserver.auth.revoked import admitted
+from control.apiserver.jobs.aggregatedroles import run_role_aggregation
 from control.apiserver.jobs.bootstrap import bootstrap
 from control.apiserver.jobs.definitions import run_definition_lifecycle
 from control.apiserver.jobs.exporting import run_export
@@ -30,6 +31,7 @@ from control.apiserver.jobs.policystatus import run_policy_status
 from control.apiserver.jobs.presence import Presence
 from control.apiserver.jobs.quotas import run_quota_counting
 from control.apiserver.jobs.ranges import run_ranges
+from control.apiserver.jobs.tokensecrets import run_token_secrets
 from control.apiserver.nodes.relay import NodeRelay
 from control.apiserver.nodes.usage import Usage
 from control.apiserver.objects.addresses import Allocator
@@ -376,6 +378,7 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
             tasks.create_task(run_namespace_lifecycle(registry), name="namespaces"),
             tasks.create_task(run_definition_lifecycle(registry), name="definitions"),
             tasks.create_task(run_policy_status(registry), name="policies"),
+            tasks.create_task(run_role_aggregation(registry), name="aggregated roles"),
             tasks.create_task(run_quota_counting(registry), name="quotas"),
             tasks.create_task(storage.journal.run(), name="journal"),
             tasks.create_task(run_compaction(etcd, journal=storage.journal, kept=options.kept), name="compaction"),
@@ -386,6 +389,7 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
         if signer and options.tls:
             ca = Reloading(options.tls, options.tls.ca.read_text)
             background.append(tasks.create_task(run_givens(registry, ca.current), name="givens"))
+            background.append(tasks.create_task(run_token_secrets(registry, ca.current), name="token secrets"))
         background.append(tasks.create_task(run_ranges(registry), name="ranges"))
         if options.collector:
             background.append(tasks.create_task(run_export(registry, options.collector), name="traces"))

@@ -121,7 +121,8 @@ def _act(bound: Bound, request: Request, verdict: Verdict) -> None:
         if "Warn" in actions:
             add(f"Validation failed for {names}: {message}")
         if "Deny" in actions:
-            error = errors.forbidden(request.kind, request.name, f"{names} denied request: {message}")
+            denial = f"{names} denied request: {message}"  # kubectl prints only the causes of an Invalid status
+            error = errors.forbidden(request.kind, request.name, denial, [errors.Cause("", denial)])
             error.code, error.reason = CODES.get(reason, 422), reason or "Invalid"
             raise error
 

@@ -76,6 +76,23 @@ async def create_token(registry: Registry, namespace: str, name: str, asked: Tok
     return answer
 
 
+def token_for_secret(registry: Registry, account: core.ServiceAccount, secret: core.Secret) -> str:
+    """A long-lived token, which is valid while ``secret`` holds it. The API server must have a signing key."""
+    assert registry.signer is not None
+    bound = {"namespace": account.metadata.namespace, "serviceaccount": _reference(account)}
+    now = int(time.time())
+    claims = {
+        "aud": [ISSUER],
+        "exp": now + LIFE_S_MAX,
+        "iat": now,
+        "iss": ISSUER,
+        "jti": str(uuid.uuid4()),
+        "kubernetes.io": {**bound, "secret": _reference(secret)},
+        "sub": ACCOUNT.format(account.metadata),
+    }
+    return jwt.encode(claims, registry.signer)
+
+
 def _check_node(
     registry: Registry, user: User, account: core.ServiceAccount, pod: core.Pod | None, asked: TokenRequest
 ) -> None:
@@ -151,7 +168,24 @@ async def _claims(registry: Registry, token: str, audiences: Collection[str]) ->
     for kind, word in ((ACCOUNTS, "serviceaccount"), (PODS, "pod")):
         if word in bound and not await _exists(registry, kind, bound["namespace"], **bound[word]):
             raise errors.Unauthorized("Unauthorized")
+    if "secret" in bound and not await _secret_holds(registry, bound["namespace"], token, **bound["secret"]):
+        raise errors.Unauthorized("Unauthorized")
     return claims
+
+
+async def _secret_holds(registry: Registry, namespace: str, token: str, name: str, uid: str) -> bool:
+    """Whether the Secret still holds the token. Read the store if the cache does not show that yet."""
+
+    def holds(secret: core.Secret | None) -> bool:
+        if secret is None or secret.metadata.uid != uid or meta.is_deleting(secret):
+            return False
+        return hmac.compare_digest(secret.data.get("token", b""), token.encode())
+
+    try:
+        cached = registry.feed.cache(SECRETS).get(key_of(SECRETS, namespace, name))
+        return holds(cached) or holds(await registry.get(SECRETS, namespace, name))
+    except errors.NotFound:
+        return False
 
 
 def _user(claims: dict[str, Any]) -> User:

@@ -163,6 +163,8 @@ class Registry(Writer):
     async def _patch_scale(
         self, kind: Kind, namespace: str, name: str, patch_type: str, body: JSON, user: User, dry_run: bool
     ) -> Scale:
+        if patch_type == "strategic" and isinstance(body, dict):  # some clients name the kind of the parent
+            body = {key: value for key, value in body.items() if key not in ("apiVersion", "kind")}
         for _ in range(WRITE_TRIES):
             before = await self.get_scale(kind, namespace, name)
             wanted = await compute(patching.apply_patch, _SCALE, before, patch_type, body)

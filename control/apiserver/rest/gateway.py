@@ -286,7 +286,9 @@ class Gateway:
 
     def _route(self, request: web.Request, target: Target) -> tuple[str, Callable[..., Awaitable[Any]]]:
         """(verb, handler) of a request. Raises MethodNotAllowed, NotFound for an unknown subresource."""
-        watching = request.method == "GET" and flag(request.query, "watch")
+        if target.is_watch and request.method != "GET":
+            raise _no_method()
+        watching = request.method == "GET" and (target.is_watch or flag(request.query, "watch"))
         if watching and not target.subresource:
             return "watch", self._watch
         level = target.subresource if target.subresource else "object" if target.name else "collection"

@@ -1,10 +1,11 @@
 """Parse URL paths. Pure.
 
 ``/api/v1/...`` is the core group, ``/apis/GROUP/VERSION/...`` the others; then ``[namespaces/NS/]PLURAL[/NAME[/SUB]]``.
-Only the subresource ``proxy`` has a path of its own behind it.
+Only the subresource ``proxy`` has a path of its own behind it. ``watch/`` after the version is the deprecated form of
+``?watch=true``.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from control.api.kind import Kind
 from control.api.kinds import Kinds, by_name
@@ -21,6 +22,7 @@ class Target:
     namespace: str = ""
     name: str = ""
     subresource: str = ""
+    is_watch: bool = False
 
 
 def parse(kinds: Kinds, path: str) -> Target | None:
@@ -34,6 +36,9 @@ def parse(kinds: Kinds, path: str) -> Target | None:
 
 
 def _below(kinds: Kinds, group: str, version: str, rest: list[str]) -> Target | None:
+    if rest[0] == "watch" and len(rest) > 1 and rest[1] != "watch":
+        target = _below(kinds, group, version, rest[1:])
+        return replace(target, is_watch=True) if target is not None and not target.subresource else None
     if rest[0] == "namespaces" and len(rest) > 2 and not _is_of_namespace(group, rest):
         return _resource(kinds, group, version, rest[2:], rest[1])
     return _resource(kinds, group, version, rest, "")

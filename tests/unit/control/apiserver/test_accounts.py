@@ -5,7 +5,7 @@ import base64
 import json
 import ssl
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any
 from urllib.parse import urlsplit
@@ -257,3 +257,60 @@ async def test_the_service_kubernetes_leads_to_the_http_api_while_there_is_one(s
     async with apiserver(Options((store.url,), "127.0.0.1:1")) as registry:
         assert not (await registry.get(by_name("endpoints"), "default", "kubernetes")).subsets
         assert not (await registry.get(by_name("endpointslices"), "default", "kubernetes")).endpoints
+
+
+async def wait_for(client: Client, cls: Any, name: str, condition: Callable[[Any], Any], namespace: str = "") -> Any:
+    """The object, or None if it does not exist, once it meets the condition."""
+    async with asyncio.timeout(60):
+        while True:
+            objects = (await client.list(cls, namespace, field_selector=f"metadata.name={name}")).items
+            if condition(obj := next(iter(objects), None)):
+                return obj
+            await asyncio.sleep(0.02)
+
+
+async def test_a_token_secret_is_populated_and_revoked(admin: Client) -> None:
+    async def user_of(secret: core.Secret) -> str:
+        await admin.list(core.Secret)  # the cache is up to date
+        review = await admin.create(TokenReview(spec={"token": secret.data["token"].decode()}))
+        return review.status.user.username
+
+    async def populated() -> Any:
+        return await wait_for(admin, core.Secret, "login", lambda secret: "token" in secret.data, "default")
+
+    await admin.create(core.ServiceAccount(metadata={"name": "robot", "namespace": "default"}))
+    metadata = {"name": "login", "namespace": "default", "annotations": {"kubernetes.io/service-account.name": "robot"}}
+    manifest = core.Secret(metadata=metadata, type="kubernetes.io/service-account-token")
+    await admin.create(manifest)
+    first = await populated()
+    assert first.data["namespace"] == b"default" and b"BEGIN CERTIFICATE" in first.data["ca.crt"]
+    assert await user_of(first) == "system:serviceaccount:default:robot"
+
+    await admin.patch(core.Secret, "login", {"data": {"token": None}}, "default")
+    second = await populated()
+    assert await user_of(second) and not await user_of(first)
+    await admin.delete(core.Secret, "login", "default")
+    assert not await user_of(second)
+
+    await admin.create(manifest)
+    await populated()
+    await admin.delete(core.ServiceAccount, "robot", "default")
+    await wait_for(admin, core.Secret, "login", lambda secret: secret is None, "default")
+
+
+async def test_aggregated_roles_show_the_rules_that_they_select(admin: Client) -> None:
+    provisioner = await admin.get(rbac.ClusterRole, "system:persistent-volume-provisioner")
+    assert any("create" in rule.verbs and "persistentvolumes" in rule.resources for rule in provisioner.rules)
+
+    view = await admin.get(rbac.ClusterRole, "view")
+    labels = {"rbac.authorization.k8s.io/aggregate-to-view": "true"}
+    rule = rbac.PolicyRule(verbs=["get"], apiGroups=["example.com"], resources=["widgets"])
+    selecting = {"clusterRoleSelectors": [{"matchLabels": labels}]}
+    await admin.create(rbac.ClusterRole(metadata={"name": "monitoring"}, aggregationRule=selecting))
+    await admin.create(rbac.ClusterRole(metadata={"name": "widgets", "labels": labels}, rules=[rule, view.rules[0]]))
+    await wait_for(admin, rbac.ClusterRole, "monitoring", lambda role: [*role.rules] == [rule, view.rules[0]])
+    await wait_for(admin, rbac.ClusterRole, "view", lambda role: [*role.rules] == [*view.rules, rule])
+
+    await admin.delete(rbac.ClusterRole, "widgets")
+    await wait_for(admin, rbac.ClusterRole, "monitoring", lambda role: not role.rules)
+    await wait_for(admin, rbac.ClusterRole, "view", lambda role: role.rules == view.rules)

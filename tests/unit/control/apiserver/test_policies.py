@@ -57,6 +57,7 @@ async def test_a_policy_refuses_once_it_is_bound(client: Client) -> None:
         await client.create(deployment("late", 9))
     why = "ValidatingAdmissionPolicy 'small' with binding 'b' denied request: no more than 5, not 9"
     assert caught.value.message == f'deployments.apps "late" is forbidden: {why}'
+    assert [cause.message for cause in caught.value.details.causes] == [why]
     await client.create(deployment("late", 5))
     await client.create(deployment("free", 9))
 

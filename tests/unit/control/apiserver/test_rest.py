@@ -589,3 +589,17 @@ async def test_only_the_http_api_leaves_the_pods_of_a_job_by_default(
         await client.delete(Job, "client", "default")
     left = (await call(http, "GET", jobs))[1]["items"]
     assert [(each["metadata"]["name"], each["metadata"]["finalizers"]) for each in left] == [("old", ["orphan"])]
+
+
+async def test_watch_paths_and_scale_patches_of_older_clients(deployed: aiohttp.ClientSession) -> None:
+    for path in ("deployments", "namespaces/default/deployments", "namespaces/default/deployments/web"):
+        async with deployed.get(f"/apis/apps/v1/watch/{path}") as response:
+            event = json.loads(await response.content.readline())
+        assert (event["type"], event["object"]["metadata"]["name"]) == ("ADDED", "web")
+    assert (await call(deployed, "DELETE", "/apis/apps/v1/watch/namespaces/default/deployments/web"))[0] == 405
+    assert (await call(deployed, "GET", "/apis/apps/v1/watch/namespaces/default/deployments/web/scale"))[0] == 404
+
+    patch = {"apiVersion": "apps/v1", "kind": "Deployment", "spec": {"replicas": 3}}
+    strategic = "application/strategic-merge-patch+json"
+    status, scale = await call(deployed, "PATCH", f"{DEPLOYMENTS}/web/scale", patch, Content_Type=strategic)
+    assert (status, scale["kind"], scale["spec"]) == (200, "Scale", {"replicas": 3})
