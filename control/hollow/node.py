@@ -95,6 +95,9 @@ class HollowReporter(NodeReporter):
         self.node = None
         self.poke()
 
+    async def _list_images(self) -> None:
+        """A hollow node has no images."""
+
     async def _read(self) -> core.Node:
         """The node as the process knows it."""
         return self._known.get(self.identity.name) or await super()._read()

@@ -7,7 +7,7 @@ changed or every 5 minutes.
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
@@ -35,6 +35,8 @@ RUNTIME_GRACE_S = 30.0
 
 Pods keep running while the runtime restarts, and services must keep sending them traffic."""
 PODS_MAX = 110
+IMAGES_MAX, IMAGE_NAMES_MAX = 50, 5
+"""The status lists the largest images, each with a few of its names."""
 PRESSURES = {
     MEMORY: ("KubeletHas{}Memory", "{} memory available", "Insufficient", "Sufficient"),
     DISK: ("KubeletHas{}DiskPressure", "{}disk pressure", "", "No"),
@@ -80,6 +82,8 @@ def node_labels(identity: Identity, machine: Machine) -> dict[str, str]:
         "kubernetes.io/hostname": identity.name,
         "kubernetes.io/os": "linux",
         "kubernetes.io/arch": machine.architecture,
+        "beta.kubernetes.io/os": "linux",
+        "beta.kubernetes.io/arch": machine.architecture,
         **({ROOTLESS: "true"} if RIGHTS.is_confined else {}),
         **dict(identity.labels),
     }
@@ -126,6 +130,15 @@ def node_status(
         _stamp(condition, old, now)
         status.conditions.append(condition)
     return status
+
+
+def image_statuses(images: Iterable[cri.Image]) -> list[core.ContainerImage]:
+    """The runtime's images for the status of the node, largest first."""
+    largest = sorted(images, key=lambda image: (-image.size, image.id))[:IMAGES_MAX]
+    return [
+        core.ContainerImage(names=[*image.repo_digests, *image.repo_tags][:IMAGE_NAMES_MAX], sizeBytes=image.size)
+        for image in largest
+    ]
 
 
 def offer(identity: Identity, machine: Machine) -> dict[str, str]:
@@ -221,6 +234,7 @@ class NodeReporter:
         self._reported_at = 0.0
         self._lease: Lease | None = None
         self._last_health = RuntimeHealth()
+        self._images: list[core.ContainerImage] = []
         self._runtime_cidr = self._range_problem = ""
         self._registered_at = 0.0
         self._heard_at = -RUNTIME_GRACE_S
@@ -257,6 +271,7 @@ class NodeReporter:
         """Write the status if it differs from the API's: a controller may have marked the node as unreachable."""
         self.node = await (self._read() if self.node is not None else self._register())
         await self._tell_runtime(self.node.spec.podCIDR)
+        await self._list_images()
         now, health = self.now(), await self._health()
         due = not 0 <= now - self._reported_at < STATUS_EVERY_S
         changed = self._changed_node(self.node, health, now)
@@ -268,12 +283,18 @@ class NodeReporter:
                 self.node = await self.client.update_status(self._changed_node(newest, health, now))
             self._reported_at = now
 
+    async def _list_images(self) -> None:
+        with suppress(RuntimeFailed, TimeoutError):  # the last list stays
+            async with asyncio.timeout(RETRY_S):
+                self._images = image_statuses((await self.runtime.call("ListImages", cri.ListImagesRequest())).images)
+
     async def _read(self) -> core.Node:
         return await self.client.get(core.Node, self.identity.name)
 
     def _changed_node(self, node: core.Node, health: RuntimeHealth, now: float) -> core.Node:
         changed: core.Node = meta.copy_of(node)
         status = node_status(node.status, self.identity, self.machine, self.pressures(), health, now, self.devices())
+        status.images.extend(self._images)
         changed.status.CopyFrom(status)
         return changed
 

@@ -132,7 +132,8 @@ async def _open(layout: Layout, settings: Settings, say: Callable[[str], None]) 
 async def announce(layout: Layout, settings: Settings) -> None:
     """Tell the cluster's machines all API servers, and mark this machine's node as a control plane. Raises ApiError,
     LabError."""
-    if not await publish(layout, settings) or not settings.has_node:
+    await publish(layout, settings)
+    if not settings.has_node:
         return
     async with _api(layout, settings) as client:
         await client.patch(core.Node, settings.node_name, {"metadata": {"labels": {CONTROL_PLANE: ""}}})

@@ -69,6 +69,7 @@ def test_the_node_is_ready_and_described(cluster: Any) -> None:
     [node] = cluster.get("nodes")["items"]
     text = cluster.ctl("describe", "node", node["metadata"]["name"])
     assert "Non-terminated Pods:" in text and "KubeletReady" in text
+    assert "node-role.kubernetes.io/control-plane" in node["metadata"]["labels"]
 
 
 def test_exec_gives_the_commands_exit_code_and_streams(cluster: Any, web: str) -> None:

@@ -23,10 +23,13 @@ class FakeRuntime:
         self.cidrs: list[str] = []
         self.refusal: RuntimeFailed | None = None
 
-    async def call(self, name: str, request: cri.UpdateRuntimeConfigRequest) -> None:
+    async def call(self, name: str, request: Any) -> Any:
+        if name == "ListImages":
+            return cri.ListImagesResponse(images=[{"repo_tags": [f"app:{size}"], "size": size} for size in range(60)])
         if self.refusal is not None:
             raise self.refusal
         self.cidrs.append(request.runtime_config.network_config.pod_cidr)
+        return None
 
     async def version(self) -> cri.VersionResponse:
         if not self.up:
@@ -165,3 +168,15 @@ async def test_a_lease_ends_with_its_node(tmp_path: Path) -> None:
     await reporter._renew()
     (owner,) = reporter._lease.metadata.ownerReferences
     assert (owner.apiVersion, owner.kind, owner.name, owner.uid) == ("v1", "Node", "n", "u")
+
+
+async def test_a_node_has_the_beta_labels_and_lists_its_largest_images(tmp_path: Path) -> None:
+    api: Any = OneNode()
+    reporter: Any = NodeReporter(api, FakeRuntime(), Identity("n", "192.0.2.1"), read_machine(tmp_path))  # type: ignore[arg-type]
+    await reporter._report()
+    labels, images = api.node.metadata.labels, api.node.status.images
+    assert (labels["beta.kubernetes.io/os"], labels["beta.kubernetes.io/arch"]) == (
+        "linux",
+        labels["kubernetes.io/arch"],
+    )
+    assert (len(images), images[0].names, images[0].sizeBytes) == (50, ["app:59"], 59)
