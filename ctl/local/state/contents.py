@@ -35,6 +35,13 @@ def is_ours(path: Path) -> bool:
     return name in NAMES or is_temporary or bool(_ENGINE_FILE.fullmatch(name))
 
 
+def _may_be_prepared(layout: Layout, path: Path) -> bool:
+    """Whether users put this entry into a new state directory for knarr, such as an image store from a CI cache."""
+    if path.name == "cri":
+        return (path / "images" / "catalog.json").is_file() and [*path.iterdir()] == [path / "images"]
+    return path == layout.registries or path.name == "demo"
+
+
 def check_unused(layout: Layout) -> None:
     """Raise LabError if knarr has never used the state directory, and would overwrite or later delete something in it.
 
@@ -45,7 +52,7 @@ def check_unused(layout: Layout) -> None:
     entries = sorted(filter(is_ours, layout.state_dir.iterdir()))
     if any(path.name.endswith("lock") and path.is_file() and not path.stat().st_size for path in entries):
         return  # every command and every engine creates its lock first
-    if taken := [path.name for path in entries if path != layout.registries and path.name != "demo"]:
+    if taken := [path.name for path in entries if not _may_be_prepared(layout, path)]:
         raise LabError(
             f"{layout.state_dir} is not a state directory of knarr, and it contains {', '.join(taken)}, which knarr "
             "would overwrite: choose an empty directory with --state-dir or KNARR_STATE_DIR"

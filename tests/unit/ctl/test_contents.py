@@ -78,3 +78,12 @@ def test_removing_a_lab_keeps_other_files(tmp_path):
     (tmp_path / "lab.json").write_text('{"network": "198.18.0.0/24"}')
     Lab(tmp_path).remove()
     assert files_in(tmp_path) == ["notes"]
+
+
+def test_a_new_state_directory_may_have_a_copy_of_an_image_store(tmp_path):
+    (tmp_path / "cri/images").mkdir(parents=True)
+    (tmp_path / "cri/images/catalog.json").write_text("{}")
+    contents.check_unused(Layout(tmp_path))
+    (tmp_path / "cri/notes.txt").write_text("mine")
+    with pytest.raises(LabError, match="contains cri"):
+        contents.check_unused(Layout(tmp_path))
