@@ -23,6 +23,8 @@ HUB_KEY = "https://index.docker.io/v1/"
 """The key of Docker Hub in these files."""
 _HUB = "docker.io"
 _HUB_HOSTS = (_HUB, "index.docker.io", "registry-1.docker.io")
+_HUB_SESSION_KEYS = (f"{HUB_KEY}access-token", f"{HUB_KEY}refresh-token")
+"""Entries that Docker's web login stores beside the login. The registry does not accept them as passwords."""
 _TOKEN_USER = "<token>"
 
 
@@ -143,7 +145,7 @@ def _entries(table: dict[str, Any], repository: str) -> Iterator[str]:
     """The keys that match a repository, the most specific first. Then the keys for other parts of its host, which
     docker uses, too."""
     host = repository.partition("/")[0]
-    places = {key: place_of(key) for key in table}
+    places = {key: place_of(key) for key in table if key not in _HUB_SESSION_KEYS}
     for key in sorted(places, key=lambda key: -len(places[key])):
         if f"{repository}/".startswith(f"{places[key]}/"):
             yield key

@@ -50,6 +50,8 @@ def test_entries(config: Any, name: str, login: Login | None) -> None:
     auths = {
         "localhost:5000": auth("bob:p:w"),
         "https://registry.example/v2/": auth("old:url"),
+        "https://index.docker.io/v1/refresh-token": auth("hub:refresh"),
+        "https://index.docker.io/v1/access-token": auth("hub:access"),
         "https://index.docker.io/v1/": auth("hub:x"),
         "token.example": {"identitytoken": "tok"},
         "quay.io": auth("all:x"),
