@@ -292,9 +292,13 @@ class Lifecycle:
         """Signal the first process. After SIGKILL the container has ended on return."""
         if not (container.is_running or container.is_restarting):
             raise Conflict(f"cannot kill container: {container.name}: container {container.id} is not running")
-        if number in (signal.SIGKILL, _stop_signal(container)):
-            await self._keep_stopped(container)
-        await to_its_end(self._kill(container) if number == signal.SIGKILL else self._signal(container, number))
+
+        async def recorded_and_signaled() -> None:
+            if number in (signal.SIGKILL, _stop_signal(container)):
+                await self._keep_stopped(container)
+            await (self._kill(container) if number == signal.SIGKILL else self._signal(container, number))
+
+        await to_its_end(recorded_and_signaled())
 
     async def _kill(self, container: Container) -> None:
         """End all processes, and wait for what follows the end."""
