@@ -86,6 +86,28 @@ NOTES = (
         "give programs that verify tokens offline a projected token with its own audience and expirationSeconds",
     ),
     Note(
+        "apply merges as kubectl does",
+        _has_cluster,
+        "apply your NetworkPolicies again, because 'ctl apply' may have dropped empty selectors from them",
+    ),
+    Note(
+        "Ingress restrictions are enforced",
+        _has_cluster,
+        "an Ingress with an access restriction that knarr cannot enforce returns 503: 'ctl describe ingress' names the "
+        "annotation to remove",
+    ),
+    Note(
+        "Aggregated roles are overwritten",
+        _has_cluster,
+        "a ClusterRole with an aggregationRule loses the rules that you wrote into it: put them into a role that it "
+        "selects",
+    ),
+    Note(
+        "The first node is labeled control-plane",
+        _has_cluster,
+        "pods whose affinity avoids node-role.kubernetes.io/control-plane need another node",
+    ),
+    Note(
         "Containers are durable after a restart",
         _has_containers,
         "restart running Docker containers: until then, fsync has no effect in them",
