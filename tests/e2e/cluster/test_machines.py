@@ -51,7 +51,7 @@ from ctl.local.state.settings import read_settings
 layout = Layout(Path(os.environ["KNARR_STATE_DIR"]))
 with alone(layout, read_settings(layout)):
     print("held", flush=True)
-    while not (layout.state_dir / "go").exists():
+    while not (layout.state_dir.parent / "go").exists():
         time.sleep(0.1)
 """
 """Is upgraded, as far as others can see, until there is a file."""
@@ -161,7 +161,7 @@ def test_one_machine_is_upgraded_at_a_time(machines: list[Machine]) -> None:
     with b.start(sys.executable, "-c", HOLD) as other:
         assert other.stdout is not None and other.stdout.readline() == "held\n", other.communicate()
         assert "not to be upgraded now: b is, for" in a.run(*newer, check=False).stderr
-        (b.state_dir / "go").touch()
+        (b.state_dir.parent / "go").touch()
     assert "NotFound" in a.refused("get", "lease", "knarr-upgrade", "-n", "kube-system")
 
 

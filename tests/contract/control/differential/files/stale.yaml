@@ -1,1 +1,2 @@
+---
 {apiVersion: v1, kind: ConfigMap, metadata: {name: a, resourceVersion: "1"}, data: {key: stale}}

@@ -1,1 +1,2 @@
+---
 {apiVersion: v1, kind: ConfigMap, metadata: {name: a, colour: red}, data: {key: typo}, dta: {}}

@@ -255,6 +255,7 @@ CALLS: dict[str, dict[str, Any]] = {
     **{name: {"start": {"target": OF_POD}} for name in ("Exec", "Attach")},
     "Log": {"target": OF_POD},
     "PortForward": {"start": OF_POD},
+    "WorkloadImages": {},
     "CreateToken": {"namespace": "a", "request": {"type_url": "/k8s.io.api.authentication.v1.TokenRequest"}},
 }
 

@@ -1,1 +1,2 @@
+---
 {apiVersion: v1, kind: ConfigMap, metadata: {name: b}, data: {key: sub}}
