@@ -81,6 +81,18 @@ class Shell:
             self.expect(command, output, 60 if sign == "~" else 0)
 
 
+@pytest.fixture(scope="module", autouse=True)
+def without_sample_tags_afterwards(shared_node):
+    """Other modules use the same node, and expect busybox to have one name."""
+    yield
+    client = shared_node.client()
+    for image in client.api.images():
+        for tag in image["RepoTags"] or ():
+            if tag.startswith("sample/"):
+                client.api.remove_image(tag, force=True)
+    client.close()
+
+
 def shell_of(node, client, base: Path, program: str, name: str) -> Shell:
     """Write a project's files and make its images. Skips the test if a program is missing."""
     ctl = [sys.executable, "-m", "ctl", f"--runtime-endpoint={node.endpoint}", f"--state-dir={node.state_dir}"]
