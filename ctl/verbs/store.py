@@ -37,6 +37,8 @@ def _run(context: Context, work: Work) -> None:
 
 def _unreachable(endpoints: list[str], err: Exception) -> str:
     reason = str(err).rpartition(": ")[2]  # gRPC's text is a chain of reasons, the last from the system
+    if reason.lower().endswith("deadline exceeded"):  # the wording depends on which side noticed first
+        reason = "Deadline Exceeded"
     return (
         f"the store does not answer at {', '.join(endpoints)} ({reason}): "
         f"'ctl status' shows what runs, 'ctl up' starts what is missing, and --endpoints names another store"
