@@ -52,6 +52,7 @@ def before_engine(tmp_path_factory):
 def host():
     with Machines(1) as (machine,):
         yield machine
+        machine.run("ctl", "down", "--purge", check=False)  # the end of the machine would leave its cgroups
 
 
 def ctl_of(release, host, *words):
