@@ -70,7 +70,7 @@ class Nodes:
             others = " ".join(other for other in self.ports if other != port)
             with (self.directory / port).open("a") as out:
                 self.processes[port] = subprocess.Popen(
-                    [sys.executable, "node.py", "--node", port, "--cluster", others],
+                    [sys.executable, "-E", "node.py", "--node", port, "--cluster", others],  # one write per line
                     cwd=self.directory,
                     stdout=out,
                     stderr=out,
@@ -84,7 +84,7 @@ class Nodes:
 
     def lines(self, port: str, word: str) -> list[str]:
         path = self.directory / port
-        all_lines = path.read_text().splitlines() if path.exists() else []
+        all_lines = path.read_text().split("\n")[:-1] if path.exists() else []  # the last may be incomplete
         return [line.removeprefix(word + " ") for line in all_lines if line.startswith(word + " ")]
 
     def acknowledged(self) -> list[str]:

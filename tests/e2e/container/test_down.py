@@ -1,5 +1,7 @@
 """Containers over ``ctl down`` and the next start, as docker's are over a restart of its daemon."""
 
+import os
+import re
 import shutil
 import subprocess
 import sys
@@ -36,9 +38,15 @@ def ctl(short_tmp: Path) -> Iterator[Ctl]:
         run("down", "--purge")
 
 
-def mounts_and_cgroups(base: Path) -> list[str]:
-    mounts = [line for line in Path("/proc/self/mounts").read_text().splitlines() if str(base) in line]
-    return mounts + [str(path) for path in Path("/sys/fs/cgroup").glob("**/knarr-*") if (path / base.name).exists()]
+def mounts_below(base: Path) -> list[str]:
+    return [line for line in Path("/proc/self/mounts").read_text().splitlines() if str(base) in line]
+
+
+def runtime_cgroups(pid: str) -> list[Path]:
+    """The runtime's parent cgroup of a container's process, in every hierarchy."""
+    names = set(re.findall(r":/(knarr-\w+)/", Path(f"/proc/{pid}/cgroup").read_text()))
+    tops = [Path("/sys/fs/cgroup"), *Path("/sys/fs/cgroup").iterdir()]
+    return [top / name for top in tops for name in names if (top / name).is_dir()]
 
 
 def test_nothing_is_lost_on_the_way_down(ctl: Ctl, short_tmp: Path, eventually: Callable[..., object]) -> None:
@@ -49,6 +57,8 @@ def test_nothing_is_lost_on_the_way_down(ctl: Ctl, short_tmp: Path, eventually: 
     ctl("container", "run", "-d", "--name", "brief", "--rm", *shell, SERVE)
     for name in ("web", "job"):
         eventually(lambda name=name: "ready" in ctl("container", "logs", name))
+    cgroups = runtime_cgroups(ctl("container", "inspect", "-f", "{{.State.Pid}}", "web").strip())
+    assert cgroups or os.geteuid() != 0
 
     debris = short_tmp / "x/containers" / ("0" * 64) / "tmpfs-0"  # as a killed engine of an earlier release left it
     debris.mkdir(parents=True)
@@ -57,7 +67,8 @@ def test_nothing_is_lost_on_the_way_down(ctl: Ctl, short_tmp: Path, eventually: 
     assert "stopped 2 containers" in ctl("down")
 
     shutil.rmtree(debris.parent)
-    assert mounts_and_cgroups(short_tmp) == []
+    assert mounts_below(short_tmp) == []
+    assert [cgroup for cgroup in cgroups if cgroup.exists()] == []
     eventually(lambda: ctl("container", "ps", "--format", "{{.Names}} {{.State}}") == "web running\n")
     assert ctl("container", "ps", "-a", "--format", "{{.Names}}").split() == ["job", "web"]
     assert ctl("container", "inspect", "-f", "{{.State.Status}} {{.State.ExitCode}}", "job") == "exited 5\n"

@@ -100,12 +100,14 @@ def test_a_killed_machine_starts_again_with_its_files(lab: Lab) -> None:
 
 @pytest.mark.root
 def test_a_paused_machine_goes_on_where_it_was(lab: Lab) -> None:
-    counter = lab.machine("c").start("sh", "-c", "while echo; do sleep 0.01; done")
+    # Not a shell loop: a shell whose child is stopped between vfork and exec is never shown as stopped itself.
+    loop = "import time\nwhile True: print(flush=True); time.sleep(0.01)"
+    counter = lab.machine("c").start(sys.executable, "-c", loop)
     assert counter.stdout is not None and counter.stdout.readline()
     lab.pause("c")
-    (shell,) = Path(f"/proc/{counter.pid}/task/{counter.pid}/children").read_text().split()
+    (child,) = Path(f"/proc/{counter.pid}/task/{counter.pid}/children").read_text().split()
     end = time.monotonic() + 10
-    while Path(f"/proc/{shell}/stat").read_text().split()[2] != "T":  # the signal may need a moment on a busy processor
+    while Path(f"/proc/{child}/stat").read_text().split()[2] != "T":  # the signal needs a moment on a busy CPU
         assert time.monotonic() < end, "it is not stopped"
     with pytest.raises(LabError, match="machine c is paused: 'ctl lab resume c' lets it go on"):
         lab.machine("c")
