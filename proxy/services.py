@@ -26,6 +26,9 @@ HEADLESS_LABEL = "service.kubernetes.io/headless"
 POLICY_ANNOTATION = "knarr.dev/balance"
 """Annotation of a Service: ``round-robin`` (the default), ``random`` or ``least-connections``."""
 
+SOURCE_RANGES_ANNOTATION = "service.beta.kubernetes.io/load-balancer-source-ranges"
+"""Annotation of a Service: the older form of ``spec.loadBalancerSourceRanges``, with commas between the CIDRs."""
+
 AFFINITY_S_DEFAULT = 10_800
 """``sessionAffinityConfig.clientIP.timeoutSeconds`` when absent, seconds (Service API)."""
 
@@ -175,7 +178,6 @@ def addresses_of(service: Service, port: ServicePort) -> list[tuple[str, int]]:
 def _listener(
     service: Service, port: ServicePort, role: str, address: str, number: int, backends: tuple[Backend, ...]
 ) -> Listener:
-    spec = service.spec
     return Listener(
         namespace=service.metadata.namespace,
         service=service.metadata.name,
@@ -187,8 +189,13 @@ def _listener(
         backends=backends,
         policy=policy_of(service),
         affinity_s=affinity_of(service),
-        sources=_sources(spec.loadBalancerSourceRanges) if role == "LoadBalancer" else (),
+        sources=_sources(_source_ranges(service)) if role == "LoadBalancer" else (),
     )
+
+
+def _source_ranges(service: Service) -> Sequence[str]:
+    annotation = service.metadata.annotations.get(SOURCE_RANGES_ANNOTATION, "").strip()
+    return service.spec.loadBalancerSourceRanges or (annotation.split(",") if annotation else ())
 
 
 def _sources(ranges: Iterable[str]) -> tuple[str, ...]:

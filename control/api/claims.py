@@ -155,6 +155,8 @@ def misfit(volume: core.PersistentVolume, claim: core.PersistentVolumeClaim) -> 
         return "it was not populated from the claim's data source"
     if spec.storageClassName != wish.storageClassName:
         return f"its storage class is {spec.storageClassName or 'none'}, not {wish.storageClassName or 'none'}"
+    if spec.volumeAttributesClassName != wish.volumeAttributesClassName and not belongs_to(volume, claim):
+        return f"its volume attributes class is {spec.volumeAttributesClassName or 'none'}"
     if (spec.volumeMode or "Filesystem") != (wish.volumeMode or "Filesystem"):
         return f"its mode is {spec.volumeMode or 'Filesystem'}"
     if not set(wish.accessModes) <= set(spec.accessModes):

@@ -15,8 +15,10 @@ from control.api.resources import Amounts, amount, amounts, pod_limits, pod_requ
 from control.api.selectors import Requirement
 from protos.k8s import core_v1_pb2 as core
 
-MEASURED = ("Pod", "Service", "PersistentVolumeClaim")
+MEASURED = ("Pod", "Service", "PersistentVolumeClaim", "ResourceClaim")
 """Kinds that use more entries of a quota than their object count."""
+ALL_DEVICES = 32
+"""The number of devices that a request for all devices counts as: the most that a claim can have."""
 MUST_BE_STATED = ("cpu", "memory")
 CLAIM_SCOPE = "VolumeAttributesClass"
 """The only scope that selects claims. All others select pods."""
@@ -89,7 +91,8 @@ def _unit(name: str) -> str:
 
 def _taken(obj: Any, kinds: Kinds) -> Iterator[tuple[str, int]]:
     """(entry, amount) for each quota entry that ``obj`` uses. No entry comes twice."""
-    yield from ((name, 1) for name in _counts(kinds.by_message(obj)))
+    kind = kinds.by_message(obj)
+    yield from ((name, 1) for name in _counts(kind))
     if isinstance(obj, core.Pod):
         yield from _taken_by_pod(obj)
     if isinstance(obj, core.Service):
@@ -101,6 +104,20 @@ def _taken(obj: Any, kinds: Kinds) -> Iterator[tuple[str, int]]:
         of_class = f"{obj.spec.storageClassName}.storageclass.storage.k8s.io/"
         yield from (("requests.storage", size), (f"{of_class}requests.storage", size))
         yield f"{of_class}persistentvolumeclaims", 1
+    if kind.native == "ResourceClaim":
+        yield from _count_devices(obj.spec.devices.requests).items()
+
+
+def _count_devices(requests: Iterable[Any]) -> Counter[str]:
+    """The most devices of each class that the requests of a ResourceClaim can be allocated, by quota entry."""
+    total: Counter[str] = Counter()
+    for request in requests:
+        largest: Counter[str] = Counter()
+        for option in request.firstAvailable or [request.exactly]:
+            count = ALL_DEVICES if option.allocationMode == "All" else option.count
+            largest |= Counter({f"{option.deviceClassName}.deviceclass.resource.k8s.io/devices": count})
+        total += largest
+    return total
 
 
 def _counts(kind: Kind) -> list[str]:

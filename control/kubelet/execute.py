@@ -42,7 +42,7 @@ from control.kubelet.housekeeping.podlogs import link_log, link_name, remove_log
 from control.kubelet.probing.hooks import HookFailed, run_hook
 from control.kubelet.services import Subject
 from control.kubelet.storage import exclusive, nfs
-from control.kubelet.storage.volumes import wanted_objects
+from control.kubelet.storage.volumes import refuse_block_volumes, wanted_objects
 from control.kubelet.tokens import Tokens
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
@@ -340,6 +340,8 @@ class Executor:
             self._claimed(pod),
             self._tokens.of(pod),
         )
+        if not is_running:
+            refuse_block_volumes(pod, claimed)
         if (taken := exclusive.acquire(self._pod_dir(), claimed.values())) and not is_running:
             raise ConfigError(
                 f"volume {taken} uses the ReadWriteOncePod access mode and is already in use by another pod"

@@ -218,6 +218,7 @@ async def services(
             unified_cgroups=Path("/sys/fs/cgroup/cgroup.controllers").exists(),
             cgroup_root=cgroup_root,
             owner=cgroup_root if args.shared_runtime else "",
+            seccomp_root=str(root / "seccomp"),
         )
         async with (
             client_of(args, "kubelet") as client,

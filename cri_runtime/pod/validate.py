@@ -1,8 +1,9 @@
-"""Checks CRI requests before anything is created. Pure, except that it checks whether mounted host paths exist."""
+"""Checks CRI requests before anything is created. Pure, except that it looks for host paths and for SELinux."""
 
 import os
 import re
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Any
 
 from cri_runtime.pod.errors import InvalidConfig
@@ -16,6 +17,8 @@ _SYSCTL_NAME = re.compile(r"[a-zA-Z0-9_]+([./][a-zA-Z0-9_-]+)+\Z")
 HOSTNAME_BYTES_MAX = 64
 PORT_MAX = 65535
 OOM_SCORE_MAX = 1000
+SELINUX_MODE = "/sys/fs/selinux/enforce"
+"""This file exists if the node has SELinux enabled."""
 
 
 def validate_sandbox(config: cri.PodSandboxConfig, handler: str, handlers: Iterable[str]) -> None:
@@ -144,6 +147,7 @@ def validate_container(config: cri.ContainerConfig) -> None:
         if not all(0 <= number <= ID_MAX for number in numbers):
             raise InvalidConfig(f"config.linux.security_context.{name}", f"must be from 0 to {ID_MAX}")
     _validate_namespaces(security.namespace_options, "config.linux.security_context.namespace_options")
+    _validate_selinux(security.selinux_options, "config.linux.security_context.selinux_options")
     _validate_known(config.stop_signal, cri.Signal, "config.stop_signal")
     validate_resources(config.linux.resources, "config.linux.resources")
     for index, mount in enumerate(config.mounts):
@@ -156,6 +160,12 @@ def validate_container(config: cri.ContainerConfig) -> None:
             raise InvalidConfig(f"config.envs[{index}]", "must not contain a NUL, which ends it")
     if ".." in config.log_path.split("/"):
         raise InvalidConfig("config.log_path", 'must not contain ".."')
+
+
+def _validate_selinux(options: cri.SELinuxOption, field: str) -> None:
+    """Refuse a label that SELinux would enforce, because this runtime sets none. The type spc_t is unconfined."""
+    if options.ListFields() and options.type != "spc_t" and Path(SELINUX_MODE).exists():
+        raise InvalidConfig(field, "SELinux labels are not supported: remove them, or use containerd on this node")
 
 
 def validate_resources(resources: cri.LinuxContainerResources, field: str) -> None:

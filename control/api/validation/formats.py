@@ -7,6 +7,7 @@ import base64
 import binascii
 import datetime
 import ipaddress
+import re
 from collections.abc import Callable
 from urllib.parse import urlsplit
 
@@ -15,6 +16,7 @@ from control.api.validation import names
 from knarr.units import parse_duration
 
 UUID = "(?i)[0-9a-f]{8}-?[0-9a-f]{4}-?%s[0-9a-f]{3}-?%s[0-9a-f]{3}-?[0-9a-f]{12}"
+COLOR = r"\s*(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])\s*"
 HOSTNAME = r"(?i)[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*\.?"
 
 
@@ -41,9 +43,33 @@ def _uri(text: str) -> None:
         raise ValueError("neither absolute nor a path")
 
 
+def _is_isbn10(text: str) -> bool:
+    digits = re.sub(r"[\s-]", "", text)
+    if not re.fullmatch("[0-9]{9}[0-9X]", digits):
+        return False
+    return sum(place * "0123456789X".index(digit) for place, digit in enumerate(digits, 1)) % 11 == 0
+
+
+def _is_isbn13(text: str) -> bool:
+    digits = re.sub(r"[\s-]", "", text)
+    if not re.fullmatch("[0-9]{13}", digits):
+        return False
+    return (sum(map(int, digits[::2])) + 3 * sum(map(int, digits[1::2]))) % 10 == 0
+
+
+def _is_card_number(text: str) -> bool:
+    """Whether the digits have the length of a credit card number and a valid Luhn checksum."""
+    digits = re.sub("[^0-9]", "", text)[::-1]
+    if not 13 <= len(digits) <= 16:
+        return False
+    return (sum(map(int, digits[::2])) + sum(sum(divmod(2 * int(digit), 10)) for digit in digits[1::2])) % 10 == 0
+
+
 FORMATS: dict[str, Callable[[str], bool]] = {
+    "bsonobjectid": _matches("[0-9a-fA-F]{24}"),
     "byte": _raises(lambda text: base64.b64decode(text, validate=True)),
     "cidr": lambda text: not names.cidr(text),
+    "creditcard": _is_card_number,
     "date": _raises(lambda text: datetime.datetime.strptime(text, "%Y-%m-%d")),
     "datetime": _raises(times.parse_rfc3339),
     "duration": _raises(parse_duration),
@@ -52,9 +78,14 @@ FORMATS: dict[str, Callable[[str], bool]] = {
     "hostname": lambda text: len(text) <= 255 and _matches(HOSTNAME)(text),
     "ipv4": _raises(ipaddress.IPv4Address),
     "ipv6": _raises(ipaddress.IPv6Address),
+    "isbn": lambda text: _is_isbn10(text) or _is_isbn13(text),
+    "isbn10": _is_isbn10,
+    "isbn13": _is_isbn13,
     "k8slongname": lambda text: not names.dns_subdomain(text),
     "k8sshortname": lambda text: not names.dns_label(text),
     "mac": _matches("(?i)[0-9a-f]{2}(:[0-9a-f]{2}){5,7}|[0-9a-f]{2}(-[0-9a-f]{2}){5,7}|[0-9a-f]{4}(.[0-9a-f]{4}){2,3}"),
+    "rgbcolor": _matches(rf"rgb\({COLOR},{COLOR},{COLOR}\)"),
+    "ssn": _matches("[0-9]{3}[- ][0-9]{2}[- ][0-9]{4}"),
     "uri": _raises(_uri),
     "uuid": _matches(UUID % ("[0-9a-f]", "[0-9a-f]")),
     "uuid3": _matches(UUID % ("3", "[0-9a-f]")),

@@ -30,8 +30,15 @@ def _may(user: User, spec: Any, namespace: str, feed: Feed) -> bool:
         return may_open(user, spec.nonResourceAttributes.verb, spec.nonResourceAttributes.path, feed)
     asked = spec.resourceAttributes
     resource = f"{asked.resource}/{asked.subresource}" if asked.subresource else asked.resource
-    where = (namespace or asked.namespace, asked.name, asked.fieldSelector.rawSelector)
+    where = (namespace or asked.namespace, asked.name, _field_selector(asked.fieldSelector))
     return is_allowed(user, Attributes(asked.verb, resource, asked.group, *where), feed)
+
+
+def _field_selector(selector: pb.FieldSelectorAttributes) -> str:
+    """The selector as text. Only requirements for a single value can grant access, so the others are omitted."""
+    exact = (term for term in selector.requirements if term.operator == "In" and len(term.values) == 1)
+    plain = (term for term in exact if not set(term.key + term.values[0]) & set(",=!\\"))
+    return selector.rawSelector or ",".join(f"{term.key}={term.values[0]}" for term in plain)
 
 
 def _list_rules(review: pb.SelfSubjectRulesReview, user: User, feed: Feed) -> None:

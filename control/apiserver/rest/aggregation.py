@@ -250,11 +250,15 @@ class Aggregator:
 
     def extend(self, document: dict[str, Any]) -> dict[str, Any]:
         """Add what other servers serve to an APIGroupList or an APIGroupDiscoveryList."""
-        return others.extended(document, self._resources)
+        return others.extended(document, self._sorted_resources())
 
     def api_group(self, group: str) -> dict[str, Any] | None:
         """GET /apis/GROUP for a group that only other servers serve; None for any other."""
-        return others.api_group(group, self._resources)
+        return others.api_group(group, self._sorted_resources())
+
+    def _sorted_resources(self) -> dict[str, others.Resources]:
+        entries = self._registry.feed.cache(API_SERVICES).items(API_SERVICES.registry_prefix)
+        return others.sort_by_priority(self._resources, (entry.obj for entry in entries))
 
     def add_documents(self, index: dict[str, Any]) -> dict[str, Any]:
         """Add the descriptions of other servers to the list of OpenAPI documents."""

@@ -3,20 +3,21 @@
 An API service is called ``VERSION.GROUP``, and its resources are those of an APIResourceList.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from control.api.custom.definitions import priority
+from protos.k8s.apiregistration_v1_pb2 import APIService
 
 Resources = Sequence[dict[str, Any]]
 
 
 def extended(document: dict[str, Any], served: Mapping[str, Resources]) -> dict[str, Any]:
-    """Add what ``served`` has to an APIGroupList or an APIGroupDiscoveryList."""
+    """Add what ``served`` has to an APIGroupList or an APIGroupDiscoveryList, in the same order."""
     is_list = document["kind"] == "APIGroupList"
     items: list[dict[str, Any]] = document["groups" if is_list else "items"]
     known = {item["name"] if is_list else item["metadata"].get("name"): item for item in items}
-    for name, resources in _in_order(served):
+    for name, resources in served.items():
         version, _, group = name.partition(".")
         entry: dict[str, Any] = {"groupVersion": f"{group}/{version}", "version": version}
         if not is_list:
@@ -45,8 +46,18 @@ def collections(resources: Resources) -> list[str]:
     ]
 
 
-def _in_order(served: Mapping[str, Resources]) -> list[tuple[str, Resources]]:
-    return sorted(served.items(), key=lambda each: priority(each[0].partition(".")[0]))
+def sort_by_priority(served: Mapping[str, Resources], services: Iterable[APIService]) -> dict[str, Resources]:
+    """``served`` in the order of discovery: groups by priority and name, the preferred version first."""
+    specs = {service.metadata.name: service.spec for service in services if service.metadata.name in served}
+    of_group: dict[str, int] = {}
+    for spec in specs.values():
+        of_group[spec.group] = max(of_group.get(spec.group, 0), spec.groupPriorityMinimum)
+
+    def rank(name: str) -> tuple[Any, ...]:
+        spec = specs[name]
+        return -of_group[spec.group], spec.group, -spec.versionPriority, priority(spec.version)
+
+    return {name: served[name] for name in sorted(specs, key=rank)}
 
 
 def _entries(resources: Resources, group: str, version: str) -> list[dict[str, Any]]:

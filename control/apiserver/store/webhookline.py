@@ -10,7 +10,7 @@ from control.apiserver.store.backends import ready_endpoint
 from control.apiserver.store.feed import Feed
 from knarr.rpc.tls import default_context
 
-REVIEW = "admission.k8s.io/v1"
+REVIEW, BETA_REVIEW = "admission.k8s.io/v1", "admission.k8s.io/v1beta1"
 ANSWER_BYTES_MAX = 16 << 20
 
 
@@ -28,8 +28,9 @@ class Line:
 
     async def post(self, hook: Any, review: dict[str, JSON]) -> dict[str, Any]:
         """Send an admission review to a webhook, and return its response. Raises OSError, ValueError, ApiError."""
-        document: dict[str, JSON] = {"apiVersion": REVIEW, "kind": "AdmissionReview", "request": review}
-        return _read(await self.send(hook.clientConfig, hook.timeoutSeconds or 10, document), review["uid"])
+        version = REVIEW if "v1" in hook.admissionReviewVersions else BETA_REVIEW
+        document: dict[str, JSON] = {"apiVersion": version, "kind": "AdmissionReview", "request": review}
+        return _read(await self.send(hook.clientConfig, hook.timeoutSeconds or 10, document), review["uid"], version)
 
     async def send(self, client: Any, timeout: int, document: dict[str, JSON]) -> dict[str, Any]:
         """Send an object to the webhook of a client configuration, and return the object that it answers.
@@ -88,11 +89,13 @@ def _trust(bundle: bytes) -> ssl.SSLContext:
         raise ValueError(f"unable to load root certificates: {err}") from err
 
 
-def _read(data: dict[str, Any], uid: str) -> dict[str, Any]:
+def _read(data: dict[str, Any], uid: str, version: str) -> dict[str, Any]:
     """The ``response`` of an AdmissionReview. Raises ValueError."""
     response = data.get("response")
     if not isinstance(response, dict):
         raise ValueError("expected an AdmissionReview with a response")
+    if version == BETA_REVIEW:  # this version requires neither the type nor the uid in a response
+        return response
     if data.get("apiVersion") != REVIEW or data.get("kind") != "AdmissionReview":
         raise ValueError(f"expected a {REVIEW} AdmissionReview, got a {data.get('apiVersion')} {data.get('kind')}")
     if response.get("uid") != uid:

@@ -96,8 +96,11 @@ class Mounter:
             raise ConfigError(
                 f"volume {wanted.name}: driver name {wanted.driver} not found in the list of registered CSI drivers"
             )
-        place.mkdir(parents=True, exist_ok=True)
         csi_driver = await self._about(wanted.driver)
+        mode, modes = "Ephemeral" if wanted.is_ephemeral else "Persistent", csi_driver.spec.volumeLifecycleModes
+        if modes and mode not in modes:
+            raise ConfigError(f"volume {wanted.name}: volumeLifecycleModes of CSIDriver {wanted.driver} lacks {mode}")
+        place.mkdir(parents=True, exist_ok=True)
         is_attached = needs_attachment(csi_driver) and not wanted.is_ephemeral
         known = {"driverName": wanted.driver, "volumeHandle": wanted.handle, "nodeName": self._node}
         known |= {"attached": is_attached, "republish": csi_driver.spec.requiresRepublish}

@@ -4,6 +4,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from control.api.podwarnings import APPARMOR_CONTAINER
+from control.api.references import containers_of
 from control.kubelet.decisions import hugepages, qos
 from control.kubelet.decisions.env import ConfigError, expand
 from control.kubelet.decisions.hostpaths import STANDARD_ROOT
@@ -73,6 +75,8 @@ class Node:
     hugepages: tuple[str, ...] = ()
     """The sizes of huge pages that the node has, if cgroups can limit them."""
     dns: DNS = field(default_factory=DNS)
+    seccomp_root: str = f"{STANDARD_ROOT}/seccomp"
+    """The directory of the seccomp profiles that pods name in ``localhostProfile``."""
 
 
 @dataclass(frozen=True)
@@ -220,8 +224,9 @@ def _linux_sandbox(pod: core.Pod, node: Node) -> cri.LinuxPodSandboxConfig:
     )
     security = linux.security_context
     security.namespace_options.CopyFrom(_namespaces(pod))
-    security.privileged = any(spec.securityContext.privileged for spec in pod.spec.containers)
-    security.seccomp.CopyFrom(_profile(context.seccompProfile, cri.SecurityProfile.RuntimeDefault))
+    security.privileged = any(spec.securityContext.privileged for spec in containers_of(pod.spec))
+    security.seccomp.CopyFrom(_profile(context.seccompProfile, cri.SecurityProfile.RuntimeDefault, node.seccomp_root))
+    _set_selinux_label(security, context.seLinuxOptions)
     if context.HasField("runAsUser"):
         security.run_as_user.value = context.runAsUser
         if context.HasField("runAsGroup"):
@@ -235,14 +240,35 @@ def _groups(pod: core.Pod) -> list[int]:
     return [*context.supplementalGroups, *([context.fsGroup] if context.HasField("fsGroup") else [])]
 
 
-def _profile(profile: core.SeccompProfile | core.AppArmorProfile, unset: int) -> cri.SecurityProfile:
+def _profile(profile: core.SeccompProfile | core.AppArmorProfile, unset: int, root: str = "") -> cri.SecurityProfile:
     kinds = {
         "RuntimeDefault": cri.SecurityProfile.RuntimeDefault,
         "Unconfined": cri.SecurityProfile.Unconfined,
         "Localhost": cri.SecurityProfile.Localhost,
     }
     kind = kinds.get(profile.type, unset)
-    return cri.SecurityProfile(profile_type=kind, localhost_ref=profile.localhostProfile)  # type: ignore[arg-type]
+    reference = profile.localhostProfile and str(Path(root, profile.localhostProfile))
+    return cri.SecurityProfile(profile_type=kind, localhost_ref=reference)  # type: ignore[arg-type]
+
+
+def _apparmor_profile(pod: core.Pod, spec: core.Container) -> core.AppArmorProfile:
+    """The container's profile: from its own field, else from the deprecated annotation, else the pod's."""
+    if spec.securityContext.HasField("appArmorProfile"):
+        return spec.securityContext.appArmorProfile
+    annotation = pod.metadata.annotations.get(APPARMOR_CONTAINER + spec.name, "")
+    if annotation.startswith("localhost/"):
+        return core.AppArmorProfile(type="Localhost", localhostProfile=annotation.removeprefix("localhost/"))
+    if type_ := {"runtime/default": "RuntimeDefault", "unconfined": "Unconfined"}.get(annotation):
+        return core.AppArmorProfile(type=type_)
+    return pod.spec.securityContext.appArmorProfile
+
+
+def _set_selinux_label(
+    security: cri.LinuxSandboxSecurityContext | cri.LinuxContainerSecurityContext, options: core.SELinuxOptions
+) -> None:
+    if options.user or options.role or options.type or options.level:
+        label = cri.SELinuxOption(user=options.user, role=options.role, type=options.type, level=options.level)
+        security.selinux_options.CopyFrom(label)
 
 
 def container_config(
@@ -269,7 +295,7 @@ def container_config(
     config.linux.resources.hugepage_limits.extend(hugepages.limits(spec, node.hugepages))
     if node.unified_cgroups:
         config.linux.resources.unified["memory.oom.group"] = "1"  # the OOM killer ends all processes or none
-    config.linux.security_context.CopyFrom(_security(pod, spec, inputs.image_user))
+    config.linux.security_context.CopyFrom(_security(pod, spec, inputs.image_user, node))
     if inputs.target_id:
         config.linux.security_context.namespace_options.pid = cri.TARGET
         config.linux.security_context.namespace_options.target_id = inputs.target_id
@@ -387,7 +413,9 @@ def made_of_objects(volume: core.Volume) -> bool:
     return any(volume.volumeSource.HasField(kind) for kind in ("configMap", "secret", "downwardAPI", "projected"))
 
 
-def _security(pod: core.Pod, spec: core.Container, image_user: "str | int | None") -> cri.LinuxContainerSecurityContext:
+def _security(
+    pod: core.Pod, spec: core.Container, image_user: "str | int | None", node: Node
+) -> cri.LinuxContainerSecurityContext:
     own, shared = spec.securityContext, pod.spec.securityContext
     security = cri.LinuxContainerSecurityContext(
         privileged=own.privileged,
@@ -401,9 +429,9 @@ def _security(pod: core.Pod, spec: core.Container, image_user: "str | int | None
     if shared.supplementalGroupsPolicy == "Strict":
         security.supplemental_groups_policy = cri.Strict
     profile = own.seccompProfile if own.HasField("seccompProfile") else shared.seccompProfile
-    security.seccomp.CopyFrom(_profile(profile, cri.SecurityProfile.Unconfined))
-    if own.HasField("appArmorProfile") or shared.HasField("appArmorProfile"):
-        armor = own.appArmorProfile if own.HasField("appArmorProfile") else shared.appArmorProfile
+    security.seccomp.CopyFrom(_profile(profile, cri.SecurityProfile.Unconfined, node.seccomp_root))
+    _set_selinux_label(security, own.seLinuxOptions if own.HasField("seLinuxOptions") else shared.seLinuxOptions)
+    if (armor := _apparmor_profile(pod, spec)).type:
         security.apparmor.CopyFrom(_profile(armor, cri.SecurityProfile.RuntimeDefault))
     if not own.privileged and own.procMount != "Unmasked":
         security.masked_paths.extend(DEFAULT_MASKED)

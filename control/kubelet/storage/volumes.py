@@ -15,8 +15,10 @@ import time
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from control.api import claims, quantity
+from control.api.references import containers_of
 from control.kubelet.allocation.userns import shift_of
 from control.kubelet.csi.ownership import group_of
 from control.kubelet.decisions import hugepages, qos
@@ -68,9 +70,8 @@ def files_of(pod: core.Pod, volume: core.Volume, sources: Sources) -> list[File]
     return None
 
 
-def _mode(source: object) -> int:
-    mode = getattr(source, "defaultMode", 0)
-    return mode or DEFAULT_MODE
+def _mode(source: Any) -> int:
+    return int(source.defaultMode) if source.HasField("defaultMode") else DEFAULT_MODE
 
 
 def _config_map(name: str, optional: bool, sources: Sources) -> dict[str, bytes]:
@@ -100,7 +101,7 @@ def _chosen(
     files = []
     for item in chosen:
         if item.key in data:
-            files.append(File(_inside(item.path), data[item.key], item.mode or mode))
+            files.append(File(_inside(item.path), data[item.key], item.mode if item.HasField("mode") else mode))
         elif not optional:
             raise ConfigError(f"{what} references non-existent key: {item.key}")
     return files
@@ -119,7 +120,7 @@ def _downward(pod: core.Pod, items: Iterable[core.DownwardAPIVolumeFile], mode: 
             text = field_value(pod, item.fieldRef.fieldPath, sources)
         else:
             text = resource_value(pod, pod.spec.containers[0], item.resourceFieldRef, sources.allocatable)
-        files.append(File(_inside(item.path), text.encode(), item.mode or mode))
+        files.append(File(_inside(item.path), text.encode(), item.mode if item.HasField("mode") else mode))
     return files
 
 
@@ -162,7 +163,7 @@ def wanted_objects(pod: core.Pod) -> tuple[set[str], set[str]]:
     """(ConfigMap names, Secret names) that the pod's environment and volumes refer to, optional ones included."""
     maps: set[str] = set()
     secrets: set[str] = set()
-    for spec in (*pod.spec.initContainers, *pod.spec.containers):
+    for spec in containers_of(pod.spec):
         for source in spec.envFrom:
             maps.add(source.configMapRef.localObjectReference.name)
             secrets.add(source.secretRef.localObjectReference.name)
@@ -176,6 +177,16 @@ def wanted_objects(pod: core.Pod) -> tuple[set[str], set[str]]:
             maps.add(projection.configMap.localObjectReference.name)
             secrets.add(projection.secret.localObjectReference.name)
     return maps - {""}, secrets - {""}
+
+
+def refuse_block_volumes(pod: core.Pod, claimed: Mapping[str, core.PersistentVolume | None]) -> None:
+    """Raise ConfigError if the pod uses a raw block volume: mounting it as a file system could format it."""
+    for spec in containers_of(pod.spec):
+        if spec.volumeDevices:
+            raise ConfigError(f"container {spec.name}: volumeDevices is not supported: use volumeMounts")
+    for name, volume in claimed.items():
+        if volume is not None and volume.spec.volumeMode == "Block":
+            raise ConfigError(f'persistentvolumeclaim "{name}": volumeMode Block is not supported: use Filesystem')
 
 
 class Volumes:

@@ -147,7 +147,8 @@ async def test_a_storage_driver_mounts_volumes(plane: Any, manifest: Manifest, t
     root = plane.runtime.socket.parent / "kubelet"
     driver = HostPath(tmp_path, root / "plugins_registry/hostpath.sock")
     (tmp_path / "vol-1").mkdir()
-    await plane.client.create(CSIDriver(metadata={"name": DRIVER}, spec={"attachRequired": False}))
+    settings = {"attachRequired": False, "volumeLifecycleModes": ["Persistent", "Ephemeral"]}
+    await plane.client.create(CSIDriver(metadata={"name": DRIVER}, spec=settings))
     await driver.start()
 
     async def is_registered() -> bool:

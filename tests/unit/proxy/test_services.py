@@ -100,6 +100,9 @@ def test_invalid_source_ranges_never_open_a_load_balancer(ranges, expected):
     web.spec.loadBalancerSourceRanges.extend(ranges)
     web.status.loadBalancer.ingress.add(ip="10.98.0.1")
     assert [each.sources for each in plan_listeners(web, [ONE])] == [expected]
+    web.spec.ClearField("loadBalancerSourceRanges")
+    web.metadata.annotations["service.beta.kubernetes.io/load-balancer-source-ranges"] = ",".join(ranges)
+    assert [listener.sources for listener in plan_listeners(web, [ONE])] == [expected]
 
 
 def test_node_port_number_of_a_plain_cluster_ip_is_ignored():

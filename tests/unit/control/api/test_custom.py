@@ -343,3 +343,20 @@ def test_a_schema_decides_which_parts_have_their_own_owners() -> None:
     assert owned["f:tags"] == {'v:"a"': {}} and owned["f:cronSpec"] == {}
     assert owned["f:ports"] == {'k:{"name":"a"}': {".": {}, "f:name": {}, "f:number": {}}}
     assert owned["f:labels"] == {"f:a": {}} and owned["f:free"] == {"f:x": {"f:y": {}}}
+
+
+@pytest.mark.parametrize(
+    ("name", "valid", "invalid"),
+    [
+        ("bsonobjectid", "507f1f77bcf86cd799439011", "507f1f77"),
+        ("creditcard", "4111-1111-1111-1111", "4111-1111-1111-1112"),
+        ("isbn", "978-0321751041", "0321751044"),
+        ("isbn10", "0-8044-2957-X", "978-0321751041"),
+        ("isbn13", "978-0321751041", "978-0321751042"),
+        ("rgbcolor", "rgb(0, 128, 255)", "rgb(0,128,256)"),
+        ("ssn", "111-11-1111", "111-111-111"),
+    ],
+)
+def test_rare_formats(name: str, valid: str, invalid: str) -> None:
+    assert has_format(valid, name)
+    assert not has_format(invalid, name)

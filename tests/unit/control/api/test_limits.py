@@ -170,3 +170,19 @@ def test_a_scope_of_claims_counts_only_claims_of_its_class() -> None:
     )
     assert quotas.refusal(none, slow, []) and not quotas.refusal(none, fast, [])
     assert not quotas.refusal(none, pod({}), [])
+
+
+def test_a_quota_limits_the_devices_of_a_class() -> None:
+    def claim(*requests: dict[str, Any]) -> Any:
+        spec = {"devices": {"requests": list(requests)}}
+        return object_of("ResourceClaim", apiVersion="resource.k8s.io/v1", spec=spec)
+
+    entry = "gpu.deviceclass.resource.k8s.io/devices"
+    quota = object_of("ResourceQuota", spec={"hard": {entry: "4"}})
+    alternatives = [{"name": name, "deviceClassName": "gpu", "count": count} for name, count in (("a", 2), ("b", 1))]
+    three = claim({"name": "x", "exactly": {"deviceClassName": "gpu"}}, {"name": "y", "firstAvailable": alternatives})
+    assert quotas.concerns(quota, by_name("resourceclaims"))
+    assert quotas.refusal(quota, three, []) == ""
+    assert f"requested: {entry}=3, used: {entry}=3" in quotas.refusal(quota, three, quotas.usage_of(three))
+    every = claim({"name": "x", "exactly": {"deviceClassName": "gpu", "allocationMode": "All"}})
+    assert f"requested: {entry}=32" in quotas.refusal(quota, every, [])

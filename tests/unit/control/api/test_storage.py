@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from control.api import claims
 from control.api.codec import from_json
 from control.api.defaults import set_defaults
 from control.api.validation import validate, validate_update
@@ -93,3 +94,11 @@ def test_each_fault_names_its_field(obj: Any, wrong: list[str]) -> None:
 )
 def test_only_the_mutable_fields_of_claims_and_volumes_may_change(old: Any, new: Any, wrong: list[str]) -> None:
     assert fields(validate_update(new, old)) == wrong
+
+
+def test_a_claim_binds_only_a_volume_of_its_attributes_class() -> None:
+    fast = claim(volumeAttributesClassName="fast")
+    assert not claims.fits(object_of("PersistentVolume", spec=VOLUME), fast)
+    assert claims.fits(object_of("PersistentVolume", spec={**VOLUME, "volumeAttributesClassName": "fast"}), fast)
+    reserved = {**VOLUME, "claimRef": {"namespace": "default", "name": "x"}}
+    assert claims.fits(object_of("PersistentVolume", spec=reserved), fast)

@@ -17,6 +17,7 @@ from aiohttp import web
 
 from control.api.codec import from_json
 from control.apiserver.rest.aggregation import identity
+from control.apiserver.rest.others import api_group, sort_by_priority
 from control.apiserver.store.identity import User
 from control.client import Client, errors
 from control.client.kubeconfig import extension
@@ -316,3 +317,20 @@ async def test_a_deleted_namespace_takes_along_what_another_server_has_in_it(clu
     async with asyncio.timeout(20):
         while any(one.metadata.uid == namespace.metadata.uid for one in (await client.list(Namespace)).items):  # noqa: ASYNC110
             await asyncio.sleep(0.05)
+
+
+def test_discovery_follows_the_priorities_of_api_services() -> None:
+    def service(name: str, of_group: int, of_version: int) -> APIService:
+        version, _, group = name.partition(".")
+        spec = {"group": group, "version": version, "groupPriorityMinimum": of_group, "versionPriority": of_version}
+        return APIService(metadata={"name": name}, spec=spec)
+
+    services = [
+        service("v1.a", 100, 1),
+        service("v1.b", 50, 10),
+        service("v2.b", 50, 10),
+        service("v1beta1.b", 200, 20),
+    ]
+    served = sort_by_priority({service.metadata.name: [] for service in services}, services)
+    assert list(served) == ["v1beta1.b", "v2.b", "v1.b", "v1.a"]
+    assert (api_group("b", served) or {})["preferredVersion"]["version"] == "v1beta1"

@@ -41,6 +41,8 @@ class Hook:
     async def serve(self, request: web.Request) -> web.Response:
         review = await request.json()
         self.asked.append(review["request"])
+        if review["apiVersion"] == "admission.k8s.io/v1beta1":
+            return web.json_response({"response": {"allowed": False, "status": {"message": "got v1beta1"}}})
         if request.path == "/slow":
             await asyncio.sleep(30)
         response = {"uid": review["request"]["uid"], "allowed": True, **self.answers[request.path](review["request"])}
@@ -128,6 +130,12 @@ async def test_a_validating_webhook_refuses_with_its_reason(client: Client, hook
         await client.patch(core.ConfigMap, "a", {"data": {"x": "z"}}, "default")
     assert hook.asked[-1]["operation"] == "UPDATE" and hook.asked[-1]["oldObject"]["data"] == {"x": "y"}
     await client.delete(core.ConfigMap, "a", "default")  # no rule is for it
+
+
+async def test_a_webhook_that_knows_only_v1beta1_gets_that_version(client: Client, hook: Hook) -> None:
+    await client.create(configuration("Validating", hook.at("/old", refusing(), admissionReviewVersions=["v1beta1"])))
+    with pytest.raises(errors.ApiError, match="denied the request: got v1beta1"):
+        await client.create(config_map("a"))
 
 
 async def test_mutating_webhooks_change_objects_in_turn(client: Client, hook: Hook) -> None:

@@ -275,3 +275,40 @@ def test_pods_of_the_nodes_network_ask_its_own_server(pod: Any) -> None:
     assert [list(dns_config(each, dns).servers) for each in (inside, outside)] == [["192.0.2.53"], ["127.0.0.53"]]
     assert list(dns_config(outside, dns).options) == ["trust-ad"]
     assert list(dns_config(pod(hostNetwork=True), dns).servers) == ["127.0.0.53"]  # ClusterFirst is for pod networks
+
+
+def security_of(pod: core.Pod) -> cri.LinuxContainerSecurityContext:
+    node = replace(NODE, seccomp_root="/kubelet/seccomp")
+    return container_config(pod, pod.spec.containers[0], 0, 0.0, node, inputs()).linux.security_context
+
+
+def test_a_local_seccomp_profile_is_in_the_kubelet_directory(pod: Any) -> None:
+    web = pod(securityContext={"seccompProfile": {"type": "Localhost", "localhostProfile": "team/audit.json"}})
+    assert security_of(web).seccomp.localhost_ref == "/kubelet/seccomp/team/audit.json"
+    sandbox = sandbox_config(web, 0, NODE).linux.security_context
+    assert sandbox.seccomp.localhost_ref == "/var/lib/kubelet/seccomp/team/audit.json"
+    assert security_of(pod()).seccomp.localhost_ref == ""
+
+
+def test_the_apparmor_annotation_ranks_between_the_fields_of_container_and_pod(pod: Any) -> None:
+    assert not security_of(pod()).HasField("apparmor")
+    web = pod(securityContext={"appArmorProfile": {"type": "Unconfined"}})
+    assert security_of(web).apparmor.profile_type == cri.SecurityProfile.Unconfined
+    web.metadata.annotations["container.apparmor.security.beta.kubernetes.io/main"] = "localhost/strict"
+    assert security_of(web).apparmor == cri.SecurityProfile(profile_type="Localhost", localhost_ref="strict")
+    web.spec.containers[0].securityContext.appArmorProfile.type = "RuntimeDefault"
+    assert security_of(web).apparmor == cri.SecurityProfile(profile_type="RuntimeDefault")
+
+
+def test_selinux_labels_reach_the_runtime(pod: Any) -> None:
+    assert not security_of(pod(securityContext={"seLinuxOptions": {}})).HasField("selinux_options")
+    web = pod(securityContext={"seLinuxOptions": {"level": "s0:c1"}})
+    assert security_of(web).selinux_options.level == "s0:c1"
+    assert sandbox_config(web, 0, NODE).linux.security_context.selinux_options.level == "s0:c1"
+    web.spec.containers[0].securityContext.seLinuxOptions.type = "spc_t"
+    assert security_of(web).selinux_options == cri.SELinuxOption(type="spc_t")
+
+
+def test_a_privileged_init_container_needs_a_privileged_sandbox(pod: Any) -> None:
+    web = pod(init=({"name": "setup", "image": "i", "securityContext": {"privileged": True}},))
+    assert sandbox_config(web, 0, NODE).linux.security_context.privileged

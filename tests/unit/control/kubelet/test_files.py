@@ -4,20 +4,31 @@ import asyncio
 import os
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from control.kubelet.cri import cgroups
+from control.kubelet.csi.mounter import Mounter
 from control.kubelet.csi.ownership import is_ours
 from control.kubelet.csi.requests import Wanted
 from control.kubelet.decisions.config import Inputs, _mounts
 from control.kubelet.decisions.env import ConfigError, Sources
 from control.kubelet.logs.logformat import Assembler, Query, stamp_ns
 from control.kubelet.logs.logs import last_output, read_log
-from control.kubelet.storage.volumes import File, Volumes, hosts_text, wanted_objects, write_files
+from control.kubelet.storage.volumes import (
+    File,
+    Volumes,
+    files_of,
+    hosts_text,
+    refuse_block_volumes,
+    wanted_objects,
+    write_files,
+)
 from knarr.crilog import parse, tail_offset
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.storage_v1_pb2 import CSIDriver
@@ -303,3 +314,37 @@ def test_host_paths_below_the_standard_directory_lead_to_the_kubelets(tmp_path: 
     mounts = {mount.container_path: mount.host_path for mount in _mounts(driver, container, Inputs({}, paths, "i"))}
     pods = str(tmp_path / "pods")
     assert mounts == {"/var/lib/kubelet/pods": pods, pods: pods, "/csi": str(tmp_path / "plugins")}
+
+
+@pytest.mark.parametrize(
+    ("source", "mode"),
+    [({}, 0o644), ({"defaultMode": 0}, 0), ({"items": [{"key": "k", "path": "k", "mode": 0}]}, 0)],
+)
+def test_a_file_mode_of_zero_is_not_the_default(pod: Any, source: dict[str, Any], mode: int) -> None:
+    web = pod(volumes=[{"name": "v", "secret": {"secretName": "s", **source}}])
+    sources = Sources({}, {"s": core.Secret(data={"k": b"v"})})
+    assert files_of(web, web.spec.volumes[0], sources) == [File("k", b"v", mode)]
+
+
+def test_objects_of_ephemeral_containers_are_fetched(pod: Any) -> None:
+    debugger = {"name": "debug", "image": "i", "envFrom": [{"secretRef": {"name": "s", "optional": True}}]}
+    assert wanted_objects(pod(ephemeralContainers=[debugger])) == (set(), {"s"})
+
+
+def test_a_pod_with_a_block_volume_does_not_start(pod: Any) -> None:
+    refuse_block_volumes(pod(), {"data": core.PersistentVolume(spec={"volumeMode": "Filesystem"}), "unbound": None})
+    with pytest.raises(ConfigError, match="volumeMode Block is not supported"):
+        refuse_block_volumes(pod(), {"data": core.PersistentVolume(spec={"volumeMode": "Block"})})
+    container = {"name": "db", "image": "i", "volumeDevices": [{"name": "data", "devicePath": "/dev/xvda"}]}
+    with pytest.raises(ConfigError, match="container db: volumeDevices is not supported"):
+        refuse_block_volumes(pod(container), {})
+
+
+async def test_an_inline_volume_needs_a_driver_that_allows_it(tmp_path: Path, pod: Any) -> None:
+    client = AsyncMock()
+    client.get.return_value = CSIDriver(spec={"volumeLifecycleModes": ["Persistent"]})
+    plugins: Any = SimpleNamespace(drivers={"disks": object()})
+    mounter = Mounter(client, "n1", plugins, tmp_path, tmp_path)
+    with pytest.raises(ConfigError, match="volumeLifecycleModes of CSIDriver disks lacks Ephemeral"):
+        await mounter.mount(pod(volumes=[{"name": "v", "csi": {"driver": "disks"}}]), {})
+    assert list(tmp_path.iterdir()) == []

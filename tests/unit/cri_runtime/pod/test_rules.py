@@ -418,3 +418,15 @@ def test_without_dns_of_its_own_a_pod_gets_what_its_network_can_reach(monkeypatc
     monkeypatch.setattr(resolver, "read", lambda path=resolver.NODE: node if path == resolver.NODE else behind)
     assert files.node_resolv_conf(host_network=True) == node
     assert files.node_resolv_conf(host_network=False) == behind
+
+
+def test_a_label_that_selinux_would_enforce_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("cri_runtime.pod.validate.SELINUX_MODE", str(tmp_path / "enforce"))
+    config = cri.ContainerConfig(metadata={"name": "c"}, image={"image": "i"})
+    config.linux.security_context.selinux_options.level = "s0:c1"
+    validate_container(config)
+    (tmp_path / "enforce").touch()
+    with pytest.raises(InvalidConfig, match="SELinux labels are not supported"):
+        validate_container(config)
+    config.linux.security_context.selinux_options.type = "spc_t"
+    validate_container(config)
