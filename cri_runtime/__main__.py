@@ -3,6 +3,7 @@
 import argparse
 import gc
 import os
+from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from runpy import run_path
 
@@ -65,6 +66,21 @@ def parser() -> argparse.ArgumentParser:
     )
     flags.add_argument("--bridge", default="knarr0", metavar="NAME", help="name of the pods' bridge (knarr0)")
     flags.add_argument(
+        "--host-netns",
+        type=Path,
+        metavar="FILE",
+        help="give the node a host network of its own, and mount its namespace here; default: use the machine's",
+    )
+    flags.add_argument("--node-ip", default="", metavar="IP", help="with --host-netns: its address, in --pod-cidr")
+    flags.add_argument("--node-name", default="", metavar="NAME", help="with --host-netns: its host name")
+    flags.add_argument(
+        "--kubelet-port",
+        type=int,
+        default=Config.kubelet_port,
+        metavar="PORT",
+        help="with --host-netns: the port of --node-ip that is forwarded to the bridge's address (%(default)s)",
+    )
+    flags.add_argument(
         "--stream-listen",
         default="127.0.0.1:0",
         metavar="ADDR",
@@ -114,9 +130,25 @@ def parser() -> argparse.ArgumentParser:
     return flags
 
 
+def _is_node_address(address: str, pod_cidr: str) -> bool:
+    """Whether ``address`` is a host address of ``pod_cidr`` other than the first, which is the bridge's."""
+    try:
+        pods = IPv4Network(pod_cidr)
+        return pods[1] < IPv4Address(address) < pods[-1]
+    except (ValueError, IndexError):
+        return False
+
+
 def main() -> None:
     """Parse the flags and serve until SIGTERM."""
-    given = parser().parse_args()
+    flags = parser()
+    given = flags.parse_args()
+    if given.host_netns and given.cni_conf_dir:
+        flags.error("--host-netns needs the built-in network: omit --cni-conf-dir")
+    if given.host_netns and not (given.node_name and _is_node_address(given.node_ip, given.pod_cidr)):
+        flags.error("--host-netns needs --node-name, and a --node-ip in --pod-cidr other than its first address")
+    if not given.host_netns and (given.node_ip or given.node_name):
+        flags.error("--node-ip and --node-name need --host-netns")
     require_root("cri_runtime")
     check_platform()
     configure_logging("cri_runtime", given.log_format, given.log_level)

@@ -28,7 +28,7 @@ from cri_runtime.network import BridgeNetwork, CNINetwork
 from cri_runtime.network.assigned import AssignedNetwork
 from cri_runtime.network.bridge import CLUSTER_CIDRS
 from cri_runtime.network.errors import NetworkError
-from cri_runtime.network.types import Network
+from cri_runtime.network.types import HostNetwork, Network
 from cri_runtime.nri.plugins import Plugins
 from cri_runtime.pod.aftercare import Aftercare
 from cri_runtime.pod.cdi import DIRECTORIES
@@ -56,6 +56,7 @@ from protos.knarr import pods_pb2_grpc
 log = logging.getLogger(__name__)
 
 RUNTIME_SERVICE = "runtime.v1.RuntimeService"
+HOSTNAME_MAX = 64
 
 
 @dataclass(frozen=True)
@@ -72,6 +73,10 @@ class Config:
     cluster_cidr: str = ",".join(CLUSTER_CIDRS)
     cluster_dns: str = "10.96.0.10"
     bridge: str = "knarr0"
+    host_netns: Path | None = None
+    node_ip: str = ""
+    node_name: str = ""
+    kubelet_port: int = 10250
     stream_listen: str = "127.0.0.1:0"
     nri_socket: Path | None = None
     cdi_spec_dirs: str = DIRECTORIES
@@ -80,6 +85,13 @@ class Config:
     engine_log_max_size: str = ""
     engine_log_max_files: str = ""
     build_cache_max_size: int = DEFAULT_BYTES
+
+    @property
+    def host_network(self) -> HostNetwork | None:
+        """The node's host network, if it is not the machine's."""
+        if self.host_netns is None:
+            return None
+        return HostNetwork(self.host_netns.absolute(), self.node_ip, self.node_name[:HOSTNAME_MAX], self.kubelet_port)
 
     def describe(self) -> dict[str, Any]:
         """The settings as text, for Status."""
@@ -102,6 +114,7 @@ async def serve(config: Config) -> None:
         images = await stack.enter_async_context(open_images(config.root / "images", config.registries))
         images.builder.cache_limit.bytes_max = config.build_cache_max_size
         world = World(config.root, config.state, records, detect(), images.store, network, zygote)
+        world.host_network = config.host_network
         world.cdi_directories = [Path(each) for each in config.cdi_spec_dirs.split(",") if each]
         stack.callback(world.ancestors.close)
         containers = Containers(world)
@@ -179,8 +192,8 @@ def make_network(config: Config) -> Network:
         return CNINetwork(config.cni_conf_dir, config.cni_bin_dir, config.state / "network")
 
     def bridge(pod_cidr: str) -> Network:
-        cluster = config.cluster_cidr.split(",")
-        return BridgeNetwork(config.bridge, pod_cidr, config.state / "network", cluster_cidrs=cluster)
+        cluster, host = config.cluster_cidr.split(","), config.host_network
+        return BridgeNetwork(config.bridge, pod_cidr, config.state / "network", cluster_cidrs=cluster, host=host)
 
     return bridge(config.pod_cidr) if config.pod_cidr else AssignedNetwork(config.root / "pod-cidr", bridge)
 

@@ -111,7 +111,7 @@ class Executor:
             userns.require_support(await self._features(pod), handler)
             userns.allocate(self._pod_dir())
         config = sandbox_config(pod, action.attempt, node, userns.namespace_of(self._pod_dir()))
-        if node.dns.missing and not (config.dns_config.servers or pod.spec.hostNetwork):
+        if node.dns.missing and not (config.dns_config.servers or (pod.spec.hostNetwork and node.dns.shared)):
             self.subject.event("Warning", "DNSConfigForming", node.dns.missing)
         await asyncio.to_thread(Path(config.log_directory).mkdir, parents=True, exist_ok=True)
         request = cri.RunPodSandboxRequest(config=config, runtime_handler=handler)

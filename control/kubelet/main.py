@@ -70,6 +70,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="range of pod addresses on this node; default: the control plane assigns one",
     )
     add("--machine-ip", default="", help="address of this machine, if other machines cannot reach --node-ip")
+    add("--host-netns", type=Path, metavar="FILE", help="network namespace of hostNetwork pods; default: the kubelet's")
     add("--wireguard-key", type=Path, metavar="FILE", help="key of this machine: publish its public half in the node")
     add("--wireguard-port", type=int, default=51820, metavar="PORT", help="UDP port at which the proxy uses this key")
     add("--max-pods", type=int, default=PODS_MAX, help="maximum number of pods on this node")
@@ -222,7 +223,7 @@ async def services(
         )
         async with (
             client_of(args, "kubelet") as client,
-            Http() as http,
+            Http(args.host_netns) as http,
         ):
             informer: Informer[core.Service] = Informer(client, core.Service)
             plugins = Plugins(client, args.node_name, root / "plugins_registry")
@@ -273,7 +274,7 @@ async def _answer_of(runtime: Runtime) -> cri.VersionResponse:
 def read_dns(args: argparse.Namespace) -> DNS:
     """The node's current resolver settings. Raises OSError."""
     cluster = tuple(address for address in args.cluster_dns.split(",") if address)
-    shared = parse_resolv_conf(resolver.read(args.resolv_conf))
+    shared = None if args.host_netns else parse_resolv_conf(resolver.read(args.resolv_conf))
     usable = resolver.read_for_pods(args.resolv_conf)
     dns = parse_resolv_conf(usable.text)
     return replace(dns, cluster=cluster, domain=args.cluster_domain, missing=usable.missing, shared=shared)

@@ -5,17 +5,12 @@ Sources: rtnetlink(7), veth(4), Linux uapi headers linux/rtnetlink.h, linux/if_l
 """
 
 import errno
-import os
 import socket
 import struct
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network, ip_network
 
-from cri_runtime.linux.namespace import setns
-from knarr.linux.constants import CLONE_NEWNET
 from knarr.linux.netlink import (
     NETLINK_ROUTE,
     NLM_F_CREATE,
@@ -30,9 +25,11 @@ from knarr.linux.netlink import (
     parse_attrs,
     text,
 )
+from knarr.linux.netns import entered
 
 RTM_NEWLINK, RTM_DELLINK, RTM_GETLINK, RTM_SETLINK = 16, 17, 18, 19
 RTM_NEWADDR, RTM_NEWROUTE, RTM_GETROUTE = 20, 24, 26
+RTM_NEWNEIGH, RTM_SETNEIGHTBL = 28, 67
 
 IFF_UP = 0x1
 IFLA_ADDRESS, IFLA_IFNAME, IFLA_MTU, IFLA_MASTER, IFLA_LINKINFO, IFLA_NET_NS_FD = 1, 3, 4, 10, 18, 28
@@ -45,6 +42,8 @@ IFA_ADDRESS, IFA_LOCAL, IFA_BROADCAST, IFA_F_NODAD = 1, 2, 4, 0x2
 RTA_DST, RTA_OIF, RTA_GATEWAY, RTA_PREFSRC, RTA_METRICS, RTAX_MTU = 1, 4, 5, 7, 8, 2
 RTPROT_KERNEL, RT_SCOPE_LINK = 2, 253
 RT_TABLE_MAIN, RTPROT_STATIC, RT_SCOPE_UNIVERSE, RTN_UNICAST = 254, 4, 0, 1
+NDA_DST, NTF_PROXY, NUD_PERMANENT = 1, 0x08, 0x80
+NDTA_NAME, NDTA_PARMS, NDTPA_IFINDEX, NDTPA_PROXY_DELAY = 1, 6, 1, 13
 
 LOOPBACK_INDEX = 1
 """The kernel gives the loopback device of every network namespace this index."""
@@ -53,21 +52,6 @@ Address = IPv4Address | IPv6Address
 Interface = IPv4Interface | IPv6Interface
 Prefix = IPv4Network | IPv6Network
 FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
-
-
-@contextmanager
-def entered(netns: int) -> Iterator[None]:
-    """Keep the calling thread in another network namespace, which is given as a descriptor. Sockets that it opens in
-    the block stay there. Raises OSError naming setns."""
-    home = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        setns(netns, CLONE_NEWNET)
-        try:
-            yield
-        finally:
-            setns(home, CLONE_NEWNET)
-    finally:
-        os.close(home)
 
 
 def inside(netns: int, family: int = NETLINK_ROUTE) -> Netlink:
@@ -101,8 +85,8 @@ def add_bridge(name: str, mtu: int, mac: bytes) -> Request:
 def add_veth(
     name: str, bridge_index: int, mtu: int, peer_name: str, peer_mac: bytes, peer_netns: int | None = None
 ) -> Request:
-    """Create a veth pair: ``name`` here, as a port of the bridge, and its peer in the namespace of the descriptor
-    ``peer_netns``. Both are down. The kernel replaces ``%d`` in ``peer_name`` by the first number that is free.
+    """Create a veth pair: ``name`` here, as a port of the bridge (0: of none), and its peer in the namespace of the
+    descriptor ``peer_netns``. Both are down. The kernel replaces ``%d`` in ``peer_name`` by the first free number.
 
     One queue for each direction: the default is one per possible CPU, and costs memory per pod.
     """
@@ -120,6 +104,12 @@ def add_veth(
 def set_link_up(device: int | str) -> Request:
     """Bring a device up, by index or name."""
     return Request(RTM_NEWLINK, 0, _device(device, IFF_UP), f"bring up device {device}")
+
+
+def mac_of(address: Address) -> bytes:
+    """A locally administered MAC made of the address. So the entry in a neighbour's cache stays right when another pod
+    gets the address."""
+    return b"\x0a\x58" + address.packed
 
 
 def set_mac(device: int | str, mac: bytes) -> Request:
@@ -205,11 +195,27 @@ def add_address(index: int, address: Interface, tolerated: frozenset[int] = froz
     return Request(RTM_NEWADDR, NLM_F_CREATE | NLM_F_EXCL, body, f"add address {address}", tolerated)
 
 
-def add_network_route(index: int, address: Interface, tolerated: frozenset[int] = frozenset()) -> Request:
-    """Add the route that the kernel makes with an IPv4 address of a device."""
-    body = _rtmsg(address.network, RTPROT_KERNEL, RT_SCOPE_LINK) + attr(RTA_OIF, index)
-    body += attr(RTA_PREFSRC, address.packed)
-    return Request(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_EXCL, body, f"add route to {address.network}", tolerated)
+def add_network_route(
+    index: int, address: Interface, tolerated: frozenset[int] = frozenset(), network: Prefix | None = None
+) -> Request:
+    """Add the route that the kernel makes with an IPv4 address of a device, or one to another ``network`` on its
+    link."""
+    network = network or address.network
+    body = _rtmsg(network, RTPROT_KERNEL, RT_SCOPE_LINK) + attr(RTA_OIF, index) + attr(RTA_PREFSRC, address.packed)
+    return Request(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_EXCL, body, f"add route to {network}", tolerated)
+
+
+def add_arp_proxy(index: int, address: IPv4Address) -> Request:
+    """Answer ARP requests on a device for an address that is routed through another device."""
+    body = struct.pack("=BxxxiHBB", socket.AF_INET, index, NUD_PERMANENT, NTF_PROXY, 0) + attr(NDA_DST, address.packed)
+    return Request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, body, f"add an ARP proxy entry for {address}")
+
+
+def without_arp_proxy_delay(index: int) -> Request:
+    """Answer the ARP requests of :func:`add_arp_proxy` immediately. By default the kernel waits for up to 0.8 s."""
+    parameters = nested(NDTA_PARMS, attr(NDTPA_IFINDEX, index), attr(NDTPA_PROXY_DELAY, bytes(8)))
+    body = struct.pack("=Bxxx", socket.AF_INET) + attr(NDTA_NAME, "arp_cache") + parameters
+    return Request(RTM_SETNEIGHTBL, 0, body, "turn off the delay of proxy ARP")
 
 
 def add_route(gateway: Address, mtu: int = 0, destination: Prefix | None = None, replaces: bool = True) -> Request:

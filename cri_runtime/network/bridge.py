@@ -14,19 +14,20 @@ import zlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
-from ipaddress import IPv4Network, IPv6Interface
+from ipaddress import IPv4Address, IPv4Network, IPv6Interface
 from pathlib import Path
 from typing import TypeVar
 
 from cri_runtime.linux import links
-from cri_runtime.linux.links import Address, Interface, Link
+from cri_runtime.linux.links import Address, Interface, Link, mac_of
 from cri_runtime.network import ruleset
 from cri_runtime.network.errors import DeviceConflict, KernelRefused, NetworkError
-from cri_runtime.network.hostports import HostPorts, plan_host_ports
+from cri_runtime.network.hostnet import HostNamespace
+from cri_runtime.network.hostports import HostPorts, plan_host_ports, plan_listening_ports
 from cri_runtime.network.ipam import AddressPool
 from cri_runtime.network.node import WITNESS, firewall_of, forward_ipv6, forward_packets, remove_bridge, table_exists
 from cri_runtime.network.private import PrivateAddresses
-from cri_runtime.network.types import Attachment, PodIdentity, PortMapping, Subnet, UserNetwork
+from cri_runtime.network.types import Attachment, HostNetwork, PodIdentity, PortMapping, Subnet, UserNetwork
 from knarr.linux import nft
 from knarr.linux.firewall import kernel as firewall
 from knarr.linux.firewall import packets
@@ -56,7 +57,7 @@ class BridgeNetwork:
     """The network of a node whose pods are ports of ``bridge``, with addresses of ``pod_cidr``. See :class:`Network`.
 
     ``state_dir`` holds the records; ``mtu`` 0 takes the default route's. The subnets of ``user`` replace
-    ``pod_cidr``.
+    ``pod_cidr``. With ``host``, the node has a host network of its own instead of the machine's.
     """
 
     is_blind = True
@@ -70,15 +71,20 @@ class BridgeNetwork:
         cluster_cidrs: Sequence[str] = CLUSTER_CIDRS,
         mtu: int = 0,
         user: UserNetwork | None = None,
+        host: HostNetwork | None = None,
     ) -> None:
-        self._user = user
+        self._user, self._host = user, host
         self._bridge = bridge
         self._mtu = mtu
         self._cluster = [IPv4Network(cidr) for cidr in cluster_cidrs]
         subnets: Sequence[str | Subnet] = user.subnets if user else [pod_cidr]
         self._pools = [AddressPool(state_dir / name, each) for name, each in zip(POOLS, subnets, strict=False)]
         self._pool = self._pools[0]  # that of IPv4
-        self._ports = HostPorts(state_dir / "hostports", bridge)
+        self._ports = HostPorts(state_dir / "hostports", bridge, on_machine=host is None)
+        self._namespace: HostNamespace | None = None
+        if host:
+            self._pool.reserve(IPv4Address(host.address))
+            self._namespace = HostNamespace(host, bridge, str(self._pool.gateway.ip))
         self._private = PrivateAddresses(state_dir / "private", bridge, self._pool)
         self.table = ruleset.table_of(bridge)
         # Deleting a device is slow. So devices of stopped pods move to the device group ``_deleted``, which another
@@ -139,7 +145,10 @@ class BridgeNetwork:
             raise
 
     async def publish(self, sandbox_id: str, port_mappings: Iterable[PortMapping]) -> None:
-        """Replace the host ports of an attached pod. Raises NetworkError; the pod may have none then."""
+        """Replace the host ports of an attached pod, or of one in the node's own host network. Raises NetworkError; the
+        pod may have none then."""
+        if not self._state[0]:
+            await self.setup()
         await self._run(self._publish, sandbox_id, list(port_mappings))
 
     async def make_private(self, sandbox_id: str) -> None:
@@ -236,7 +245,12 @@ class BridgeNetwork:
         if self._has_ipv6 and self._user and not self._user.is_internal:
             forward_ipv6(self._tables)
         pods = IPv4Network(self._pool.network)
-        self._tables.request(*ruleset.replace_table(self._bridge, pods, self._cluster, entries, self._user))
+        self._tables.request(*ruleset.replace_table(self._bridge, pods, self._cluster, entries, self._user, self._host))
+        self._publish_inside()
+
+    def _publish_inside(self) -> None:
+        if self._namespace:
+            self._namespace.publish(self._ports.all())
 
     def _pass_filters(self, known: list[Table] | None = None) -> list[Table]:
         """Make the node's other packet filters let pods through. It costs some 100 µs when nothing is missing."""
@@ -246,7 +260,9 @@ class BridgeNetwork:
                 self._tables.request(*nft.transaction([nft.add_table(WITNESS)]))
             self._write_table()
         uplink = firewall.uplink()
-        samples = (packets.of_pods(self._bridge, str(pool.network[2]), uplink) for pool in self._pools)
+        samples = [packets.of_pods(self._bridge, str(pool.network[2]), uplink) for pool in self._pools]
+        if self._host:
+            samples.append(packets.of_pods(ruleset.link_of(self._bridge), self._host.address, uplink))
         self._firewall.open([packet for each in samples for packet in each], known)
         return self._firewall.tables
 
@@ -288,6 +304,8 @@ class BridgeNetwork:
                     if self._ports.of(sandbox_id):
                         self._routes.request(links.set_hairpin(device_of(sandbox_id)))
         self._index = link.index
+        if self._namespace:
+            self._namespace.converge(self._routes, link.index, self._mtu)
 
     def _ipv6_addresses(self, index: int, addresses: list[Interface]) -> list[Request]:
         """Give a device the second of its ``addresses``, if any, and the link-local one that neighbour discovery
@@ -357,17 +375,24 @@ class BridgeNetwork:
 
     def _publish(self, owner: str, mappings: list[PortMapping]) -> None:
         address = self._pool.address_of(owner)
-        if address is None:
+        if address is not None:
+            ports = plan_host_ports(mappings, address)
+        elif self._host:
+            ports = plan_listening_ports(mappings, self._host.address)
+        else:
             raise NetworkError(f"sandbox {owner[:13]} is not attached to bridge {self._bridge}")
-        ports = plan_host_ports(mappings, address)
         if ports == self._ports.of(owner):
             return
         self._ports.release(owner, self._tables)
-        if ports:
+        if ports and address is not None:
             # With br_netfilter the bridge itself translates addresses. When a pod connects to its own host port, the
             # bridge has to send the packets back to where they came from.
             self._routes.request(links.set_hairpin(device_of(owner)))
-            self._ports.claim(owner, ports, self._tables)
+        try:
+            if ports:
+                self._ports.claim(owner, ports, self._tables)
+        finally:
+            self._publish_inside()
 
     def _undo(self, sandbox_id: str) -> None:
         """Detach what was attached so far. What fails here is left to :meth:`reconcile`."""
@@ -379,6 +404,7 @@ class BridgeNetwork:
     def _detach(self, sandbox_id: str) -> None:
         self._delete_later([device_of(sandbox_id)])
         self._ports.release(sandbox_id, self._tables)
+        self._publish_inside()
         self._private.release(sandbox_id, self._tables)
         for pool in self._pools:
             pool.release(sandbox_id)
@@ -402,6 +428,7 @@ class BridgeNetwork:
         ports = [links.parse_link(answer).name for answer in self._routes.request(links.dump_ports(self._index))]
         self._delete_later([name for name in ports if name not in wanted])
         self._ports.reconcile(live, self._tables)
+        self._publish_inside()
         self._private.reconcile(live, self._tables)
         for pool in self._pools:
             pool.reconcile(live)
@@ -409,11 +436,16 @@ class BridgeNetwork:
     def _teardown(self) -> None:
         self._reconcile(set())
         self._index = 0
+        if self._namespace:
+            self._namespace.remove(self._routes)
+            self._firewall.close(self._namespace.link)
         remove_bridge(self._bridge, self._routes, self._tables)
 
     def _close(self) -> None:
         for kernel in self._sockets or ():
             kernel.close()
+        if self._namespace:
+            self._namespace.close()
 
     @staticmethod
     def _find(kernel: Netlink, device: str) -> Link:
@@ -451,9 +483,3 @@ async def keep_all(bridges: Mapping[str, BridgeNetwork]) -> None:
 def device_of(sandbox_id: str) -> str:
     """The name of the node's end of a pod's veth pair (at most 15 characters)."""
     return f"veth{sandbox_id[:11]}"
-
-
-def mac_of(address: Address) -> bytes:
-    """A locally administered MAC made of the address. So the entry in a neighbour's cache stays right when another pod
-    gets the address."""
-    return b"\x0a\x58" + address.packed

@@ -15,11 +15,11 @@ from pathlib import Path
 
 from cri_runtime.linux.links import Address
 from cri_runtime.network.errors import HostPortTaken, NetworkError
-from cri_runtime.network.ruleset import HOSTPORTS, HOSTPORTS_AT, ISOLATE, table_of
+from cri_runtime.network.ruleset import HOSTPORTS, HOSTPORTS_AT, ISOLATE, NODE_PORTS, table_of
 from cri_runtime.network.types import PortMapping
 from knarr.files import DRAFT_SUFFIX, replace_file
 from knarr.linux import nft
-from knarr.linux.conntrack import UDP, connections, forget, forget_pod, forget_port
+from knarr.linux.conntrack import UDP, forget_pod, forget_ports
 from knarr.linux.firewall.plan import OUR_TABLES
 from knarr.linux.firewall.ruleset import chains
 from knarr.linux.netlink import Netlink, NetlinkError, Request
@@ -83,6 +83,17 @@ def _plan(mapping: PortMapping, pod_ip: Address) -> HostPort:
     return HostPort(protocol, mapping.host_port, mapping.container_port, address, str(pod_ip))
 
 
+def plan_listening_ports(mappings: Iterable[PortMapping], node_ip: str) -> list[HostPort]:
+    """The ports of a hostNetwork pod that would otherwise be taken for node ports, each mapped to itself."""
+    ports = {(PROTOCOLS[mapping.protocol], mapping.container_port) for mapping in mappings}
+    return [HostPort(protocol, port, port, "", node_ip) for protocol, port in sorted(ports) if port in NODE_PORTS]
+
+
+def additions(table: str, ports: Iterable[HostPort]) -> list[Request]:
+    """The requests that put ``ports`` into the maps of a table."""
+    return [nft.add_elements(table, port.map, {port.key: port.target}, f"map host port {port}") for port in ports]
+
+
 def mapped(kernel: Netlink, chain: str = HOSTPORTS) -> Iterator[HostPort]:
     """The host ports of this machine, without their targets: those of all our tables that have ``chain``."""
     for (_, table), named in chains(kernel.request(nft.dump(nft.GETCHAIN))).items():
@@ -95,10 +106,13 @@ def mapped(kernel: Netlink, chain: str = HOSTPORTS) -> Iterator[HostPort]:
 
 
 class HostPorts:
-    """The host ports of all sandboxes of one bridge. Invariant: records, ``_held`` and the kernel's maps agree."""
+    """The host ports of all sandboxes of one bridge. Invariant: records, ``_held`` and the kernel's maps agree.
 
-    def __init__(self, directory: Path, bridge: str) -> None:
-        self._directory = directory
+    ``on_machine``: they are ports of the machine's addresses, as those of containers are.
+    """
+
+    def __init__(self, directory: Path, bridge: str, on_machine: bool = True) -> None:
+        self._directory, self._on_machine = directory, on_machine
         self._table = table_of(bridge)
         self._held: dict[str, list[HostPort]] = {}
 
@@ -113,7 +127,11 @@ class HostPorts:
                 self._held[path.stem] = [from_stored(HostPort, port) for port in json.loads(path.read_bytes())]
             except ValueError:  # truncated by a power cut, which has also ended the sandbox
                 path.unlink()
-        return [request for ports in self._held.values() for request in self._additions(ports)]
+        return additions(self._table, self.all())
+
+    def all(self) -> list[HostPort]:
+        """The host ports of all sandboxes."""
+        return [port for ports in self._held.values() for port in ports]
 
     def of(self, owner: str) -> list[HostPort]:
         """The host ports of a sandbox."""
@@ -125,19 +143,13 @@ class HostPorts:
         self._write(owner, ports)
         self._held[owner] = ports
         try:
-            kernel.request(*nft.transaction(self._additions(ports)))
+            kernel.request(*nft.transaction(additions(self._table, ports)))
         except NetlinkError as err:
             self._forget(owner)
             if err.errno == errno.EEXIST:
                 raise HostPortTaken(f"one of the host ports {', '.join(map(str, ports))} is mapped already") from err
             raise
-        numbers = {port.host_port for port in ports if port.protocol == UDP}
-        if len(numbers) == 1:
-            forget_port(kernel, *numbers)
-        elif numbers:  # each search takes the kernel some 15 ms, and a range may have thousands of ports
-            forget(
-                kernel, (each for each in connections(kernel) if each.protocol == UDP and each.asked_port in numbers)
-            )
+        forget_ports(kernel, {port.host_port for port in ports if port.protocol == UDP})
 
     def release(self, owner: str, kernel: Netlink) -> None:
         """Close the host ports of ``owner``, which may have none."""
@@ -163,9 +175,9 @@ class HostPorts:
         for port in ports:
             if (port.map, port.key) in holders:
                 raise HostPortTaken(f"host port {port} belongs to sandbox {holders[port.map, port.key][:13]}")
-        # The pod networks of other nodes on this machine may have the same port. The networks of containers may not.
+        # The pod networks of other clusters on this machine may have the same port. The networks of containers may not.
         numbers = {port.host_port for port in ports}
-        for other in mapped(kernel, ISOLATE):
+        for other in mapped(kernel, ISOLATE) if self._on_machine else ():
             if other.host_port in numbers and any(map(other.collides, ports)):
                 raise HostPortTaken(f"host port {other} is published by a container: 'ctl container ls' shows it")
 
@@ -175,6 +187,3 @@ class HostPorts:
     def _forget(self, owner: str) -> None:
         del self._held[owner]
         (self._directory / f"{owner}.json").unlink(missing_ok=True)
-
-    def _additions(self, ports: list[HostPort]) -> list[Request]:
-        return [nft.add_elements(self._table, p.map, {p.key: p.target}, f"map host port {p}") for p in ports]

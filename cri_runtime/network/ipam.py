@@ -34,6 +34,10 @@ class AddressPool:
         self._owners: dict[Address, str] = {}
         self._next = 0
 
+    def reserve(self, address: Address) -> None:
+        """Do not allocate ``address``. An owner that already has it keeps it."""
+        self._reserved.add(address)
+
     def load(self) -> None:
         """Read the records. The search for free addresses continues after the youngest, so that a freed one rests for a
         while.

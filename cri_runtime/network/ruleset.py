@@ -52,12 +52,28 @@ this chain in place of ``shield``::
                            ct status dnat accept                             # published ports
                            oifname B iifname != B drop                       # without ICC: oifname B drop
                            iifname B ip daddr C drop }
+
+A node with a :class:`HostNetwork` has the address ``N``, and its bridge has ``G``. Its host ports are not ports of the
+machine, so it has this chain in place of ``hostports``. Its link gets the same marks as the bridge::
+
+        chain node_address { ip daddr N dnat ip to ... map @hostports_at, @hostports
+                           ip daddr G dnat ip to ... map @hostports_at, @hostports
+                           ip daddr N th dport { KUBELET, 30000-32767 } dnat ip to G }  # the kubelet and the proxy
+
+Inside the namespace of that host network, a table with the same maps and ``guard`` does the same for local clients::
+
+        chain output     { type nat hook output priority dstnat
+                           th dport PORT return                              # a hostNetwork pod has declared it
+                           fib daddr type local dnat ip to ... map @hostports_at, @hostports
+                           fib daddr type local th dport { KUBELET, 30000-32767 } dnat ip to G }
+        chain postrouting { type nat hook postrouting priority srcnat
+                           ip saddr 127.0.0.0/8 oifname eth0 masquerade }
 """
 
 from collections.abc import Iterable, Sequence
-from ipaddress import IPv4Network
+from ipaddress import IPv4Address, IPv4Network
 
-from cri_runtime.network.types import UserNetwork
+from cri_runtime.network.types import HostNetwork, UserNetwork
 from knarr.linux import nft
 from knarr.linux.firewall import marks
 from knarr.linux.netlink import Request
@@ -65,6 +81,9 @@ from knarr.linux.netlink import Request
 HOSTPORTS, HOSTPORTS_AT = "hostports", "hostports_at"
 PRIVATE = "private"
 ISOLATE = "isolate"
+NODE_ADDRESS = "node_address"
+NODE_PORTS = range(30000, 32768)
+TCP, UDP = 6, 17
 CLUSTER_DEVICES = "knarr*"
 """The bridges of the nodes of this host, and the tunnels to other hosts."""
 WSL_LOOPBACK = "loopback0"
@@ -78,12 +97,18 @@ def table_of(bridge: str) -> str:
     return f"knarr_{bridge}"
 
 
+def link_of(bridge: str) -> str:
+    """The name of the device that leads to the :class:`HostNetwork` of a bridge's node."""
+    return f"{bridge}h"
+
+
 def replace_table(
     bridge: str,
     pods: IPv4Network,
     cluster: Sequence[IPv4Network],
     entries: Iterable[Request],
     user: UserNetwork | None = None,
+    host: HostNetwork | None = None,
 ) -> list[Request]:
     """The transaction that makes the table as described above, whatever it was before, with ``entries`` in its sets.
 
@@ -91,24 +116,65 @@ def replace_table(
     The range of the pods comes first. Its local addresses lead to the host ports of a ``user``'s network, too.
     """
     table = table_of(bridge)
-    fresh = [nft.add_table(table), nft.delete_table(table), nft.add_table(table)]
     return nft.transaction(
         [
-            *fresh,
-            *_maps(table),
+            *_empty_table(table),
             *_guard(table, bridge),
-            *_hostports(table, pods, cluster[1:] if user else cluster),
+            *(
+                _node_address(table, host, pods[1])
+                if host
+                else _hostports(table, pods, cluster[1:] if user else cluster)
+            ),
             *_postrouting(table, bridge, pods, cluster, user),
             *(_isolate(table, bridge, cluster, user) if user else _shield(table, bridge, cluster)),
-            *_marks(table, bridge),
+            *_marks(table, [bridge, link_of(bridge)] if host else [bridge]),
             *entries,
         ]
     )
 
 
-def _maps(table: str) -> list[Request]:
+def replace_inner_table(
+    table: str,
+    device: str,
+    host: HostNetwork,
+    gateway: IPv4Address,
+    listening: Iterable[tuple[int, int]],
+    entries: Iterable[Request],
+) -> list[Request]:
+    """The transaction that makes the table inside the namespace of ``host``, with ``entries`` in its maps.
+
+    ``listening``: the protocols and ports that hostNetwork pods serve themselves.
+    """
+    local = [*nft.match_local_destination(), *nft.match_ipv4()]
+    rules = [
+        *(
+            [*nft.match_protocol(each), *nft.match_ports(port, port), nft.verdict(nft.RETURN)]
+            for each, port in listening
+        ),
+        *_to_pods(local),
+        *_to_machine(local, host, gateway),
+    ]
+    from_loopback = [*nft.match_ipv4(), *_network("source", LOOPBACK), *nft.match_device("out", device)]
+    return nft.transaction(
+        [
+            *_empty_table(table),
+            *_guard(table, device),
+            nft.add_base_chain(table, "output", "nat", nft.OUTPUT, PRIORITY_DSTNAT),
+            *(nft.add_rule(table, "output", *rule) for rule in rules),
+            nft.add_base_chain(table, "postrouting", "nat", nft.POST_ROUTING, PRIORITY_SRCNAT),
+            nft.add_rule(table, "postrouting", *from_loopback, nft.masquerade()),
+            *entries,
+        ]
+    )
+
+
+def _empty_table(table: str) -> list[Request]:
+    """Replace the table by one that has only the maps."""
     target = (nft.TYPE_IPV4, nft.TYPE_PORT)
     return [
+        nft.add_table(table),
+        nft.delete_table(table),
+        nft.add_table(table),
         nft.add_map(table, HOSTPORTS, 1, (nft.TYPE_PROTO, nft.TYPE_PORT), target),
         nft.add_map(table, HOSTPORTS_AT, 2, (nft.TYPE_IPV4, nft.TYPE_PROTO, nft.TYPE_PORT), target),
     ]
@@ -127,6 +193,22 @@ def _guard(table: str, bridge: str) -> list[Request]:
 
 def _hostports(table: str, pods: IPv4Network, cluster: Sequence[IPv4Network]) -> list[Request]:
     local = [*nft.match_local_destination(), *nft.match_ipv4()]
+    elsewhere = [*nft.match_ipv4(), *_network("destination", pods, equal=False)]  # the node's own address is in pods
+    skipped = [[*elsewhere, *_network("destination", net), nft.verdict(nft.RETURN)] for net in cluster]
+    return _translation(table, HOSTPORTS, [*skipped, *_to_pods(local)])
+
+
+def _node_address(table: str, host: HostNetwork, gateway: IPv4Address) -> list[Request]:
+    # Pods that an earlier release has started know the bridge's address as that of their node.
+    to_node, to_bridge = (
+        [*nft.match_ipv4(), *_network("destination", IPv4Network(address))] for address in (host.address, gateway)
+    )
+    rules = [*_to_pods(to_node), *_to_pods(to_bridge), *_to_machine(to_node, host, gateway)]
+    return _translation(table, NODE_ADDRESS, rules)
+
+
+def _to_pods(match: list[bytes]) -> list[list[bytes]]:
+    """The rules that redirect host ports to their pods."""
     anywhere = [nft.load_protocol(nft.R0), nft.load_port(nft.R1), nft.lookup(HOSTPORTS, 1, nft.R0, nft.R0)]
     one_address = [
         nft.load_ipv4("destination", nft.R0),
@@ -134,19 +216,27 @@ def _hostports(table: str, pods: IPv4Network, cluster: Sequence[IPv4Network]) ->
         nft.load_port(nft.R2),
         nft.lookup(HOSTPORTS_AT, 2, nft.R0, nft.R0),
     ]
-    translate = nft.dnat(nft.R0, nft.R1)
-    enter = nft.verdict(nft.JUMP, "hostports")
-    elsewhere = [*nft.match_ipv4(), *_network("destination", pods, equal=False)]  # the node's own address is in pods
+    return [[*match, *lookup, nft.dnat(nft.R0, nft.R1)] for lookup in (one_address, anywhere)]
+
+
+def _to_machine(match: list[bytes], host: HostNetwork, gateway: IPv4Address) -> list[list[bytes]]:
+    """The rules that redirect the kubelet's port and node ports to the machine, where their servers listen."""
+    kubelet, node_ports = (host.kubelet_port, host.kubelet_port), (NODE_PORTS[0], NODE_PORTS[-1])
+    translate = [nft.load(gateway.packed, nft.R0), nft.load_port(nft.R1), nft.dnat(nft.R0, nft.R1)]
+    return [
+        [*match, *nft.match_protocol(protocol), *nft.match_ports(*ports), *translate]
+        for protocol, ports in ((TCP, kubelet), (TCP, node_ports), (UDP, node_ports))
+    ]
+
+
+def _translation(table: str, chain: str, rules: Iterable[list[bytes]]) -> list[Request]:
+    """Create ``chain`` with ``rules``, and send incoming and local connections through it."""
+    enter = nft.verdict(nft.JUMP, chain)
     # This host's own connections are translated in the chain "output", so they never get here.
     forged = [*nft.match_device("in", WSL_LOOPBACK, equal=False), *nft.match_ipv4(), *_network("destination", LOOPBACK)]
     return [
-        nft.add_chain(table, "hostports"),
-        *(
-            nft.add_rule(table, "hostports", *elsewhere, *_network("destination", net), nft.verdict(nft.RETURN))
-            for net in cluster
-        ),
-        nft.add_rule(table, "hostports", *local, *one_address, translate),
-        nft.add_rule(table, "hostports", *local, *anywhere, translate),
+        nft.add_chain(table, chain),
+        *(nft.add_rule(table, chain, *rule) for rule in rules),
         nft.add_base_chain(table, "prerouting", "nat", nft.PRE_ROUTING, PRIORITY_DSTNAT),
         nft.add_rule(table, "prerouting", *forged, nft.verdict(nft.RETURN)),
         nft.add_rule(table, "prerouting", enter),
@@ -208,16 +298,16 @@ def _isolate(table: str, bridge: str, cluster: Sequence[IPv4Network], user: User
     return [chain, *(nft.add_rule(table, ISOLATE, *rule) for rule in rules)]
 
 
-def _marks(table: str, bridge: str) -> list[Request]:
-    to_pods, from_pods = nft.match_device("out", bridge), nft.match_device("in", bridge)
+def _marks(table: str, devices: Sequence[str]) -> list[Request]:
+    to_pods, from_pods = ([nft.match_device(direction, device) for device in devices] for direction in ("out", "in"))
     rules = {
         ("forwarded", nft.FORWARD): [
-            from_pods,
-            [*to_pods, *nft.match_underway()],
-            [*to_pods, *nft.match_dnatted()],
+            *from_pods,
+            *([*match, *nft.match_underway()] for match in to_pods),
+            *([*match, *nft.match_dnatted()] for match in to_pods),
         ],
-        ("sent", nft.OUTPUT): [to_pods],
-        ("entered", nft.INPUT): [[*from_pods, *nft.match_underway()]],
+        ("sent", nft.OUTPUT): to_pods,
+        ("entered", nft.INPUT): [[*match, *nft.match_underway()] for match in from_pods],
     }
     return [
         request

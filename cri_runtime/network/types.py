@@ -74,6 +74,19 @@ class UserNetwork:
     masquerades: bool = True
 
 
+@dataclass(frozen=True)
+class HostNetwork:
+    """The host network of a node that does not use the machine's: see ``hostnet.py``."""
+
+    netns: Path
+    """Where its network namespace is mounted."""
+    address: str
+    """The node's address, in the pod CIDR."""
+    hostname: str
+    kubelet_port: int
+    """The port on which the kubelet listens at the bridge's address."""
+
+
 class Network(Protocol):
     """Gives pods their network. Every method may be repeated after a crash, and converges."""
 
@@ -92,7 +105,7 @@ class Network(Protocol):
         """Connect a network namespace. Raises NetworkError, having left nothing behind."""
 
     async def publish(self, sandbox_id: str, port_mappings: Iterable[PortMapping]) -> None:
-        """Replace the host ports of an attached pod. Raises NetworkError."""
+        """Replace the host ports of an attached pod, or of one in a :class:`HostNetwork`. Raises NetworkError."""
 
     async def make_private(self, sandbox_id: str) -> None:
         """Let other hosts reach an attached sandbox only through its host ports. Raises NetworkError."""

@@ -143,7 +143,7 @@ def kind_of(config: cri.PodSandboxConfig) -> cri.PodSandboxConfig | None:
     use one, because they need another network than the pod network, or other special namespaces."""
     options = config.linux.security_context.namespace_options
     is_special = any(name in config.annotations for name in (extensions.UTS, extensions.IPC, extensions.SHM_SIZE))
-    if extensions.wanted_network(config) or is_special or has_user_namespace(options):
+    if extensions.wanted_network(config) or options.network == cri.NODE or is_special or has_user_namespace(options):
         return None
     kind = cri.PodSandboxConfig()
     kind.linux.security_context.namespace_options.CopyFrom(options)

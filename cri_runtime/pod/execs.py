@@ -11,7 +11,6 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any
 
-from cri_runtime.linux.namespace import setns
 from cri_runtime.pod import lifecycle
 from cri_runtime.pod.client import Supervisor
 from cri_runtime.pod.errors import ExecTimeout, InvalidConfig, ShimFailed, StartFailed, SupervisorGone, WrongState
@@ -21,7 +20,7 @@ from cri_runtime.pod.world import Container, Sandbox, World
 from cri_runtime.session import discard
 from cri_runtime.shim.birth import set_size
 from cri_runtime.shim.supervisor import NETNS
-from knarr.linux.constants import CLONE_NEWNET
+from knarr.linux.netns import entered, opened
 
 OUTPUT_MAX = 16 << 20
 """Bytes that ExecSync keeps of each stream; it reads the rest and drops it."""
@@ -245,7 +244,8 @@ class Execs:
         sandbox = self._world.sandbox(sandbox_name)
         lifecycle.require_ready(sandbox.record)
         netns = self._world.sandbox_state(sandbox.record.id) / NETNS
-        path = "/proc/self/ns/net" if sandbox.record.host_network else str(netns)
+        is_on_machine = sandbox.record.host_network and self._world.host_network is None
+        path = "/proc/self/ns/net" if is_on_machine else str(netns)
         loop = asyncio.get_running_loop()
         failure: OSError | None = None
         for family, address in ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")):
@@ -444,12 +444,5 @@ def _close_all(fds: Any) -> None:
 
 def _socket_in(netns: str, family: int) -> socket.socket:
     """Create a socket in a network namespace. Needs a thread of its own, which enters the namespace and returns."""
-    own = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
-    there = os.open(netns, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        setns(there, CLONE_NEWNET)
+    with opened(netns) as descriptor, entered(descriptor):
         return socket.socket(family, socket.SOCK_STREAM)
-    finally:
-        setns(own, CLONE_NEWNET)
-        os.close(there)
-        os.close(own)

@@ -24,6 +24,7 @@ from cri_runtime.pod.records import ContainerRecord, SandboxRecord
 from cri_runtime.pod.sandboxes import Sandboxes
 from cri_runtime.pod.world import Container, Sandbox, World, container_name, sandbox_name
 from cri_runtime.shim.report import read as read_report
+from cri_runtime.shim.supervisor import NETNS
 from knarr.linux.rights import may_isolate
 from knarr.linux.trees import remove_tree
 
@@ -43,7 +44,7 @@ async def recover(world: World, sandboxes: Sandboxes, containers: Containers) ->
     await _discard_half_made(world, containers, kept)
     world.ancestors.discard_strays({container.record.cgroup for container in world.containers.values()})
     world.ancestors.sweep()
-    live = {s.record.id for s in world.sandboxes.values() if s.record.ready and not s.record.host_network}
+    live = {s.record.id for s in world.sandboxes.values() if s.record.ready}
     await world.network.reconcile(live)
     if world.tasks is not None and may_isolate():  # a teardown has no tasks
         for sandbox_id in live:  # an earlier release may have started it
@@ -128,6 +129,23 @@ async def _meet(world: World, sandboxes: Sandboxes, containers: Containers, sand
             log.warning("sandbox died while the daemon was down", extra={"sandbox": record.id[:13]})
         with _going_on(record.id):
             await sandboxes.end(sandbox)
+    elif _conflicts_with_host_network(world, record):
+        log.warning("stopping a sandbox that predates the node's host network", extra={"sandbox": record.id[:13]})
+        with _going_on(record.id):
+            await sandboxes.end(sandbox)
+
+
+def _conflicts_with_host_network(world: World, record: SandboxRecord) -> bool:
+    """Whether a sandbox of an earlier release has the node's address, or is in the machine's network instead of the
+    node's. The kubelet replaces it once it is stopped."""
+    if (host := world.host_network) is None:
+        return False
+    if not record.host_network:
+        return host.address in record.ips
+    try:
+        return not host.netns.samefile(world.sandbox_state(record.id) / NETNS)
+    except FileNotFoundError:
+        return True
 
 
 @contextmanager

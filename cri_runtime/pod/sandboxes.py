@@ -13,7 +13,7 @@ from typing import Any
 
 from cri_runtime.finishing import to_its_end, together
 from cri_runtime.network.errors import NetworkError
-from cri_runtime.network.types import PodIdentity
+from cri_runtime.network.types import HostNetwork, PodIdentity
 from cri_runtime.pod import extensions, files, lifecycle, spec
 from cri_runtime.pod.ahead import Ahead
 from cri_runtime.pod.client import Supervisor
@@ -116,7 +116,10 @@ class Sandboxes:
         record = sandbox.record = replace(wanted, id=sandbox.record.id, ips=sandbox.record.ips)
         config = record.message
         joined = self._joined(config)
-        hostname = joined.message.hostname if joined else _hostname(record, config)
+        host = self._world.host_network
+        hostname = joined.message.hostname if joined else _hostname(record, config, host)
+        if host and record.host_network:
+            await self._world.network.publish(record.id, config.port_mappings)
         ahead = sandbox.supervisor
         if ahead is None:
             await self._start_supervisor(sandbox, hostname)
@@ -124,7 +127,7 @@ class Sandboxes:
             await self._attach(sandbox)
         await self.protect(sandbox.record)
         shared = self._world.sandbox_state(record.id) / SHARED
-        _write_files(shared, sandbox.record, config, hostname)
+        _write_files(shared, sandbox.record, config, hostname, host)
         if joined:
             sandbox.record = replace(record, ips=joined.ips)
             theirs = self._world.sandbox_state(joined.id) / SHARED
@@ -134,7 +137,7 @@ class Sandboxes:
         sandbox.record = replace(sandbox.record, config=config.SerializeToString())
         durable = self._world.records.create(sandbox.record)
         if ahead is not None:
-            await ahead.request("settle", **_settled(record, hostname))
+            await ahead.request("settle", **_settled(record, hostname, host))
         await durable
 
     async def set_network(self, name: str, is_attached: bool, mappings: Iterable[cri.PortMapping]) -> tuple[str, ...]:
@@ -198,8 +201,9 @@ class Sandboxes:
         state.mkdir(parents=True, mode=0o700)
         joined = self._joined(record.message)
         netns = str(self._world.sandbox_state(joined.id) / NETNS) if joined else ""
-        rest = {"ahead": True} if hostname is None else _settled(record, hostname)
-        pod = _shim_pod(record, state, netns) | rest
+        host = self._world.host_network
+        rest = {"ahead": True} if hostname is None else _settled(record, hostname, host)
+        pod = _shim_pod(record, state, netns, host) | rest
         if donor := ipc_donor(self._world, record.message):
             lifecycle.require_ready(donor.record)
             pod["join_ipc"] = donor.require_supervisor().pid
@@ -266,7 +270,7 @@ class Sandboxes:
 
     async def _detach(self, record: SandboxRecord) -> None:
         """Release the pod's network. Call it before the supervisor ends and removes the network namespace."""
-        if _has_own_address(record):
+        if _has_own_address(record) or (record.host_network and self._world.host_network):
             netns = self._world.sandbox_state(record.id) / NETNS
             await self._world.network.detach(record.id, netns if netns.exists() else None)
 
@@ -366,8 +370,15 @@ def _new_record(config: cri.PodSandboxConfig, handler: str) -> SandboxRecord:
     )
 
 
-def _hostname(record: SandboxRecord, config: cri.PodSandboxConfig) -> str:
-    return socket.gethostname() if extensions.has_nodes_name(config) else config.hostname or record.id[:12]
+def _hostname(record: SandboxRecord, config: cri.PodSandboxConfig, host: HostNetwork | None) -> str:
+    if extensions.has_nodes_name(config):
+        return host.hostname if host else socket.gethostname()
+    return config.hostname or record.id[:12]
+
+
+def _shares_uts(config: cri.PodSandboxConfig, host: HostNetwork | None) -> bool:
+    """Whether the pod is in the machine's UTS namespace. A node with its own host network has another host name."""
+    return host is None and extensions.has_nodes_name(config)
 
 
 def _has_own_address(record: SandboxRecord) -> bool:
@@ -375,15 +386,15 @@ def _has_own_address(record: SandboxRecord) -> bool:
     return not record.host_network and (not wanted or (wanted == "none" and bool(record.ips)))
 
 
-def _shim_pod(record: SandboxRecord, state: Path, joined_netns: str) -> dict[str, Any]:
+def _shim_pod(record: SandboxRecord, state: Path, joined_netns: str, host: HostNetwork | None) -> dict[str, Any]:
     config = record.message
     options = config.linux.security_context.namespace_options
     return {
         "id": record.id,
         "state": str(state),
-        "network": "host" if record.host_network else "pod",
-        "uts": "host" if extensions.has_nodes_name(config) else "pod",
-        "join": joined_netns,
+        "network": "host" if record.host_network and host is None else "pod",
+        "uts": "host" if _shares_uts(config, host) else "pod",
+        "join": str(host.netns) if record.host_network and host else joined_netns,
         "loopback": extensions.wanted_network(config) == "none",
         "ipc": "host" if options.ipc == cri.NODE else "pod",
         "pid": "pod" if options.pid == cri.POD else "container",
@@ -392,9 +403,9 @@ def _shim_pod(record: SandboxRecord, state: Path, joined_netns: str) -> dict[str
     }
 
 
-def _settled(record: SandboxRecord, hostname: str) -> dict[str, Any]:
+def _settled(record: SandboxRecord, hostname: str, host: HostNetwork | None) -> dict[str, Any]:
     """The supervisor's settings for the pod besides its namespaces."""
-    own_name = "" if extensions.has_nodes_name(record.message) else hostname
+    own_name = "" if _shares_uts(record.message, host) else hostname
     return {"id": record.id, "hostname": own_name, "sysctls": dict(record.message.linux.sysctls)}
 
 
@@ -404,12 +415,17 @@ def _refused_sysctl(err: ShimFailed) -> ShimFailed | InvalidConfig:
     return InvalidConfig(f'config.linux.sysctls["{name}"]', f"the kernel refuses it: {err.text}") if separator else err
 
 
-def _write_files(shared: Path, record: SandboxRecord, config: cri.PodSandboxConfig, hostname: str) -> None:
+def _write_files(
+    shared: Path, record: SandboxRecord, config: cri.PodSandboxConfig, hostname: str, host: HostNetwork | None
+) -> None:
     files.write(shared / "hostname", f"{hostname}\n")
     hosts = files.read("/etc/hosts") if record.host_network else ""
+    if hosts and host:
+        hosts = f"{hosts.rstrip()}\n{host.address}\t{host.hostname}\n"
     files.write(shared / "hosts", hosts or files.hosts(record.ips, hostname))
     is_given = config.HasField("dns_config")
-    resolv = files.resolv_conf(config.dns_config) if is_given else files.node_resolv_conf(record.host_network)
+    is_on_machine = record.host_network and host is None
+    resolv = files.resolv_conf(config.dns_config) if is_given else files.node_resolv_conf(is_on_machine)
     files.write(shared / "resolv.conf", resolv)
 
 

@@ -13,7 +13,7 @@ from cri_runtime.cgroups import Cgroups
 from cri_runtime.images.manifest import ImageConfig
 from cri_runtime.linux.process import bounding_set
 from cri_runtime.network.errors import NetworkError
-from cri_runtime.network.types import Network
+from cri_runtime.network.types import HostNetwork, Network
 from cri_runtime.pod.ancestors import Ancestors
 from cri_runtime.pod.apparmor import AppArmor
 from cri_runtime.pod.client import Supervisor, Zygote
@@ -135,6 +135,8 @@ class World:
     apparmor: AppArmor = field(default_factory=AppArmor)
     cdi_directories: Sequence[Path] = ()
     """Where the specs of devices are that containers name."""
+    host_network: HostNetwork | None = None
+    """The network of hostNetwork pods, if it is not the machine's."""
     unreadable: list[Path] = field(default_factory=list)
     """The damaged records that recovery has kept, with the files of their containers."""
 

@@ -10,12 +10,11 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Mapping
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from cri_runtime.linux.namespace import setns
 from ctl.connecting.context import RUNTIME_CHOICES
 from ctl.local.running import sweep
 from ctl.local.running.processes import Process, identify
@@ -24,8 +23,7 @@ from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import nodes
 from ctl.local.state.reservations import TABLE
 from ctl.local.state.settings import read_settings
-from knarr.linux import compat
-from knarr.linux.constants import CLONE_NEWNET
+from knarr.linux import compat, netns
 
 BOOT = """
 "$3" -I -S -c 'import _socket, sys; _socket.sethostname(sys.argv[1])' "$1"
@@ -113,27 +111,14 @@ class Machine:
         """Send a signal to all processes there but the first, at once: the kernel lets no fork escape."""
         subprocess.run(self.words("sh", "-c", f"kill -s {name} -- -1"), capture_output=True, check=False, cwd="/")
 
-    @contextmanager
-    def network(self) -> Iterator[int]:
+    def network(self) -> AbstractContextManager[int]:
         """Its network namespace as a descriptor."""
-        descriptor = os.open(f"/proc/{self.process.pid}/ns/net", os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            yield descriptor
-        finally:
-            os.close(descriptor)
+        return netns.opened(f"/proc/{self.process.pid}/ns/net")
 
     def socket(self, kind: socket.SocketKind) -> socket.socket:
         """An IPv4 socket of its network, for this process. Only the calling thread enters the network meanwhile."""
-        home = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            with self.network() as there:
-                setns(there, CLONE_NEWNET)
-                try:
-                    return socket.socket(socket.AF_INET, kind)
-                finally:
-                    setns(home, CLONE_NEWNET)
-        finally:
-            os.close(home)
+        with self.network() as there, netns.entered(there):
+            return socket.socket(socket.AF_INET, kind)
 
     def end(self) -> None:
         """End every process there at once, and remove what stays in the kernel. Raises LabError if something does."""

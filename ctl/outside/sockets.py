@@ -9,15 +9,12 @@ import struct
 from collections.abc import Callable, Container, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import replace
 from socket import IPPROTO_TCP, IPPROTO_UDP
 from typing import Any, TypeVar
 
-from cri_runtime.network.ruleset import HOSTPORTS, HOSTPORTS_AT, table_of
+from cri_runtime.network.hostports import mapped
 from ctl.outside.plan import ANY, Port
-from knarr.linux import nft
 from knarr.linux.firewall.kernel import NFNLGRP_NFTABLES
-from knarr.linux.firewall.ruleset import tables
 from knarr.linux.netlink import NETLINK_NETFILTER, NLM_F_DUMP, Netlink, Request, parse_attrs
 
 NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, INET_DIAG_SKV6ONLY = 4, 20, 11
@@ -98,9 +95,6 @@ class Published:
         return self._ports
 
     def _read(self) -> Iterator[Port]:
-        for table in tables(self._kernel.request(nft.dump(nft.GETTABLE))):
-            for name in (HOSTPORTS, HOSTPORTS_AT) if table.name.startswith(table_of("")) else ():
-                request = replace(nft.dump_elements(table.name, name), tolerated=MISSING)
-                for key, _ in nft.counted(self._kernel.request(request)):
-                    if key[-8] in STATES:
-                        yield Port(key[-8], socket.inet_ntoa(key[:-8] or bytes(4)), int.from_bytes(key[-4:-2]))
+        for port in mapped(self._kernel):
+            if port.protocol in STATES:
+                yield Port(port.protocol, port.host_ip or ANY, port.host_port)

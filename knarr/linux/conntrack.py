@@ -15,7 +15,7 @@ libnetfilter_conntrack; they need kernel 5.8.
 import errno
 import socket
 import struct
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
@@ -111,6 +111,14 @@ def forget_port(kernel: Netlink, port: int) -> int:
         CTA_TUPLE_PROTO, attr(CTA_PROTO_NUM, bytes([UDP])), attr(CTA_PROTO_DST_PORT, struct.pack("!H", port))
     )
     return _forget(kernel, nested(CTA_TUPLE_ORIG, proto), BY_PROTOCOL | BY_PORT_DST, 0)
+
+
+def forget_ports(kernel: Netlink, ports: Collection[int]) -> None:
+    """Delete the UDP connections that clients opened to any of ``ports``. Raises NetlinkError."""
+    if len(ports) == 1:
+        forget_port(kernel, *ports)
+    elif ports:  # each search takes the kernel some 15 ms, and a range may have thousands of ports
+        forget(kernel, (each for each in connections(kernel) if each.protocol == UDP and each.asked_port in ports))
 
 
 def forget_pod(kernel: Netlink, address: IPv4Address, protocol: str = "UDP") -> int:

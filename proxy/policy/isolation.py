@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from ipaddress import IPv4Network
 from typing import Any, NamedTuple
 
 from control.api.selectors import from_message
@@ -112,6 +113,16 @@ def isolate(
             place = places.add(opening for rule in spec.egress for opening in _egress(rule, cluster, namespace))
             for address, _ in targets:
                 egress[address].append(place)
+    nodes = list(nodes)
+    # The packet filter does not see what pods send to their machine, but it does see what they send to these nodes.
+    to_node = {
+        node.metadata.name: places.add([Opening(ranges.addresses([address]))])
+        for node in nodes
+        if (address := _address_among_pods(node))
+    }
+    for address, pod in cluster.within(EVERYWHERE) if to_node else ():
+        if address in egress and pod.spec.nodeName in to_node:
+            egress[address].append(to_node[pod.spec.nodeName])
     return Isolation(
         ingress={address: places.together(allowed) for address, allowed in ingress.items()},
         egress={address: places.together(allowed) for address, allowed in egress.items()},
@@ -248,3 +259,13 @@ def _addresses(nodes: Iterable[Node]) -> Iterator[str]:
                 yield each.address
         if node.spec.podCIDR and ":" not in node.spec.podCIDR:
             yield node.spec.podCIDR.partition("/")[0]  # its address in the tunnels between machines
+        if _address_among_pods(node):
+            yield str(IPv4Network(node.spec.podCIDR, strict=False)[1])  # its bridge, the machine's source address
+
+
+def _address_among_pods(node: Node) -> str:
+    """Return the node's address if it is in its own pod CIDR, as with the additional nodes of ``ctl up --nodes``."""
+    cidr = node.spec.podCIDR
+    pods = ranges.network(cidr) if cidr and ":" not in cidr else ()
+    internal = (each.address for each in node.status.addresses if each.type == "InternalIP" and ":" not in each.address)
+    return next((address for address in internal if ranges.contains(pods, ranges.number(address))), "")

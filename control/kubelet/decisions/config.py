@@ -194,8 +194,6 @@ def _pod_labels(pod: core.Pod) -> dict[str, str]:
 
 
 def _port_mappings(pod: core.Pod) -> Iterable[cri.PortMapping]:
-    if pod.spec.hostNetwork:
-        return
     for spec in pod.spec.containers:
         for port in spec.ports:
             yield cri.PortMapping(

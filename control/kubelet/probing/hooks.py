@@ -4,6 +4,7 @@ import asyncio
 
 from control.kubelet.cri.runtime import Runtime, RuntimeFailed
 from control.kubelet.probing.http import Http
+from control.kubelet.probing.loopback import from_node
 from control.kubelet.probing.probes import http_url, port_number
 from control.relay import http_error
 from protos.cri import runtime_pb2 as cri
@@ -32,13 +33,17 @@ async def run_hook(
         elif handler.HasField("httpGet"):
             url = http_url(handler.httpGet, ip, port_number(spec, handler.httpGet.port))
             headers = {header.name: header.value for header in handler.httpGet.httpHeaders}
-            async with http.get(url, headers=headers, ssl=False) as response:
-                if response.status >= 400:
-                    raise HookFailed(f"HTTP hook failed with statuscode: {response.status}")
+            await from_node(http, handler.httpGet.host, lambda client: _get(client, url, headers))
         elif handler.HasField("sleep"):
             await asyncio.sleep(handler.sleep.seconds)
     except (RuntimeFailed, OSError, ValueError, http_error()) as err:  # ValueError: a bad host or header
         raise HookFailed(str(err)) from err
+
+
+async def _get(http: Http, url: str, headers: dict[str, str]) -> None:
+    async with http.get(url, headers=headers, ssl=False) as response:
+        if response.status >= 400:
+            raise HookFailed(f"HTTP hook failed with statuscode: {response.status}")
 
 
 async def _exec(command: list[str], container_id: str, runtime: Runtime) -> None:

@@ -3,6 +3,7 @@
 aiohttp would take most of the memory of a kubelet that does not need it, and most nodes run long without it.
 """
 
+from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
@@ -14,9 +15,13 @@ PAGE_S = 10.0
 
 
 class Http:
-    """An HTTP client without limits, pooling or decompression. An async context manager."""
+    """An HTTP client without limits, pooling or decompression. An async context manager.
 
-    def __init__(self) -> None:
+    ``host_netns``: the node's host network, if it is not the network of this process. See ``loopback.py``.
+    """
+
+    def __init__(self, host_netns: Path | None = None) -> None:
+        self.host_netns = host_netns
         self._session: aiohttp.ClientSession | None = None
 
     async def __aenter__(self) -> Self:

@@ -20,6 +20,7 @@ from control.kubelet.decisions.plan import Probed
 from control.kubelet.decisions.state import Container
 from control.kubelet.probing import redirects
 from control.kubelet.probing.http import Http
+from control.kubelet.probing.loopback import from_node
 from control.relay import http_error
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
@@ -163,7 +164,8 @@ class Prober:
                 if handler.HasField("httpGet"):
                     return await self._http_get(spec, handler.httpGet, ip)
                 if handler.HasField("tcpSocket"):
-                    return await _tcp(handler.tcpSocket.host or ip, port_number(spec, handler.tcpSocket.port))
+                    host, port = handler.tcpSocket.host, port_number(spec, handler.tcpSocket.port)
+                    return await from_node(self._http, host, lambda _: _tcp(host or ip, port))
                 return await _grpc_health(ip, handler.grpc)
         except TimeoutError:
             return Answer(False, f"probe timed out after {timeout_s}s")
@@ -183,7 +185,7 @@ class Prober:
         url = http_url(action, ip, port_number(spec, action.port))
         headers = {header.name: header.value for header in action.httpHeaders}
         headers.setdefault("User-Agent", "kube-probe/1.36")
-        response = await redirects.get(self._http, url, headers)
+        response = await from_node(self._http, action.host, lambda http: redirects.get(http, url, headers))
         if 300 <= response.status < 400:
             return Answer(True, f"Probe terminated redirects, Response body: {response.body}"[:OUTPUT_MAX])
         ok = 200 <= response.status < 300

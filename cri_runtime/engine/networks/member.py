@@ -16,6 +16,7 @@ from cri_runtime.linux import links
 from cri_runtime.network.bridge import EXISTS, GONE, INTERFACE, device_of
 from knarr.linux.firewall.kernel import TUNNEL_BYTES, uplink_mtu
 from knarr.linux.netlink import Netlink
+from knarr.linux.netns import entered
 from protos.knarr import pods_pb2
 
 
@@ -131,7 +132,7 @@ class Member:
             return
         with Netlink() as node:
             index = links.parse_link(node.request(links.get_link(device_of(self.owner(network))))[0]).peer
-        with netns.open("rb") as namespace, links.entered(namespace.fileno()), Netlink() as kernel:
+        with netns.open("rb") as namespace, entered(namespace.fileno()), Netlink() as kernel:
             addresses = (ip_interface(f"{ip}/{64 if ':' in ip else 16}") for ip in link_local)
             changes = [links.add_address(index, address, EXISTS) for address in addresses]
             changes += [links.set_mac(index, bytes.fromhex(mac.replace(mac[2], "")))] if mac else []

@@ -15,13 +15,13 @@ from pathlib import Path
 from dnslib import AAAA, PTR, QTYPE, RCODE, RR, A, DNSError, DNSQuestion, DNSRecord
 
 from cri_runtime.engine.networks.files import DNS_ADDRESS
-from cri_runtime.linux import links
 from cri_runtime.network.ruleset import PRIORITY_DSTNAT
 from knarr.dns import server
 from knarr.dns.upstream import PORT, NoAnswer, Upstream
 from knarr.linux import nft, resolver
 from knarr.linux.conntrack import TCP, UDP
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, Request
+from knarr.linux.netns import entered
 
 LISTEN_PORT = 61053
 """It is above the ports that the kernel gives to clients."""
@@ -91,7 +91,7 @@ class _FromContainer(Upstream):
         return self._given
 
     def open_socket(self, family: int, kind: int) -> socket.socket:
-        with self._netns.open("rb") as netns, links.entered(netns.fileno()):
+        with self._netns.open("rb") as netns, entered(netns.fileno()):
             return super().open_socket(family, kind)
 
 
@@ -139,7 +139,7 @@ class _Resolver(server.Resolver):
 
 async def start(netns: Path, view: Callable[[], View]) -> AsyncExitStack:
     """Answer in a network namespace until the result is closed. Raises OSError."""
-    with netns.open("rb") as namespace, links.entered(namespace.fileno()):
+    with netns.open("rb") as namespace, entered(namespace.fileno()):
         tables = Netlink(NETLINK_NETFILTER)
         sockets = server.bound(DNS_ADDRESS, LISTEN_PORT)
     stack = AsyncExitStack()

@@ -55,10 +55,17 @@ def steps(old: Sequence[Component], everyone: Sequence[Component], together: boo
 
     ``together``: the API server stops before its store does, so that clients go on at another one at once, or because
     it could not reach the new store. Otherwise it stays, and lets them wait for the store.
+
+    The runtime of an additional node is replaced with its kubelet: the two must agree on the node's host network.
     """
+    by_name = {component.name: component for component in old}
     groups: list[list[Component]] = []
     for component in old:
-        if component.name == "store" and together:
+        kind, _, number = component.name.partition("-")
+        pair = [by_name.get(f"{name}-{number}") for name in ("cri_runtime", "kubelet")]
+        if all(pair) and component in pair:
+            groups += [[each for each in pair if each]] if kind == "kubelet" else []
+        elif component.name == "store" and together:
             groups.append([component, *(each for each in everyone if each.name == "apiserver")])
         elif not any(component in step for step in groups):
             groups.append([component])

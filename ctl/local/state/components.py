@@ -177,7 +177,7 @@ def controllers(layout: Layout, settings: Settings) -> Component:
 def kubelet(layout: Layout, settings: Settings, node: Node) -> Component:
     """The agent of one node."""
     tls = layout.tls(SERVING if settings.joined else node.kubelet)
-    files, address = node.files(layout), settings.at(node.ip, "kubelet")
+    files, address = node.files(layout), settings.at(node.listen_ip, "kubelet")
     argv = _module("control", "kubelet") + _client_flags(layout, settings, node.kubelet)
     argv += [
         f"--node-name={node.name}",
@@ -199,10 +199,10 @@ def kubelet(layout: Layout, settings: Settings, node: Node) -> Component:
         argv.append("--shared-runtime")
     argv += _encryption(layout, settings)
     if node.mark:
-        argv.append(f"--machine-ip={settings.node_ip}")
+        argv += [f"--machine-ip={settings.node_ip}", f"--host-netns={files.host_netns}"]
     if layout.is_default and not rootless_user():  # others use their own directory: collectors read only this one
         argv.append(f"--pod-logs-dir={POD_LOGS}")
-    listens = [] if node.mark else [address]  # the address of a further node comes with its runtime's bridge
+    listens = [] if node.mark else [address]  # an additional node's runtime creates that address
     return Component(node.kubelet, argv, address, Probe.GRPC_TLS, listens, needs=["apiserver", node.runtime])
 
 
@@ -235,6 +235,13 @@ def runtime(layout: Layout, settings: Settings, node: Node) -> Component:
         f"--engine-log-max-files={settings.docker_log_files or ''}",
         f"--build-cache-max-size={settings.build_cache_bytes_max}",
     ]
+    if node.mark:
+        argv += [
+            f"--host-netns={files.host_netns}",
+            f"--node-ip={node.ip}",
+            f"--node-name={node.name}",
+            f"--kubelet-port={settings.port('kubelet')}",
+        ]
     listens = [settings.docker_tcp] if settings.docker_tcp and not node.mark else []
     return Component(node.runtime, argv, files.runtime_endpoint, Probe.GRPC, listens)
 

@@ -170,6 +170,11 @@ class Layout:
         return self.run / "ctl.sock"
 
     @property
+    def host_netns(self) -> Path:
+        """Where the runtime of an additional node mounts the namespace of the node's host network."""
+        return self.run / "cri" / "host-netns"
+
+    @property
     def runtime_socket(self) -> Path:
         """The CRI socket."""
         return self.run / "cri.sock"

@@ -1,7 +1,8 @@
 """The nodes of a local cluster, all on this machine. Each has its own runtime, kubelet, bridge and address. Pure.
 
-The first node has the name and address of the machine. The others have the addresses of their bridges, and their files
-are in ``X/nodes/NAME``. The kernel routes between the bridges, and one proxy serves all nodes.
+The first node has the name, the address and the host network of the machine. Each other node has a host network of its
+own (``cri_runtime/network/hostnet.py``) with the last address of its pod CIDR, and its files are in ``X/nodes/NAME``.
+The kernel routes between the bridges, and one proxy serves all nodes.
 """
 
 from dataclasses import dataclass
@@ -31,6 +32,12 @@ class Node:
         """The name of its runtime."""
         return f"cri_runtime{self.mark}"
 
+    @property
+    def listen_ip(self) -> str:
+        """The address on which its kubelet listens. For an additional node it is that of the bridge, to which the
+        runtime forwards the kubelet's port."""
+        return self.pod_cidr.replace(".0/24", ".1") if self.mark else self.ip
+
     def files(self, layout: Layout) -> Layout:
         """The paths of this node's files in the cluster of ``layout``."""
         return Layout(layout.state_dir / "nodes" / self.name) if self.mark else layout
@@ -49,7 +56,7 @@ def _further(settings: Settings, number: int) -> Node:
     network = settings.pod_cidr.removesuffix(".0.0/24")
     return Node(
         name=name,
-        ip=f"{network}.{number - 1}.1",
+        ip=f"{network}.{number - 1}.254",
         mark=mark,
         bridge=settings.bridge + mark,
         pod_cidr=f"{network}.{number - 1}.0/24",

@@ -67,7 +67,7 @@ def _of_store(settings: Settings) -> list[Identity]:
 
 
 def _kubelet(node: Node, here: Sequence[str]) -> Identity:
-    hosts = tuple(dict.fromkeys((node.name, node.ip, *here)))
+    hosts = tuple(dict.fromkeys((node.name, node.ip, node.listen_ip, *here)))
     return Identity(node.kubelet, f"system:node:{node.name}", "system:nodes", server=True, hosts=hosts)
 
 

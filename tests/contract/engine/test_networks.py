@@ -22,10 +22,10 @@ from dnslib import QTYPE, RCODE, RR, A, DNSRecord
 from docker.errors import APIError
 from docker.types import IPAMConfig, IPAMPool
 
-from cri_runtime.linux import links
 from knarr.linux import resolver
 from knarr.linux.firewall.kernel import NFNLGRP_NFTABLES
 from knarr.linux.netlink import NETLINK_NETFILTER
+from knarr.linux.netns import entered
 from protos.cri import runtime_pb2 as cri
 from protos.cri.runtime_pb2_grpc import RuntimeServiceStub
 
@@ -44,7 +44,7 @@ class Place:
 
     @contextmanager
     def entered(self) -> Iterator[None]:
-        with self.netns.open("rb") as file, links.entered(file.fileno()):
+        with self.netns.open("rb") as file, entered(file.fileno()):
             yield
 
     def sh(self, script: str) -> str:

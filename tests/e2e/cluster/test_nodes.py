@@ -1,15 +1,51 @@
 """Several nodes on one machine, and our pytest plugin: the example of both, as users run it."""
 
+import json
 import os
+import signal
 import subprocess
 import sys
+import urllib.request
+from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from machines import wait_for
 
 from ctl.lab.cluster import Cluster
+from ctl.local.running import processes
+from ctl.local.state.components import components
+from ctl.local.state.settings import read_settings
 
 EXAMPLE = Path(__file__).parents[3] / "examples" / "pytest"
+SERVE = "mkdir /www; echo %s >/www/index.html; httpd -p 127.0.0.1:%d -h /www; exec httpd -f -p %d -h /www"
+NODE_NAME = {"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    if os.geteuid() != 0:
+        pytest.skip("needs root")
+    with Cluster(nodes=2) as running:
+        yield running
+
+
+def daemon_set(name: str, script: str, container: dict, **spec: object) -> dict:
+    command = ["busybox", "sh", "-c", script.replace("httpd", "busybox httpd").replace("mkdir", "busybox mkdir")]
+    containers = [{"name": "c", "image": "busybox:host", "command": command, "env": [NODE_NAME], **container}]
+    template = {
+        "metadata": {"labels": {"app": name}},
+        "spec": {"containers": containers, "terminationGracePeriodSeconds": 0, **spec},
+    }
+    spec = {"selector": {"matchLabels": {"app": name}}, "template": template}
+    return {"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": name}, "spec": spec}
+
+
+def fetch(address: str) -> str:
+    with suppress(OSError), urllib.request.urlopen(f"http://{address}/", timeout=10) as response:
+        return response.read().decode().strip()
+    return ""
 
 
 def test_the_examples_tests_pass_on_a_cluster_of_three_nodes() -> None:
@@ -21,21 +57,68 @@ def test_the_examples_tests_pass_on_a_cluster_of_three_nodes() -> None:
     assert "3 passed" in done.stdout
 
 
-def test_a_node_gets_the_images_that_were_made_while_it_was_down() -> None:
-    if os.geteuid() != 0:
-        pytest.skip("needs root")
+def test_each_node_has_its_own_host_network_and_host_ports(cluster: Cluster) -> None:
+    public, private, host_port = (cluster.port_offset + number for number in (9100, 9101, 9102))
+    probes = {
+        "startupProbe": {
+            "tcpSocket": {"host": "localhost", "port": private},
+            "periodSeconds": 1,
+            "failureThreshold": 99,
+        },
+        "readinessProbe": {"httpGet": {"host": "127.0.0.1", "port": private}, "periodSeconds": 1},
+    }
+    script = SERVE % ("$(busybox hostname)", private, public)
+    service = {"type": "NodePort", "selector": {"app": "hostnet"}, "ports": [{"port": 80, "targetPort": public}]}
+    items = [
+        daemon_set("hostnet", script, probes, hostNetwork=True, dnsPolicy="ClusterFirstWithHostNet"),
+        daemon_set("hostport", SERVE % ("$NODE", 81, 80), {"ports": [{"containerPort": 80, "hostPort": host_port}]}),
+        {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "hostnet"}, "spec": service},
+    ]
+    cluster.ctl("image", "from-host", "busybox", "--tag", "busybox:host")
+    manifest = json.dumps({"apiVersion": "v1", "kind": "List", "items": items})
+    cluster.ctl("apply", "-f", "-", stdin=manifest)
+    for name in ("hostnet", "hostport"):
+        cluster.ctl("rollout", "status", f"daemonset/{name}", "--timeout=90s")
+    first, second = sorted(cluster.get("pods", "-l", "app=hostnet")["items"], key=lambda pod: pod["spec"]["nodeName"])
+    name, address = second["spec"]["nodeName"], second["status"]["hostIP"]
+    node_port = cluster.get("service", "hostnet")["spec"]["ports"][0]["nodePort"]
 
+    def check_from_the_machine() -> None:
+        for pod in (first, second):
+            assert pod["status"]["podIP"] == pod["status"]["hostIP"]
+            wait_for(lambda pod=pod: fetch(f"{pod['status']['hostIP']}:{host_port}") == pod["spec"]["nodeName"])
+        assert fetch(f"{first['status']['hostIP']}:{public}") not in ("", name)
+        assert fetch(f"{address}:{public}") == name
+        wait_for(lambda: fetch(f"{address}:{node_port}"))
+
+    check_from_the_machine()
+    settings = read_settings(cluster.layout)
+    [runtime] = (each for each in components(cluster.layout, settings) if each.name == "cri_runtime-2")
+    os.kill(processes.find(runtime, cluster.layout).pid, signal.SIGKILL)
+    wait_for(lambda: not processes.find(runtime, cluster.layout))
+    cluster.up()
+    check_from_the_machine()
+
+    own = (f"127.0.0.1:{host_port}", f"{address}:{host_port}", f"127.0.0.1:{private}")
+    services = ("hostnet", f"{address}:{node_port}", f"{first['status']['hostIP']}:{node_port}")
+    script = "; ".join(f"busybox wget -qO- http://{each}/" for each in (*own, *services))
+    pages = cluster.ctl("exec", second["metadata"]["name"], "--", "busybox", "sh", "-ec", script).split()
+    assert (pages[:3], len(pages)) == ([name] * 3, 6)
+    assert cluster.get("pod", second["metadata"]["name"])["status"]["containerStatuses"][0]["restartCount"] == 0
+    cluster.ctl("delete", "-f", "-", "--wait=false", stdin=manifest)
+
+
+def test_a_node_gets_the_images_that_were_made_while_it_was_down(cluster: Cluster) -> None:
     def made_of(program: str) -> str:
         cluster.ctl("image", "from-host", "sh", program, "--tag", "tool")
         return cluster.ctl("image", "inspect", "--format", "{{.Id}}", "tool").strip()
 
-    with Cluster(nodes=2) as cluster:
-        before = made_of("true")
-        cluster.ctl("down")
-        after = made_of("false")
-        cluster.up()
-        [runtime] = cluster.state_dir.glob("nodes/*/run/cri.sock")
-        there = cluster.ctl("cri", "-r", f"unix://{runtime}", "images", "--no-trunc")
-        assert before != after and ["docker.io/library/tool", "latest", after] in [
-            row.split()[:3] for row in there.splitlines()
-        ]
+    before = made_of("true")
+    cluster.ctl("down")
+    after = made_of("false")
+    cluster.up()
+    [runtime] = cluster.state_dir.glob("nodes/*/run/cri.sock")
+    there = cluster.ctl("cri", "-r", f"unix://{runtime}", "images", "--no-trunc")
+    assert before != after and ["docker.io/library/tool", "latest", after] in [
+        row.split()[:3] for row in there.splitlines()
+    ]

@@ -79,3 +79,11 @@ def test_an_api_server_stops_before_its_store_if_there_are_others() -> None:
     assert steps(everyone, everyone, together=True) == [[runtime], [store, apiserver], [scheduler]]
     assert steps([store], everyone, together=True) == [[store, apiserver]], "it has been replaced before"
     assert steps(everyone, everyone, together=False) == [[each] for each in everyone]
+
+
+def test_the_runtime_of_an_additional_node_is_replaced_with_its_kubelet() -> None:
+    names = ("cri_runtime", "cri_runtime-2", "apiserver", "kubelet", "kubelet-2")
+    first, second, apiserver, kubelet, other = everyone = [Component(name, [], "", Probe.GRPC) for name in names]
+    assert steps(everyone, everyone, together=False) == [[first], [apiserver], [kubelet], [second, other]]
+    assert steps([first, second], everyone, together=False) == [[first], [second]]
+    assert steps([other], everyone, together=False) == [[other]]

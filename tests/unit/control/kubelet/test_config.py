@@ -166,7 +166,7 @@ def test_sandbox(pod: Any) -> None:
     assert config.linux.cgroup_parent == "/kubepods/besteffort/podu1"
     host = sandbox_config(pod(hostNetwork=True), 0, NODE)
     assert host.linux.security_context.namespace_options.network == cri.NODE
-    assert (host.hostname, len(host.port_mappings)) == ("", 0)
+    assert host.hostname == ""
 
 
 def test_a_pods_author_gives_the_runtime_no_orders(pod: Any) -> None:

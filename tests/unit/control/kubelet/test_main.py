@@ -28,5 +28,7 @@ def test_the_resolver_is_read_anew_for_each_pod(tmp_path: Path, monkeypatch: pyt
     dns = read_dns(args)
     assert (dns.servers, dns.cluster, dns.missing) == (("192.0.2.1",), ("10.96.0.10",), "")
     assert dns.shared is not None and dns.shared.servers == ("127.0.0.53",)
+    args.host_netns = tmp_path / "netns"
+    assert read_dns(args).shared is None, "127.0.0.53 is not in that namespace"
     behind.write_text("nameserver 192.0.2.2\n")  # another network
     assert read_dns(args).servers == ("192.0.2.2",)

@@ -155,6 +155,30 @@ def test_the_blocked_clients_are_those_of_the_reference_model(found):
                 assert ranges.contains(shut, ranges.number(client)) is not open_, (client, address, protocol, number)
 
 
+def test_an_isolated_pod_reaches_its_own_additional_node_but_no_other():
+    spec = {"podSelector": {}, "policyTypes": ["Ingress", "Egress"]}
+    deny = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"namespace": "a"}, "spec": spec}
+    nodes = [
+        {
+            "apiVersion": "v1",
+            "kind": "Node",
+            "metadata": {"name": f"n{number}"},
+            "spec": {"podCIDR": f"10.244.{number}.0/24"},
+            "status": {"addresses": [{"type": "InternalIP", "address": f"10.244.{number}.254"}]},
+        }
+        for number in (0, 1)
+    ]
+    pod = from_json(PODS[0])
+    pod.spec.nodeName = "n0"
+    isolation = isolate([from_json(deny)], [pod], map(from_json, NAMESPACES), map(from_json, nodes))
+
+    def is_open(client, server):
+        return not ranges.contains(isolation.shut_out(ranges.number(server), "TCP", 80), ranges.number(client))
+
+    assert [is_open("10.244.0.2", each) for each in ("10.244.0.254", "10.244.1.254", "10.244.0.3")] == [1, 0, 0]
+    assert [is_open(each, "10.244.0.2") for each in ("10.244.0.254", "10.244.0.1", "10.244.0.3")] == [1, 1, 0]
+
+
 def test_nodes_are_allowed_and_host_network_or_finished_pods_are_ignored():
     deny = from_json(
         {

@@ -1,0 +1,48 @@
+"""Sends probes and hooks for ``localhost`` to the node's host network, if that is not the kubelet's own network.
+
+hostNetwork pods often listen on 127.0.0.1 only, and name it as the ``host`` of their probes. aiohttp cannot be told
+where to create its sockets, so such a request runs in an event loop of its own, in a thread inside the namespace.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+from typing import TypeVar
+
+from control.kubelet.probing.http import Http
+from knarr.linux import netns, resolver
+
+T = TypeVar("T")
+
+
+async def from_node(http: Http, host: str, request: Callable[[Http], Awaitable[T]]) -> T:
+    """Run ``request`` with a client that reaches ``host`` as a process of the node would. ``host`` is empty for the
+    pod's address. Raises OSError, and what ``request`` raises."""
+    if (host == "localhost" or resolver.is_local(host)) and http.host_netns:
+        return await _run_in(http.host_netns, request)
+    return await request(http)
+
+
+async def _run_in(path: Path, request: Callable[[Http], Awaitable[T]]) -> T:
+    loop, cancelled = asyncio.new_event_loop(), asyncio.Event()
+
+    async def send() -> T:
+        async with Http() as http:
+            sending, waiting = asyncio.ensure_future(request(http)), asyncio.create_task(cancelled.wait())
+            await asyncio.wait((sending, waiting), return_when=asyncio.FIRST_COMPLETED)
+            sending.cancel()
+            return await sending
+
+    def run() -> T:
+        with asyncio.Runner(loop_factory=lambda: loop) as runner, netns.opened(path) as there, netns.entered(there):
+            return runner.run(send())
+
+    thread = ThreadPoolExecutor(1, "loopback")
+    try:
+        return await asyncio.wrap_future(thread.submit(run))
+    finally:
+        with suppress(RuntimeError):  # the request has finished, and the loop is closed
+            loop.call_soon_threadsafe(cancelled.set)
+        thread.shutdown(wait=False)
