@@ -13,17 +13,34 @@ from protos.k8s.core_v1_pb2 import Secret
 from protos.k8s.networking_v1_pb2 import Ingress
 
 NGINX = "nginx.ingress.kubernetes.io/"
-SUPPORTED = frozenset(
-    NGINX + name
-    for name in (
-        *("ssl-redirect", "force-ssl-redirect", "rewrite-target", "use-regex", "backend-protocol"),
-        *("allowlist-source-range", "whitelist-source-range", "denylist-source-range"),
-        *("auth-type", "auth-secret", "auth-secret-type", "auth-realm"),
-    )
-)
-"""The annotations of ingress-nginx that the proxies implement."""
+SUPPORTED = {
+    "knarr.dev/ssl-redirect": "`true` redirects requests without TLS to `https://`",
+    "knarr.dev/rewrite-target": "replaces the rule's path: with `/v1` for `/shop`, `/shop/cart` becomes `/v1/cart`",
+    f"{NGINX}force-ssl-redirect": "as `knarr.dev/ssl-redirect`",
+    f"{NGINX}ssl-redirect": "the same, for hosts with a certificate. Unlike in ingress-nginx, it is off by default",
+    f"{NGINX}rewrite-target": "replaces the whole path. `$2` is the second group of a path such as `/shop(/|$)(.*)`",
+    f"{NGINX}use-regex": (
+        "with `true` or with `rewrite-target`, a path that contains any of `()[]*+?{}|^$\\` is a case-insensitive "
+        "regular expression for the beginning of the request's path"
+    ),
+    f"{NGINX}backend-protocol": "`HTTP`, `HTTPS`, `GRPC` or `GRPCS`. Certificates of backends are not verified",
+    f"{NGINX}allowlist-source-range": (
+        "comma-separated CIDRs; other clients get status 403. The source is the peer of the connection, which behind "
+        "a port forwarder or NAT is not the original client"
+    ),
+    f"{NGINX}whitelist-source-range": "the older name of `allowlist-source-range`",
+    f"{NGINX}denylist-source-range": "comma-separated CIDRs whose clients get status 403",
+    f"{NGINX}auth-type": "`basic` enables basic authentication",
+    f"{NGINX}auth-secret": "a Secret of type `Opaque` in the same namespace, with an htpasswd file in the key `auth`",
+    f"{NGINX}auth-secret-type": "`auth-file`, or `auth-map` for a Secret with one key per user",
+    f"{NGINX}auth-realm": "the realm that clients are shown",
+}
+"""The annotations that the proxies implement, with their descriptions in docs/compatibility.md."""
+BACKEND_PROTOCOLS = ("HTTP", "HTTPS", "GRPC", "GRPCS")
 
-CONTROLLER_PREFIX = re.compile(r"([^/]*\.)?(ingress\.kubernetes\.io|nginx\.(org|com)|haproxy[^/]*|konghq\.com)/")
+CONTROLLER_PREFIX = re.compile(
+    r"([^/]*\.)?(ingress\.kubernetes\.io|nginx\.(org|com)|haproxy[^/]*|konghq\.com|knarr\.dev)/"
+)
 """Matches the annotations that configure an ingress controller."""
 RESTRICTION = re.compile(
     r"(?<!global-)auth|jwt|(allow|white|deny|black)-?list|snippet|modsecurity|owasp|proxy-ssl-verify$|middlewares"
@@ -59,6 +76,9 @@ def ignored_annotations(ingress: Ingress) -> Iterator[str]:
     for key in unsupported_annotations(ingress):
         if not _is_restriction(ingress, key):
             yield f"annotation {key} is not supported and has no effect"
+    protocol = ingress.metadata.annotations.get(f"{NGINX}backend-protocol", "")
+    if protocol and protocol.upper() not in BACKEND_PROTOCOLS:
+        yield f"annotation {NGINX}backend-protocol: {protocol} is not supported, so backends get HTTP"
 
 
 def auth_secret_name(ingress: Ingress) -> str:

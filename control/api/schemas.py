@@ -1,7 +1,7 @@
 """The OpenAPI schemas of kinds, which the API server publishes and ``ctl explain`` shows.
 
-A built-in kind has the fields of its message, described by the comments in the .proto file. A custom kind has the
-schema of its definition.
+A built-in kind has the fields of its message, described by the comments in the .proto file and by the tables in
+``support``. A custom kind has the schema of its definition.
 """
 
 from collections.abc import Iterable
@@ -13,6 +13,7 @@ from control.api.decode import class_of
 from control.api.fields import Field, descriptions, fields_of
 from control.api.kind import Kind
 from control.api.kinds import SERVED, type_name
+from control.api.support.check import describe_support
 from protos.k8s.meta_v1_pb2 import PartialObjectMetadata, TypeMeta
 
 Schema = dict[str, Any]
@@ -105,14 +106,15 @@ class _Schemas:
                 for name in inlined:
                     owner = owner.fields_by_name[name].message_type
                 full_name = f"{owner.full_name}.{field.name}"
-                members["properties"][member] = self._property(field) | self._description(full_name)
+                support = describe_support(owner.full_name, field.name)
+                members["properties"][member] = self._property(field) | self._description(full_name, support)
                 if self._descriptions.get(full_name, "").endswith(REQUIRED):
                     members.setdefault("required", []).append(member)
         return members
 
-    def _description(self, full_name: str) -> Schema:
+    def _description(self, full_name: str, suffix: str = "") -> Schema:
         text = self._descriptions.get(full_name)
-        return {"description": text.removesuffix(REQUIRED)} if text else {}
+        return {"description": text.removesuffix(REQUIRED) + suffix} if text else {}
 
     def _property(self, field: Field) -> Schema:
         value = self._add(class_of(field.message).DESCRIPTOR) if field.message else SCALARS[field.scalar]

@@ -5,7 +5,10 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
 
+from control.api import errors
 from control.api.kind import Kind
+from control.api.support.check import Finding, find_unsupported
+from control.api.validation.faults import Faults
 from control.api.warnings import deprecations, warnings_of
 
 WARNINGS_MAX = 100
@@ -31,8 +34,22 @@ def add(warning: str) -> None:
         warnings.append(warning)
 
 
-def remark(kind: Kind, new: Any, old: Any | None = None) -> None:
-    """Collect the warnings about an object that is about to be stored."""
+def remark(kind: Kind, new: Any, old: Any | None = None) -> list[Finding]:
+    """Collect the warnings about an object that is about to be stored.
+
+    Returns the unsupported settings that ``old`` did not have. Raises Invalid if one of those must be refused; an
+    object that was stored with one can still be updated.
+    """
+    is_same_spec = old is not None and old.metadata.generation == new.metadata.generation != 0
+    findings = [] if kind.custom or is_same_spec else find_unsupported(new)
+    before = set(find_unsupported(old)) if findings and old is not None else ()
+    added = [finding for finding in findings if finding not in before]
+    if refused := [finding for finding in added if finding.gap.is_refused]:
+        faults = Faults()
+        for finding in refused:
+            faults.forbidden(finding.path, finding.detail)
+        raise errors.invalid(kind, new.metadata.name, faults.causes)
     if _collected.get() is not None:
-        for text in warnings_of(kind, new, old):
+        for text in (*map(str, findings), *warnings_of(kind, new, old)):
             add(text)
+    return added

@@ -20,6 +20,7 @@ TABLES = ROOT / "tests" / "wire"
 RENAMED = {"k8s.io.api.authentication.v1.BoundObjectReference.uid": "uID"}
 """Fields whose name is not that of the table, which does not show on the wire."""
 UNRELEASED = {"unreleased", "1.37-beta"}
+KUBERNETES = "1.36"
 FIELD = descriptor_pb2.FieldDescriptorProto
 
 
@@ -31,6 +32,8 @@ class Facts:
     enums: dict[str, dict[str, int]] = field(default_factory=dict)
     rpcs: dict[str, dict[str, tuple]] = field(default_factory=dict)
     released_rpcs: set[str] = field(default_factory=set)
+    released_fields: set[tuple[str, str]] = field(default_factory=set)
+    """Message and name of each field in the newest release."""
     retired: set[tuple] = field(default_factory=set)
 
 
@@ -47,6 +50,8 @@ def read_table(path: Path) -> tuple[set[str], Facts]:
             if name != "-":
                 number, label, type_, oneof, json_name = rest[:5]
                 members[name] = (int(number), label, type_, oneof, json_name)
+                if not UNRELEASED.intersection(rest[5:]):
+                    facts.released_fields.add((owner, name))
         elif kind == "enum":
             facts.enums.setdefault(owner, {})[name] = int(rest[0])
         elif kind == "rpc":
@@ -55,6 +60,8 @@ def read_table(path: Path) -> tuple[set[str], Facts]:
                 facts.released_rpcs.add(f"{owner}.{name}")
         elif kind == "retired-message":
             facts.retired.add((owner, name, int(rest[0]), rest[1], rest[2]))
+            if rest[3] in (KUBERNETES, *UNRELEASED):
+                facts.released_fields.add((owner, name))
     return packages, facts
 
 
@@ -183,6 +190,16 @@ def test_every_rpc_is_there(table: str, packages: int, ours: descriptor_pb2.File
     want = {rpc for rpc in facts.released_rpcs if not rpc.startswith("grpc.health.v1.")}
     assert len(tabled) == packages
     assert want - have == set()
+
+
+def test_no_kubernetes_message_lacks_a_field(ours: descriptor_pb2.FileDescriptorSet) -> None:
+    """A field that is missing here would be dropped from protobuf requests without a warning."""
+    packages, facts = read_table(TABLES / "kubernetes.tsv")
+    mine = read_descriptors(ours, packages).fields
+    declared = {(owner, RENAMED.get(f"{owner}.{name}", name)) for owner in mine for name in mine[owner]}
+    expected = {(owner, name) for owner, name in facts.released_fields if owner in mine}
+    assert len(expected) > 1500
+    assert expected - declared == set()
 
 
 def test_a_wrong_number_is_noticed(ours: descriptor_pb2.FileDescriptorSet) -> None:

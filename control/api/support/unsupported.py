@@ -1,0 +1,260 @@
+"""The fields, values and annotations that Kubernetes implements and knarr does not, and what happens instead.
+
+A gap that would leave access open or data unprotected must fail closed: either it is ``is_refused``, or the component
+that would implement it does not start the pod.
+"""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Any
+
+from control.api.claims import NO_PROVISIONER, NODE_DISK
+from control.api.ingress import CONTROLLER
+
+
+@dataclass(frozen=True)
+class Gap:
+    """A missing feature.
+
+    Attributes:
+        fields: the fields that request it, as ``group.Message.field``, separated by spaces.
+        effect: what happens instead.
+        case: names the values that are unsupported, if others are supported.
+        applies: ``(message)`` returns whether the message that has the field is that case.
+        annotation: the annotation that requests the feature. The field is then the ``metadata`` of a kind.
+        is_refused: whether the API server refuses the write.
+    """
+
+    fields: str
+    effect: str
+    case: str = ""
+    applies: Callable[[Any], bool] | None = None
+    annotation: str = ""
+    is_refused: bool = False
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether other values of the fields are supported."""
+        return self.applies is not None or bool(self.annotation)
+
+
+NO_EFFECT = "it has no effect"
+NO_START = "the pod does not start"
+LEGACY_VOLUMES = (
+    *("awsElasticBlockStore", "azureDisk", "azureFile", "cephfs", "cinder", "fc", "flexVolume", "flocker"),
+    *("gcePersistentDisk", "glusterfs", "iscsi", "photonPersistentDisk", "portworxVolume", "quobyte", "rbd"),
+    *("scaleIO", "storageos", "vsphereVolume"),
+)
+MOUNT_OPTIONS = "volume.beta.kubernetes.io/mount-options"
+MOUNTABLE_SECRETS = "kubernetes.io/enforce-mountable-secrets"
+BALANCE = "knarr.dev/balance"
+BALANCING_POLICIES = ("round-robin", "random", "least-connections")
+TOPOLOGY_MODE = "service.kubernetes.io/topology-mode"
+SIGNER_USAGES = {
+    "kubernetes.io/kube-apiserver-client": "client auth",
+    "kubernetes.io/kube-apiserver-client-kubelet": "client auth",
+    "kubernetes.io/kubelet-serving": "server auth",
+}
+RESTRICTIVE = "ro, noexec, nosuid or nodev"
+
+
+def _restricts(options: Iterable[str]) -> bool:
+    """Whether one of the mount options restricts access."""
+    return any(word.strip() in ("ro", "noexec", "nosuid", "nodev") for text in options for word in text.split(","))
+
+
+def _is_local(volume_spec: Any) -> bool:
+    return bool(volume_spec.persistentVolumeSource.HasField("local"))
+
+
+def _is_built_in(storage_class: Any) -> bool:
+    return bool(storage_class.provisioner == NODE_DISK)
+
+
+def _has_foreign_usage(spec: Any) -> bool:
+    """Whether a request to a built-in signer has a usage that its certificate will lack."""
+    usage = SIGNER_USAGES.get(spec.signerName)
+    return usage is not None and not set(spec.usages) <= {usage, "digital signature", "key encipherment"}
+
+
+PODS = (
+    Gap(
+        "core.PodSecurityContext.seLinuxOptions core.SecurityContext.seLinuxOptions",
+        "knarr's runtime sets no label; on a node with SELinux the container does not start, unless the type is spc_t",
+    ),
+    Gap("core.PodSecurityContext.seLinuxChangePolicy", "volumes get no SELinux label"),
+    Gap("core.Container.volumeDevices core.EphemeralContainerCommon.volumeDevices", "the container does not start"),
+    Gap("core.LifecycleHandler.tcpSocket", "the hook does nothing; use exec, httpGet or sleep"),
+    Gap("core.PodSpec.schedulingGroup", "each pod is scheduled on its own"),
+    Gap(" ".join(f"core.VolumeSource.{name}" for name in LEGACY_VOLUMES), f"{NO_START}; use a CSI driver"),
+    Gap("core.VolumeSource.gitRepo", f"{NO_START}; clone into an emptyDir with an init container"),
+    Gap("core.VolumeProjection.clusterTrustBundle core.VolumeProjection.podCertificate", NO_START),
+)
+
+STORAGE = (
+    Gap(
+        " ".join(f"core.PersistentVolumeSource.{name}" for name in LEGACY_VOLUMES),
+        "pods that use the volume do not start; use a CSI driver",
+    ),
+    Gap(
+        "core.PersistentVolumeClaimSpec.volumeMode core.PersistentVolumeSpec.volumeMode",
+        "pods that use the volume do not start",
+        "Block",
+        lambda spec: spec.volumeMode == "Block",
+    ),
+    Gap(
+        "core.PersistentVolumeSpec.persistentVolumeReclaimPolicy",
+        "the volume stays Released and keeps its data",
+        "Recycle",
+        lambda spec: spec.persistentVolumeReclaimPolicy == "Recycle",
+    ),
+    Gap("core.LocalVolumeSource.fsType", "the path must be a directory; a device is neither formatted nor mounted"),
+    Gap(
+        "core.PersistentVolumeSpec.mountOptions",
+        "set readOnly in the pod, or mount the directory with these options on the node",
+        f"{RESTRICTIVE} for a local volume",
+        lambda spec: _is_local(spec) and _restricts(spec.mountOptions),
+        is_refused=True,
+    ),
+    Gap("core.PersistentVolumeSpec.mountOptions", NO_EFFECT, "an option for a local volume", _is_local),
+    Gap(
+        "storage.StorageClass.mountOptions",
+        "set readOnly in the pod, or use a CSI driver",
+        f"{RESTRICTIVE} for {NODE_DISK}",
+        lambda storage_class: _is_built_in(storage_class) and _restricts(storage_class.mountOptions),
+        is_refused=True,
+    ),
+    Gap(
+        "storage.StorageClass.mountOptions storage.StorageClass.parameters",
+        "volumes are plain directories on the node",
+        f"a setting for {NODE_DISK}",
+        _is_built_in,
+    ),
+    Gap(
+        "storage.StorageClass.allowVolumeExpansion",
+        "a claim keeps the capacity in its status, which does not limit the directory",
+        f"expansion by {NODE_DISK}",
+        _is_built_in,
+    ),
+    Gap(
+        "storage.StorageClass.provisioner",
+        f"claims stay Pending; use {NODE_DISK} or a CSI driver",
+        "an in-tree provisioner",
+        lambda class_: class_.provisioner.startswith("kubernetes.io/") and class_.provisioner != NO_PROVISIONER,
+    ),
+    Gap(
+        "storage.VolumeAttributesClass.driverName",
+        "the class has no effect",
+        NODE_DISK,
+        lambda attributes: attributes.driverName == NODE_DISK,
+    ),
+    Gap("storage.CSIDriverSpec.seLinuxMount", "volumes get no SELinux label"),
+    Gap("storage.CSIDriverSpec.nodeAllocatableUpdatePeriodSeconds", "the limit is read only when the driver registers"),
+    Gap("storage.CSIDriverSpec.preventPodSchedulingIfMissing", "pods may be scheduled to nodes without the driver"),
+    Gap(
+        "core.PersistentVolumeClaim.metadata core.PersistentVolume.metadata",
+        f"{NO_EFFECT}; set spec.storageClassName",
+        annotation="volume.beta.kubernetes.io/storage-class",
+    ),
+    Gap(
+        "core.PersistentVolume.metadata",
+        "set spec.mountOptions",
+        RESTRICTIVE,
+        lambda volume: _restricts([volume.metadata.annotations[MOUNT_OPTIONS]]),
+        MOUNT_OPTIONS,
+        is_refused=True,
+    ),
+    Gap("core.PersistentVolume.metadata", f"{NO_EFFECT}; set spec.mountOptions", annotation=MOUNT_OPTIONS),
+    Gap(
+        "core.PersistentVolume.metadata",
+        f"{NO_EFFECT}; set supplementalGroups in the pod",
+        annotation="pv.beta.kubernetes.io/gid",
+    ),
+)
+
+NETWORK = (
+    Gap("core.ServicePort.protocol", "the proxy does not serve the port", "SCTP", lambda port: port.protocol == "SCTP"),
+    Gap(
+        "core.Service.metadata",
+        f"{NO_EFFECT}; set spec.trafficDistribution",
+        "Auto",
+        lambda service: service.metadata.annotations[TOPOLOGY_MODE].lower() == "auto",
+        TOPOLOGY_MODE,
+    ),
+    Gap(
+        "core.Service.metadata",
+        f"{NO_EFFECT}; set spec.trafficDistribution",
+        annotation="service.kubernetes.io/topology-aware-hints",
+    ),
+    Gap(
+        "core.Service.metadata",
+        "the proxy uses round-robin",
+        "a value other than round-robin, random or least-connections",
+        lambda service: service.metadata.annotations[BALANCE] not in BALANCING_POLICIES,
+        BALANCE,
+    ),
+    Gap("networking.IngressBackend.resource", "knarr's ingress controller responds with status 503"),
+    Gap(
+        "networking.IngressClassSpec.parameters",
+        NO_EFFECT,
+        f"a setting for {CONTROLLER}",
+        lambda spec: spec.controller == CONTROLLER,
+    ),
+)
+
+DEVICES = (
+    Gap("resource.DeviceClassSpec.extendedResourceName", "pods that request the resource stay Pending; use a claim"),
+    Gap("resource.Device.bindingConditions resource.Device.bindingFailureConditions", "the device is never allocated"),
+    Gap(
+        "resource.Device.allowMultipleAllocations resource.DeviceCapacity.requestPolicy",
+        "one claim at a time gets the whole device",
+    ),
+    Gap("resource.Device.bindsToNode", "pods on other nodes may share the claim"),
+    Gap("resource.Device.nodeAllocatableResourceMappings", "the device does not count against the node's resources"),
+    Gap(
+        "resource.DeviceTaint.effect",
+        "it acts as NoSchedule, and no pod is evicted",
+        "NoExecute",
+        lambda taint: taint.effect == "NoExecute",
+    ),
+    Gap("resource.DeviceToleration.tolerationSeconds", "the taint is tolerated without a time limit"),
+)
+
+CLUSTER = (
+    Gap(
+        "core.ServiceAccount.metadata",
+        "pods could mount any Secret of their namespace; use separate namespaces, or an admission policy",
+        "true",
+        lambda account: account.metadata.annotations[MOUNTABLE_SECRETS].lower() in ("true", "t", "1"),
+        MOUNTABLE_SECRETS,
+        is_refused=True,
+    ),
+    Gap(
+        "certificates.CertificateSigningRequestSpec.usages",
+        "a certificate of kubelet-serving is for server auth, and one of the other built-in signers for client auth",
+        "another extended key usage than the signer's",
+        _has_foreign_usage,
+    ),
+    Gap("coordination.LeaseSpec.strategy coordination.LeaseSpec.preferredHolder", "no coordinator elects a leader"),
+    Gap("flowcontrol.ExemptPriorityLevelConfiguration.lendablePercent", "an exempt level lends no seats"),
+)
+
+GAPS = (*PODS, *STORAGE, *NETWORK, *DEVICES, *CLUSTER)
+"""If several gaps of a field apply, the first is reported."""
+
+LIMITS = {
+    "core.PodSecurityContext.fsGroup": "the files of a local PersistentVolume keep their group",
+    "core.Affinity.podAffinity": "preferred terms count only for the pod that is scheduled, not for running pods",
+    "core.Affinity.podAntiAffinity": "preferred terms count only for the pod that is scheduled, not for running pods",
+    "core.PersistentVolumeClaimSpec.resources": f"a volume of {NODE_DISK} is a directory, and its size is not enforced",
+    "core.PersistentVolumeClaimSpec.dataSource": (
+        f"{NODE_DISK} clones only claims in the same namespace; with another source the claim stays Pending"
+    ),
+    "core.PersistentVolumeClaimSpec.volumeAttributesClassName": f"it has no effect on a volume of {NODE_DISK}",
+    "core.ServiceSpec.ipFamilyPolicy": "a Service has one cluster IP, and RequireDualStack is refused",
+    "networking.NetworkPolicySpec.egress": "pods can always reach their node, and so the cluster DNS",
+    "networking.NetworkPolicySpec.ingress": "nodes can always reach pods, and so can every client of an Ingress",
+    "node.RuntimeClass.handler": "the built-in runtime has knarr and runc; with another handler the pod does not start",
+    "apiregistration.APIServiceSpec.groupPriorityMinimum": "aggregated groups are listed after all others",
+}
+"""Supported fields that differ from Kubernetes in a way that the object alone does not show. They cause no warning."""

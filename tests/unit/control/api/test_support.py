@@ -1,0 +1,249 @@
+"""The support tables cover every field and agree with the source; unsupported settings are found."""
+
+import ast
+import re
+from collections import Counter
+from collections.abc import Iterator
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+import pytest
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+
+from control.api import fields, ingressaccess
+from control.api.codec import from_json
+from control.api.decode import class_of
+from control.api.defaults import set_defaults
+from control.api.kind import MEASURED
+from control.api.kinds import SERVED, by_name
+from control.api.nodecertificates import SERVING
+from control.api.schemas import schemas_of
+from control.api.support.check import UNLISTED, classify_fields, find_unsupported
+from control.api.support.implemented import IMPLEMENTED, PASSIVE, parse_table
+from control.api.support.unsupported import BALANCE, BALANCING_POLICIES, GAPS, LIMITS
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s.networking_v1_pb2 import Ingress
+from proxy.balancer import Policy
+from proxy.ingress.plan import PROTOCOLS
+from proxy.services import POLICY_ANNOTATION
+
+ROOT = Path(__file__).resolve().parents[4]
+BODIES = ("core.v1.Binding", "policy.v1.Eviction", "authentication.v1.TokenRequest", "autoscaling.v1.Scale")
+"""What clients send to subresources."""
+NO_USE = re.compile(
+    r"control/(api/(validation|defaults|describers|printers|groups|support|versions|selectable|references|podsecurity"
+    r"|schemas|warnings|podwarnings)|apiserver/explaining)\b"
+)
+"""Code that reads fields without implementing them. It counts only for a table that names it."""
+
+
+def walk(*roots: Any) -> dict[str, tuple[fields.Field, tuple[Any, ...]]]:
+    """Every field that needs an entry in the tables, with its gaps."""
+    result, pending = {}, list(roots)
+    while pending:
+        for name, field, gaps, inner in classify_fields(pending.pop()):
+            if name not in result and inner is not None:
+                pending.append(inner)
+            result[name] = field, gaps
+    return result
+
+
+@cache
+def all_fields() -> dict[str, tuple[fields.Field, tuple[Any, ...]]]:
+    kinds = (kind.message for kind in SERVED if kind.source != MEASURED)
+    return walk(*(message.DESCRIPTOR for message in (*kinds, *(class_of(f"k8s.io.api.{name}") for name in BODIES))))
+
+
+def unlisted(reachable: dict[str, tuple[fields.Field, tuple[Any, ...]]]) -> list[str]:
+    return [name for name, (_, gaps) in reachable.items() if UNLISTED in gaps]
+
+
+@cache
+def names_read_by(source: str) -> frozenset[str]:
+    """The attributes that the code at a path reads, and its string constants. Comments do not count."""
+    files = [ROOT / source] if source.endswith(".py") else (ROOT / source).rglob("*.py")
+    names = set()
+    for path in files:
+        if NO_USE.match(source) or not NO_USE.match(str(path.relative_to(ROOT))):
+            for node in ast.walk(ast.parse(path.read_text())):
+                if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Load):
+                    names.add(node.attr)
+                elif isinstance(node, ast.Constant) and isinstance(node.value, str):
+                    names.add(node.value)
+    return frozenset(names)
+
+
+def unread(source: str, table: str) -> list[str]:
+    """The fields of a table that the source does not mention, by their name in protobuf or in JSON."""
+    listed = ((name, all_fields()[name][0]) for name in parse_table(table))
+    return [name for name, field in listed if not {field.name, field.json} & names_read_by(source)]
+
+
+def test_every_field_is_implemented_passive_or_unsupported() -> None:
+    assert len(all_fields()) > 1000
+    assert unlisted(all_fields()) == [], "implement these fields, or list them in control/api/support"
+
+
+def test_the_tables_name_only_existing_fields_and_each_once() -> None:
+    listed = [name for table in (*IMPLEMENTED.values(), PASSIVE) for name in parse_table(table)]
+    listed += [name for gap in GAPS if not gap.is_partial for name in gap.fields.split()]
+    assert [name for name, count in Counter(listed).items() if count > 1] == []
+    assert {*listed, *LIMITS, *(name for gap in GAPS for name in gap.fields.split())} - set(all_fields()) == set()
+
+
+@pytest.mark.parametrize("source", [source for source in IMPLEMENTED if source])
+def test_a_component_reads_the_fields_that_it_implements(source: str) -> None:
+    assert unread(source, IMPLEMENTED[source]) == []
+
+
+def test_a_field_that_is_only_validated_or_defaulted_cannot_be_listed_as_implemented() -> None:
+    assert "seLinuxMount" in names_read_by("control/api/defaults.py")
+    table = "storage.CSIDriverSpec: attachRequired seLinuxMount"
+    assert unread("control/api", table) == ["storage.CSIDriverSpec.seLinuxMount"]
+
+
+@pytest.fixture
+def extended_sysctl(monkeypatch: pytest.MonkeyPatch) -> Any:
+    """The class Sysctl, as if a field ``scope`` had been added to its .proto file."""
+    message = descriptor_pb2.DescriptorProto()
+    core.Sysctl.DESCRIPTOR.CopyToProto(message)
+    message.field.add(name="scope", number=3, type="TYPE_STRING", label="LABEL_OPTIONAL")
+    file = descriptor_pb2.FileDescriptorProto(name="new.proto", package="k8s.io.api.core.v1", message_type=[message])
+    name = core.Sysctl.DESCRIPTOR.full_name
+    pool = descriptor_pool.DescriptorPool()
+    pool.Add(file)
+    monkeypatch.setitem(fields._blocks(), name, ("", fields._blocks()[name][1] + "\nscope\tscope\t\t\t\t"))
+    monkeypatch.setattr(fields, "_resolved", {})
+    return message_factory.GetMessageClass(pool.FindMessageTypeByName(name))
+
+
+def test_a_new_field_fails_the_check_and_is_reported(extended_sysctl: Any) -> None:
+    assert unlisted(walk(extended_sysctl.DESCRIPTOR)) == ["core.Sysctl.scope"]
+    assert find_unsupported(extended_sysctl(name="a", value="1", scope="")) == []
+    findings = find_unsupported(extended_sysctl(name="a", value="1", scope="node"))
+    assert list(map(str, findings)) == ["scope: not supported by knarr: it has no effect"]
+
+
+def create(plural: str, **members: Any) -> Any:
+    kind = by_name(plural)
+    obj = from_json({"apiVersion": kind.api_version, "kind": kind.kind, "metadata": {"name": "x"}, **members})
+    set_defaults(obj)
+    return obj
+
+
+def paths(plural: str, **members: Any) -> list[str]:
+    return [finding.path for finding in find_unsupported(create(plural, **members))]
+
+
+LABELED = {"containers": [{"name": "a"}, {"name": "b", "securityContext": {"seLinuxOptions": {"level": "s0"}}}]}
+LABEL_PATH = "spec.containers[1].securityContext.seLinuxOptions"
+
+
+def test_pod_templates_count() -> None:
+    assert paths("pods", spec=LABELED) == [LABEL_PATH]
+    for plural in ("deployments", "replicasets", "daemonsets", "statefulsets", "jobs", "replicationcontrollers"):
+        assert paths(plural, spec={"template": {"spec": LABELED}}) == [f"spec.template.{LABEL_PATH}"]
+    cron = {"jobTemplate": {"spec": {"template": {"spec": LABELED}}}}
+    assert paths("cronjobs", spec=cron) == [f"spec.jobTemplate.spec.template.{LABEL_PATH}"]
+
+
+def test_defaults_and_empty_values_are_not_reported() -> None:
+    security = {"seLinuxOptions": {"level": ""}, "windowsOptions": {"hostProcess": True}}
+    assert paths("pods", spec={"containers": [{"name": "a", "securityContext": security}]}) == []
+    for kind in SERVED:
+        obj = kind.message()
+        set_defaults(obj, kind)
+        assert kind.source == MEASURED or find_unsupported(obj) == [], kind.kind
+
+
+def annotated(key: str, value: str) -> dict[str, Any]:
+    return {"metadata": {"annotations": {key: value}}}
+
+
+LOCAL = {"local": {"path": "/data"}}
+DEVICE = {"name": "d", "taints": [{"effect": "NoExecute"}], "capacity": {"memory": {"requestPolicy": {"default": "1"}}}}
+
+
+@pytest.mark.parametrize(
+    ("plural", "members", "expected"),
+    [
+        ("pods", {"spec": {"volumes": [{"name": "v", "gitRepo": {"repository": "r"}}]}}, ["spec.volumes[0].gitRepo"]),
+        ("pods", {"spec": {"schedulingGroup": {"podGroupName": "g"}}}, ["spec.schedulingGroup"]),
+        ("services", {"spec": {"ports": [{"port": 1}, {"port": 2, "protocol": "SCTP"}]}}, ["spec.ports[1].protocol"]),
+        ("services", annotated(BALANCE, "random"), []),
+        ("services", annotated(BALANCE, "fastest"), [f"metadata.annotations[{BALANCE}]"]),
+        ("services", annotated("service.kubernetes.io/topology-mode", "Disabled"), []),
+        ("persistentvolumes", {"spec": {"nfs": {"path": "/"}, "mountOptions": ["ro"]}}, []),
+        ("persistentvolumes", {"spec": {**LOCAL, "mountOptions": ["noatime"]}}, ["spec.mountOptions"]),
+        ("storageclasses", {"provisioner": "disks.example.com", "parameters": {"a": "b"}}, []),
+        ("storageclasses", {"provisioner": "knarr.io/node-disk", "parameters": {"a": "b"}}, ["parameters"]),
+        ("storageclasses", {"provisioner": "kubernetes.io/no-provisioner"}, []),
+        ("storageclasses", {"provisioner": "kubernetes.io/aws-ebs"}, ["provisioner"]),
+        ("csr", {"spec": {"signerName": SERVING, "usages": ["digital signature", "server auth"]}}, []),
+        ("csr", {"spec": {"signerName": SERVING, "usages": ["client auth"]}}, ["spec.usages"]),
+        ("csr", {"spec": {"signerName": "example.com/own", "usages": ["code signing"]}}, []),
+        (
+            "statefulsets",
+            {"spec": {"volumeClaimTemplates": [{"spec": {"volumeMode": "Block"}}]}},
+            ["spec.volumeClaimTemplates[0].spec.volumeMode"],
+        ),
+        (
+            "resourceslices",
+            {"spec": {"devices": [DEVICE]}},
+            ["spec.devices[0].capacity[memory].requestPolicy", "spec.devices[0].taints[0].effect"],
+        ),
+    ],
+)
+def test_unsupported_settings(plural: str, members: dict[str, Any], expected: list[str]) -> None:
+    assert paths(plural, **members) == expected
+
+
+@pytest.mark.parametrize(
+    ("plural", "members"),
+    [
+        ("persistentvolumes", {"spec": {**LOCAL, "mountOptions": ["noatime,noexec"]}}),
+        ("persistentvolumes", annotated("volume.beta.kubernetes.io/mount-options", "hard, ro")),
+        ("storageclasses", {"provisioner": "knarr.io/node-disk", "mountOptions": ["nosuid"]}),
+        ("serviceaccounts", annotated("kubernetes.io/enforce-mountable-secrets", "true")),
+    ],
+)
+def test_restrictions_that_would_not_be_enforced_are_refused(plural: str, members: dict[str, Any]) -> None:
+    assert [finding.gap.is_refused for finding in find_unsupported(create(plural, **members))] == [True]
+
+
+def test_the_schemas_describe_gaps_and_limits() -> None:
+    def description(message: str, member: str) -> str:
+        return str(schemas[f"io.k8s.api.core.v1.{message}"]["properties"][member]["description"])
+
+    schemas = schemas_of([by_name("pods"), by_name("services")])
+    assert description("Volume", "iscsi").endswith("this field: the pod does not start; use a CSI driver.")
+    assert description("ServicePort", "protocol").endswith("support SCTP: the proxy does not serve the port.")
+    assert "In knarr, a Service has one cluster IP" in description("ServiceSpec", "ipFamilyPolicy")
+    assert "knarr" not in description("Volume", "ephemeral")
+
+
+def test_the_proxies_read_the_supported_annotations() -> None:
+    def strings() -> Iterator[str]:
+        yield from names_read_by("proxy/ingress/plan.py")
+        code = (ROOT / "control/api/ingressaccess.py").read_text().partition("class AccessError")[2]
+        yield from re.findall(r"\{NGINX\}([\w-]+)", code)
+        yield from (f"{name}-source-range" for name in re.findall(r'"(\w+list)"', code))
+
+    assert {name.removeprefix(ingressaccess.NGINX) for name in ingressaccess.SUPPORTED} - set(strings()) == set()
+    assert set(ingressaccess.BACKEND_PROTOCOLS) == {"HTTP", *PROTOCOLS}
+    assert (BALANCE, set(BALANCING_POLICIES)) == (POLICY_ANNOTATION, {policy.value for policy in Policy})
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "count"),
+    [
+        (f"{ingressaccess.NGINX}backend-protocol", "grpc", 0),
+        (f"{ingressaccess.NGINX}backend-protocol", "FCGI", 1),
+        ("knarr.dev/rewrite-target", "/", 0),
+        ("knarr.dev/rewrite", "/", 1),
+        ("cert-manager.io/issuer", "ca", 0),
+    ],
+)
+def test_ingress_annotations_that_have_no_effect(key: str, value: str, count: int) -> None:
+    assert len(list(ingressaccess.ignored_annotations(Ingress(**annotated(key, value))))) == count
