@@ -67,6 +67,8 @@ class Builder:
         platforms = [Platform.parse(text.strip()) for text in request.platform.split(",") if text.strip()]
         async with self._store.holding() as hold, self._opened(request) as context:
             dockerfile = parser.parse(_dockerfile_text(request, context))
+            for warning in dockerfile.warnings:
+                report("", "warning", warning)
             if request.hide_ignored:
                 _hide_ignored(request.dockerfile_path, context)
             if len(platforms) < 2:

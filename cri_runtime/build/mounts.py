@@ -151,14 +151,17 @@ def _first(fields: dict[str, str], *names: str) -> str:
     return next((fields[name] for name in names if name in fields), "")
 
 
-def _flag(fields: dict[str, str], *names: str) -> bool:
-    return _first(fields, *names).lower() in ("true", "1")
+def _flag(fields: dict[str, str], *names: str, default: bool = False) -> bool:
+    if not (text := _first(fields, *names)):
+        return default
+    if text.lower() not in ("1", "t", "true", "0", "f", "false"):
+        raise MountError(f"--mount: {names[0]} is true or false, not {text}")
+    return text.lower() in ("1", "t", "true")
 
 
 def _readonly(kind: str, fields: dict[str, str]) -> bool:
-    if kind == "bind":
-        return not _flag(fields, "rw", "readwrite") and _first(fields, "ro", "readonly").lower() not in ("false", "0")
-    return _flag(fields, "ro", "readonly")
+    is_readonly = _flag(fields, "ro", "readonly", default=kind == "bind")
+    return is_readonly and not _flag(fields, "rw", "readwrite")
 
 
 def _number(fields: dict[str, str], name: str, base: int, default: int) -> int:

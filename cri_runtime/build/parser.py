@@ -20,6 +20,7 @@ _HEREDOC_INSTRUCTIONS = ("RUN", "COPY", "ADD")
 _FLAG = re.compile(r"""--[a-z][a-z-]*(?:=(?:"[^"]*"|'[^']*'|[^\s"'])*)?(?:\s+|\Z)""")
 _QUOTED = re.compile(r"""(["'])(.*?)\1""")
 _UNREADABLE = re.compile("[\udc80-\udcff]")
+_NO_CHECKS = "the directive check has no effect: this builder runs no build checks"
 BYTES_MAX = 4 << 20
 
 
@@ -55,6 +56,8 @@ class Dockerfile:
     nodes: tuple[Node, ...]
     escape: str
     """The character that continues lines and escapes others: backslash or backtick."""
+    warnings: tuple[str, ...] = ()
+    """One for each directive that has no effect."""
 
 
 def parse(data: bytes) -> Dockerfile:
@@ -62,14 +65,16 @@ def parse(data: bytes) -> Dockerfile:
     if len(data) > BYTES_MAX:
         raise DockerfileError(0, f"the Dockerfile is larger than {BYTES_MAX} bytes")
     lines = _text(data).split("\n")
-    escape = _directives(lines)
+    directives = _directives(lines)
+    escape = directives.get("escape", "\\")
     nodes = tuple(_nodes(lines, escape))
     if not nodes:
         raise DockerfileError(0, "the Dockerfile is empty: it needs at least a FROM")
     for node in nodes:
         if _UNREADABLE.search("".join([node.text, *(document.content for document in node.heredocs)])):
             raise DockerfileError(node.line, "this is not UTF-8 text: save the Dockerfile in that encoding")
-    return Dockerfile(nodes, escape)
+    wants_checks = re.search(r"error\s*=\s*(1|t)|experimental", directives.get("check", ""), re.IGNORECASE)
+    return Dockerfile(nodes, escape, (_NO_CHECKS,) if wants_checks else ())
 
 
 def _text(data: bytes) -> str:
@@ -87,24 +92,22 @@ def _check_syntax(line: int, image: str) -> None:
         raise DockerfileError(line, f'this is written for "{image}", not for a builder of Dockerfiles')
 
 
-def _directives(lines: list[str]) -> str:
-    """Read the directives and return the escape character. They must be the first lines of the file."""
-    escape, seen = "\\", set()
+def _directives(lines: list[str]) -> dict[str, str]:
+    """The values of the directives, by name. They must be the first lines of the file."""
+    directives: dict[str, str] = {}
     for number, line in enumerate(lines, 1):
         match = _DIRECTIVE.match(line.strip())
         if match is None or match[1].lower() not in _KNOWN_DIRECTIVES:
             break
-        name = match[1].lower()
-        if name in seen:
+        name, value = match[1].lower(), match[2]
+        if name in directives:
             raise DockerfileError(number, f"the directive {name} is given twice")
-        seen.add(name)
+        directives[name] = value
         if name == "syntax":
-            _check_syntax(number, match[2])
-        if name == "escape":
-            escape = match[2]
-            if escape not in ("\\", "`"):
-                raise DockerfileError(number, f'the escape character is "\\" or "`", not "{escape}"')
-    return escape
+            _check_syntax(number, value)
+        if name == "escape" and value not in ("\\", "`"):
+            raise DockerfileError(number, f'the escape character is "\\" or "`", not "{value}"')
+    return directives
 
 
 def _nodes(lines: list[str], escape: str) -> Iterator[Node]:

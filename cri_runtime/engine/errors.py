@@ -80,3 +80,8 @@ def worded(err: Exception) -> EngineError:
             return Unsupported(f"{err.details}: if the runtime is older than the installed knarr, run 'ctl upgrade'")
         return _BY_CODE.get(err.code, EngineError)(err.details)
     return err if isinstance(err, EngineError) else EngineError(str(err))
+
+
+def discard_warning(what: str) -> str:
+    """The warning for a field or parameter of a request that has no effect."""
+    return f"{what} is not supported by this runtime, and was discarded."

@@ -1,7 +1,8 @@
-"""Reads the JSON of requests as Go does: names in any case, null as the zero value, unknown fields ignored. Pure.
+"""Reads the JSON of requests as Go does: names in any case, and null as the zero value. Pure.
 
 A shape is ``str``, ``int``, ``bool``, ``object`` (anything), ``[shape]`` (a list), a dict of shapes (a struct), or one
-of the classes below. Lists, maps and pointers are None when they are absent.
+of the classes below. Lists, maps and pointers are None when they are absent. A shape lists the fields that the engine
+supports: :func:`conform` drops all others, and :func:`unknown_fields` names them for a warning.
 """
 
 from collections.abc import Iterator
@@ -31,11 +32,16 @@ class Words:
     """A list of strings, or one string that stands for a list of one."""
 
 
+class NoAction:
+    """A field that clients send and that requests nothing from this engine. It is dropped without a warning."""
+
+
 def conform(value: Any, shape: Any, path: str = "the body") -> Any:
     """``value`` with every field of ``shape``, and no other. Raises BadRequest, which names the field."""
     if isinstance(shape, dict):
         given = {name.lower(): each for name, each in _checked({} if value is None else value, dict, path).items()}
-        return {name: conform(given.get(name.lower()), inner, name) for name, inner in shape.items()}
+        fields = ((name, inner) for name, inner in shape.items() if inner is not NoAction)
+        return {name: conform(given.get(name.lower()), inner, name) for name, inner in fields}
     if value is None:
         return shape() if shape in (str, int, bool) else None
     if shape is Words:

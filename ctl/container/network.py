@@ -51,7 +51,10 @@ def create(client: Client, name: str, subnets: Texts, ranges: Texts, gateways: T
         "Labels": parse_pairs(given["labels"], "--label"),
         "Options": parse_pairs(given["options"], "--opt"),
     }
-    cli.echo(client.post("/networks/create", request)["Id"])
+    created = client.post("/networks/create", request)
+    if created.get("Warning"):
+        cli.echo(f"WARNING: {created['Warning']}", err=True)
+    cli.echo(created["Id"])
 
 
 def pools(subnets: Texts, ranges: Texts, gateways: Texts, reserved: dict[str, str]) -> list[dict[str, Any]]:

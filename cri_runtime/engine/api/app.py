@@ -3,13 +3,35 @@
 A handler is cancelled when its client goes away. Work that must not stop half way is shielded where it is done.
 """
 
+import json
 import logging
 from typing import Any
 
 from aiohttp import web
 
-from cri_runtime.engine.api import build, containers, files, images, networks, streams, swarm, system, volumes
-from cri_runtime.engine.api.wire import ENGINE, NEWEST, OLDEST, Hijacked, answer, parse_version, version_of
+from cri_runtime.engine.api import (
+    build,
+    containers,
+    files,
+    images,
+    networks,
+    parameters,
+    streams,
+    swarm,
+    system,
+    volumes,
+)
+from cri_runtime.engine.api.wire import (
+    ENGINE,
+    NEWEST,
+    OLDEST,
+    Hijacked,
+    answer,
+    discarded,
+    parse_version,
+    version_of,
+    warnings_of,
+)
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import FAILURES, BadRequest, NotModified, worded
 from knarr.redaction import redacted
@@ -19,6 +41,7 @@ log = logging.getLogger(__name__)
 GROUPS = (containers, streams, files, networks, images, build, volumes, system, swarm)
 BODY_BYTES_MAX = 16 << 20
 """The limit of bodies that are read as a whole. Archives are streamed."""
+WARNING_HEADERS_MAX = 20
 HEADERS = {"Api-Version": NEWEST, "Docker-Experimental": "false", "Ostype": "linux", "Server": "knarr"}
 
 
@@ -55,6 +78,8 @@ async def _ping(request: web.Request) -> web.Response:
 
 async def _add_headers(request: web.Request, response: web.StreamResponse) -> None:
     response.headers.update(HEADERS)
+    for text in warnings_of(request)[:WARNING_HEADERS_MAX]:
+        response.headers.add("Warning", f"299 - {json.dumps(text[:200])}")
     request["is_answered"] = True
 
 
@@ -63,6 +88,7 @@ async def _guarded(request: web.Request, handler: Any) -> web.StreamResponse:
     log.debug("request", extra={"method": request.method, "path": request.path})
     try:
         _check_version(request)
+        discarded(request).extend(parameters.unsupported(_route_of(request), request.query.items()))
         return await handler(request)
     except NotModified:
         return web.Response(status=304)
@@ -78,6 +104,13 @@ async def _guarded(request: web.Request, handler: Any) -> web.StreamResponse:
         request.transport.close()
         return Hijacked()
     return answer({"message": redacted(text)}, status)
+
+
+def _route_of(request: web.Request) -> str:
+    """The method and the path's pattern without the version: ``GET /containers/{name}/json``."""
+    resource = request.match_info.route.resource
+    path = resource.canonical.removeprefix("/v{version}") if resource else ""
+    return f"{'GET' if request.method == 'HEAD' else request.method} {path}"
 
 
 def _check_version(request: web.Request) -> None:

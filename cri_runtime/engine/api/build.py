@@ -8,7 +8,18 @@ from typing import Any
 
 from aiohttp import web
 
-from cri_runtime.engine.api.wire import Hijacked, Lines, answer, engine_of, filters_of, flag, hijack, number
+from cri_runtime.engine.api.wire import (
+    Hijacked,
+    Lines,
+    answer,
+    discarded,
+    engine_of,
+    filters_of,
+    flag,
+    hijack,
+    number,
+    warnings_of,
+)
 from cri_runtime.engine.errors import FAILURES, BadRequest, Unsupported, worded
 from cri_runtime.engine.images.names import new_name
 from cri_runtime.engine.images.registries import decoded, logins_of, platform_of
@@ -20,7 +31,6 @@ from protos.knarr import images_pb2 as pb
 routes = web.RouteTableDef()
 
 _CHUNK_BYTES = 1 << 18
-_WITHOUT_EFFECT = ("memory", "memswap", "cpushares", "cpusetcpus", "cpuperiod", "cpuquota", "ulimits", "cgroupparent")
 _running: dict["asyncio.Task[None]", str] = {}
 """The ``buildid`` of each build, until it ends or is cancelled."""
 
@@ -50,15 +60,19 @@ async def build(request: web.Request) -> web.StreamResponse:
 async def _build(request: web.Request, lines: Lines) -> None:
     engine, start, query = engine_of(request), _start_of(request), request.query
     body, remote = request.content.iter_chunked(_CHUNK_BYTES), query.get("remote", "")
-    if query.get("version") == "2":
+    if (version := query.get("version") or "1") not in ("1", "2"):
+        raise BadRequest(f"invalid version {version}")
+    outputs = _json(request, "outputs", [{"Type": str, "Attrs": Map(str)}]) or []
+    if version == "2":
         from cri_runtime.engine.build.buildkit import posted
 
-        outputs = _json(request, "outputs", [{"Type": str, "Attrs": Map(str)}]) or []
-        return await posted.build(engine, start, remote, body, query.get("session", ""), outputs, lines.send)
+        session_id = query.get("session", "")
+        return await posted.build(engine, start, remote, body, session_id, outputs, warnings_of(request), lines.send)
     from cri_runtime.engine.build import classic
 
-    ignored = [name for name in _WITHOUT_EFFECT if query.get(name, "") not in ("", "0", "null", "[]")]
-    return await classic.build(engine, start, remote, body, ignored, flag(request, "q"), lines.send)
+    if outputs:
+        discarded(request).append("outputs")
+    return await classic.build(engine, start, remote, body, warnings_of(request), flag(request, "q"), lines.send)
 
 
 def _start_of(request: web.Request) -> pb.BuildStart:
@@ -66,6 +80,8 @@ def _start_of(request: web.Request) -> pb.BuildStart:
     query = request.query
     if flag(request, "squash"):
         raise BadRequest("squash is only supported with experimental mode")
+    if any(query.getall("securityopt", ())):
+        raise BadRequest("The daemon on this platform does not support setting security options on build")
     network = query.get("networkmode", "")
     if network not in ("", "default", "bridge", "none", "host"):
         raise Unsupported(f'network mode "{network}" is not supported for builds: use default, none or host')

@@ -12,25 +12,33 @@ from cri_runtime.engine.api.wire import (
     answer,
     body_of,
     container_of,
+    discarded,
     done,
     engine_of,
     filters_of,
     flag,
     number,
+    warnings_of,
 )
 from cri_runtime.engine.containers import settings, views
 from cri_runtime.engine.containers.record import Container, Document
 from cri_runtime.engine.engine import Engine
-from cri_runtime.engine.errors import BadRequest, Conflict, NotFound
+from cri_runtime.engine.errors import BadRequest, Conflict, NotFound, Unsupported
 from cri_runtime.engine.filters import Filters, parse_time
-from cri_runtime.engine.shapes import Map, unknown_fields
+from cri_runtime.engine.networks.endpoints import ENDPOINT, unsupported_options
+from cri_runtime.engine.shapes import Map
 from knarr.rpc.calls import CallFailed
 from protos.cri import runtime_pb2 as cri
 from protos.knarr import images_pb2
 
 routes = web.RouteTableDef()
 
-CREATION = {**settings.CONFIG, "HostConfig": settings.HOST_CONFIG, "NetworkingConfig": {"EndpointsConfig": Map(object)}}
+CREATION = {
+    **settings.CONFIG,
+    "HostConfig": settings.HOST_CONFIG,
+    "NetworkingConfig": {"EndpointsConfig": Map(ENDPOINT)},
+}
+UPDATE = {**settings.RESOURCES, "RestartPolicy": settings.RESTART_POLICY}
 
 
 @routes.post("/containers/create")
@@ -39,9 +47,8 @@ async def create(request: web.Request) -> web.Response:
     host, endpoints = config.pop("HostConfig"), config.pop("NetworkingConfig")["EndpointsConfig"] or {}
     name, platform = request.query.get("name", ""), request.query.get("platform", "")
     container, warnings = await engine_of(request).containers.create(name, config, host, endpoints, platform)
-    unknown = unknown_fields(json.loads(await request.read()), {**CREATION, "ArgsEscaped": object})  # it is for Windows
-    warnings += map(settings.discard_warning, dict.fromkeys(unknown))
-    return answer({"Id": container.id, "Warnings": warnings}, 201)
+    discarded(request).extend(option for endpoint in endpoints.values() for option in unsupported_options(endpoint))
+    return answer({"Id": container.id, "Warnings": warnings + warnings_of(request)}, 201)
 
 
 @routes.get("/containers/json")
@@ -91,6 +98,12 @@ async def inspect(request: web.Request) -> web.Response:
 
 @routes.post("/containers/{name}/start")
 async def start(request: web.Request) -> web.Response:
+    if request.query.get("checkpoint"):
+        raise Unsupported("checkpoints are not supported: start the container without --checkpoint")
+    if (request.content_length or 0) > len('"null"\n'):  # Docker's limit for a body that requests nothing
+        raise BadRequest(
+            "starting container with non-empty request body was deprecated since API v1.22 and removed in v1.24"
+        )
     await engine_of(request).containers.start(container_of(request))
     return done()
 
@@ -131,8 +144,9 @@ async def rename(request: web.Request) -> web.Response:
 
 @routes.post("/containers/{name}/update")
 async def update(request: web.Request) -> web.Response:
-    changes = await body_of(request, {**settings.RESOURCES, "RestartPolicy": settings.RESTART_POLICY})
-    return answer({"Warnings": await engine_of(request).containers.update(container_of(request), changes) or None})
+    changes = await body_of(request, UPDATE)
+    warnings = await engine_of(request).containers.update(container_of(request), changes)
+    return answer({"Warnings": warnings + warnings_of(request) or None})
 
 
 @routes.post("/containers/{name}/wait")
@@ -153,7 +167,10 @@ async def wait(request: web.Request) -> web.StreamResponse:
 
 @routes.delete("/containers/{name}")
 async def remove(request: web.Request) -> web.Response:
-    await engine_of(request).containers.remove(container_of(request), flag(request, "force"), flag(request, "v"))
+    container = container_of(request)
+    if flag(request, "link"):
+        raise Conflict("Conflict, cannot remove the default link name of the container")
+    await engine_of(request).containers.remove(container, flag(request, "force"), flag(request, "v"))
     return done()
 
 

@@ -5,17 +5,36 @@ from typing import Any
 
 from aiohttp import web
 
-from cri_runtime.engine.api.wire import Lines, answer, body_of, engine_of, filters_of, flag, version_of
+from cri_runtime.engine.api.wire import (
+    Lines,
+    answer,
+    body_of,
+    discarded,
+    engine_of,
+    filters_of,
+    flag,
+    version_of,
+    warnings_of,
+)
 from cri_runtime.engine.containers.settings import CONFIG
 from cri_runtime.engine.errors import FAILURES, BadRequest, Unsupported, worded
 from cri_runtime.engine.filters import Filters
 from cri_runtime.engine.images import creating, listing, names, registries
-from cri_runtime.engine.shapes import Map
+from cri_runtime.engine.shapes import NoAction
 from knarr.redaction import redacted
 from protos.knarr import images_pb2 as pb
 
 routes = web.RouteTableDef()
 _CHUNK_BYTES = 1 << 20
+AUTH = {
+    **dict.fromkeys(("username", "password", "auth", "serveraddress", "identitytoken", "registrytoken"), str),
+    "email": NoAction,
+}
+COMMITTED = (
+    *("User", "Env", "Entrypoint", "Cmd", "WorkingDir", "StopSignal", "Volumes", "ExposedPorts", "Labels", "Shell"),
+    *("Healthcheck", "OnBuild"),
+)
+"""The fields of a Config that an image has."""
 
 
 @routes.get("/images/json")
@@ -77,7 +96,7 @@ async def _create(request: web.Request) -> web.StreamResponse:
     platform = registries.platform_of(query.get("platform", ""))
     if query.get("fromImage"):
         reference = names.reference_of(query["fromImage"], query.get("tag", ""))
-        return await _progress(Lines(request), registries.pull(engine, reference, platform, _login(request)))
+        return await _progress(request, registries.pull(engine, reference, platform, _login(request)))
     if not (source := query.get("fromSrc")):
         raise BadRequest("name an image to pull in fromImage, or an archive to import in fromSrc")
     url = "" if source == "-" else source if "://" in source else f"http://{source}"
@@ -93,12 +112,12 @@ async def _push(request: web.Request) -> web.StreamResponse:
     if reference.digest:
         raise BadRequest("cannot push a digest reference")
     await _checked(request, str(reference))
-    return await _progress(Lines(request), registries.push(engine_of(request), reference, _login(request)))
+    return await _progress(request, registries.push(engine_of(request), reference, _login(request)))
 
 
 @routes.post("/images/load")
 async def _load(request: web.Request) -> web.StreamResponse:
-    return await _progress(Lines(request), creating.load(engine_of(request), _body(request)), is_streamed=True)
+    return await _progress(request, creating.load(engine_of(request), _body(request)), is_streamed=True)
 
 
 @routes.post("/commit")
@@ -106,14 +125,14 @@ async def _commit(request: web.Request) -> web.Response:
     engine = engine_of(request)
     container = engine.containers.find(request.query.get("container", ""))
     new, config = _new_image(request, "comment"), await body_of(request, CONFIG)
+    discarded(request).extend(name for name, value in config.items() if value and name not in COMMITTED)
     return answer({"Id": await creating.commit(engine, container, new, config, flag(request, "pause", True))}, 201)
 
 
 @routes.post("/auth")
 async def _auth(request: web.Request) -> web.Response:
-    config = {name.lower(): value for name, value in (await body_of(request, Map(object)) or {}).items()}
-    address = str(config.get("serveraddress") or "")
-    await registries.check_login(engine_of(request), address, registries.login_of(config))
+    config = await body_of(request, AUTH)
+    await registries.check_login(engine_of(request), config["serveraddress"], registries.login_of(config))
     return answer({"IdentityToken": "", "Status": "Login Succeeded"})
 
 
@@ -146,11 +165,14 @@ def _body(request: web.Request) -> AsyncIterator[bytes]:
     return request.content.iter_chunked(_CHUNK_BYTES)
 
 
-async def _progress(lines: Lines, work: AsyncIterator[dict[str, Any]], is_streamed: bool = False) -> Lines:
+async def _progress(request: web.Request, work: AsyncIterator[dict[str, Any]], is_streamed: bool = False) -> Lines:
     """Send the lines of ``work``. A failure is the last line; before the first line it is the status instead, unless
-    ``is_streamed``."""
+    ``is_streamed``. The request's warnings precede the first line."""
+    lines = Lines(request)
     try:
         async for line in work:
+            for text in () if lines.prepared else warnings_of(request):
+                await lines.send({"status": f"Warning: {text}"})
             await lines.send(line)
     except FAILURES as err:
         if not lines.prepared and not is_streamed:

@@ -2,18 +2,31 @@
 
 from aiohttp import web
 
-from cri_runtime.engine.api.wire import answer, body_of, container_of, done, engine_of, filters_of, version_of
+from cri_runtime.engine.api.wire import (
+    answer,
+    body_of,
+    container_of,
+    discarded,
+    done,
+    engine_of,
+    filters_of,
+    version_of,
+    warnings_of,
+)
 from cri_runtime.engine.containers.record import Document
 from cri_runtime.engine.containers.views import timestamp
 from cri_runtime.engine.errors import BadRequest, NotFound
 from cri_runtime.engine.networks import endpoints
-from cri_runtime.engine.networks.definition import REQUEST, Network
+from cri_runtime.engine.networks.definition import REQUEST, Network, unsupported_settings
 from cri_runtime.engine.networks.networks import Networks
+from cri_runtime.engine.shapes import NoAction
 from cri_runtime.finishing import to_its_end
 
 routes = web.RouteTableDef()
 
 FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
+CONNECT = {"Container": str, "EndpointConfig": endpoints.ENDPOINT}
+DISCONNECT = {"Container": str, "Force": NoAction}  # no endpoint outlives its container
 
 
 @routes.get("/networks")
@@ -39,8 +52,10 @@ async def list_networks(request: web.Request) -> web.Response:
 
 @routes.post("/networks/create")
 async def create(request: web.Request) -> web.Response:
-    network = await to_its_end(engine_of(request).networks.catalog.create(await body_of(request, REQUEST)))
-    return answer({"Id": network.id, "Warning": ""}, 201)
+    body = await body_of(request, REQUEST)
+    network = await to_its_end(engine_of(request).networks.catalog.create(body))
+    discarded(request).extend(unsupported_settings(body))
+    return answer({"Id": network.id, "Warning": " ".join(warnings_of(request))}, 201)
 
 
 @routes.post("/networks/prune")
@@ -71,7 +86,8 @@ async def remove(request: web.Request) -> web.Response:
 
 @routes.post("/networks/{name:.+}/connect")
 async def connect(request: web.Request) -> web.Response:
-    engine, body = engine_of(request), await body_of(request, {"Container": str, "EndpointConfig": endpoints.ENDPOINT})
+    engine, body = engine_of(request), await body_of(request, CONNECT)
+    discarded(request).extend(endpoints.unsupported_options(body["EndpointConfig"]))
     container = engine.containers.find(body["Container"])
     async with engine.containers.changing(container):
         await to_its_end(engine.networks.connect(container, request.match_info["name"], body["EndpointConfig"]))
@@ -80,7 +96,7 @@ async def connect(request: web.Request) -> web.Response:
 
 @routes.post("/networks/{name:.+}/disconnect")
 async def disconnect(request: web.Request) -> web.Response:
-    engine, body = engine_of(request), await body_of(request, {"Container": str})
+    engine, body = engine_of(request), await body_of(request, DISCONNECT)
     container = engine.containers.find(body["Container"])
     async with engine.containers.changing(container):
         await to_its_end(engine.networks.disconnect(container, request.match_info["name"]))

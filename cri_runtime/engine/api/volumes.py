@@ -4,12 +4,12 @@ from contextlib import suppress
 
 from aiohttp import web
 
-from cri_runtime.engine.api.wire import answer, body_of, done, engine_of, filters_of, flag, version_of
-from cri_runtime.engine.errors import Conflict, NotFound
+from cri_runtime.engine.api.wire import answer, body_of, done, engine_of, filters_of, flag, version_of, warnings_of
+from cri_runtime.engine.errors import Conflict, NotFound, Unsupported
 from cri_runtime.engine.shapes import Map
 
 routes = web.RouteTableDef()
-_NEW = {"Name": str, "Driver": str, "DriverOpts": Map(str), "Labels": Map(str)}
+NEW = {"Name": str, "Driver": str, "DriverOpts": Map(str), "Labels": Map(str), "ClusterVolumeSpec": object}
 
 
 @routes.get("/volumes")
@@ -24,12 +24,14 @@ async def _list(request: web.Request) -> web.Response:
         and filters.has_labels(each.labels)
         and dangling in (None, not volumes.users(each.name))
     ]
-    return answer({"Volumes": documents, "Warnings": None})
+    return answer({"Volumes": documents, "Warnings": warnings_of(request) or None})
 
 
 @routes.post("/volumes/create")
 async def _create(request: web.Request) -> web.Response:
-    new = await body_of(request, _NEW)
+    new = await body_of(request, NEW)
+    if new["ClusterVolumeSpec"]:
+        raise Unsupported("ClusterVolumeSpec is not supported: cluster volumes need a swarm")
     if (driver := new["Driver"]) not in ("", "local"):
         raise NotFound(f'create {new["Name"]}: error looking up volume plugin {driver}: plugin "{driver}" not found')
     return answer(

@@ -10,9 +10,9 @@ from aiohttp import web
 
 from cri_runtime.engine.containers.record import Container
 from cri_runtime.engine.engine import Engine
-from cri_runtime.engine.errors import BadRequest
+from cri_runtime.engine.errors import BadRequest, discard_warning
 from cri_runtime.engine.filters import Filters
-from cri_runtime.engine.shapes import conform
+from cri_runtime.engine.shapes import conform, unknown_fields
 from knarr.streams.transport import LosslessProtocol
 
 NEWEST, OLDEST = "1.51", "1.24"
@@ -62,12 +62,34 @@ def filters_of(request: web.Request, allowed: Collection[str]) -> Filters:
     return Filters.parse(request.query.get("filters", ""), allowed)
 
 
+def discarded(request: web.Request) -> list[str]:
+    """The request's parameters and fields that have no effect. A handler may add to the list.
+
+    The response names them in ``Warning`` headers, and also in its body where Docker's API has a place for warnings.
+    """
+    names: list[str] = request.setdefault("discarded", [])
+    return names
+
+
+def warnings_of(request: web.Request) -> list[str]:
+    """A warning for each of :func:`discarded`."""
+    return [discard_warning(name) for name in dict.fromkeys(discarded(request))]
+
+
 async def body_of(request: web.Request, shape: Any) -> Any:
-    """The request's JSON in a shape of ``shapes.py``. An empty body is null. Raises BadRequest."""
+    """The request's JSON in a shape of ``shapes.py``. An empty body is null. Raises BadRequest.
+
+    The fields that the shape lacks are added to :func:`discarded`.
+    """
     try:
-        return conform(json.loads((await request.read()).strip() or b"null"), shape)
+        given = json.loads((await request.read()).strip() or b"null")
+        body = conform(given, shape)
     except (ValueError, RecursionError) as err:
         raise BadRequest(f"invalid JSON: {err}") from None
+    names = discarded(request)
+    names[:] = [name for name in names if name not in (given or ())]  # dockerode repeats the body in the query
+    names += unknown_fields(given, shape)
+    return body
 
 
 def answer(document: Any, status: int = 200) -> web.Response:

@@ -33,13 +33,14 @@ class Pruning:
         limits += [used + free_bytes - self.free_bytes_min] if self.free_bytes_min else []
         goal = max(min(limits, default=0), self.reserved_bytes) if limits or self.reserved_bytes else -1
         chosen = []
-        for entry in sorted(filter(self._selects, entries), key=lambda entry: entry.used_s):
+        for entry in sorted(filter(self.selects, entries), key=lambda entry: entry.used_s):
             if used > goal:
                 chosen.append(entry)
                 used -= 0 if entry.is_shared else entry.size_bytes
         return chosen
 
-    def _selects(self, entry: pb.CacheEntry) -> bool:
+    def selects(self, entry: pb.CacheEntry) -> bool:
+        """Pure: whether an entry passes the filters, whatever the limits are."""
         return (
             (self.everything or not entry.is_shared)
             and entry.used_s <= self.before_s

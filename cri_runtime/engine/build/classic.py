@@ -31,15 +31,15 @@ async def build(
     start: pb.BuildStart,
     remote: str,
     context: AsyncIterable[bytes],
-    ignored: Sequence[str],
+    warnings: Sequence[str],
     quiet: bool,
     send: building.Send,
 ) -> None:
-    """Build from ``remote``, or else from ``context``. ``ignored``: parameters that have no effect.
+    """Build from ``remote``, or else from ``context``. The output starts with ``warnings``.
 
     A ``quiet`` build sends only the image's id, or everything if it fails. Raises EngineError, CallFailed, ImageError.
     """
-    held: list[dict[str, Any]] = [{"stream": f"[Warning] {name} has no effect in this engine\n"} for name in ignored]
+    held: list[dict[str, Any]] = [{"stream": f"[Warning] {text}\n"} for text in warnings]
     latest, exited = "", None
     with ExitStack() as opened:
         if remote:

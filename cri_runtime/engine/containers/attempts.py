@@ -27,7 +27,7 @@ from cri_runtime.pod import extensions
 from cri_runtime.pod.documents import read_spec
 from cri_runtime.pod.users import read_from_layers
 from knarr.files import make_directory, replace_file, sync_directory
-from knarr.linux.constants import MNT_DETACH, MS_NODEV, MS_NOEXEC, MS_NOSUID
+from knarr.linux.constants import MNT_DETACH, MS_NOATIME, MS_NODEV, MS_NOEXEC, MS_NOSUID
 from knarr.linux.mount import mount, umount2
 from knarr.linux.syncing import sync_tree
 from protos.cri import runtime_pb2 as cri
@@ -234,6 +234,15 @@ def part_of_volume(volume: Path, subpath: str) -> Path:
     return place
 
 
+def tmpfs_flags(options: list[str]) -> int:
+    """Pure: the mount flags for the options of a tmpfs. Of two options that contradict each other, the last counts."""
+    flags = sum(RESTRICTIONS.values())
+    for option in options:
+        flags &= ~{**RESTRICTIONS, "relatime": MS_NOATIME}.get(option, 0)
+        flags |= {**RESTRICTIONS, "atime": MS_NOATIME}.get(option[2:], 0) if option.startswith("no") else 0
+    return flags
+
+
 def _tmpfs_place(container: Container, index: int) -> Path:
     return container.folder / f"tmpfs-{index}"
 
@@ -253,7 +262,7 @@ def _tmpfs_mounted(container: Container) -> Iterator[None]:
         for index, each in enumerate(with_shm(container)):
             if each.kind == "tmpfs":
                 words, place = each.options.split(","), str(_tmpfs_place(container, index))
-                flags = sum(flag for option, flag in RESTRICTIONS.items() if option not in words)
+                flags = tmpfs_flags(words)
                 mount("tmpfs", place, "tmpfs", flags, ",".join(["mode=1777", *(each for each in words if "=" in each)]))
                 stack.callback(umount2, place, MNT_DETACH)
         yield

@@ -15,7 +15,7 @@ from typing import Any
 
 from cri_runtime.cgroups import detect
 from cri_runtime.engine import own_socket, stored
-from cri_runtime.engine.containers import record, settings, takeover, translate
+from cri_runtime.engine.containers import record, settings, support, takeover, translate
 from cri_runtime.engine.containers.attempts import Attempts, unmount_tmpfs
 from cri_runtime.engine.containers.lifecycle import Lifecycle, anonymous_volumes, remove_directory
 from cri_runtime.engine.containers.mounts import Wanted, wanted_mounts
@@ -89,7 +89,8 @@ class Containers(Lifecycle):
             host, node.get("engine_log_max_size", ""), node.get("engine_log_max_files", "")
         )
         settings.check_config(config)
-        warnings = settings.check_host(host)
+        settings.check_host(host)
+        warnings = support.check(config, host)
         if config["Hostname"] and host["UTSMode"]:
             raise BadRequest("conflicting options: hostname and the UTS mode")
         image_id, image = await self._image(config["Image"])
@@ -193,7 +194,7 @@ class Containers(Lifecycle):
             container.host = host
             container.save_settings()
         self.announce(container, "update")
-        return settings.discarded(changes)
+        return support.discarded(changes)
 
     async def _stay_stopped(self, container: Container) -> None:
         """Keep a new policy from starting a container that does not run."""

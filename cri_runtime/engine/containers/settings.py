@@ -8,7 +8,7 @@ from typing import Any
 from cri_runtime.engine.containers.record import Document
 from cri_runtime.engine.containers.restarts import check_policy, has_policy
 from cri_runtime.engine.errors import BadRequest
-from cri_runtime.engine.shapes import Map, Pointer, Words, conform
+from cri_runtime.engine.shapes import Map, NoAction, Pointer, Words, conform
 from cri_runtime.pod.errors import InvalidConfig
 from cri_runtime.pod.extensions import LIMITS
 from cri_runtime.pod.signals import number_of
@@ -18,6 +18,7 @@ MEMORY_MIN, SHM_BYTES = 6 << 20, 64 << 20
 LOG_SIZE, LOG_FILES = "20m", "5"
 """The limits of Docker's log driver ``local``. Here they also apply to ``json-file``, which has none in Docker."""
 LOG_DRIVERS = ("json-file", "local", "none")
+TRUE, FALSE = ("1", "t", "true"), ("0", "f", "false")
 HEALTH_TIMES = ("Interval", "Timeout", "StartPeriod", "StartInterval")
 
 
@@ -31,6 +32,7 @@ CONFIG = {
     **_all(Words, "Cmd Entrypoint Shell"),
     **_all([str], "Env OnBuild"),
     **_all(Map({}), "ExposedPorts Volumes"),
+    "ArgsEscaped": NoAction,  # it is for Windows
     "Labels": Map(str),
     "StopTimeout": Pointer(int),
     "Healthcheck": Pointer({"Test": [str], **dict.fromkeys((*HEALTH_TIMES, "Retries"), int)}),
@@ -77,22 +79,6 @@ HOST_CONFIG = {
         {"Driver": str, "Count": int, "DeviceIDs": [str], "Capabilities": [[str]], "Options": Map(str)},
     ],
 }
-SUPPORTED = (
-    *("Memory", "MemorySwap", "NanoCpus", "CpuShares", "CpuPeriod", "CpuQuota", "CpusetCpus", "CpusetMems"),
-    *("PidsLimit", "OomScoreAdj", "Ulimits", "NetworkMode", "IpcMode", "PidMode", "UTSMode", "UsernsMode"),
-    *("CgroupnsMode", "CgroupParent", "Runtime", "Privileged", "ReadonlyRootfs", "Init", "CapAdd", "CapDrop"),
-    *("GroupAdd", "SecurityOpt", "MaskedPaths", "ReadonlyPaths", "Sysctls", "Devices", "DeviceRequests"),
-    *("Annotations", "Binds", "Mounts", "Tmpfs", "VolumesFrom", "VolumeDriver", "ShmSize", "AutoRemove"),
-    *("RestartPolicy", "LogConfig", "ConsoleSize", "PortBindings", "PublishAllPorts", "Dns", "DnsOptions"),
-    *("DnsSearch", "ExtraHosts", "Links"),
-)
-"""The fields of HostConfig that are implemented, or whose values are refused."""
-FOR_CLIENTS = ("ContainerIDFile", "AttachStdin", "AttachStdout", "AttachStderr")
-"""The fields that Docker, too, only stores."""
-WITHOUT_EFFECT = tuple(name for name in HOST_CONFIG if name not in (*SUPPORTED, *FOR_CLIENTS))
-"""Docker discards limits that its kernel lacks, with a warning, and so does this with all that it does not support."""
-_DEFAULTS = {"MemorySwappiness": (None, -1), "Isolation": (None, "", "default")}
-"""The values that request nothing, where these are not simply the empty ones."""
 SHARED_MODES = ("PidMode", "IpcMode")
 """The fields besides NetworkMode that may be ``container:NAME``."""
 
@@ -150,8 +136,8 @@ def check_config(config: Document) -> None:
             raise BadRequest("Retries in Healthcheck cannot be negative")
 
 
-def check_host(host: Document) -> list[str]:
-    """The warnings for a HostConfig with its defaults. Raises BadRequest."""
+def check_host(host: Document) -> None:
+    """Raises BadRequest for an invalid HostConfig, which has its defaults."""
     check_policy(host["RestartPolicy"])
     if host["AutoRemove"] and has_policy(host):
         raise BadRequest("can't create 'AutoRemove' container with restart policy")
@@ -176,22 +162,10 @@ def check_host(host: Document) -> list[str]:
     for name in {each["Name"] for each in host["Ulimits"] or ()} - {*LIMITS}:
         raise BadRequest(f"invalid ulimit type: {name}: it is one of {', '.join(LIMITS)}")
     log_limits(host)
-    security_options(host)
-    return discarded(host)
-
-
-def discarded(host: Document) -> list[str]:
-    """A warning for each field that is set and has no effect."""
-    return [
-        discard_warning(name)
-        for name in WITHOUT_EFFECT
-        if (host.get(name) not in _DEFAULTS[name] if name in _DEFAULTS else host.get(name))
-    ]
-
-
-def discard_warning(field: str) -> str:
-    """The warning for a field of a request that has no effect."""
-    return f"{field} is not supported by this runtime, and was discarded."
+    options = security_options(host)
+    for name, values in (("no-new-privileges", (*TRUE, *FALSE)), ("systempaths", ("unconfined",))):
+        if name in options and options[name].lower() not in values:
+            raise BadRequest(f'invalid --security-opt: "{name}={options[name]}": use one of {", ".join(values)}')
 
 
 def check_resources(host: Document) -> None:
@@ -226,8 +200,8 @@ def log_limits(host: Document) -> tuple[int, int]:
     driver, options = host["LogConfig"]["Type"], host["LogConfig"]["Config"]
     if driver not in LOG_DRIVERS:
         raise BadRequest(f"logger: no log driver named '{driver}' is registered")
-    harmless = ("compress", "labels", "labels-regex", "env", "env-regex", "tag", "mode", "max-buffer-size")
-    for name in options.keys() - {"max-size", "max-file", *harmless} if driver != "none" else ():
+    known = ("compress", "labels", "labels-regex", "env", "env-regex", "tag", "mode", "max-buffer-size")
+    for name in options.keys() - {"max-size", "max-file", *known} if driver != "none" else ():
         raise BadRequest(f"unknown log opt '{name}' for {driver} log driver")
     size = options.get("max-size", LOG_SIZE)
     files = options.get("max-file", "1" if driver == "json-file" and "max-size" in options else LOG_FILES)

@@ -8,7 +8,7 @@ from typing import Any
 
 from cri_runtime.engine.containers import takeover
 from cri_runtime.engine.containers.record import LOG_NAME, Container, Document, Mount, Port
-from cri_runtime.engine.containers.settings import log_limits, parse_signal, security_options
+from cri_runtime.engine.containers.settings import TRUE, log_limits, parse_signal, security_options
 from cri_runtime.engine.errors import BadRequest
 from cri_runtime.pod import extensions, signals
 from protos.cri import runtime_pb2 as cri
@@ -201,7 +201,7 @@ def _security(container: Container, wiring: Wiring, groups: Sequence[int]) -> cr
         capabilities=cri.Capability(add_capabilities=host["CapAdd"], drop_capabilities=host["CapDrop"]),
         privileged=host["Privileged"],
         readonly_rootfs=host["ReadonlyRootfs"],
-        no_new_privs=options.get("no-new-privileges") in ("true", "1"),
+        no_new_privs=options.get("no-new-privileges", "").lower() in TRUE,
         supplemental_groups=groups,
         supplemental_groups_policy=cri.Strict if group else cri.Merge,  # a group that is named is the only one
         namespace_options=_namespaces(host, wiring),

@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address, ip_netw
 from typing import Any
 
 from cri_runtime.engine.errors import BadRequest, Forbidden, NotFound, Unsupported
-from cri_runtime.engine.shapes import Map, Pointer
+from cri_runtime.engine.shapes import Map, NoAction, Pointer
 from cri_runtime.linux.links import Prefix
 from cri_runtime.network.types import Subnet, UserNetwork
 
@@ -21,6 +21,14 @@ OF_PODS = (BRIDGE, CLUSTER)
 NAME, MTU = "com.docker.network.bridge.name", "com.docker.network.driver.mtu"
 ICC, MASQUERADE = "com.docker.network.bridge.enable_icc", "com.docker.network.bridge.enable_ip_masquerade"
 HOST_BINDING = "com.docker.network.bridge.host_binding_ipv4"
+OPTIONS = (NAME, MTU, ICC, MASQUERADE, HOST_BINDING)
+"""The driver options that are implemented."""
+_GATEWAY_MODES = ("com.docker.network.bridge.gateway_mode_ipv4", "com.docker.network.bridge.gateway_mode_ipv6")
+RESTRICTIONS = {
+    **dict.fromkeys(_GATEWAY_MODES, ("nat", "nat-unprotected")),
+    "com.docker.network.bridge.inhibit_ipv4": ("0", "f", "false"),
+}
+"""Driver options that are not implemented and can restrict access, each with the values that do not."""
 TRUTH = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
 SWARM_ONLY = (
     'This node is not a swarm manager. Use "docker swarm init" or "docker swarm join" to connect this node to swarm '
@@ -42,6 +50,7 @@ REQUEST = {
     "EnableIPv6": bool,
     "Options": Map(str),
     "Labels": Map(str),
+    "CheckDuplicate": NoAction,  # names are always unique
 }
 Pool = dict[str, Any]
 """A subnet in the shape POOL, without its empty fields."""
@@ -112,6 +121,8 @@ def define(request: dict[str, Any], id: str, now_ns: int) -> Network:
     for name, value in options.items():
         if not _is_valid_option(name, value):
             raise BadRequest(f'invalid value for the option {name}: "{value}"')
+        if name in RESTRICTIONS and value.lower() not in RESTRICTIONS[name]:
+            raise Unsupported(f"the option {name}={value} cannot be enforced: use --internal to isolate a network")
     given = [{name: value for name, value in pool.items() if value} for pool in request["IPAM"]["Config"] or ()]
     if faults := [fault for pool in given if pool for fault in _faults(pool)]:
         raise BadRequest(f"invalid network config:\n{listed(faults)}")
@@ -128,6 +139,20 @@ def define(request: dict[str, Any], id: str, now_ns: int) -> Network:
     network.options, network.labels = options, request["Labels"] or {}
     network.ipam_options = request["IPAM"]["Options"]
     return network
+
+
+def unsupported_settings(request: dict[str, Any]) -> Iterator[str]:
+    """The settings of a valid request that have no effect, named for a warning."""
+    for name, value in (request["Options"] or {}).items():
+        if name not in OPTIONS and not (name in _GATEWAY_MODES and value == "nat"):
+            yield f"The option {name}"
+    for name in request["IPAM"]["Options"] or ():
+        yield f"The IPAM option {name}"
+    for pool in request["IPAM"]["Config"] or ():
+        if ":" in pool["Subnet"] and not request["EnableIPv6"]:
+            yield f"The subnet {pool['Subnet']} without EnableIPv6"
+    if request["Scope"] not in ("", "local"):
+        yield f"The scope {request['Scope']}"
 
 
 def listed(faults: Sequence[str]) -> str:
@@ -154,7 +179,7 @@ def _check_kind(request: dict[str, Any]) -> None:
 
 
 def _is_valid_option(name: str, value: str) -> bool:
-    """Docker stores and ignores the options that it does not know."""
+    """As in Docker, an unknown option is stored, whatever its value."""
     if name == NAME:
         return re.fullmatch(r"(\w[\w.-]{0,14})?", value, re.ASCII) is not None
     if name == MTU:

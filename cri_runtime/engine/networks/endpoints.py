@@ -9,7 +9,7 @@ from ipaddress import ip_address
 from cri_runtime.engine.containers.record import Container, Document, Port
 from cri_runtime.engine.errors import BadRequest
 from cri_runtime.engine.networks.definition import BRIDGE, CLUSTER, HOST, NONE, Network, listed, parsed
-from cri_runtime.engine.shapes import Map, Pointer, conform
+from cri_runtime.engine.shapes import Map, NoAction, Pointer, conform
 from cri_runtime.linux.links import Address
 from cri_runtime.network.bridge import mac_of
 
@@ -20,8 +20,10 @@ ENDPOINT = {
     "MacAddress": str,
     "DriverOpts": Map(str),
     "GwPriority": int,
+    **dict.fromkeys(("NetworkID", "EndpointID", "Gateway", "IPAddress", "IPPrefixLen", "IPv6Gateway"), NoAction),
+    **dict.fromkeys(("GlobalIPv6Address", "GlobalIPv6PrefixLen", "DNSNames"), NoAction),
 }
-"""What a user may ask of an endpoint."""
+"""What a user may ask of an endpoint. Some clients also send the read-only fields that inspect shows."""
 IFNAME, SYSCTLS = "com.docker.network.endpoint.ifname", "com.docker.network.endpoint.sysctls"
 SYSCTL = re.compile(r"net\.(ipv4|ipv6)\.(conf|neigh)\.IFNAME\.(\w+)=(.+)", re.IGNORECASE)
 HOST_GATEWAY = "host-gateway"
@@ -102,6 +104,11 @@ def check(endpoint: Document, network: Network | None) -> None:
     """Raises BadRequest if the endpoint is invalid, or does not fit ``network``; None if that does not exist yet."""
     if faults := [*_own_faults(endpoint), *(_faults_in(endpoint, network) if network else ())]:
         raise BadRequest(f"invalid endpoint settings:\n{listed(faults)}")
+
+
+def unsupported_options(endpoint: Document) -> list[str]:
+    """The driver options of an endpoint that have no effect, named for a warning."""
+    return [f"The endpoint option {name}" for name in endpoint["DriverOpts"] or () if name not in (IFNAME, SYSCTLS)]
 
 
 def _own_faults(endpoint: Document) -> Iterator[str]:

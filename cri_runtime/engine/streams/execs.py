@@ -12,7 +12,7 @@ from cri_runtime.engine.containers.lifecycle import Lifecycle
 from cri_runtime.engine.containers.record import Container
 from cri_runtime.engine.errors import FAILURES, BadRequest, Conflict, NotFound, worded
 from cri_runtime.engine.runtime import Runtime
-from cri_runtime.engine.shapes import Words, conform
+from cri_runtime.engine.shapes import NoAction, Words, conform
 from cri_runtime.engine.streams.links import AT_ONCE, Link, linked
 from cri_runtime.engine.streams.taps import Client, Tap, first, parse_keys, pass_input
 from knarr.streams.channels import STDERR, STDOUT
@@ -25,6 +25,7 @@ CONFIG = {
     "Cmd": Words,
     "Env": [str],
     "ConsoleSize": [int],
+    **dict.fromkeys(("Container", "Detach"), NoAction),  # the path and the start request have them, too
 }
 """The shape of Docker's ExecConfig."""
 KEPT_S = 300.0

@@ -73,6 +73,7 @@ def test_buildx_and_the_classic_builder_build_the_same_image(
     assert "[3/3] RUN echo in" in said
     assert " in Dockerfile big link second sub\n" in said
     assert "naming to docker.io/library/kit:latest" in said
+    assert "no effect" not in said
     classic, _ = client.images.build(path=str(folder), buildargs={"SOURCE_DATE_EPOCH": "5"}, nocache=True)
     assert classic.id == client.images.get("kit").id
 
@@ -162,6 +163,14 @@ def test_the_context_may_be_an_archive_on_stdin_or_at_a_url(buildx: Buildx, fold
             assert "other 2" in buildx("build", "--no-cache", "-f", f"{url}/other", ".")
         finally:
             server.shutdown()
+
+
+def test_options_without_an_effect_are_shown_as_warnings(buildx: Buildx) -> None:
+    flags = ("--ulimit=nofile=99", "--cache-from=a/b", "--cache-to=type=s3,bucket=a", "-otype=image,compression=zstd")
+    said = buildx("build", *flags, ".", dockerfile="# check=error=true\nFROM busybox")
+    for name in ("--ulimit", "--cache-from", "--cache-to", "the attribute compression", "the directive check"):
+        assert f"WARN: {name}" in said
+    assert "regular" not in buildx("du", "--verbose", "--filter=type=exec.cachemount")
 
 
 def test_a_policy_is_not_ignored(buildx: Buildx, folder: Path) -> None:

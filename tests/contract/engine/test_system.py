@@ -51,3 +51,29 @@ def test_swarm_and_plugins_are_refused_in_dockers_words(client: DockerClient) ->
         with pytest.raises(APIError, match=said):
             refused()
     assert api.plugins() == []
+
+
+def test_unsupported_input_is_named_in_the_body_or_in_a_header(client: DockerClient) -> None:
+    api, url = client.api, client.api.base_url
+    body = {"Image": "busybox", "Cmd": ["true"], "NetworkingConfig": {"EndpointsConfig": {"bridge": {"Zone": "a"}}}}
+    created = api.post(f"{url}/v1.44/containers/create?name=web&Image=busybox&size=1", json=body).json()
+    named = [warning.split()[0] for warning in created["Warnings"] if "discarded" in warning]
+    assert named == ["size", "NetworkingConfig.EndpointsConfig.Zone"]
+    updated = api.post(f"{url}/containers/web/update", json={"Ulimits": [{"Name": "nofile"}]}).json()
+    assert updated["Warnings"][0].startswith("Ulimits is not supported")
+    assert "The option a is not" in api.create_network("front", options={"a": "b"}, check_duplicate=True)["Warning"]
+    assert api.post(f"{url}/volumes/create", json={"Size": 1}).headers["Warning"].startswith('299 - "Size is not')
+    assert "Warning" not in api.get(f"{url}/containers/json?all=1&trunc_cmd=0").headers
+
+
+def test_a_request_is_refused_rather_than_carried_out_differently(client: DockerClient) -> None:
+    api, url = client.api, client.api.base_url
+    container = client.containers.create("busybox", "true", name="web")
+    assert api.delete(f"{url}/containers/web?link=1").status_code == 409
+    assert api.post(f"{url}/containers/prune?label=a").status_code == 400
+    assert api.post(f"{url}/containers/web/start?checkpoint=a").status_code == 501
+    assert api.post(f"{url}/containers/web/start", json={"ReadonlyRootfs": True}).status_code == 400
+    assert api.post(f"{url}/volumes/create", json={"ClusterVolumeSpec": {"Group": "a"}}).status_code == 501
+    assert api.post(f"{url}/build?securityopt=no-new-privileges").status_code == 400
+    container.reload()
+    assert container.status == "created"

@@ -10,14 +10,14 @@ import json
 import time
 from base64 import b64encode
 from collections import defaultdict
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterable
 from contextlib import AsyncExitStack
 from typing import Any
 
 import grpc
 
 from cri_runtime.engine.build import cache
-from cri_runtime.engine.build.buildkit import options, remotes, session
+from cri_runtime.engine.build.buildkit import options, remotes, session, support
 from cri_runtime.engine.build.buildkit.exporters import Exporters
 from cri_runtime.engine.build.buildkit.frontend import Frontend, LineFailed
 from cri_runtime.engine.build.buildkit.progress import Feed, reason_of
@@ -41,6 +41,7 @@ _GATEWAY_CAPS = (
     *("solve.base", "return", "returnmap", "proto.refarray", "reference.output", "frontend.inputs"),
     *("importcaches", "readfile", "statfile", "gateway.evaluate", "gateway.solve.evaluate"),
 )
+_LLB_CAPS = ("exporter.multiple", *remotes.CAPABILITIES, *support.CACHE_CAPABILITIES)
 _WORKER = "org.mobyproject.buildkit.worker"
 
 
@@ -80,7 +81,7 @@ class _Services:
             "Solve": _method(unary, self._solve, bk.SolveRequest),
             "Status": _method(stream, self._status, bk.Id),
             "Session": _method(grpc.stream_stream_rpc_method_handler, self._session, bk.Bytes),
-            "DiskUsage": _method(unary, self._disk_usage, bk.Empty),
+            "DiskUsage": _method(unary, self._disk_usage, bk.DiskUsageRequest),
             "Prune": _method(stream, self._prune, bk.PruneRequest),
         }
         gateway = {
@@ -105,7 +106,8 @@ class _Services:
         async with job.kept:
             job.kept.callback(job.feed.close)
             if request.frontend or request.definition.operations:
-                image_id = await self._build(job, request.frontend, request.options, request.inputs)
+                gateway = bk.GatewayRequest(frontend=request.frontend, options=request.options, inputs=request.inputs)
+                image_id = await self._build(job, gateway)
             elif (returned := await job.returned).HasField("error"):
                 raise _refusal(call, returned.error)
             else:
@@ -118,17 +120,13 @@ class _Services:
             client = await session.find(request.session)
             return bk.SolveResponse(exported=await exporters.export(client, image_id))
 
-    async def _build(self, job: _Job, frontend: str, given: Mapping[str, str], inputs: Any) -> str:
-        request = await asyncio.wait_for(asyncio.shield(job.request), session.WAIT_S)
-        options.check_frontend(frontend, given)
-        judge = request.source_policy_session
-        if request.source_policy or (judge and await (await session.find(judge)).has_policy()):
-            raise Unsupported("this engine cannot enforce source policies: remove the policy, or use another builder")
-        start = options.start_of(given, inputs)
-        for name in given.keys() & options.WITHOUT_EFFECT:
-            job.feed.warn(f"the option {name} has no effect in this engine")
-        if any(each.type != "inline" for each in request.cache.exports):
-            job.feed.warn("--cache-to has no effect: this node's own cache is the only one")
+    async def _build(self, job: _Job, gateway: bk.GatewayRequest) -> str:
+        request, given = await asyncio.wait_for(asyncio.shield(job.request), session.WAIT_S), gateway.options
+        options.check_frontend(gateway.frontend, given)
+        if request.source_policy_session and await (await session.find(request.source_policy_session)).has_policy():
+            support.refuse_policies()
+        job.feed.warn(*support.check_solve(request, gateway))
+        start = options.start_of(given, gateway.inputs)
         kept = job.kept if request.exporters else self._kept  # without outputs, other targets may build on it
         await Exporters(self._engine, job.feed, request.exporters).prepare(start, kept)
         return await Frontend(self._engine, await session.find(request.session), job.feed, start, given).build()
@@ -141,13 +139,13 @@ class _Services:
     async def _ping(self, request: bk.Empty, call: Call) -> bk.Pong:
         return bk.Pong(
             gateway=[bk.Pong.Capability(id=name, enabled=True) for name in _GATEWAY_CAPS],
-            llb=[bk.Pong.Capability(id=name, enabled=True) for name in ("exporter.multiple", *remotes.CAPABILITIES)],
+            llb=[bk.Pong.Capability(id=name, enabled=True) for name in _LLB_CAPS],
         )
 
     async def _gateway_solve(self, request: bk.GatewayRequest, call: Call) -> bk.GatewayResponse:
         job = self._job_of(call)
         if request.frontend:
-            image_id = await self._build(job, request.frontend, request.options, request.inputs)
+            image_id = await self._build(job, request)
             ref = bk.Result.Ref(id=image_id, definition=options.definition_of(image_id))
         else:
             ref = bk.Result.Ref(id=str(len(job.remotes)), definition=request.definition)
@@ -206,16 +204,13 @@ class _Services:
                 worker.platforms.add(os=host.os, architecture=name)
         return bk.Workers(workers=[worker])
 
-    async def _disk_usage(self, request: bk.Empty, call: Call) -> bk.DiskUsage:
-        return bk.DiskUsage(records=map(_record, await cache.entries(self._engine)))
+    async def _disk_usage(self, request: bk.DiskUsageRequest, call: Call) -> bk.DiskUsage:
+        filters = _parse_filters(request.filters)
+        selection = cache.Pruning(True, time.time() - request.unused_ns / 10**9, filters["id"], filters["type"])
+        return bk.DiskUsage(records=map(_record, filter(selection.selects, await cache.entries(self._engine))))
 
     async def _prune(self, request: bk.PruneRequest, call: Call) -> None:
-        filters = defaultdict(list)
-        for text in (part for each in request.filters for part in each.split(",") if part):
-            name, _, value = text.replace("~=", "==").partition("==")
-            if name not in ("id", "type"):
-                raise BadRequest(f"invalid filter '{text}': this engine knows until, id and type")
-            filters[name].append(value.strip('"'))
+        filters = _parse_filters(request.filters)
         pruning = cache.Pruning(
             request.all,
             time.time() - request.unused_ns / 10**9,
@@ -241,6 +236,17 @@ class _Tunnel(asyncio.Queue[bytes]):
         self.put_nowait(b"")
 
     abort = close
+
+
+def _parse_filters(texts: Iterable[str]) -> dict[str, list[str]]:
+    """The values of the filters ``id`` and ``type`` for the cache. Raises BadRequest for any other filter."""
+    filters: dict[str, list[str]] = {"id": [], "type": []}
+    for text in (part for group in texts for part in group.split(",") if part):
+        name, _, value = text.replace("~=", "==").partition("==")
+        if name not in filters:
+            raise BadRequest(f"invalid filter '{text}': this engine supports until, id and type")
+        filters[name].append(value.strip('"'))
+    return filters
 
 
 def _record(entry: pb.CacheEntry) -> bk.CacheRecord:

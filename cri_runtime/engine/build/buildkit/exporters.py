@@ -7,6 +7,7 @@ from cri_runtime.engine.build.building import spooled, temporary_tag
 from cri_runtime.engine.build.buildkit import files
 from cri_runtime.engine.build.buildkit.progress import Feed
 from cri_runtime.engine.build.buildkit.session import Session
+from cri_runtime.engine.build.buildkit.support import TRUE, check_exporter
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import Unsupported
 from cri_runtime.engine.images.names import announce
@@ -18,7 +19,6 @@ _IMAGES = ("moby", "image")
 _FILES = {"local": "exporting to client directory", "tar": "exporting to client tarball"}
 _ARCHIVES = {"oci": pb.SaveRequest.OCI_ARCHIVE, "docker": pb.SaveRequest.DOCKER_ARCHIVE}
 _SEND = "/moby.filesync.v1.FileSend/DiffCopy"
-_TRUE = ("", "1", "t", "true")
 
 
 class Exporters:
@@ -44,14 +44,9 @@ class Exporters:
 
     def _check(self, platforms: str) -> None:
         for exporter in self._wanted:
-            if exporter.type not in (*_IMAGES, *_FILES, *_ARCHIVES):
-                raise Unsupported(f'exporter "{exporter.type}" could not be found')
+            self._feed.warn(*check_exporter(exporter))
             if exporter.type in _FILES and "," in platforms:
                 raise Unsupported(f"--output type={exporter.type} takes one platform here: build them one by one")
-            if exporter.attributes.get("tar", "true").lower() not in _TRUE:
-                raise Unsupported(f"--output type={exporter.type} writes only archives here: leave out tar=false")
-            if any(name.startswith("annotation") for name in exporter.attributes):
-                self._feed.warn("--annotation has no effect in this engine: use --label")
 
     async def export(self, client: Session, image_id: str) -> dict[str, str]:
         """Write all outputs, and return what ``--metadata-file`` shows."""
@@ -78,7 +73,7 @@ class Exporters:
             step.transfer(f"writing image {image_id}", is_done=True)
             for name in _names(exporter):
                 step.transfer(f"naming to {name}", is_done=True)
-                if exporter.attributes.get("push", "false").lower() in _TRUE:
+                if exporter.attributes.get("push", "false").lower() in TRUE:
                     request = pb.PushRequest(image=name, auth=await client.maybe_login(normalize(name).domain))
                     async with aclosing(self._engine.images.Push(request)) as messages:
                         async for progress in messages:

@@ -9,7 +9,6 @@ from protos.knarr import images_pb2 as pb
 
 IMAGE = "docker-image://"
 NO_LLB = "this engine builds Dockerfiles only, and no raw LLB: use a builder of 'docker buildx create' for this build"
-WITHOUT_EFFECT = ("cgroup-parent", "ulimit", "memory", "memswap", "cpushares", "cpuperiod", "cpuquota", "cpusetcpus")
 
 
 def check_frontend(frontend: str, options: Mapping[str, str]) -> None:

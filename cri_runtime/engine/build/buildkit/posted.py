@@ -28,10 +28,12 @@ async def build(
     body: AsyncIterable[bytes],
     session_id: str,
     outputs: Sequence[Mapping[str, Any]],
+    warnings: Sequence[str],
     send: Send,
 ) -> None:
     """Build from ``remote``, or else from ``body``. The progress is BuildKit's, encoded in JSON lines."""
     feed = Feed()
+    feed.warn(*warnings)
     wanted = [bk.Exporter(type=each["Type"], attributes=each["Attrs"]) for each in outputs]
     exporters = Exporters(engine, feed, wanted or [bk.Exporter(type="moby", attributes={"name": ",".join(start.tags)})])
 

@@ -29,6 +29,7 @@ class Feed:
         self._waiting: deque[bk.Status] = deque()
         self._changed = asyncio.Event()
         self._is_closed = False
+        self._warned: set[str] = set()
 
     def next(self) -> bk.Status:
         """The message that takes further news."""
@@ -37,9 +38,13 @@ class Feed:
         self._changed.set()
         return self._waiting[-1]
 
-    def warn(self, text: str) -> None:
-        """Add a warning, which the client prints after the build."""
-        self.next().warnings.add(level=1, text=text.encode())
+    def warn(self, *texts: str) -> None:
+        """Add warnings, each only once. They get a step of their own, because clients drop a warning without one."""
+        if new := [text for text in dict.fromkeys(texts) if text not in self._warned]:
+            self._warned.update(new)
+            with self.step("[internal] warnings") as step:
+                for text in new:
+                    self.next().warnings.add(vertex=step.vertex.digest, level=1, text=text.encode())
 
     @contextmanager
     def step(self, name: str) -> Iterator["Step"]:

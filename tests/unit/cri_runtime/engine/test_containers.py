@@ -2,7 +2,6 @@
 
 import json
 import random
-from pathlib import Path
 
 import pytest
 
@@ -72,20 +71,15 @@ def test_variables_labels_and_health_checks_are_merged_with_the_images():
         ({"LogConfig": {"Config": {"max-size": "big"}}}, "max-size=big"),
         ({"SecurityOpt": ["seccomp={"]}, "Decoding seccomp profile failed"),
         ({"SecurityOpt": ["seccomp"]}, "invalid --security-opt"),
+        ({"SecurityOpt": ["no-new-privileges=yes"]}, "invalid --security-opt"),
+        ({"SecurityOpt": ["systempaths=masked"]}, "invalid --security-opt"),
         ({"UTSMode": "other"}, "invalid UTS mode"),
+        ({"UTSMode": "container:a"}, "invalid UTS mode"),
     ],
 )
 def test_an_invalid_host_config_is_refused(fields, words):
     with pytest.raises(BadRequest, match=words):
         settings.check_host(host_of(**fields))
-
-
-def test_what_the_runtime_cannot_do_is_refused_or_named_in_a_warning():
-    with pytest.raises(BadRequest, match="invalid UTS mode"):
-        settings.check_host(host_of(UTSMode="container:a"))
-    assert settings.check_host(host_of(MemorySwappiness=-1, Isolation="default")) == []
-    assert len(settings.check_host(host_of(MemorySwappiness=0, Isolation="hyperv", CpuCount=2))) == 3
-    assert [each.split()[0] for each in settings.check_host(host_of(BlkioWeight=300))] == ["BlkioWeight"]
 
 
 def test_own_mounts_come_before_those_of_other_containers_and_of_the_image(tmp_path):
@@ -217,18 +211,6 @@ def test_a_container_of_the_command_line_is_taken_over_with_its_later_changes(tm
     assert container.state == State(restarts=2, delay_ms=400, ports=[Port(80, 8080)])
     config = translate.container_config(container, 1, translate.Wiring(), [], [])
     assert config.annotations["dev.knarr/ulimits"] == "nofile=1:2" and config.stop_signal
-
-
-def test_every_field_of_a_creation_is_read_by_the_engine_or_discarded_with_a_warning():
-    source = "".join(path.read_text() for path in Path(settings.__file__).parents[1].rglob("*.py"))
-    fields = {*settings.CONFIG, *settings.HOST_CONFIG} - {*settings.WITHOUT_EFFECT, *settings.FOR_CLIENTS}
-    assert [
-        name
-        for name in fields
-        if f'["{name}"]' not in source and f'"{name}")' not in source and f'("{name}",' not in source
-    ] == []
-    for name in settings.WITHOUT_EFFECT:
-        assert settings.discarded({name: 1}) == [settings.discard_warning(name)]
 
 
 def test_a_relative_volume_of_an_image_is_below_the_root():

@@ -1,0 +1,81 @@
+"""The query parameters that each route supports. Any other parameter that is set is reported to the client. Pure."""
+
+from collections.abc import Iterable
+
+from cri_runtime.engine.errors import BadRequest
+
+_ATTACH = "detachKeys logs stream stdin stdout stderr"
+SUPPORTED = {
+    "POST /containers/create": "name platform",
+    "GET /containers/json": "all limit size filters",
+    "GET /containers/{name}/json": "size",
+    "POST /containers/{name}/start": "checkpoint",
+    "POST /containers/{name}/stop": "signal t",
+    "POST /containers/{name}/restart": "signal t",
+    "POST /containers/{name}/kill": "signal",
+    "POST /containers/{name}/rename": "name",
+    "POST /containers/{name}/wait": "condition",
+    "DELETE /containers/{name}": "v force link",
+    "POST /containers/prune": "filters",
+    "POST /containers/{name}/attach": _ATTACH,
+    "GET /containers/{name}/attach/ws": _ATTACH,
+    "POST /containers/{name}/resize": "h w",
+    "POST /exec/{id}/resize": "h w",
+    "GET /containers/{name}/logs": "follow stdout stderr since until timestamps tail details",
+    "GET /containers/{name}/stats": "stream one-shot",
+    "GET /containers/{name}/top": "ps_args",
+    "GET /containers/{name}/archive": "path",
+    "PUT /containers/{name}/archive": "path noOverwriteDirNonDir copyUIDGID",
+    "GET /images/json": "filters filter shared-size",
+    "GET /images/get": "names platform",
+    "GET /images/{name}/get": "names platform",
+    "GET /images/{name}/json": "platform",
+    "GET /images/{name}/history": "platform",
+    "POST /images/{name}/tag": "repo tag",
+    "POST /images/{name}/push": "tag platform",
+    "DELETE /images/{name}": "force platforms",
+    "POST /images/prune": "filters",
+    "POST /images/create": "fromImage fromSrc repo tag author message changes platform",
+    "POST /commit": "container repo tag author comment changes pause",
+    "POST /build": (
+        "dockerfile t extrahosts remote q nocache pull buildargs shmsize squash securityopt labels networkmode "
+        "platform target version buildid session outputs"
+    ),
+    "POST /build/cancel": "id",
+    "POST /build/prune": "all filters keep-storage reserved-space max-used-space min-free-space",
+    "GET /networks": "filters",
+    "GET /networks/": "filters",
+    "GET /networks/{name}": "scope",
+    "POST /networks/prune": "filters",
+    "GET /volumes": "filters",
+    "DELETE /volumes/{name}": "force",
+    "POST /volumes/prune": "filters",
+    "GET /events": "since until filters",
+    "GET /system/df": "type",
+    "POST /knarr/shutdown": "t",
+}
+"""The parameters that a route's handler implements or refuses."""
+NO_ACTION = {
+    "POST /containers/{name}/start": "detachKeys",  # the attach request has them, too
+    "DELETE /containers/{name}/{alias}": "link force v",
+    "GET /images/json": "all digests manifests",  # no intermediate images; digests are always listed; one platform
+    "GET /images/{name}/json": "manifests",
+    "DELETE /images/{name}": "noprune",  # parent images are never removed
+    "POST /images/load": "quiet",  # there is no progress output
+    "POST /build": "rm forcerm",  # no intermediate containers remain
+    "GET /networks/{name}": "verbose",  # it lists the services of a swarm
+}
+"""The parameters that request what the engine does anyway."""
+_UNSET = ("", "0", "false", "null", "[]", "{}", "default")
+
+
+def unsupported(route: str, query: Iterable[tuple[str, str]]) -> list[str]:
+    """The names of the parameters that are set and have no effect on ``route``, such as ``GET /images/json``.
+
+    Raises BadRequest for a prune request, because such a parameter may be meant to protect something.
+    """
+    known = f"{SUPPORTED.get(route, '')} {NO_ACTION.get(route, '')}".split()
+    names = list(dict.fromkeys(name for name, value in query if name not in known and value.lower() not in _UNSET))
+    if names and route.endswith("/prune"):
+        raise BadRequest(f"the parameter {names[0]} is not supported, so nothing was removed: use {', '.join(known)}")
+    return names

@@ -1,0 +1,108 @@
+"""Which parts of a BuildKit request the engine supports, and the warnings for all others. Pure.
+
+A name that ends with a colon stands for all names with that prefix.
+"""
+
+from collections.abc import Collection, Iterator, Mapping
+from typing import Any
+
+from google.protobuf.unknown_fields import UnknownFieldSet
+
+from cri_runtime.engine.errors import Unsupported
+from protos.buildkit import buildkit_pb2 as bk
+
+OPTIONS = (
+    *("filename", "target", "platform", "no-cache", "image-resolve-mode", "force-network-mode", "add-hosts"),
+    *("shm-size", "context", "dockerfilekey", "source", "requestid"),
+    *("build-arg:", "label:", "context:", "local-sessionid:"),
+)
+"""The options of the Dockerfile frontend that are implemented, or whose values are refused."""
+HINTS = ("cmdline", "frontend.caps", "vcs:", "sharedkey:", "input-metadata:")
+"""The options that clients add for BuildKit's own bookkeeping. They request nothing."""
+BUILTIN_ARGS = ("BUILDKIT_SYNTAX", "BUILDKIT_INLINE_CACHE", "BUILDKIT_MULTI_PLATFORM")
+"""The build arguments with BuildKit's prefix that are implemented, or that clients turn into other options."""
+EXPORTERS = {
+    **dict.fromkeys(("moby", "image"), ("name", "push")),
+    **dict.fromkeys(("oci", "docker"), ("name", "tar")),
+    **dict.fromkeys(("local", "tar"), ()),
+}
+"""The exporters, with the attributes that are implemented or whose values are refused."""
+EXPORTER_HINTS = ("unpack", "prefer-image-digest")
+"""The attributes that buildx adds for containerd's image store. Here an image is unpacked when it is used."""
+CACHE_CAPABILITIES = ("cache.gha", "cache.s3")
+"""Without these, buildx drops such caches from the request, and neither side warns."""
+TRUE = ("", "1", "t", "true")
+"""The values of a boolean attribute that is set."""
+_CACHE_OPTIONS = ("cache-from", "cache-imports")
+_FLAGS = {"ulimit": "--ulimit", "cgroup-parent": "--cgroup-parent"}
+_LOCAL_CACHE = "has no effect: builds use only the cache of this node"
+
+
+def check_solve(request: bk.SolveRequest, gateway: bk.GatewayRequest) -> list[str]:
+    """The warnings for a build, without those of its exporters. ``gateway`` has the frontend's options.
+
+    Raises Unsupported for a restriction that is not enforced, and for attestations.
+    """
+    if request.source_policy or request.proxy_network or gateway.source_policies:
+        refuse_policies()
+    warnings = [*_check_options(gateway.options)]
+    if request.cache.exports or request.cache.export_ref:
+        warnings.append(f"--cache-to {_LOCAL_CACHE}")
+    has_imports = request.cache.imports or request.cache.import_refs or gateway.cache_imports
+    if has_imports or any(gateway.options.get(name) for name in _CACHE_OPTIONS):
+        warnings.append(f"--cache-from {_LOCAL_CACHE}")
+    granted = ["network.host"] if gateway.options.get("force-network-mode") == "host" else []
+    warnings += [_no_effect(f"--allow {name}") for name in request.entitlements if name not in granted]
+    return [*warnings, *_unknown_fields(request), *_unknown_fields(gateway)]
+
+
+def refuse_policies() -> None:
+    """Raise Unsupported for a build with a source policy."""
+    raise Unsupported("this engine cannot enforce source policies: remove the policy, or use another builder")
+
+
+def _check_options(options: Mapping[str, str]) -> Iterator[str]:
+    for name, value in sorted(options.items()):
+        if name.startswith("attest:"):
+            if "disabled=true" not in value:
+                raise Unsupported(f"this engine creates no attestations: omit {name.removeprefix('attest:')}")
+        elif name.startswith("build-arg:BUILDKIT_"):
+            if (argument := name.removeprefix("build-arg:")) not in BUILTIN_ARGS:
+                yield f"the build argument {argument} has no special meaning in this engine"
+        elif name == "multi-platform":
+            if "," not in options.get("platform", ""):
+                yield _no_effect("the option multi-platform with one platform")
+        elif value and not _is_listed(name, (*OPTIONS, *HINTS, *_CACHE_OPTIONS)):
+            yield _no_effect(_FLAGS.get(name, f"the option {name}"))
+
+
+def check_exporter(exporter: bk.Exporter) -> list[str]:
+    """The warnings for an output. Raises Unsupported."""
+    kind, attributes = exporter.type, exporter.attributes
+    if kind not in EXPORTERS:
+        raise Unsupported(f'exporter "{kind}" could not be found')
+    if attributes.get("tar", "true").lower() not in TRUE:
+        raise Unsupported(f"--output type={kind} writes only archives here: omit tar=false")
+    if attributes.get("push-by-digest", "false").lower() in TRUE:
+        raise Unsupported("push-by-digest is not supported, and a push by name would overwrite the tag")
+    names = sorted(attributes.keys() - {*EXPORTERS[kind], *EXPORTER_HINTS})
+    return [
+        f"{_no_effect('--annotation')}: use --label"
+        if name.startswith("annotation")
+        else _no_effect(f"the attribute {name} of --output")
+        for name in names
+    ]
+
+
+def _unknown_fields(message: Any) -> Iterator[str]:
+    """A warning for each field that the client has set and buildkit.proto does not declare."""
+    for number in sorted({field.field_number for field in UnknownFieldSet(message)}):
+        yield _no_effect(f"field {number} of BuildKit's solve request")
+
+
+def _is_listed(name: str, names: Collection[str]) -> bool:
+    return name in names or f"{name.partition(':')[0]}:" in names
+
+
+def _no_effect(what: str) -> str:
+    return f"{what} has no effect in this engine"

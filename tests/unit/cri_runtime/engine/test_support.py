@@ -1,0 +1,289 @@
+"""Every input of Docker's API and of builds is implemented, refused, or named in a warning."""
+
+import ast
+import dataclasses
+import functools
+import inspect
+from pathlib import Path
+
+import pytest
+
+from cri_runtime import build, engine
+from cri_runtime.build import instructions, parser, state
+from cri_runtime.build.errors import DockerfileError
+from cri_runtime.build.mounts import RunMount, parse_mount
+from cri_runtime.engine.api import app, containers, images, networks, parameters, streams, volumes
+from cri_runtime.engine.build.buildkit import support as buildkit
+from cri_runtime.engine.build.buildkit.progress import Feed
+from cri_runtime.engine.containers import settings, support, translate
+from cri_runtime.engine.containers.attempts import tmpfs_flags
+from cri_runtime.engine.containers.record import Container
+from cri_runtime.engine.errors import BadRequest, Unsupported
+from cri_runtime.engine.networks import definition
+from cri_runtime.engine.shapes import Map, NoAction, Pointer, conform, unknown_fields
+from cri_runtime.engine.streams import execs
+from knarr.linux.constants import MS_NOATIME, MS_NODEV, MS_NOEXEC, MS_NOSUID
+from protos.buildkit import buildkit_pb2 as bk
+
+ENGINE = Path(engine.__file__).parent
+BODIES = (
+    *(containers.CREATION, containers.UPDATE, definition.REQUEST, networks.CONNECT, networks.DISCONNECT),
+    *(volumes.NEW, execs.CONFIG, streams.EXEC_START, images.AUTH),
+)
+
+
+@functools.cache
+def tree_of(path):
+    return ast.parse(Path(path).read_text())
+
+
+def strings_in(*nodes):
+    return {leaf.value for node in nodes for leaf in ast.walk(node) if isinstance(leaf, ast.Constant)}
+
+
+def strings_in_functions(paths):
+    """The constants that code uses. Those of tables do not count, because a table may only declare a name."""
+    kinds = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
+    return strings_in(*(node for path in paths for node in tree_of(path).body if isinstance(node, kinds)))
+
+
+# --- query parameters
+
+
+def code_of(handler):
+    """The definition of a handler, and those of the functions in its module that it calls."""
+    functions = {getattr(node, "name", ""): node for node in tree_of(inspect.getfile(handler)).body}
+    reached = [functions[handler.__name__]]
+    for function in reached:  # the list grows meanwhile
+        names = {node.id for node in ast.walk(function) if isinstance(node, ast.Name)}
+        reached += [functions[name] for name in names & functions.keys() if functions[name] not in reached]
+    return reached
+
+
+def parameters_read_by(function):
+    for node in ast.walk(function):
+        if isinstance(node, ast.Call) and node.args:
+            callee = ast.unparse(node.func)
+            if callee.endswith(("query.get", "query.getall")):
+                yield from strings_in(node.args[0])
+            elif callee in ("flag", "number", "_json"):
+                yield from strings_in(node.args[1])
+            elif callee == "filters_of":
+                yield "filters"
+
+
+def handlers():
+    routes = app.application(None).router.routes()
+    return {f"{route.method} {route.resource.canonical}": route.handler for route in routes if route.method != "HEAD"}
+
+
+def test_the_table_of_parameters_is_what_the_handlers_read():
+    routes = {route: handler for route, handler in handlers().items() if "{version}" not in route}
+    assert {*parameters.SUPPORTED, *parameters.NO_ACTION} <= routes.keys()
+    for route, handler in routes.items():
+        code, listed = code_of(handler), set(parameters.SUPPORTED.get(route, "").split())
+        read = {name for function in code for name in parameters_read_by(function)}
+        assert read <= listed, route
+        assert listed <= read | strings_in(*code), route
+
+
+def test_a_parameter_is_reported_only_if_it_is_set_and_unsupported():
+    query = [("t", "a"), ("rm", "1"), ("memory", "5"), ("memory", "6"), ("cachefrom", "null"), ("new", "1")]
+    assert parameters.unsupported("POST /build", query) == ["memory", "new"]
+    with pytest.raises(BadRequest, match="label is not supported, so nothing was removed"):
+        parameters.unsupported("POST /volumes/prune", [("label", "a")])
+
+
+# --- bodies
+
+
+def fields_of(shape):
+    if isinstance(shape, dict):
+        for name, inner in shape.items():
+            if inner is not NoAction and name not in (*support.WITHOUT_EFFECT, *support.FOR_CLIENTS):
+                yield name
+                yield from fields_of(inner)
+    elif isinstance(shape, list):
+        yield from fields_of(shape[0])
+    elif isinstance(shape, Map | Pointer):
+        yield from fields_of(shape.values if isinstance(shape, Map) else shape.shape)
+
+
+def test_every_field_of_every_body_is_read_by_the_engine():
+    paths = [path for path in ENGINE.rglob("*.py") if path.name not in ("takeover.py", "views.py")]
+    used = strings_in_functions(paths) | {"VolumeOptions", "TmpfsOptions"}  # mounts.py computes these two names
+    assert {name for body in BODIES for name in fields_of(body)} - used == set()
+
+
+def warnings_for(config=None, **fields):
+    host = settings.with_defaults(conform(fields, settings.HOST_CONFIG))
+    settings.check_host(host)
+    return support.check(conform(config, settings.CONFIG), host)
+
+
+def test_every_field_without_an_effect_is_named():
+    for name in support.WITHOUT_EFFECT:
+        assert [warning.split()[0] for warning in support.discarded({name: 1})] == [name]
+
+
+@pytest.mark.parametrize(
+    ("fields", "named"),
+    [
+        ({"MemorySwappiness": 0}, "MemorySwappiness"),
+        ({"Isolation": "hyperv"}, "Isolation"),
+        ({"LogConfig": {"Config": {"compress": "true", "tag": "a"}}}, "compress"),
+        ({"LogConfig": {"Config": {"mode": "non-blocking"}}}, "mode"),
+        ({"LogConfig": {"Type": "none", "Config": {"max-size": "1m"}}}, "max-size"),
+        ({"IpcMode": "none"}, "/dev/shm"),
+        ({"DeviceRequests": [{"Capabilities": [["gpu"]], "Options": {"a": "b"}}]}, "DeviceRequests.Options"),
+        ({"config": {"Healthcheck": {"Test": ["true"]}}}, "Healthcheck.Test"),
+    ],
+)
+def test_a_value_without_an_effect_is_named(fields, named):
+    [warning] = warnings_for(**fields)
+    assert named in warning
+
+
+def test_values_that_request_nothing_cause_no_warning():
+    log = {"Config": {"mode": "blocking", "max-size": "1m"}}
+    assert warnings_for(MemorySwappiness=-1, Isolation="default", LogConfig=log, SecurityOpt=["label:disable"]) == []
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [{"SecurityOpt": ["label=level:s0:c1", "label=disable"]}, {"DeviceRequests": [{"Capabilities": [["tpu"]]}]}],
+)
+def test_what_cannot_be_enforced_or_provided_is_refused(fields):
+    with pytest.raises(Unsupported):
+        warnings_for(**fields)
+
+
+@pytest.mark.parametrize(("value", "is_set"), [("", True), ("=True", True), (":t", True), ("=FALSE", False)])
+def test_no_new_privileges_takes_the_booleans_of_go(tmp_path, value, is_set):
+    host = settings.with_defaults(conform({"SecurityOpt": [f"no-new-privileges{value}"]}, settings.HOST_CONFIG))
+    config = conform({"Cmd": ["true"]}, settings.CONFIG)
+    container = Container("id", "name", 0, "image", config, host, {}, [], tmp_path)
+    translated = translate.container_config(container, 0, translate.Wiring(), [], [])
+    assert translated.linux.security_context.no_new_privs == is_set
+
+
+def test_the_last_of_contradicting_tmpfs_options_counts():
+    assert tmpfs_flags(["exec", "noexec", "nosuid", "suid", "noatime"]) == MS_NOEXEC | MS_NODEV | MS_NOATIME
+    assert tmpfs_flags(["noatime", "relatime", "size=1m"]) == MS_NOEXEC | MS_NODEV | MS_NOSUID
+
+
+def test_nested_fields_are_named_with_their_path():
+    endpoint = {"IPAddress": "10.0.0.2", "IPAMConfig": {"Pool": "a"}}
+    body = {"NetworkingConfig": {"EndpointsConfig": {"a": endpoint}}, "Healthcheck": {"Port": 1}, "ArgsEscaped": True}
+    assert [*unknown_fields(body, containers.CREATION)] == [
+        "NetworkingConfig.EndpointsConfig.IPAMConfig.Pool",
+        "Healthcheck.Port",
+    ]
+
+
+def test_the_settings_of_a_network_are_named_or_refused():
+    mode = "com.docker.network.bridge.gateway_mode_ipv4"
+    ipam = {"Options": {"b": "1"}, "Config": [{"Subnet": "fd00::/64"}]}
+    options = {"a": "1", definition.MTU: "1400", mode: "nat"}
+    request = conform({"Name": "n", "Options": options, "IPAM": ipam, "Scope": "global"}, definition.REQUEST)
+    assert [*definition.unsupported_settings(request)] == [
+        *("The option a", "The IPAM option b", "The subnet fd00::/64 without EnableIPv6", "The scope global")
+    ]
+    for restriction in ({mode: "isolated"}, {mode: "routed"}, {"com.docker.network.bridge.inhibit_ipv4": "true"}):
+        with pytest.raises(Unsupported, match="cannot be enforced"):
+            definition.define(request | {"Options": restriction}, "id", 0)
+
+
+# --- builds
+
+
+def test_every_supported_option_of_buildkit_is_read():
+    paths = [path for path in (ENGINE / "build/buildkit").glob("*.py") if path.name != "support.py"]
+    attributes = {name for names in buildkit.EXPORTERS.values() for name in names} - {"tar"}  # its value is refused
+    assert {*buildkit.OPTIONS, *attributes} - strings_in_functions(paths) == set()
+
+
+@pytest.mark.parametrize(
+    ("request_", "options", "named"),
+    [
+        ({}, {"hostname": "a", "vcs:source": "b", "label:a": "b", "attest:sbom": "disabled=true"}, "hostname"),
+        ({}, {"ulimit": "nofile=1"}, "--ulimit"),
+        ({}, {"build-arg:BUILDKIT_CACHE_MOUNT_NS": "a", "build-arg:A": "b"}, "BUILDKIT_CACHE_MOUNT_NS"),
+        ({}, {"multi-platform": "true"}, "multi-platform"),
+        ({"cache": {"imports": [{"type": "local"}]}}, {"cache-imports": "[{}]"}, "--cache-from"),
+        ({"cache": {"exports": [{"type": "inline"}]}}, {}, "--cache-to"),
+        ({"entitlements": ["network.host", "device"]}, {"force-network-mode": "host"}, "--allow device"),
+    ],
+)
+def test_an_option_of_a_build_without_an_effect_is_named(request_, options, named):
+    [warning] = buildkit.check_solve(bk.SolveRequest(**request_), bk.GatewayRequest(options=options))
+    assert named in warning
+
+
+def test_a_field_of_a_newer_buildkit_is_reported():
+    [warning] = buildkit.check_solve(bk.SolveRequest.FromString(b"\x98\x06\x01"), bk.GatewayRequest())
+    assert "field 99" in warning
+
+
+@pytest.mark.parametrize(
+    ("request_", "gateway"),
+    [
+        ({"proxy_network": True}, {}),
+        ({"source_policy": b"a"}, {}),
+        ({}, {"source_policies": [b"a"]}),
+        ({}, {"options": {"attest:provenance": "mode=max"}}),
+    ],
+)
+def test_policies_and_attestations_are_refused(request_, gateway):
+    with pytest.raises(Unsupported):
+        buildkit.check_solve(bk.SolveRequest(**request_), bk.GatewayRequest(**gateway))
+
+
+def test_the_attributes_of_an_exporter_depend_on_its_type():
+    attributes = {"name": "a", "push": "true", "unpack": "false"}
+    assert buildkit.check_exporter(bk.Exporter(type="moby", attributes=attributes)) == []
+    assert "attribute push" in buildkit.check_exporter(bk.Exporter(type="oci", attributes=attributes))[0]
+    with pytest.raises(Unsupported, match="overwrite the tag"):
+        buildkit.check_exporter(bk.Exporter(type="image", attributes={"push-by-digest": "true"}))
+
+
+async def test_a_warning_is_sent_once_and_belongs_to_a_step():
+    feed = Feed()
+    feed.warn("a", "a")
+    feed.warn("a")
+    feed.close()
+    [status] = [status async for status in feed]
+    assert [(warning.vertex, warning.text) for warning in status.warnings] == [(status.vertexes[0].digest, b"a")]
+
+
+@pytest.mark.parametrize(
+    ("kind", "producers"),
+    [
+        *((kind, "instructions.py") for kind in (instructions.Copy, instructions.Run)),
+        *((kind, "instructions.py state.py") for kind in (state.CopyFiles, state.RunCommand)),
+        (RunMount, "mounts.py"),
+    ],
+)
+def test_every_flag_of_run_copy_and_add_is_used_after_it_is_parsed(kind, producers):
+    paths = [path for path in Path(build.__file__).parent.glob("*.py") if path.name not in producers.split()]
+    used = {node.attr for path in paths for node in ast.walk(tree_of(path)) if isinstance(node, ast.Attribute)}
+    if kind in (state.CopyFiles, state.RunCommand):  # their own methods count, too
+        used |= {node.attr for node in ast.walk(ast.parse(inspect.getsource(kind))) if isinstance(node, ast.Attribute)}
+    assert {field.name for field in dataclasses.fields(kind)} - used == set()
+
+
+@pytest.mark.parametrize(
+    "line", ["RUN --device=a true", "COPY --checksum=a b c", "ADD --from=a b c", "RUN --mount=type=ssh,required=yes a"]
+)
+def test_an_unsupported_flag_of_an_instruction_is_refused(line):
+    with pytest.raises(DockerfileError):
+        instructions.read(parser.parse(f"FROM a\n{line}".encode()))
+
+
+def test_a_mount_takes_the_booleans_of_go():
+    assert parse_mount("type=cache,target=/a,ro=T").readonly and not parse_mount("target=/a,ro=f").readonly
+
+
+def test_a_directive_that_asks_for_build_checks_is_reported():
+    assert parser.parse(b"# check=skip=A;error=true\nFROM a").warnings
+    assert not parser.parse(b"# check=skip=all\nFROM a").warnings
