@@ -4,13 +4,14 @@ Labels and names are those of ``docker compose``, so each of the two programs ma
 """
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
 from ctl.compose.fields import Data
 from ctl.compose.project import Project
+from ctl.compose.support import REFUSED, UP
 from ctl.container.config import BIND_RECURSIVE
 from ctl.errors import fail
 from knarr.units import parse_duration
@@ -20,14 +21,6 @@ PROJECT, SERVICE, NUMBER = f"{LABEL}.project", f"{LABEL}.service", f"{LABEL}.con
 HASH, IMAGE, ONE_OFF, DEPENDS_ON = (f"{LABEL}.{name}" for name in ("config-hash", "image", "oneoff", "depends_on"))
 FILES = f"{PROJECT}.config_files"
 
-UNSUPPORTED = ("provider", "models", "pre_start", "use_api_socket", "credential_spec", "blkio_config")
-_GROUPS = (
-    "deploy",
-    "deploy.restart_policy",
-    "deploy.resources",
-    "deploy.resources.limits",
-    "deploy.resources.reservations",
-)
 _UNHASHED = ("build", "pull_policy", "scale", "deploy", "depends_on", "profiles", "develop")
 
 
@@ -53,36 +46,31 @@ _ENDPOINT = _table("mac_address driver_opts gw_priority")
 _NETWORK = _table("name driver driver_opts:Options internal attachable enable_ipv4:EnableIPv4 enable_ipv6:EnableIPv6")
 _POOL = _table("subnet gateway ip_range:IPRange aux_addresses:AuxiliaryAddresses")
 _REQUEST = _table("driver count options device_ids:DeviceIDs")
+_BRIDGES = ("", "bridge", "default")
 _IFNAME = "com.docker.network.endpoint.ifname"
 _DEVICE = _table("source:PathOnHost target:PathInContainer permissions:CgroupPermissions")
-SUPPORTED = {
-    *_CONFIG,
-    *_HOST,
-    *_SIZES,
-    *("image", "build", "platform", "pull_policy", "container_name", "profiles", "depends_on", "scale", "attach"),
-    *("environment", "env_file", "labels", "label_file", "extends", "healthcheck", "post_start", "pre_stop", "restart"),
-    *("ports", "expose", "networks", "mac_address", "links", "external_links", "extra_hosts", "logging", "cpus"),
-    *("volumes", "tmpfs", "secrets", "configs", "devices", "gpus", "ulimits", "stop_grace_period"),
-    *("deploy.replicas", "deploy.restart_policy.condition", "deploy.restart_policy.max_attempts"),
-    *(f"deploy.resources.limits.{key}" for key in ("cpus", "memory", "pids")),
-    *(f"deploy.resources.reservations.{key}" for key in ("memory", "devices")),
-    "develop",  # only for 'docker compose watch'
-}
-"""The keys of a service that ``up`` implements. It refuses UNSUPPORTED, and warns of all others."""
 
 
-def keys_of(service: Data, prefix: str = "") -> Iterator[str]:
-    """The keys that a service sets, without extensions. Those below ``deploy`` are paths: ``deploy.replicas``."""
-    for key, value in service.items():
-        if (path := prefix + key) in _GROUPS:
-            yield from keys_of(value, f"{path}.")
-        elif not key.startswith("x-") and (path, value) != ("deploy.mode", "replicated"):
-            yield path
+def ignored_keys(project: Project, service: Data) -> list[str]:
+    """The keys of a service that have no effect on its containers, including those that depend on other keys."""
+    keys = [key for key in UP.unsupported("services", service) if key not in REFUSED and not key.startswith("build.")]
+    for kind in ("secrets", "configs"):
+        mounted = [use for use in service.get(kind, ()) if "file" in project.model[kind][use["source"]]]
+        keys += [f"{kind}.{key} of a file" for key in ("uid", "gid", "mode") if any(key in use for use in mounted)]
+    if service.get("network_mode", "bridge") not in _BRIDGES:
+        keys += [f"{key} with network_mode" for key in ("mac_address", "links") if service.get(key)]
+    restart = service.get("deploy", {}).get("restart_policy", {})
+    if "max_attempts" in restart and restart.get("condition") != "on-failure":
+        keys.append("deploy.restart_policy.max_attempts without on-failure")
+    return keys
 
 
-def ignored_keys(service: Data) -> list[str]:
-    """The keys of a service that have no effect on its containers."""
-    return [key for key in keys_of(service) if key not in SUPPORTED and key not in UNSUPPORTED]
+def ignored_resource_keys(section: str, resource: Data) -> list[str]:
+    """The keys of a network, volume, secret or config that have no effect."""
+    if not resource.get("external"):
+        return UP.unsupported(section, resource)
+    keys = (key for key in resource if key not in ("name", "external") and not key.startswith("x-"))
+    return [f"{key} of an external {section[:-1]}" for key in keys]
 
 
 def _renamed(fields: Data, table: Mapping[str, str], convert: Any = lambda value: value) -> Data:
@@ -112,7 +100,7 @@ def container_body(project: Project, name: str, service: Data, aliases: list[str
 
     Raises CtlError for a field that has no translation.
     """
-    for field in UNSUPPORTED:
+    for field in REFUSED:
         if service.get(field):
             fail(f'service "{name}": ctl compose does not support {field}: remove it, or use docker compose')
     bindings: Data = {}
@@ -184,6 +172,9 @@ def _exposed(service: Data) -> list[str]:
 def _endpoints(project: Project, name: str, service: Data, aliases: list[str]) -> Data:
     """The settings for each network by its name. The first has the highest priority."""
     endpoints: Data = {}
+    if not service.get("networks") and service.get("network_mode") in _BRIDGES:
+        settings = {"MacAddress": service.get("mac_address"), "Links": service.get("links")}
+        return {"bridge": {key: value for key, value in settings.items() if value}} if any(settings.values()) else {}
     for key, use in sorted(
         service.get("networks", {}).items(), key=lambda pair: (-pair[1].get("priority", 0), pair[0])
     ):

@@ -3,6 +3,7 @@
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import cache
 from graphlib import TopologicalSorter
 from typing import Any
 
@@ -44,6 +45,17 @@ def say(text: str) -> None:
     """Report progress on stderr. One write keeps the lines of threads apart."""
     sys.stderr.write(f"{printable(text)}\n")
     sys.stderr.flush()
+
+
+def warn_of_keys(kind: str, name: str, keys: Collection[str]) -> None:
+    """Warn once of the ``keys`` of a service or resource that have no effect, if there are any."""
+    if keys:
+        _warn_once(f'{kind} "{name}": ctl compose does not support, and ignores: {", ".join(keys)}')
+
+
+@cache
+def _warn_once(text: str) -> None:
+    say(f"Warning: {text}")
 
 
 def in_order(graph: Mapping[str, Iterable[str]], work: Callable[[str], object]) -> None:

@@ -16,11 +16,12 @@ from control.api.defaults import set_defaults
 from control.api.documents import from_json
 from control.api.podsecurity import SAFE_SYSCTLS
 from control.api.validation import validate
-from ctl.compose.bodies import keys_of
 from ctl.compose.fields import Data
-from ctl.compose.project import Project, replicas_of
+from ctl.compose.project import RESOURCES, Project, replicas_of
+from ctl.compose.restrictions import network_policy, security_context
+from ctl.compose.support import CONVERT
 from ctl.errors import fail
-from knarr.units import duration_s
+from knarr.units import duration_s, parse_size
 
 FILE_BYTES_MAX = 512 << 10
 """A mounted file up to this size becomes a ConfigMap."""
@@ -29,13 +30,6 @@ _DNS_NAME = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*"
 _ANNOTATION_KEY = rf"({_DNS_NAME}/)?[a-z0-9]([-a-z0-9_.]{{0,61}}[a-z0-9])?"
 _VARIABLE = re.compile(r"[ -<>-~]+")
 """Printable ASCII without ``=``."""
-_TRANSLATED = (
-    "image build command entrypoint environment working_dir tty stdin_open ports expose healthcheck volumes tmpfs "
-    "shm_size secrets configs user group_add cap_add cap_drop privileged read_only cpus mem_limit mem_reservation "
-    "scale restart hostname extra_hosts stop_grace_period sysctls networks container_name links labels "
-    "annotations depends_on profiles pull_policy attach develop deploy.replicas deploy.resources.limits.cpus "
-    "deploy.resources.limits.memory deploy.resources.reservations.cpus deploy.resources.reservations.memory"
-)
 
 
 class _Dumper(yaml.SafeDumper):
@@ -62,10 +56,16 @@ class Conversion:
         self.notes: list[str] = []
         """What works differently in the cluster."""
         if len({frozenset(each.get("networks", ())) for each in project.services.values()} - {frozenset()}) > 1:
-            self.notes.append("all pods reach each other: NetworkPolicies can separate them as the networks did")
+            self.notes.append("pods reach each other across networks that are not internal: add NetworkPolicies")
         for name, service in project.services.items():
+            self._leave_out(name, *CONVERT.unsupported("services", service))
             self._workload(name, service)
             self._services(name, service)
+            if policy := network_policy(project, name, _name):
+                self._add("networking.k8s.io/v1", "NetworkPolicy", name, spec=policy)
+        for section in RESOURCES:
+            for key, resource in project.used(section).items():
+                self._leave_out(f"{section[:-1]} {key}", *CONVERT.unsupported(section, resource))
         for (kind, name), manifest in self.objects.items():
             if errors := validation_errors(manifest):
                 fail(f"a cluster would reject the {kind} {name}: {errors}. Change that value in the Compose file")
@@ -83,14 +83,17 @@ class Conversion:
             fail(f"two objects of the kind {kind} would have the name {name}: rename {key}")
         return name
 
+    def _leave_out(self, name: str, *settings: str) -> None:
+        """Add a note for settings that have no translation, if there are any."""
+        if settings:
+            self.notes.append(f"{name}: left out: {', '.join(settings)}")
+
     def _keep(self, name: str, what: str, values: Data, is_valid: Callable[[str], object]) -> Data:
         """The entries with a key that a cluster accepts. Each other one gets a note."""
         self.notes += [f"{name}: left out: the {what} {key!r}" for key in values if not is_valid(key)]
         return {key: value for key, value in values.items() if is_valid(key)}
 
     def _workload(self, name: str, service: Data) -> None:
-        if left_out := sorted(key for key in keys_of(service) if key not in _TRANSLATED.split()):
-            self.notes.append(f"{name}: left out: {', '.join(left_out)}")
         if "build" in service:
             self.notes.append(f"{name}: 'ctl compose build' makes the image {self._project.image_of(name)}")
         if dependencies := service.get("depends_on"):
@@ -113,8 +116,9 @@ class Conversion:
             hostname=service.get("hostname") and _name(service["hostname"]),
             hostAliases=aliases,
             securityContext=_set(supplementalGroups=groups, sysctls=sysctls),
-            terminationGracePeriodSeconds=_seconds(service.get("stop_grace_period", "0")),
         )
+        if "stop_grace_period" in service:
+            pod["terminationGracePeriodSeconds"] = _seconds(service["stop_grace_period"])
         pod["enableServiceLinks"] = False  # variables such as REDIS_PORT=tcp://... mislead programs
         selector = {"app": _name(name)}
         labels = service.get("labels", {}) | service.get("annotations", {})
@@ -122,6 +126,8 @@ class Conversion:
         template = {"metadata": _set(labels=selector, annotations=annotations), "spec": pod}
         if self._project.is_job(name):
             pod["restartPolicy"] = "OnFailure"
+            if replicas_of(service) != 1:
+                self._leave_out(name, "the number of replicas, because it becomes a Job")
             self._add("batch/v1", "Job", name, spec={"template": template})
             return
         has_claim = any("persistentVolumeClaim" in volume for volume in volumes)
@@ -143,6 +149,7 @@ class Conversion:
             key: [c.upper().removeprefix("CAP_") for c in service.get(f"cap_{key}", ())] for key in ("add", "drop")
         }
         flags = _set(privileged=service.get("privileged"), readOnlyRootFilesystem=service.get("read_only"))
+        flags |= security_context(name, service, lambda option: self._leave_out(name, f"the security_opt {option}"))
         resources = service.get("deploy", {}).get("resources", {})
         limits = {"cpus": service.get("cpus"), "memory": service.get("mem_limit"), **resources.get("limits", {})}
         requests = {"memory": service.get("mem_reservation"), **resources.get("reservations", {})}
@@ -184,8 +191,11 @@ class Conversion:
             if each["type"] == "volume" and source:
                 options = {"readOnly": each.get("read_only"), "subPath": each.get("volume", {}).get("subpath")}
                 mount(source, target, {"persistentVolumeClaim": {"claimName": self._claim(source)}}, **options)
+            elif each["type"] in ("volume", "tmpfs"):
+                empty = _memory(each.get("tmpfs", {}).get("size")) if each["type"] == "tmpfs" else {"emptyDir": {}}
+                mount(target, target, empty, readOnly=each.get("read_only"))
             elif each["type"] != "bind":
-                mount(target, target, {"emptyDir": {"medium": "Memory"} if each["type"] == "tmpfs" else {}})
+                self._leave_out(name, f"the mount of type {each['type']} at {target}")
             elif (
                 path.is_relative_to(self._project.directory)
                 and path.is_file()
@@ -198,8 +208,11 @@ class Conversion:
             else:
                 self.notes.append(f"{name}: {source} is mounted from the node that runs the pod")
                 mount(target, target, {"hostPath": {"path": source}}, readOnly=each.get("read_only"))
-        for target in (*service.get("tmpfs", ()), *(["/dev/shm"] if "shm_size" in service else ())):
-            mount(target.partition(":")[0], target.partition(":")[0], {"emptyDir": {"medium": "Memory"}})
+        for target, _, text in (entry.partition(":") for entry in service.get("tmpfs", ())):
+            size, is_readonly = self._tmpfs_options(name, target, text)
+            mount(target, target, _memory(size), readOnly=is_readonly)
+        if "shm_size" in service:
+            mount("/dev/shm", "/dev/shm", _memory(service["shm_size"]))
         for target, use, resource in self._project.files_of(service):
             is_secret = any(use is secret for secret in service.get("secrets", ()))
             kind, field, reference = (
@@ -213,6 +226,16 @@ class Conversion:
             source = {reference: key, **_set(defaultMode=int(use.get("mode", "0"), 8) & 0o777)}
             mount(key, target, {field: source}, subPath="content")
         return [{"name": key, **source} for key, source in volumes.items()], mounts
+
+    def _tmpfs_options(self, name: str, target: str, text: str) -> tuple[int, bool]:
+        """The size of a tmpfs in bytes, or 0, and whether it is read-only."""
+        size, options = 0, text.split(",")
+        for option in options:
+            if re.fullmatch(r"size=\d+[kmgKMG]?", option):
+                size = parse_size(option.removeprefix("size="))
+            elif option not in ("", "ro", "rw", "exec", "suid", "dev", "defaults"):
+                self._leave_out(name, f"the option {option} of the tmpfs {target}")
+        return size, "ro" in options
 
     def _claim(self, key: str) -> str:
         if (volume := self._project.model["volumes"][key]).get("external"):
@@ -249,6 +272,7 @@ class Conversion:
                     "port": number,
                     "targetPort": port["target"],
                     "protocol": protocol.upper(),
+                    **_set(appProtocol=port.get("app_protocol")),
                 }
             else:
                 self.notes.append(f"{name}: port {number} was for {port['host_ip']} only: use 'ctl port-forward'")
@@ -260,6 +284,11 @@ class Conversion:
 def _set(**fields: Any) -> Data:
     """The fields that have a value."""
     return {name: value for name, value in fields.items() if value}
+
+
+def _memory(size: int | str | None) -> Data:
+    """A volume in memory, with a limit if ``size`` is a positive number of bytes."""
+    return {"emptyDir": _set(medium="Memory", sizeLimit=_resources({"memory": size}).get("memory"))}
 
 
 def _name(text: str) -> str:

@@ -24,9 +24,12 @@ Data = dict[str, Any]
 
 _PORT = re.compile(r"(?:(?:\[?([\da-fA-F:.]*)\]?:)?(\d+(?:-\d+)?)?:)?(\d+)(?:-(\d+))?(?:/(tcp|udp|sctp))?", re.I)
 _DEVICE = ("source", "target", "permissions")
+_NULLABLE = ("command", "entrypoint")
+"""For these, null restores the image's own value."""
 _BIND_OPTIONS = {"z": "selinux", "Z": "selinux"} | dict.fromkeys(
     ("private", "rprivate", "shared", "rshared", "slave", "rslave"), "propagation"
 )
+_MOUNT_OPTIONS = ("", "ro", "rw", "nocopy", "cached", "delegated", "consistent", *_BIND_OPTIONS)
 
 
 def long_form(value: Any, shape: Any, base: Path, at: str = "") -> Any:
@@ -60,7 +63,7 @@ def _mapping(value: Any, shape: Data, base: Path, at: str) -> Data:
         place = f"{at}.{key}".lstrip(".")
         if "*" in shape or (key in shape and item is not None):
             result[key] = long_form(item, shape.get("*") or shape[key], base, place)
-        elif key.startswith("x-") or key in ("command", "entrypoint"):  # null brings back the image's own
+        elif key.startswith("x-") or (key in shape and key in _NULLABLE):
             result[key] = item
         elif key not in shape:
             near = get_close_matches(key, shape, 1)
@@ -214,11 +217,21 @@ def _mount(value: Any) -> Any:
     return {"type": "bind", "source": Path(source), **mount, "bind": {**bind, "create_host_path": True}}
 
 
+def unknown_mount_options(text: str) -> list[str]:
+    """The options of ``SOURCE:TARGET:OPTIONS`` that have no effect. Raises ValueError for a misspelled ``ro``."""
+    unknown = [word for word in [*text.split(":"), "", ""][2].split(",") if word not in _MOUNT_OPTIONS]
+    for word in unknown:
+        if re.fullmatch(r"ro|read[-_]?only", word.strip().lower()):
+            raise ValueError(f"the option {word!r} would leave {text!r} writable: write ro")
+    return unknown
+
+
 def _device(value: Any) -> Any:
     """``SOURCE[:TARGET[:PERMISSIONS]]``."""
     parts = [value.get(key) for key in _DEVICE] if isinstance(value, dict) else _text(value).split(":")
     source, target, permissions = [*parts, "", ""][:3]
-    return {"source": _text(source), "target": target or source, "permissions": permissions or "rwm"}
+    device = {"source": _text(source), "target": target or source, "permissions": permissions or "rwm"}
+    return value | device if isinstance(value, dict) else device
 
 
 def _exposed(value: Any) -> str:
@@ -228,7 +241,23 @@ def _exposed(value: Any) -> str:
 
 
 def _ulimit(value: Any) -> Any:
-    return {key: _integer(value.get(key)) for key in ("soft", "hard")} if isinstance(value, dict) else _integer(value)
+    if not isinstance(value, dict):
+        return _integer(value)
+    _check_keys(value, "soft", "hard")
+    return {key: _integer(value.get(key)) for key in ("soft", "hard")}
+
+
+def _external(value: Any) -> Any:
+    if not isinstance(value, dict):
+        return _flag(value)
+    _check_keys(value, "name")
+    return value
+
+
+def _check_keys(value: Data, *known: str) -> None:
+    for key in value:
+        if key not in known and not key.startswith("x-"):
+            raise ValueError(f"unknown field {key}: use {' and '.join(known)}")
 
 
 def _all(shape: Any, names: str) -> Data:
@@ -358,7 +387,7 @@ _SERVICE = {
 _RESOURCE = {
     **_all(_text, "name driver"),
     **_all(_LABELS, "labels driver_opts"),
-    "external": lambda value: value if isinstance(value, dict) else _flag(value),
+    "external": _external,
 }
 _POOL = {**_all(_text, "subnet ip_range gateway"), "aux_addresses": _LABELS}
 _NETWORK = {

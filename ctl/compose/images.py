@@ -9,8 +9,9 @@ from pathlib import Path
 from typing import Any
 
 from ctl.compose.bodies import PROJECT, SERVICE
-from ctl.compose.containers import say
+from ctl.compose.containers import say, warn_of_keys
 from ctl.compose.project import Project
+from ctl.compose.support import UP
 from ctl.container.engine import Client
 from ctl.container.errors import DaemonError
 from ctl.container.pulling import pull
@@ -64,8 +65,7 @@ def build(context: Any, project: Project, names: Sequence[str], flags: Sequence[
             names += [other] if other not in names else []
     for name in TopologicalSorter(graph).static_order():
         say(f"Image {project.image_of(name)} Building")
-        for key in services[name]["build"].keys() & {"shm_size", "ulimits", "privileged"}:
-            say(f"Warning: the builder ignores build.{key}")
+        warn_of_keys("service", name, UP.unsupported("services", {"build": services[name]["build"]}))
         with tempfile.TemporaryDirectory() as scratch:
             words = ["build", *_words(project, name, services[name], Path(scratch)), *flags]
             command, _, values = read(image, words, lambda: context)

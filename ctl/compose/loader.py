@@ -15,7 +15,7 @@ from typing import Any
 import yaml
 
 from control.api import yamltext
-from ctl.compose.fields import FILE, Data, long_form
+from ctl.compose.fields import FILE, Data, long_form, unknown_mount_options
 from ctl.compose.limits import DEPTH_MAX, TEXT_MAX, Budget
 from ctl.compose.merging import Place, merge
 from ctl.compose.project import RESOURCES, Project, check, complete
@@ -86,6 +86,8 @@ def load(options: Options, cwd: Path, environment: Mapping[str, str], warn: Warn
     variables["COMPOSE_PROJECT_NAME"] = name
     model = reader.merged(documents)
     complete(model, name)
+    if model.get("models"):
+        warn("ctl compose does not support models, and ignores the top-level key")
     profiles = {*(options.profiles or map(str.strip, variables.get("COMPOSE_PROFILES", "").split(",")))}
     inactive = {
         key: model["services"].pop(key)
@@ -246,6 +248,9 @@ class _Reader:
             self.budget.charge(value)
             if at[-2:] == ("ports", "[]"):
                 self.budget.charge_port_range(str(value))
+            if at[:1] == ("services",) and at[2:] == ("volumes", "[]"):
+                for option in unknown_mount_options(str(value)):
+                    self.warn(f'service "{at[1]}": the option {option} of the volume {value} has no effect')
         except ValueError as err:
             raise ValueError(f"{'.'.join(at)}: {err}") from None
         return value

@@ -9,7 +9,7 @@ from typing import Any
 
 from ctl.compose import bodies, images
 from ctl.compose.containers import containers_of, in_reverse, remove_container, say, stop_container
-from ctl.compose.fields import FILE, long_form
+from ctl.compose.fields import FILE, long_form, unknown_mount_options
 from ctl.compose.group import INDEX, SERVICES, TIMEOUT, Session, compose_command
 from ctl.compose.logs import Logs
 from ctl.compose.merging import merge
@@ -220,6 +220,8 @@ def run(session: Session, name: str, command: Sequence[str], no_deps: bool, **fl
     changes |= {"command": [*command]} if command else {}
     resets = [("deploy", "restart_policy"), *([] if flags["service_ports"] else [("ports",)])]
     try:
+        for option in (option for text in flags["volumes"] for option in unknown_mount_options(text)):
+            say(f"Warning: the option {option} of --volume has no effect")
         service = merge(project.services[name], long_form(changes, FILE["services"]["*"], Path.cwd()), resets)
     except ValueError as err:
         fail(str(err))

@@ -7,13 +7,21 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import cache
 
 from ctl.compose import bodies
-from ctl.compose.containers import Container, containers_of, in_order, remove_container, run_hooks, say, stop_container
+from ctl.compose.containers import (
+    Container,
+    containers_of,
+    in_order,
+    remove_container,
+    run_hooks,
+    say,
+    stop_container,
+    warn_of_keys,
+)
 from ctl.compose.fields import Data
 from ctl.compose.images import find
-from ctl.compose.project import Project, replicas_of
+from ctl.compose.project import RESOURCES, Project, replicas_of
 from ctl.console.reading import read_text
 from ctl.container.engine import Client
 from ctl.errors import CtlError, fail
@@ -64,6 +72,9 @@ class Up:
 
     def create_resources(self) -> None:
         """Create the networks and volumes that are missing."""
+        for section in RESOURCES:
+            for key, resource in self._project.used(section).items():
+                warn_of_keys(section[:-1], key, bodies.ignored_resource_keys(section, resource))
         for kind, body_of in (("network", bodies.network_body), ("volume", bodies.volume_body)):
             for key, resource in self._project.used(f"{kind}s").items():
                 name, body = resource["name"], body_of(self._project, key)
@@ -74,7 +85,8 @@ class Up:
                 elif resource.get("external"):
                     fail(f"external {kind} {name} not found: make it with 'ctl container {kind} create {name}'")
                 else:
-                    self._client.post(f"/{kind}s/create", body)
+                    if warning := self._client.post(f"/{kind}s/create", body).get("Warning"):
+                        say(f"Warning: {kind} {name}: {warning}")
                     say(f"{kind.title()} {name} Created")
 
     def create(self, recreates: Callable[[str], bool | None] = lambda name: None, renews_volumes: bool = False) -> None:
@@ -150,8 +162,7 @@ class Up:
         service["links"] += service.get("external_links", ())
         service["security_opt"] = [self._with_profile(option) for option in service.get("security_opt", ())]
         body = bodies.container_body(self._project, name, service, aliases)
-        if ignored := bodies.ignored_keys(service):
-            _warn_once(f'service "{name}": ctl compose does not support, and ignores: {", ".join(ignored)}')
+        warn_of_keys("service", name, bodies.ignored_keys(self._project, service))
         body["Labels"][bodies.IMAGE] = self._client.get(f"/images/{body['Image']}/json")["Id"]
         return body
 
@@ -264,11 +275,6 @@ def _differs(wanted: Data, existing: Data) -> bool:
         or not subnets[0] <= subnets[1]
         or not options.items() <= (existing.get("Options") or {}).items()
     )
-
-
-@cache
-def _warn_once(text: str) -> None:
-    say(f"Warning: {text}")
 
 
 def _with_volumes_of(old: Container, body: Data) -> list[Data]:

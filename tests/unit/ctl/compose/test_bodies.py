@@ -2,8 +2,7 @@
 
 import pytest
 
-from ctl.compose.bodies import HASH, SUPPORTED, UNSUPPORTED, container_body, ignored_keys
-from ctl.compose.fields import FILE
+from ctl.compose.bodies import HASH, container_body
 from ctl.errors import CtlError
 
 
@@ -45,16 +44,3 @@ def test_gpus_and_cdi_names_are_requests_and_paths_are_devices(body):
 def test_a_field_without_a_translation_is_refused(body):
     with pytest.raises(CtlError, match="does not support blkio_config"):
         body("blkio_config: {weight: 300}")
-
-
-def test_every_key_of_a_service_is_supported_refused_or_named_in_a_warning(project):
-    assert FILE["services"]["*"].keys() - {*SUPPORTED, *UNSUPPORTED} == {"deploy", "pull_refresh_after"}
-    deploy = "{replicas: 1, mode: replicated, placement: {}, resources: {limits: {cpus: 1}, reservations: {cpus: 1}}}"
-    service = project(f"services: {{a: {{image: a, x-note: b, pull_refresh_after: 1h, deploy: {deploy}}}}}").services[
-        "a"
-    ]
-    assert sorted(ignored_keys(service)) == [
-        "deploy.placement",
-        "deploy.resources.reservations.cpus",
-        "pull_refresh_after",
-    ]
