@@ -10,8 +10,7 @@ from cri_runtime.engine.containers.record import Container, Document, Port
 from cri_runtime.engine.errors import BadRequest
 from cri_runtime.engine.networks.definition import BRIDGE, CLUSTER, HOST, NONE, Network, listed, parsed
 from cri_runtime.engine.shapes import Map, NoAction, Pointer, conform
-from cri_runtime.linux.links import Address
-from cri_runtime.network.bridge import mac_of
+from cri_runtime.linux.links import Address, mac_of
 
 ENDPOINT = {
     "IPAMConfig": Pointer({"IPv4Address": str, "IPv6Address": str, "LinkLocalIPs": [str]}),

@@ -30,6 +30,10 @@ def _has_cluster(layout: Layout) -> bool:
     return layout.admin_tls().ca.exists()
 
 
+def _has_additional_nodes(layout: Layout) -> bool:
+    return (layout.state_dir / "nodes").is_dir()
+
+
 def _has_containers(layout: Layout) -> bool:
     return layout.containers.is_dir() and any(layout.containers.iterdir())
 
@@ -106,6 +110,12 @@ NOTES = (
         "The first node is labeled control-plane",
         _has_cluster,
         "pods whose affinity avoids node-role.kubernetes.io/control-plane need another node",
+    ),
+    Note(
+        "Additional nodes have their own host network",
+        _has_additional_nodes,
+        "their host ports and hostNetwork pods no longer answer on localhost: use the node's new address, which "
+        "'ctl get nodes -o wide' shows",
     ),
     Note(
         "Containers are durable after a restart",

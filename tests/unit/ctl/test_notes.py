@@ -42,7 +42,8 @@ def test_only_the_notes_that_apply_are_printed(tmp_path):
     text = printed(state(tmp_path, "pki/ca.crt"))
     assert "ReadWriteOncePod" in text and "ctl env" not in text and "Docker" not in text
     text = printed(state(tmp_path, "containers/a/log"))
-    assert "restart running Docker containers" in text
+    assert "restart running Docker containers" in text and "Additional nodes" not in text
+    assert "Additional nodes" in printed(state(tmp_path, "nodes/node-2/cri/lock"))
 
 
 def test_notes_stay_due_after_a_failed_upgrade(tmp_path):
