@@ -72,7 +72,7 @@ class DataPlane:
         ``processes``: the largest number of them; 0: one per processor."""
         self._on_address = on_address
         self._addresses: Counter[str] = Counter()
-        self._held: set[str] = set()
+        self._held: dict[str, set[str]] = {}
         self._services: dict[str, dict[tuple[str, str, int], Entry]] = {}
         self._entries: dict[int, Entry] = {}
         self._failing: dict[int, Entry] = {}  # those whose address is taken
@@ -102,11 +102,13 @@ class DataPlane:
         if not entries:
             del self._services[service]
 
-    def hold(self, addresses: Collection[str]) -> None:
-        """Set the addresses on which another program listens for us. They are reported like those of listeners."""
-        before, self._held = self._held, set(addresses)
-        for address in self._held ^ before:
-            self._count(address, 1 if address in self._held else -1)
+    def hold(self, key: str, addresses: Collection[str]) -> None:
+        """Set the addresses on which the HTTP server listens for a service. They count like those of listeners."""
+        before = self._held.pop(key, set())
+        if addresses:
+            self._held[key] = set(addresses)
+        for address in before.symmetric_difference(addresses):
+            self._count(address, 1 if address in addresses else -1)
 
     def services(self) -> set[str]:
         """The keys of the services that have listeners."""

@@ -13,6 +13,7 @@ from typing import Any
 
 from control.api import meta
 from control.api.events import REFUSED
+from control.api.gateway.names import is_gateway_service
 from control.client import Client, Informer
 from control.client.events import EventRecorder
 from protos.k8s.core_v1_pb2 import Endpoints, Service
@@ -24,8 +25,7 @@ from proxy.dns.turn import Turn
 from proxy.executors import Executors
 from proxy.firsts import FirstConnections
 from proxy.healthports import HealthPorts
-from proxy.ingress.plan import SERVICE as GATEWAY
-from proxy.ingress.plan import is_gateway
+from proxy.ingress.plan import is_http_service
 from proxy.ingress.watch import IngressWatch
 from proxy.kerneltable import bridge_filtering
 from proxy.lan import LanAddresses
@@ -96,7 +96,7 @@ class ServiceWatch:
         self._firsts = FirstConnections(client, node, self.slices_at)
         self._events = EventRecorder(client, "proxy", node)
         plane.on_first, plane.on_refusal = self._firsts.note, self._report_refusal
-        self._ingresses = IngressWatch(client, self, self._firsts.note)
+        self._ingresses = IngressWatch(client, self, self._events, self._firsts.note)
         self._dirty: set[str] = set()
         self._wake = asyncio.Event()
 
@@ -192,9 +192,10 @@ class ServiceWatch:
             if is_dns and service is not None:
                 await self.dns_turn.give(not _has_pods(service, slices, endpoints))
             is_ours = is_dns and self.dns_turn.is_ours
-            if key == GATEWAY:
-                self._plane.hold(_gateway_addresses(service))
-            if service is not None and (is_ours or is_gateway(service) or is_for_others(service)):
+            self._plane.hold(key, _http_addresses(service))
+            if service is not None and is_gateway_service(service):
+                self._ingresses.watch_gateways()
+            if service is not None and (is_ours or is_http_service(service) or is_for_others(service)):
                 service = None  # others serve it
             if service is not None:
                 listeners = plan_here(service, slices, endpoints, self._sites)
@@ -255,9 +256,9 @@ class ServiceWatch:
         return self._slices.by_index("address", address)
 
 
-def _gateway_addresses(service: Service | None) -> set[str]:
-    """The addresses on which the HTTP server listens for the service of the ingresses."""
-    if service is None or not is_gateway(service):
+def _http_addresses(service: Service | None) -> set[str]:
+    """The addresses on which the HTTP server listens for a service."""
+    if service is None or not is_http_service(service):
         return set()
     return {address for port in service.spec.ports for address, _ in addresses_of(service, port)}
 

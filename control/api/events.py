@@ -7,6 +7,8 @@ from protos.k8s import core_v1_pb2 as core
 
 REFUSED = "ConnectionRefused"
 """The reason of the event with which a proxy reports that no pod of a service took a connection."""
+LISTEN_FAILED = "ListenFailed"
+"""A proxy cannot open a port of the Service of the Ingresses or of a Gateway."""
 FIRST_CONNECTION = "FirstConnection"
 """A proxy has made the first connection to a pod; ``eventTime`` is when. ``ctl trace`` shows it."""
 SCHEDULED = "Scheduled"

@@ -1,6 +1,7 @@
 """Which ingresses the cluster's own proxies serve, and at which service. Controller and proxies share this."""
 
 from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache
 
 from control.api.ingressaccess import AUTH_SECRET, auth_secret_name
 from protos.k8s.core_v1_pb2 import Secret
@@ -37,12 +38,31 @@ def secrets_of(ingress: Ingress) -> set[tuple[str, str]]:
 def certificate_faults(ingress: Ingress, secret_of: Callable[[str], Secret | None]) -> Iterator[tuple[str, str]]:
     """The name of each secret in ``spec.tls`` that the proxies cannot use, and why. ``secret_of`` takes a key."""
     for name in dict.fromkeys(entry.secretName for entry in ingress.spec.tls if entry.secretName):
-        secret = secret_of(f"{ingress.metadata.namespace}/{name}")
-        if secret is None:
-            yield name, "does not exist"
-        elif secret.type != TLS_SECRET:
-            yield name, f"has the type {secret.type}, not {TLS_SECRET}"
-        elif b"BEGIN CERTIFICATE" not in secret.data.get("tls.crt", b""):
-            yield name, "has no certificate in tls.crt"
-        elif b"PRIVATE KEY" not in secret.data.get("tls.key", b""):
-            yield name, "has no private key in tls.key"
+        if problem := certificate_problem(secret_of(f"{ingress.metadata.namespace}/{name}")):
+            yield name, problem
+
+
+def certificate_problem(secret: Secret | None) -> str:
+    """Why the proxies cannot serve TLS with a Secret, as the end of a sentence about it; "" if they can."""
+    if secret is None:
+        return "does not exist"
+    if secret.type != TLS_SECRET:
+        return f"has the type {secret.type}, not {TLS_SECRET}"
+    return _check_key_pair(secret.data.get("tls.crt", b""), secret.data.get("tls.key", b""))
+
+
+@lru_cache(maxsize=256)
+def _check_key_pair(certificate_pem: bytes, key_pem: bytes) -> str:
+    from cryptography import x509
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+    try:
+        public_key = x509.load_pem_x509_certificate(certificate_pem).public_key()
+    except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
+        return "has no certificate in tls.crt"
+    try:
+        key = load_pem_private_key(key_pem, password=None, unsafe_skip_rsa_key_validation=True)
+    except (ValueError, TypeError, UnsupportedAlgorithm):
+        return "has no private key in tls.key"
+    return "" if key.public_key() == public_key else "has a key in tls.key that does not match its certificate"

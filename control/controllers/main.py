@@ -23,6 +23,7 @@ from control.controllers.endpoints import EndpointsController
 from control.controllers.endpointslices import EndpointSliceController
 from control.controllers.ephemeral import EphemeralVolumeController
 from control.controllers.garbage import GarbageCollector
+from control.controllers.gateway import GatewayController
 from control.controllers.ingress import IngressController
 from control.controllers.job import JobController, TrackedPods
 from control.controllers.jointokens import JoinTokenController
@@ -99,6 +100,7 @@ def controllers(env: Environment, args: argparse.Namespace) -> list[Controller]:
         MirroringController(env),
         ServiceLBController(env, args.load_balancer_cidr),
         IngressController(env),
+        GatewayController(env),
         ClaimController(env),
         VolumeController(env),
         EphemeralVolumeController(env),

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from proxy.ingress import passwords
-from proxy.ingress.messages import Refusal
+from proxy.ingress.messages import Refusal, header
 
 VERIFIED_MAX = 1024
 
@@ -20,7 +20,9 @@ class Access:
         self.rules = rules
         self.needs_password = "users" in rules
         realm = re.sub(r'["\\\x00-\x1f\x7f]', "", rules.get("realm", ""))
-        self.unauthorized = Refusal(401, "authentication required", challenge=f'Basic realm="{realm}"'.encode())
+        self.unauthorized = Refusal(
+            401, "authentication required", [header("www-authenticate", f'Basic realm="{realm}"')]
+        )
         self._allow = [ipaddress.ip_network(text) for text in rules.get("allow", ())]
         self._deny = [ipaddress.ip_network(text) for text in rules.get("deny", ())]
         self._verified: set[bytes] = set()

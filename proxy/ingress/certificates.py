@@ -4,50 +4,55 @@ import logging
 import os
 import ssl
 from collections.abc import Iterable, Sequence
+from weakref import WeakKeyDictionary
 
 from knarr.linux import compat
-from proxy.ingress.routes import host_rank, is_host
+from proxy.ingress import hostnames
 
 log = logging.getLogger("proxy.ingress")
 
 PROTOCOLS = ["h2", "http/1.1"]
 """The protocols that we offer, best first (ALPN)."""
 
+_server_names: WeakKeyDictionary[ssl.SSLObject, str] = WeakKeyDictionary()
+
+
+def server_name_of(connection: ssl.SSLObject | None) -> str:
+    """The name that a client asked for in its TLS handshake; "" if none."""
+    return _server_names.get(connection, "") if connection is not None else ""
+
 
 class Certificates:
-    """``context`` always serves the current certificates."""
+    """The certificates of one router. ``context`` always serves the current ones."""
 
     def __init__(self) -> None:
         self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self.context.set_alpn_protocols(PROTOCOLS)
         self.context.sni_callback = self._choose
-        self._known: dict[str, ssl.SSLContext | None] = {}  # by PEM; None for one that is not usable
-        self._hosts: list[tuple[str, ssl.SSLContext]] = []
+        self._by_pem: dict[str, ssl.SSLContext | None] = {}  # None for one that is not usable
+        self._by_hostname: dict[str, ssl.SSLContext] = {}
 
-    def update(self, certificates: Iterable[tuple[Sequence[str], str]]) -> None:
-        """Serve these certificates, each as its hosts and its PEM with the key. Unusable ones are logged and
-        skipped."""
-        known: dict[str, ssl.SSLContext | None] = {}
-        hosts: list[tuple[str, ssl.SSLContext]] = []
-        for names, pem in certificates:
-            context = known[pem] = self._known[pem] if pem in self._known else _load(pem, names)
-            if context is not None:
-                hosts += [(name.lower(), context) for name in names or [""]]
-        self._known, self._hosts = known, sorted(hosts, key=lambda each: host_rank(each[0]), reverse=True)
+    def update(self, certificates: Iterable[Sequence[str]]) -> None:
+        """Serve these certificates, each as a hostname pattern and a PEM with the key. Log an unusable one once."""
+        previous, self._by_pem, self._by_hostname = self._by_pem, {}, {}
+        for pattern, pem in certificates:
+            if pem not in self._by_pem:
+                self._by_pem[pem] = previous[pem] if pem in previous else _load(pem, pattern)
+            if (context := self._by_pem[pem]) is not None:
+                self._by_hostname.setdefault(pattern, context)
 
     def _choose(self, client: ssl.SSLObject, name: str | None, _: ssl.SSLContext) -> int | None:
         """Choose a certificate for the host name that a client asks for; the most specific match wins. Without a match
         the client gets the first one, so that its error message shows which names exist."""
-        wanted = (name or "").lower()
-        fitting = (context for pattern, context in self._hosts if is_host(pattern, wanted))
-        chosen = next(fitting, self._hosts[0][1] if self._hosts else None)
+        requested = _server_names[client] = hostnames.normalize(name or "")
+        chosen = hostnames.most_specific(self._by_hostname, requested) or next(iter(self._by_hostname.values()), None)
         if chosen is None:
             return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
         client.context = chosen
         return None
 
 
-def _load(pem: str, names: Sequence[str]) -> ssl.SSLContext | None:
+def _load(pem: str, pattern: str) -> ssl.SSLContext | None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.set_alpn_protocols(PROTOCOLS)
     file = compat.memfd_create("certificate")  # ssl only reads files; this one is never on a disk
@@ -55,7 +60,7 @@ def _load(pem: str, names: Sequence[str]) -> ssl.SSLContext | None:
         os.write(file, pem.encode())
         context.load_cert_chain(f"/proc/self/fd/{file}")
     except (ssl.SSLError, OSError) as err:
-        log.warning("certificate is not usable", extra={"hosts": ", ".join(names), "cause": str(err)})
+        log.warning("certificate is not usable", extra={"host": pattern, "cause": str(err)})
         return None
     finally:
         os.close(file)

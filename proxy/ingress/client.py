@@ -7,8 +7,8 @@ from typing import Any
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
+from proxy.ingress.certificates import server_name_of
 from proxy.ingress.exchange import Exchange
-from proxy.ingress.gateway import Gateway
 from proxy.ingress.heads import REQUESTS
 from proxy.ingress.messages import (
     CHUNKED,
@@ -27,6 +27,7 @@ from proxy.ingress.messages import (
     value_of,
     without_upgrade,
 )
+from proxy.ingress.state import Listener, ServerState
 from proxy.sockets import keep_alive
 
 HEAD_BYTES_MAX = 64 << 10
@@ -37,16 +38,17 @@ TOO_LARGE = Refusal(431, f"the head of a request may have {HEAD_BYTES_MAX} bytes
 
 
 class ClientConnection(asyncio.Protocol):
-    """One connection. ``scheme`` is b"http" or b"https"."""
+    """One connection."""
 
     transport: Any = None
     address = ""
+    server_name = ""
     heard_at = 0.0
     is_full = False
     """Whether the client takes no more data for now."""
 
-    def __init__(self, gateway: Gateway, scheme: bytes) -> None:
-        self.gateway, self.scheme = gateway, scheme
+    def __init__(self, state: ServerState, listener: Listener) -> None:
+        self.state, self.listener, self.scheme = state, listener, listener.scheme
         self._parser: Any = HttpRequestParser(self)
         self._exchanges: deque[PlainExchange] = deque()  # the first is running, the others wait for it (pipelining)
         self._reading: PlainExchange | None = None  # the one whose request is being read; None within a head
@@ -74,8 +76,12 @@ class ClientConnection(asyncio.Protocol):
         self.transport = transport
         keep_alive(transport.get_extra_info("socket"))
         self.address = (transport.get_extra_info("peername") or ("",))[0]
-        self.heard_at = self.gateway.clock()
-        self.gateway.clients.add(self)
+        if not self.listener.admits(self.address):
+            self._is_over = True
+            transport.abort()
+        self.server_name = server_name_of(transport.get_extra_info("ssl_object"))
+        self.heard_at = self.state.clock()
+        self.state.clients.add(self)
 
     def data_received(self, data: bytes) -> None:
         """See asyncio.Protocol."""
@@ -86,7 +92,7 @@ class ClientConnection(asyncio.Protocol):
             if data.startswith(PREFACE[: len(data)]):
                 return self._greet(data)
             self._is_new = False
-        self.heard_at = self.gateway.clock()
+        self.heard_at = self.state.clock()
         if self._is_between and not self._exchanges and self._held is None:
             known = REQUESTS.find(data)
             if known is not None:
@@ -106,8 +112,8 @@ class ClientConnection(asyncio.Protocol):
             return
         from proxy.ingress.http2.client import ClientSession
 
-        session = ClientSession(self.gateway, self.scheme)
-        self.gateway.clients.discard(self)
+        session = ClientSession(self.state, self.listener, self.server_name)
+        self.state.clients.discard(self)
         self.transport.set_protocol(session)
         session.connection_made(self.transport)
         session.data_received(data)
@@ -119,7 +125,7 @@ class ClientConnection(asyncio.Protocol):
 
     def connection_lost(self, err: Exception | None) -> None:
         """See asyncio.Protocol."""
-        self.gateway.clients.discard(self)
+        self.state.clients.discard(self)
         self._parser = self._reading = None  # they refer to us: nothing is left for the garbage collector
         if self._exchanges:
             self._exchanges[0].abandon()
@@ -222,7 +228,7 @@ class ClientConnection(asyncio.Protocol):
 
     def answered(self, is_last: bool) -> None:
         """The running exchange has ended: begin the next, or close the connection."""
-        self.heard_at = self.gateway.clock()
+        self.heard_at = self.state.clock()
         self._exchanges.popleft()
         if is_last:
             # If the client is still sending, closing causes a reset, and the client may lose the response.
@@ -336,6 +342,7 @@ class PlainExchange(Exchange):
         """See Exchange."""
         if not self.request.upgrades or self._upstream is None:
             return super().join(answer, rest, tunnel)
+        self._cancel_timeout()
         self._out += (answer.lines, b"\r\n", rest)
         self.client.join(tunnel)
         return self.client.transport

@@ -13,9 +13,20 @@ from urllib.parse import unquote_to_bytes
 
 from proxy.balancer import Balancer, Slot
 from proxy.ingress.access import Access
-from proxy.ingress.gateway import Gateway
-from proxy.ingress.messages import Answer, Refusal, Request, value_of
-from proxy.ingress.routes import without_port
+from proxy.ingress.filters import Filter
+from proxy.ingress.messages import (
+    HOP_BY_HOP,
+    SWITCHING,
+    Answer,
+    Header,
+    Refusal,
+    Request,
+    end_to_end,
+    prepare,
+    value_of,
+)
+from proxy.ingress.routes import Route, Router
+from proxy.ingress.state import Listener, ServerState
 from proxy.ingress.upstream import Address
 from proxy.tcp import UNANSWERED
 
@@ -26,9 +37,12 @@ REPEATABLE = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"
 class Client(Protocol):
     """The client's connection, as an exchange uses it."""
 
-    gateway: Gateway
+    state: ServerState
+    listener: Listener
     scheme: bytes
     address: str
+    server_name: str
+    """The name of the TLS handshake; "" if there is none."""
 
 
 class Upstream(Protocol):
@@ -67,6 +81,8 @@ class Exchange:
     _tried: tuple[Slot, ...] = ()
     _upstream: Upstream | None = None
     _connecting: asyncio.Task[None] | None = None
+    _timeout: asyncio.TimerHandle | None = None
+    _filters: Sequence[Filter] = ()
     _name = ""
     _is_kept = False
     """``_unsent`` has the whole body, so the request can be sent again."""
@@ -74,6 +90,8 @@ class Exchange:
     def __init__(self, client: Client, request: Request, why: Refusal | None = None) -> None:
         """``why``: the reason to refuse the request, if there is one."""
         self.client, self.request, self._why = client, request, why
+        self.outgoing = request
+        """The request for the backend. ``request`` stays as the client sent it."""
         self._unsent: list[bytes] = []  # the body that a backend has yet to get; kept while it may be sent again
 
     @property
@@ -91,28 +109,42 @@ class Exchange:
         request, client = self.request, self.client
         host, path = value_of(request.headers, b"host") or b"", request.target.partition(b"?")[0]
         location = host.decode(errors="replace"), unquote_to_bytes(path).decode(errors="replace")
-        route = client.gateway.router.route(*location)
-        self._name = route.target
+        router = client.state.routers.get(client.listener.router)
+        if router is not None and client.server_name and router.is_misdirected(client.server_name, location[0]):
+            return self._refuse(Refusal(421, f"this connection is for {client.server_name}, not for {location[0]}"))
+        route = router.route(*location, request) if router is not None else None
+        if router is None or route is None:
+            return self._refuse(Refusal(404, f"no route matches {''.join(location)}"))
+        destination = route.pick()
+        self._name, self._filters = destination.target, destination.filters
+        if self._filters and (response := self._filter_request()) is not None:
+            return self._refuse(response)
         if not self._name:
-            return self._refuse(Refusal(404, f"no ingress has a path for {''.join(location)}"))
-        if route.only_tls and client.scheme == b"http":
-            there = b"https://%b%b" % (without_port(location[0]).encode(), request.target)
-            return self._refuse(Refusal(308, "this site needs TLS", there))
-        self._balancer = client.gateway.balancers[self._name]
-        target = route.rewritten(request.target)
-        if target is not request.target:
-            self.request = request._replace(target=target)
-        return self._authorize(*location) if client.gateway.access else self._choose()
+            return self._refuse(Refusal(500, "the route is invalid or has no valid backend; see its status"))
+        self._balancer = client.state.balancers[self._name]
+        if route.timeout_s:
+            late = Refusal(504, f"{self._name} did not respond within {route.timeout_s:g} s")
+            self._timeout = asyncio.get_running_loop().call_later(route.timeout_s, self._fail, late)
+        return self._authorize(router, route, *location) if router.has_restrictions else self._choose()
 
-    def _authorize(self, host: str, path: str) -> None:
+    def _filter_request(self) -> Refusal | None:
+        """Apply the filters to ``outgoing``. Returns the response if one of them responds itself."""
+        self.outgoing = prepare(self.request, self.client.address, self.client.scheme)
+        for filter_ in self._filters:
+            result = filter_.request(self.outgoing, self.client.listener)
+            if isinstance(result, Refusal):
+                return result
+            self.outgoing = result
+        return None
+
+    def _authorize(self, router: Router, route: Route, host: str, path: str) -> None:
         """Enforce the restrictions of the request's Ingress, then find a backend."""
-        gateway = self.client.gateway
         if "/." in path or "//" in path or "#" in path:  # a backend may resolve this to a restricted path
             resolved = posixpath.normpath("/" + path.partition("#")[0].lstrip("/"))
-            name = gateway.router.find(host, resolved.rstrip("/") + "/" if path.endswith("/") else resolved)
-            if name != self._name and name in gateway.access:
+            other = router.route(host, resolved.rstrip("/") + "/" if path.endswith("/") else resolved, self.request)
+            if other is not None and other.access not in (None, route.access):
                 return self._refuse(Refusal(400, "the path of a restricted resource must be normalized"))
-        access = gateway.access.get(self._name)
+        access = route.access
         if access is None:
             return self._choose()
         if (refusal := access.check_source(self.client.address)) is not None:
@@ -122,8 +154,8 @@ class Exchange:
         authorization = value_of(self.request.headers, b"authorization")
         if authorization is None:
             return self._refuse(access.unauthorized)
-        headers = [header for header in self.request.headers if header[2] != b"authorization"]
-        self.request = self.request._replace(headers=headers, lines=None)  # backends do not get the password
+        headers = [header for header in self.outgoing.headers if header[2] != b"authorization"]
+        self.outgoing = self.outgoing._replace(headers=headers, lines=None)  # backends do not get the password
         if access.is_verified(authorization):
             return self._choose()
         self.hold_back_client(not self.is_whole)
@@ -160,11 +192,11 @@ class Exchange:
             what = f"no backend of {self._name} answers" if self._tried else f"{self._name} has no ready endpoints"
             return self._refuse(Refusal(502 if self._tried else 503, what))
         self._slot = slot
-        gateway = self.client.gateway
+        state = self.client.state
         # The backend may be about to close an idle connection. So use one only for requests that can be sent again.
         may_repeat = self.is_whole and self.request.method in REPEATABLE
-        address = (slot.backend.address, slot.backend.port, gateway.protocols.get(self._name, ""))
-        idle = gateway.pool.take(address, may_repeat)
+        address = (slot.backend.address, slot.backend.port, state.protocols.get(self._name, ""))
+        idle = state.pool.take(address, may_repeat)
         if idle is not None:
             return self._send_by(idle)
         self.hold_back_client(not self.is_whole)
@@ -173,7 +205,7 @@ class Exchange:
 
     async def _connect(self, address: Address, slot: Slot) -> None:
         try:
-            upstream = await self.client.gateway.pool.connect(address)
+            upstream = await self.client.state.pool.connect(address)
         except OSError as err:  # TimeoutError is one
             self._give_back(err)
             self._tried = (*self._tried, slot)
@@ -181,7 +213,7 @@ class Exchange:
         else:
             if slot.is_new:
                 slot.is_new = False
-                self.client.gateway.on_first(slot.backend.address)
+                self.client.state.on_first(slot.backend.address)
             self._send_by(upstream)
 
     def _send_by(self, upstream: Upstream) -> None:
@@ -196,6 +228,22 @@ class Exchange:
             self._unsent.clear()
 
     # -- the response --------------------------------------------------------------------------------------------
+
+    def filter(self, answer: Answer) -> Answer:
+        """Apply the route's filters to the head of the backend's final response."""
+        if not self._filters:
+            return answer
+        upgrades = answer.status == SWITCHING
+        hop_by_hop = [header for header in answer.headers if header[2] == b"transfer-encoding"]
+        if upgrades:
+            hop_by_hop.append((b"connection", b"upgrade", b"connection"))
+        headers = self._filter_headers(end_to_end(answer.headers, HOP_BY_HOP, upgrades))
+        return Answer(answer.status, answer.reason, [*headers, *hop_by_hop])
+
+    def _filter_headers(self, headers: Sequence[Header]) -> Sequence[Header]:
+        for filter_ in self._filters:
+            headers = filter_.response(headers, self.request)
+        return headers
 
     def interim(self, answer: Answer) -> None:
         """A response with a status below 200, before the final one."""
@@ -257,6 +305,7 @@ class Exchange:
     def abandon(self) -> None:
         """Stop: nobody waits for the response any more."""
         self.is_answered = True
+        self._cancel_timeout()
         if self._connecting is not None:
             self._connecting.cancel()
         upstream, self._upstream = self._upstream, None
@@ -282,15 +331,20 @@ class Exchange:
     def _refuse(self, why: Refusal) -> None:
         self.is_answered = True
         self._unsent.clear()
-        self._write_refusal(why)
+        self._write_refusal(why._replace(headers=self._filter_headers(why.headers)))
         self._over()
 
     def _over(self) -> None:
         """Finish after the response. If the client is still sending its request, first read and discard the rest."""
+        self._cancel_timeout()
         self._give_back()
         self.hold_back_client(False)
         if self.is_whole:
             self._done()
+
+    def _cancel_timeout(self) -> None:
+        if self._timeout is not None:
+            self._timeout.cancel()
 
     def _give_back(self, failure: OSError | None = None) -> None:
         slot, self._slot = self._slot, None

@@ -48,6 +48,8 @@ class Request(NamedTuple):
     """The client asks to switch to another protocol."""
     lines: bytes | None = None
     """The headers for a backend as HTTP/1.1 has them, if they are known already."""
+    is_prepared: bool = False
+    """``headers`` are those for the backend, including the ones that name the client. See ``prepare``."""
 
 
 class Answer:
@@ -72,13 +74,27 @@ class Answer:
 
 
 class Refusal(NamedTuple):
-    """A response of the proxy itself: a status and a sentence, and for a redirect the new URL."""
+    """A response of the proxy itself: a status, a sentence for the body, and further headers."""
 
     status: int
     text: str
-    location: bytes = b""
-    challenge: bytes = b""
-    """The value of the WWW-Authenticate header."""
+    headers: Sequence[Header] = ()
+
+    @property
+    def body(self) -> bytes:
+        """The body of the response."""
+        return f"{self.text}\n".encode() if self.text else b""
+
+    @property
+    def all_headers(self) -> list[Header]:
+        """The headers, with those that describe the body."""
+        length = header("content-length", str(len(self.body)))
+        return [header("content-type", "text/plain; charset=utf-8"), length, *self.headers]
+
+
+def header(name: str, value: str) -> Header:
+    """Create a header."""
+    return name.encode(), value.encode(), name.lower().encode()
 
 
 def value_of(headers: Iterable[Header], wanted: bytes) -> bytes | None:
@@ -130,8 +146,28 @@ def from_whole_url(request: Request) -> Request:
     return request._replace(target=target if target.startswith(b"/") else b"/" + target, headers=headers)
 
 
+def prepare(request: Request, client: str, scheme: bytes) -> Request:
+    """Give a request the headers for the backend, so that filters can change all of them."""
+    added = [(name, value, name) for name, value in _forwarded_headers(request, client, scheme)]
+    headers = [*end_to_end(request.headers, OURS, request.upgrades), *added]
+    return request._replace(headers=headers, lines=None, is_prepared=True)
+
+
+def _forwarded_headers(request: Request, client: str, scheme: bytes) -> list[tuple[bytes, bytes]]:
+    address, host = client.encode(), value_of(request.headers, b"host") or b""
+    return [
+        (b"x-forwarded-for", address),
+        (b"x-real-ip", address),
+        (b"x-forwarded-host", host),
+        (b"x-forwarded-proto", scheme),
+    ]
+
+
 def request_head(request: Request, client: str, scheme: bytes, more: bytes = b"") -> bytes:
     """Build a request's head for the backend, with headers that name the client. ``more``: lines to add."""
+    if request.is_prepared:
+        lines = _serialize(request.headers) + UPGRADE * request.upgrades
+        return b"%b %b HTTP/1.1\r\n%b%b\r\n" % (request.method, request.target, lines, more)
     lines = request.lines if request.lines is not None else request_lines(request)
     host, address = value_of(request.headers, b"host") or b"", client.encode()
     return HEAD % (request.method, request.target, lines, more, address, address, host, scheme)
@@ -144,17 +180,15 @@ def request_lines(request: Request) -> bytes:
 
 def forwarded(request: Request, client: str, scheme: bytes) -> list[tuple[bytes, bytes]]:
     """The headers of a request for a backend that speaks HTTP/2: names in lower case, and values."""
-    address, host = client.encode(), value_of(request.headers, b"host") or b""
-    pairs = [(name, value) for _, value, name in _kept(request.headers, OURS | {b"host"})]
-    if (value_of(request.headers, b"te") or b"").lower() == b"trailers":
-        pairs.append((b"te", b"trailers"))
-    pairs += ((b"x-forwarded-for", address), (b"x-real-ip", address))
-    return [*pairs, (b"x-forwarded-host", host), (b"x-forwarded-proto", scheme)]
+    if request.is_prepared:
+        return [(name, value) for _, value, name in request.headers if name not in (b"host", b"upgrade")]
+    pairs = [(name, value) for _, value, name in end_to_end(request.headers, OURS | {b"host"})]
+    return pairs + _forwarded_headers(request, client, scheme)
 
 
 def answered(answer: Answer) -> list[tuple[bytes, bytes]]:
     """The headers of a response for a client that speaks HTTP/2: names in lower case, and values."""
-    return [(name, value) for _, value, name in _kept(answer.headers, HOP_BY_HOP)]
+    return [(name, value) for _, value, name in end_to_end(answer.headers, HOP_BY_HOP)]
 
 
 def response_head(status: int, reason: bytes, headers: Sequence[Header], more: bytes = b"") -> bytes:
@@ -164,11 +198,14 @@ def response_head(status: int, reason: bytes, headers: Sequence[Header], more: b
 
 def _lines(headers: Sequence[Header], but: frozenset[bytes], upgrades: bool) -> bytes:
     """Return the headers that are meant for the other end, with "upgrade" if the connection switches protocols."""
-    kept = b"".join([b"%b: %b\r\n" % (spelling, value) for spelling, value, _ in _kept(headers, but, upgrades)])
-    return kept + UPGRADE if upgrades else kept
+    return _serialize(end_to_end(headers, but, upgrades)) + UPGRADE * upgrades
 
 
-def _kept(headers: Sequence[Header], but: frozenset[bytes], upgrades: bool = False) -> list[Header]:
+def _serialize(headers: Iterable[Header]) -> bytes:
+    return b"".join([b"%b: %b\r\n" % (spelling, value) for spelling, value, _ in headers])
+
+
+def end_to_end(headers: Sequence[Header], but: frozenset[bytes], upgrades: bool = False) -> list[Header]:
     """Return the headers that are meant for the other end. ``but``: those that never are."""
     values = [value for _, value, name in headers if name == b"connection"]
     if values and (upgrades or len(values) > 1 or values[0].lower() not in USUAL):
@@ -185,11 +222,5 @@ def chunk(data: bytes) -> bytes:
 
 def refused(why: Refusal, method: bytes, is_last: bool) -> bytes:
     """Build a complete error response. ``is_last``: the connection ends with it."""
-    reason, body = HTTPStatus(why.status).phrase.encode(), f"{why.text}\n".encode()
-    more = b"content-type: text/plain; charset=utf-8\r\ncontent-length: %d\r\n" % len(body)
-    if why.location:
-        more += b"location: %b\r\n" % why.location
-    if why.challenge:
-        more += b"www-authenticate: %b\r\n" % why.challenge
-    head = response_head(why.status, reason, (), more + CLOSE * is_last)
-    return head if method == b"HEAD" else head + body
+    head = response_head(why.status, HTTPStatus(why.status).phrase.encode(), why.all_headers, CLOSE * is_last)
+    return head if method == b"HEAD" else head + why.body

@@ -1,6 +1,6 @@
-"""Regular expressions of ingresses, which cannot stop the server.
+"""Regular expressions of routes, which cannot stop the server.
 
-Whoever may create an ingress writes them, and some take years for a path of thirty letters. Python's matcher looks for
+Users write them, and some take years for a path of thirty letters. Python's matcher looks for
 signals while it works, so a timer ends a match that takes too long. To set the timer takes longer than a usual match,
 some 100 µs, so it is left out where no path can take long.
 """
@@ -9,6 +9,7 @@ import logging
 import re
 import signal
 import threading
+from collections.abc import Callable
 from functools import lru_cache
 from types import FrameType
 from typing import Any
@@ -27,28 +28,30 @@ class TooSlow(Exception):
 
 
 class Pattern:
-    """A regular expression for the beginning of a path, in upper or lower case, as in nginx. An invalid one matches
-    nothing."""
+    """A regular expression for a whole value. An invalid one matches nothing.
 
-    def __init__(self, text: str) -> None:
+    With ``is_prefix`` it matches the beginning of a path, in upper or lower case, as in nginx.
+    """
+
+    def __init__(self, text: str, is_prefix: bool = False) -> None:
         self.text = text
         self._is_quick = len(REPETITION.findall(text)) <= 2 and not REPEATED_GROUP.search(text)
-        self._expression: re.Pattern[str] | None = None
+        self._match: Callable[[str], re.Match[str] | None] | None = None
         try:
-            self._expression = re.compile(text, re.IGNORECASE)
+            self._match = re.compile(text, re.IGNORECASE).match if is_prefix else re.compile(text).fullmatch
         except (re.error, OverflowError, RecursionError) as err:
-            log.warning("path is no regular expression, and gets no requests", extra={"path": text, "cause": str(err)})
+            log.warning("invalid regular expression: it matches no request", extra={"path": text, "cause": str(err)})
 
     def match(self, path: str) -> re.Match[str] | None:
         """The match, or None; also when it takes too long."""
-        if self._expression is None:
+        if self._match is None:
             return None
         if (self._is_quick and len(path) <= SHORT) or threading.current_thread() is not threading.main_thread():
-            return self._expression.match(path)  # signals only reach the main thread
+            return self._match(path)  # signals only reach the main thread
         before = signal.signal(signal.SIGVTALRM, _stop)
         try:
             signal.setitimer(signal.ITIMER_VIRTUAL, MATCH_S)
-            match = self._expression.match(path)
+            match = self._match(path)
             signal.setitimer(signal.ITIMER_VIRTUAL, 0)
         except TooSlow:
             log.warning("regular expression takes too long: request refused", extra={"path": self.text})
@@ -63,6 +66,6 @@ def _stop(_: int, __: FrameType | None) -> Any:
 
 
 @lru_cache(maxsize=1024)
-def compiled(text: str) -> Pattern:
+def compiled(text: str, is_prefix: bool = False) -> Pattern:
     """The pattern, the same one for the same text."""
-    return Pattern(text)
+    return Pattern(text, is_prefix)

@@ -1,35 +1,30 @@
-"""Derive the plan for the HTTP server from the cluster's objects. Pure."""
+"""The plan of the HTTP server: one routing table for all Ingresses and Gateways. Pure.
 
-import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
+``ingresses.py`` and ``gateways.py`` add to a ``Planner``. Its result is JSON::
+
+    {"listeners": [{"address", "port", "router", "sources": [CIDR]}],
+     "routers": {name: {"port", "tls", "hosts": {pattern: [route]}, "certificates": [[pattern, PEM]]}},
+     "targets": {name: {"backends": [[address, port]], "policy", "affinity_s", "protocol"}}}
+
+    route = {"hostname": pattern, "match", "backends": [{"target", "weight", "filters"}], "access", "timeout_s"}
+
+A router serves one port of a Service, at all of its addresses. ``hostnames.py`` defines the patterns. ``match`` has the
+form of the Gateway API's ``HTTPRouteMatch``, with the further path type ``RegularExpressionPrefix``. ``filters.py``
+describes the filters, and ``access.py`` the access rules. Only ``backends`` is required in a route.
+"""
+
+from collections.abc import Collection, Iterable, Sequence
 from typing import Any, Protocol
 
 from control.api import meta
-from control.api.ingress import NAME, NAMESPACE, is_served
-from control.api.ingressaccess import NGINX, AccessError, access_of
+from control.api.gateway.names import is_gateway_service
+from control.api.ingress import NAME, NAMESPACE
 from protos.k8s.core_v1_pb2 import Endpoints, Secret, Service, ServicePort
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
-from protos.k8s.networking_v1_pb2 import Ingress, IngressBackend, IngressClass
-from proxy.ingress.routes import is_host
-from proxy.services import addresses_of, affinity_of, backends_of, is_port, policy_of, without_silent
+from proxy.services import affinity_of, backends_of, is_port, plan_listeners, policy_of, without_silent
 from proxy.sockets import is_for_machine_only
 
-SERVICE = f"{NAMESPACE}/{NAME}"
-HTTPS = "https"
-"""The name of the service port for TLS; all other ports are for plain HTTP."""
-
-CERTIFICATE, KEY = "tls.crt", "tls.key"
-
-ONLY_TLS = "knarr.dev/ssl-redirect"
-"""Annotation of an ingress: ``true`` redirects requests that come without TLS to ``https://``."""
-REWRITE = "knarr.dev/rewrite-target"
-"""Annotation of an ingress: the path that the backends get in place of the rule's path."""
-
-EXPRESSION = re.compile(r"[()\[\]*+?{}|^$\\]")
-"""These characters make a path a regular expression, if the ingress may have some."""
-
-PROTOCOLS = {"HTTPS": "https", "GRPC": "h2c", "GRPCS": "h2"}
-"""The protocol of backends, by ``backend-protocol``; the default is HTTP/1.1. See ``upstream.Address``."""
+INGRESS_SERVICE = f"{NAMESPACE}/{NAME}"
 H2C = "kubernetes.io/h2c"
 """``appProtocol`` of a service port whose pods speak HTTP/2 without TLS."""
 
@@ -41,11 +36,11 @@ class Directory(Protocol):
 
     @property
     def silent(self) -> Collection[str]:
-        """The nodes and addresses that do not answer."""
+        """The nodes and addresses that do not respond."""
 
     @property
     def host_addresses(self) -> Sequence[str]:
-        """The addresses of this machine at which ingresses answer, too."""
+        """The addresses of this machine at which Ingresses are served, too."""
 
     def resolve(self, name: str) -> list[str]:
         """The addresses of one of the cluster's names. Another name is returned as it is."""
@@ -60,130 +55,77 @@ class Directory(Protocol):
         """The endpoints of a service that has no slices."""
 
 
-def is_gateway(service: Service) -> bool:
-    """Whether clients reach ingresses by this service. The HTTP server itself listens on its addresses."""
-    return meta.key(service) == SERVICE and not service.spec.selector
+def is_http_service(service: Service) -> bool:
+    """Whether the HTTP server listens on the addresses of this Service, instead of the layer-4 proxy."""
+    return (meta.key(service) == INGRESS_SERVICE or is_gateway_service(service)) and not service.spec.selector
 
 
-def plan(
-    ingresses: Iterable[Ingress],
-    classes: Mapping[str, IngressClass],
-    secrets: Mapping[str, Secret],
-    directory: Directory,
-) -> Plan:
-    """Return the plan for ``server.py``, which describes the format. It is empty if no ingress is of our class."""
-    ours = sorted((each for each in ingresses if is_served(each, classes)), key=_age)
-    gateway = directory.service(SERVICE)
-    if not ours or gateway is None or not is_gateway(gateway):
-        return {}
-    targets = _Targets(directory, {meta.key(ingress): _access(ingress, secrets) for ingress in ours})
-    routes = [route for ingress in ours for route in _routes(ingress, targets)]
-    defaults = [targets.name(i, i.spec.defaultBackend) for i in ours if i.spec.HasField("defaultBackend")]
-    return {
-        "listeners": [
-            [address, number, port.name == HTTPS]
-            for port in gateway.spec.ports
-            for address, number in (
-                *addresses_of(gateway, port),
-                *((own, port.port) for own in directory.host_addresses),
-            )
-        ],
-        "routes": routes,
-        "default": next(iter(defaults), ""),
-        "targets": targets.by_name,
-        "certificates": [pair for ingress in ours for pair in _certificates(ingress, secrets)],
-    }
+def pem_of(secret: Secret) -> str:
+    """The certificate and the key of a TLS Secret."""
+    return (secret.data.get("tls.crt", b"") + b"\n" + secret.data.get("tls.key", b"")).decode(errors="replace")
 
 
-def _access(ingress: Ingress, secrets: Mapping[str, Secret]) -> Plan:
-    """The restrictions of an Ingress. A blocked one keeps its routes, so that no other route gets its requests."""
-    try:
-        return access_of(ingress, secrets.get)
-    except AccessError:  # the ingress controller reports it in an event
-        return {"blocked": True}
+class Planner:
+    """Collects the routers and the targets of a plan."""
 
+    def __init__(self, directory: Directory) -> None:
+        self.directory = directory
+        self._listeners: list[Plan] = []
+        self._routers: dict[str, Plan] = {}
+        self._targets: dict[str, Plan] = {}
 
-def _age(ingress: Ingress) -> tuple[int, str]:
-    """The sort key: if two ingresses want the same path, the older one gets it."""
-    return ingress.metadata.creationTimestamp.seconds, meta.key(ingress)
+    def result(self) -> Plan:
+        """The plan. It is empty if there is nothing to serve."""
+        if not self._routers:
+            return {}
+        return {"listeners": self._listeners, "routers": self._routers, "targets": self._targets}
 
+    def add_router(self, service: Service, port: ServicePort, router: Plan, more_addresses: Iterable[str] = ()) -> None:
+        """Serve ``router`` at all addresses of a service port, and at ``more_addresses``."""
+        name = f"{meta.key(service)}:{port.port}"
+        self._routers[name] = {"port": port.port, **router}
+        addresses = [
+            (listener.address, listener.port, listener.sources)
+            for listener in plan_listeners(service, ())
+            if listener.port_name == port.name
+        ]
+        addresses += [(address, port.port, ()) for address in more_addresses]
+        self._listeners += [
+            {"address": address, "port": number, "router": name, "sources": list(sources)}
+            for address, number, sources in addresses
+        ]
 
-def _routes(ingress: Ingress, targets: "_Targets") -> Iterable[list[Any]]:
-    notes = ingress.metadata.annotations
-    rewrite, whole_rewrite = notes.get(REWRITE, ""), notes.get(f"{NGINX}rewrite-target", "")
-    has_expressions = bool(whole_rewrite) or notes.get(f"{NGINX}use-regex") == "true"
-    for rule in ingress.spec.rules:
-        only_tls = _needs_tls(ingress, rule.host.lower())
-        for path in rule.ingressRuleValue.http.paths:
-            route = [rule.host.lower(), path.path or "/", path.pathType == "Exact", targets.name(ingress, path.backend)]
-            is_expression = has_expressions and EXPRESSION.search(path.path) is not None
-            if rewrite:
-                yield [*route, only_tls, f"/{rewrite.lstrip('/')}", "", is_expression][: 8 if is_expression else 6]
-            elif whole_rewrite or is_expression:
-                yield [*route, only_tls, "", whole_rewrite, is_expression]
-            else:
-                yield [*route, only_tls, ""] if only_tls else route
+    def add_target(self, key: str, port: int | str, protocol: str = "") -> str:
+        """Add the endpoints of a service port, given by number or name. Returns the name of the target.
 
-
-def _needs_tls(ingress: Ingress, host: str) -> bool:
-    """Whether requests for ``host`` that come without TLS are redirected."""
-    notes = ingress.metadata.annotations
-    if "true" in (notes.get(ONLY_TLS), notes.get(f"{NGINX}force-ssl-redirect")):
-        return True
-    names = [name.lower() for entry in ingress.spec.tls for name in entry.hosts or [""]]
-    return notes.get(f"{NGINX}ssl-redirect") == "true" and any(is_host(name, host) or name == host for name in names)
-
-
-def _certificates(ingress: Ingress, secrets: Mapping[str, Secret]) -> Iterable[list[Any]]:
-    for entry in ingress.spec.tls:
-        secret = secrets.get(f"{ingress.metadata.namespace}/{entry.secretName}")
-        if secret is not None:
-            yield [[*entry.hosts], (secret.data[CERTIFICATE] + b"\n" + secret.data[KEY]).decode(errors="replace")]
-
-
-class _Targets:
-    """Collects the service ports to which routes lead, each with a name and its backends."""
-
-    def __init__(self, directory: Directory, access: Mapping[str, Plan]) -> None:
-        self._directory, self._access = directory, access
-        self.by_name: dict[str, Plan] = {}
-
-    def name(self, ingress: Ingress, backend: IngressBackend) -> str:
-        """Return the name of a backend, which is its key in ``by_name``."""
-        wanted = backend.service.port
-        key = f"{ingress.metadata.namespace}/{backend.service.name}"
-        name = f"{key}:{wanted.name or wanted.number}"
-        protocol = PROTOCOLS.get(ingress.metadata.annotations.get(f"{NGINX}backend-protocol", "").upper(), "")
-        if protocol:
-            name += f" ({protocol})"
-        if access := self._access[meta.key(ingress)]:
-            name += f" (ingress {ingress.metadata.name})"
-        if name not in self.by_name:
-            self.by_name[name] = self._describe(key, wanted, protocol) | ({"access": access} if access else {})
+        ``protocol`` is that of ``upstream.Address``; by default the port's ``appProtocol`` decides.
+        """
+        name = f"{key}:{port} ({protocol})" if protocol else f"{key}:{port}"
+        if name not in self._targets:
+            self._targets[name] = self._describe_target(key, port, protocol)
         return name
 
-    def _describe(self, key: str, wanted: Any, protocol: str) -> Plan:
-        service = self._directory.service(key)
-        port = _port(service, wanted) if service else None
+    def _describe_target(self, key: str, requested: int | str, protocol: str) -> Plan:
+        service = self.directory.service(key)
+        port = find_port(service, requested) if service is not None else None
         if service is not None and service.spec.type == "ExternalName":
-            number = port.port if port is not None else wanted.number
-            hosts = self._directory.resolve(service.spec.externalName) if is_port(number) else []
+            number = port.port if port is not None else requested if isinstance(requested, int) else 0
+            hosts = self.directory.resolve(service.spec.externalName) if is_port(number) else []
             backends = [[host, number] for host in hosts if not is_for_machine_only(host)]
             return {"backends": backends, "policy": "", "affinity_s": 0, "protocol": protocol}
         if service is None or port is None:
             return {"backends": [], "policy": "", "affinity_s": 0}
-        slices, endpoints = self._directory.slices(key), self._directory.endpoints(key)
-        pods = without_silent(backends_of(service, port, slices, endpoints), self._directory.silent)
+        slices, endpoints = self.directory.slices(key), self.directory.endpoints(key)
+        pods = without_silent(backends_of(service, port, slices, endpoints), self.directory.silent)
         return {
-            "backends": [[each.address, each.port] for each in pods],
+            "backends": [[pod.address, pod.port] for pod in pods],
             "policy": policy_of(service).value,
             "affinity_s": affinity_of(service),
             "protocol": protocol or ("h2c" if port.appProtocol == H2C else ""),
         }
 
 
-def _port(service: Service, wanted: Any) -> ServicePort | None:
-    ports = (
-        port for port in service.spec.ports if (port.name if wanted.name else port.port) in (wanted.name, wanted.number)
-    )
-    return next(ports, None)
+def find_port(service: Service, requested: int | str) -> ServicePort | None:
+    """The TCP port of a Service with this number or name."""
+    ports = (port for port in service.spec.ports if port.protocol in ("", "TCP"))
+    return next((port for port in ports if requested in (port.port, port.name)), None)

@@ -1,135 +1,144 @@
-"""Find the service port for a request, by the rules of the Ingress API (networking.k8s.io/v1). Pure.
+"""Find the route of a request in the routing table, whose format ``plan.py`` describes. Pure.
 
-Among the paths that match, the one with the most specific host wins (full name, wildcard, none), then the longest path,
-then an exact one.
+A router serves one port of the Ingresses or of a Gateway. The request's host selects one of its virtual hosts. There,
+the routes with the most specific hostname are tried first, each group in the order of the table.
 """
 
-import re
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
-from typing import NamedTuple
-from urllib.parse import quote_from_bytes, unquote_to_bytes
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import parse_qsl
 
-from proxy.ingress.patterns import Pattern, compiled
+from proxy.ingress import hostnames
+from proxy.ingress.access import Access
+from proxy.ingress.filters import Filter, make_filter
+from proxy.ingress.messages import Request
+from proxy.ingress.patterns import compiled
 
 HOSTS_MAX = 1024
-"""Names of hosts whose routes are remembered."""
-UNQUOTED = "/:@!$&'()*+,;=~"
+"""The number of Host headers whose routes are cached."""
+
+Test = Callable[[str], object]
 
 
-class Route(NamedTuple):
-    """One path of one host. ``host``: a name, ``*.name``, or "" for all."""
+@dataclass(slots=True)
+class Destination:
+    """A backend of a route, with its filters. Without a ``target``, requests that no filter responds to get 500."""
 
-    host: str
-    path: str
-    is_exact: bool
     target: str
-    only_tls: bool = False
-    """Whether requests without TLS are redirected."""
-    rewrite: str = ""
-    """Replaces ``path`` in the request to the backend; "" leaves it."""
-    whole_rewrite: str = ""
-    """Replaces the whole path in the request to the backend; "" leaves it. ``$1`` is the pattern's first group."""
-    pattern: Pattern | None = None
-    """The regular expression that ``path`` is, for the beginning of a request's path, as in nginx."""
-
-    @property
-    def rank(self) -> tuple[int, int, bool]:
-        """Routes of higher rank are tried first."""
-        return host_rank(self.host), len(self.path), self.is_exact
-
-    def matches(self, host: str, path: str) -> bool:
-        """Whether the route is for this request."""
-        return is_host(self.host, host) and self.leads(path)
-
-    def leads(self, path: str) -> bool:
-        """Whether the route is for this path."""
-        if self.pattern is not None:
-            return self.pattern.match(path) is not None
-        if self.is_exact:
-            return path == self.path
-        prefix = self.path.rstrip("/")
-        return path == prefix or path.startswith(f"{prefix}/")
-
-    def rewritten(self, target: bytes) -> bytes:
-        """The path and query for the backend, of a request for ``target`` that this route matches."""
-        if not (self.rewrite or self.whole_rewrite):
-            return target
-        path, mark, query = target.partition(b"?")
-        if self.whole_rewrite:
-            return self._replaced(path) + mark + query
-        prefix = self.path.rstrip("/").encode()
-        if path.startswith(prefix):
-            rest = path[len(prefix) :]
-        else:  # the client has encoded letters of the prefix
-            rest = quote_from_bytes(unquote_to_bytes(path)[len(prefix) :], safe=UNQUOTED).encode()
-        return (self.rewrite.rstrip("/").encode() + rest or b"/") + mark + query
-
-    def _replaced(self, path: bytes) -> bytes:
-        """The new path of a request for ``path``, which is the template with the groups of the pattern."""
-        text = unquote_to_bytes(path).decode(errors="surrogateescape")
-        match = self.pattern.match(text) if self.pattern is not None else None
-        groups = (text, *match.groups("")) if match is not None else (text,)
-        new = GROUP.sub(lambda each: groups[int(each[1])] if int(each[1]) < len(groups) else "", self.whole_rewrite)
-        quoted = quote_from_bytes(new.encode(errors="surrogateescape"), safe=UNQUOTED).encode()
-        return quoted if quoted.startswith(b"/") else b"/" + quoted
+    weight: int
+    filters: Sequence[Filter]
+    credit: int = 0
 
 
-GROUP = re.compile(r"\$(\d)")
+class Route:
+    """One match of one hostname, and what happens to the requests that it matches."""
+
+    def __init__(self, entry: Mapping[str, Any], access: Access | None = None) -> None:
+        match = entry.get("match", {})
+        self.access = access
+        self.timeout_s: float = entry.get("timeout_s", 0)
+        self.matches_path = _path_test(match.get("path"))
+        self._method: bytes = match.get("method", "").encode()
+        self._headers = _value_tests(match.get("headers", ()), str.lower)
+        self._query = _value_tests(match.get("queryParams", ()), str)
+        self.has_conditions = bool(self._method or self._headers or self._query)
+        """Whether the route depends on more than the host and the path."""
+        self._destinations = [
+            Destination(
+                backend["target"],
+                backend.get("weight", 1),
+                [make_filter(spec, match.get("path", {})) for spec in backend.get("filters", ())],
+            )
+            for backend in entry["backends"]
+        ]
+
+    def matches_conditions(self, request: Request) -> bool:
+        """Whether the method, the headers and the query of a request match."""
+        if self._method and request.method != self._method:
+            return False
+        for name, test in self._headers.items():
+            key = name.encode()
+            values = [value for _, value, lower in request.headers if lower == key]
+            if not values or not test(b",".join(values).decode(errors="replace")):
+                return False
+        if not self._query:
+            return True
+        pairs = parse_qsl(request.target.partition(b"?")[2].decode(errors="replace"), keep_blank_values=True)
+        query = dict(reversed(pairs))  # the first value of a repeated parameter counts
+        return all(name in query and test(query[name]) for name, test in self._query.items())
+
+    def pick(self) -> Destination:
+        """Choose a destination by smooth weighted round-robin, so that even few requests follow the weights."""
+        if len(self._destinations) == 1:
+            return self._destinations[0]
+        for destination in self._destinations:
+            destination.credit += destination.weight
+        chosen = max(self._destinations, key=lambda destination: destination.credit)
+        chosen.credit -= sum(destination.weight for destination in self._destinations)
+        return chosen
 
 
-def host_rank(pattern: str) -> int:
-    """How specific a host is: 0 for none, 1 for a wildcard, 2 for a full name."""
-    return 0 if not pattern else 1 if pattern.startswith("*.") else 2
+def _path_test(path: Mapping[str, str] | None) -> Test:
+    if path is None:
+        return lambda requested: True
+    kind, value = path["type"], path["value"]
+    if kind == "Exact":
+        return value.__eq__
+    if kind == "PathPrefix":
+        prefix = value.rstrip("/")
+        below = f"{prefix}/"
+        return lambda requested: requested.startswith(below) or requested == prefix
+    return compiled(value, is_prefix=kind == "RegularExpressionPrefix").match
 
 
-def is_host(pattern: str, host: str) -> bool:
-    """Whether ``host`` matches ``pattern``. A wildcard stands for one label."""
-    if pattern.startswith("*."):
-        return host.partition(".")[2] == pattern[2:]
-    return pattern in ("", host)
+def _value_tests(matches: Sequence[Mapping[str, str]], normalize: Callable[[str], str]) -> dict[str, Test]:
+    """The test for each header or parameter. Of several matches for one name, only the first counts."""
+    tests: dict[str, Test] = {}
+    for match in matches:
+        value = match.get("value", "")
+        test = compiled(value).match if match.get("type") == "RegularExpression" else value.__eq__
+        tests.setdefault(normalize(match.get("name", "")), test)
+    return tests
 
 
 class Router:
-    """The routes, and the target ``default`` for requests that match none of them; "" if there is none."""
+    """The routes of one port."""
 
-    def __init__(self, routes: Iterable[Sequence[object]] = (), default: str = "") -> None:
-        """``routes``: the members of each ``Route``, with ``pattern`` true if its path is a regular expression. If
-        routes are equal, the first one counts."""
-        self._by_host: dict[str, list[Route]] = defaultdict(list)
-        for route in sorted(map(_route, routes), key=lambda route: route.rank, reverse=True):
-            self._by_host[route.host].append(route)
-        self._default = Route("", "/", False, default)
-        self._of_name: dict[str, list[Route]] = {}  # the cache of ``_of``
+    def __init__(
+        self, hosts: Mapping[str, Sequence[Mapping[str, Any]]], access_of: Callable[[Any], Access] = Access
+    ) -> None:
+        """``hosts`` has the routes of each virtual host. ``access_of`` converts the access rules of a route."""
+        self._hosts: dict[str, dict[str, list[Route]]] = {}
+        self.has_restrictions = False
+        for pattern, entries in hosts.items():
+            by_hostname = self._hosts[pattern] = defaultdict(list)
+            for entry in entries:
+                access = access_of(entry["access"]) if entry.get("access") else None
+                self.has_restrictions |= access is not None
+                by_hostname[entry.get("hostname", "")].append(Route(entry, access))
+        self._cache: dict[str, list[Route]] = {}
 
-    def find(self, host: str, path: str) -> str:
-        """Return the target of a request; "" if there is none. ``host`` as the client sent it, with or without port."""
-        return self.route(host, path).target
-
-    def route(self, host: str, path: str) -> Route:
-        """Return the route of a request; its target is "" if there is none."""
-        for route in self._of_name.get(host) or self._of(host):
-            if route.leads(path):
+    def route(self, host: str, path: str, request: Request) -> Route | None:
+        """The route of a request. ``host`` is its Host header, and ``path`` is decoded."""
+        for route in self._cache.get(host) or self._candidates(host):
+            if route.matches_path(path) and (not route.has_conditions or route.matches_conditions(request)):
                 return route
-        return self._default
+        return None
 
-    def _of(self, host: str) -> list[Route]:
-        """The routes of a host, those of higher rank first."""
-        name = without_port(host).lower().rstrip(".")
-        patterns = (name, f"*.{name.partition('.')[2]}", "") if name else ("",)
-        candidates = [route for pattern in patterns for route in self._by_host.get(pattern, ())]
-        if len(self._of_name) >= HOSTS_MAX:  # clients may say what they like
-            self._of_name.clear()
-        self._of_name[host] = candidates
-        return candidates
+    def is_misdirected(self, server_name: str, host: str) -> bool:
+        """Whether a request belongs to another virtual host than the TLS connection that it came on."""
+        if len(self._hosts) == 1 and "" in self._hosts:
+            return False
+        requested = hostnames.most_specific(self._hosts, hostnames.normalize(host))
+        return requested is not None and requested is not hostnames.most_specific(self._hosts, server_name)
 
-
-def _route(members: Sequence[object]) -> Route:
-    route = Route(*members)  # type: ignore[arg-type]
-    return route._replace(pattern=compiled(route.path) if route.pattern else None)
-
-
-def without_port(host: str) -> str:
-    """``example.com`` of ``example.com:8080``."""
-    name, colon, port = host.rpartition(":")
-    return name if colon and port.isdecimal() else host
+    def _candidates(self, host: str) -> list[Route]:
+        name = hostnames.normalize(host)
+        by_hostname = hostnames.most_specific(self._hosts, name) or {}
+        routes = [route for pattern in hostnames.patterns_of(name) for route in by_hostname.get(pattern, ())]
+        if len(self._cache) >= HOSTS_MAX:  # clients can send any number of different hosts
+            self._cache.clear()
+        self._cache[host] = routes
+        return routes

@@ -1,18 +1,16 @@
 """The HTTP server's process, which gets its configuration from its parent. ``python -m proxy.ingress.server FD``
 
-``watch.py`` sends plans over a socket pair, one JSON object per line. Each replaces the one before::
+``watch.py`` sends plans over a socket pair, one JSON object per line. Each replaces the one before. ``plan.py``
+describes the format; with ``"shared": true``, other processes of this program may listen on the same addresses.
 
-    {"listeners": [[address, port, is TLS]], "routes": [[host, path, is exact, target]], "default": target,
-     "targets": {target: {"backends": [[address, port]], "policy", "affinity_s", "protocol"}},
-     "certificates": [[hosts, PEM]]}
+The server sends lines, too:
 
-A route may have the further members of ``routes.Route``; the last is then whether its path is a regular expression.
-A target may have ``"access"``, the rules of ``access.Access``.
-``"shared": true`` lets other processes of this program listen on the same addresses.
+- ``first ADDRESS`` when a backend has got its first connection;
+- ``load 0.7`` for the share of a CPU that it used recently, unless it was idle before;
+- ``unavailable ROUTER ADDRESS:PORT CAUSE`` when it cannot listen on an address.
 
-The server answers with lines, too: ``first ADDRESS`` when a backend has got its first connection, and ``load 0.7`` for
-the share of a processor that it used lately, unless it was idle before. End of file means that the control process is
-gone, or that there is no ingress any more. The server then finishes running requests and exits.
+End of file means that the control process is gone, or that there is nothing to serve. The server then finishes running
+requests and exits.
 """
 
 import argparse
@@ -23,13 +21,15 @@ import signal
 import socket
 import sys
 import time
+from collections.abc import Callable, Mapping
+from typing import Any
 
 import uvloop
 
 from knarr.process import raise_open_file_limit
 from proxy.ingress.certificates import Certificates
 from proxy.ingress.client import ClientConnection
-from proxy.ingress.gateway import Gateway
+from proxy.ingress.state import Listener, ServerState
 from proxy.tcp import BACKLOG, listen
 
 log = logging.getLogger("proxy.ingress")
@@ -43,40 +43,66 @@ IDLE = 0.05
 """A smaller share of a processor is none."""
 LINE_BYTES_MAX = 64 << 20
 
-Address = tuple[str, int, bool]
-"""Host, port, and whether TLS is spoken there."""
+Address = tuple[str, int, Listener]
+"""A host and a port, and what is served there."""
 
 
 class Listeners:
-    """The addresses on which ``gateway`` listens."""
+    """The addresses on which the server listens. ``report`` is called with a line for one that cannot be opened."""
 
-    def __init__(self, gateway: Gateway, certificates: Certificates) -> None:
-        self._gateway, self._certificates = gateway, certificates
+    def __init__(self, state: ServerState, report: Callable[[str], None]) -> None:
+        self._state, self._report = state, report
+        self._certificates: dict[str, Certificates] = {}
+        self._desired: set[Address] = set()
+        self._is_shared = False
         self._open: dict[Address, asyncio.Server] = {}
-        self._refused: set[Address] = set()
+        self._unavailable: set[Address] = set()
 
-    async def replace(self, wanted: set[Address], is_shared: bool = False) -> bool:
-        """Listen on these addresses and no others. Returns False if some are in use; try again. ``is_shared``: other
-        processes may listen on them, too."""
-        if is_shared:  # not before: another cluster's server could share them as well, unnoticed
+    def follow(self, plan: Mapping[str, Any]) -> None:
+        """Take the addresses and the certificates of a plan. ``reconcile`` then opens and closes sockets."""
+        routers = plan["routers"]
+        secure = [name for name, router in routers.items() if router.get("tls")]
+        self._certificates = {name: self._certificates.get(name) or Certificates() for name in secure}
+        for name, certificates in self._certificates.items():
+            certificates.update(routers[name]["certificates"])
+        self._desired, self._is_shared = set(), plan.get("shared", False)
+        for entry in plan["listeners"]:
+            name = entry["router"]
+            scheme = b"https" if name in self._certificates else b"http"
+            listener = Listener(name, scheme, routers[name]["port"], tuple(entry.get("sources", ())))
+            self._desired.add((entry["address"], entry["port"], listener))
+
+    async def reconcile(self) -> bool:
+        """Listen on the desired addresses and no others. Returns False if some are in use; try again."""
+        if self._is_shared:  # not before: another cluster's server could share them as well, unnoticed
             for sock in [sock for server in self._open.values() for sock in server.sockets]:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        for address in self._open.keys() - wanted:
+        for address in self._open.keys() - self._desired:
             self._open.pop(address).close()
-        for address in sorted(wanted - self._open.keys()):
+        for address in sorted(self._desired - self._open.keys()):
+            host, port, listener = address
             try:
-                self._open[address] = await self._listen(*address, is_shared)
+                self._open[address] = await self._listen(host, port, listener)
             except OSError as err:
-                if address not in self._refused:
-                    log.warning("cannot listen on %s:%d, trying again: %s", *address[:2], err.strerror)
-        self._refused = wanted - self._open.keys()
-        return not self._refused
+                if address not in self._unavailable:
+                    log.warning("cannot listen on %s:%d, trying again: %s", host, port, err.strerror)
+                    self._report(f"unavailable {listener.router} {host}:{port} {err.strerror}")
+        self._unavailable = self._desired - self._open.keys()
+        return not self._unavailable
 
-    async def _listen(self, host: str, port: int, is_tls: bool, is_shared: bool) -> asyncio.Server:
-        context, scheme = (self._certificates.context, b"https") if is_tls else (None, b"http")
-        loop = asyncio.get_running_loop()
-        factory = lambda: ClientConnection(self._gateway, scheme)  # noqa: E731
-        return await loop.create_server(factory, sock=listen(host, port, is_shared), ssl=context, backlog=BACKLOG)
+    def close(self) -> None:
+        """Stop listening."""
+        while self._open:
+            self._open.popitem()[1].close()
+
+    async def _listen(self, host: str, port: int, listener: Listener) -> asyncio.Server:
+        certificates = self._certificates.get(listener.router)
+        return await asyncio.get_running_loop().create_server(
+            lambda: ClientConnection(self._state, listener),
+            sock=listen(host, port, self._is_shared),
+            ssl=certificates.context if certificates else None,
+            backlog=BACKLOG,
+        )
 
 
 class Load:
@@ -100,12 +126,11 @@ class Load:
 async def serve(channel: socket.socket) -> None:
     """Apply the plans that arrive on ``channel``, until its end."""
     reader, writer = await asyncio.open_connection(sock=channel, limit=LINE_BYTES_MAX)
-    gateway, certificates = Gateway(), Certificates()
-    gateway.on_first = lambda address: writer.write(f"first {address}\n".encode())
-    listeners = Listeners(gateway, certificates)
-    sweeping = asyncio.create_task(gateway.sweep(Load(writer).tell))
-    wanted: set[Address] = set()
-    is_complete, is_shared = True, False
+    state = ServerState()
+    state.on_first = lambda address: writer.write(f"first {address}\n".encode())
+    listeners = Listeners(state, lambda line: writer.write(f"{line}\n".encode()))
+    sweeping = asyncio.create_task(state.sweep(Load(writer).tell))
+    is_complete = True
     while True:
         try:
             async with asyncio.timeout(None if is_complete else RETRY_S):
@@ -113,17 +138,15 @@ async def serve(channel: socket.socket) -> None:
             if not line:
                 break
             plan = json.loads(line)
-            gateway.follow(plan)
-            certificates.update(plan["certificates"])
-            wanted = {(host, port, is_tls) for host, port, is_tls in plan["listeners"]}
-            is_shared = plan.get("shared", False)
+            state.follow(plan)
+            listeners.follow(plan)
         except TimeoutError:
             pass  # retry the addresses that were in use
         except ConnectionResetError:  # the control process was killed before it read all that we said
             break
-        is_complete = await listeners.replace(wanted, is_shared)
-    await listeners.replace(set())
-    await gateway.drain(GRACE_S)
+        is_complete = await listeners.reconcile()
+    listeners.close()
+    await state.drain(GRACE_S)
     sweeping.cancel()
     writer.close()
 

@@ -74,7 +74,7 @@ class Upstream(asyncio.Protocol):
         """See exchange.Upstream."""
         self.exchange = exchange
         self._parser, self._has_head, self._keeps_alive, self._ends_with_connection = None, False, False, False
-        request, client = exchange.request, exchange.client
+        request, client = exchange.outgoing, exchange.client
         self._sends_chunks = exchange.has_chunks
         head = request_head(request, client.address, client.scheme, CHUNKED * self._sends_chunks)
         if self._sends_chunks:
@@ -123,7 +123,7 @@ class Upstream(asyncio.Protocol):
             answer = ANSWERS.get(data[:end])
             if answer is not None and answer.length == len(data) - end and exchange.request.method != b"HEAD":
                 self._keeps_alive = True
-                return exchange.whole(answer, data[end:])
+                return exchange.whole(exchange.filter(answer), data[end:])
             self._parser = HttpResponseParser(self)
             self._read(data, exchange)
             if self._keeps_alive and exchange.is_answered:
@@ -137,7 +137,7 @@ class Upstream(asyncio.Protocol):
             self._parser.feed_data(data)
         except HttpParserUpgrade as upgrade:
             answer = Answer(SWITCHING, self._reason, self._headers)
-            self.tunnel = exchange.join(answer, data[upgrade.args[0] :], self.transport)
+            self.tunnel = exchange.join(exchange.filter(answer), data[upgrade.args[0] :], self.transport)
         except HttpParserError as err:
             self._keeps_alive = False
             exchange.broken(f"it sent what is no HTTP: {err}")
@@ -193,7 +193,7 @@ class Upstream(asyncio.Protocol):
         may_send_more = not has_body and (is_chunked or announced.strip() != b"0")
         self._keeps_alive = self._parser.should_keep_alive() and not may_send_more
         self._ends_with_connection = has_body and not is_chunked and answer.length is None
-        exchange.head(answer)
+        exchange.head(exchange.filter(answer))
 
     def on_body(self, data: bytes) -> None:
         """A part of the response's body."""

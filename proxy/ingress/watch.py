@@ -1,42 +1,75 @@
-"""Run the HTTP server: start it with the first ingress, send it every change, stop it with the last."""
+"""Run the HTTP server: start it with the first Ingress or Gateway, send it every change, stop it with the last."""
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+from typing import Any
 
 from control.api import meta
-from control.api.ingress import is_served, secrets_of
+from control.api.events import LISTEN_FAILED
+from control.api.gateway import names
+from control.api.gateway.gateways import certificate_secrets, resolve_gateways, selects_namespaces
+from control.api.ingress import TLS_SECRET, is_served, secrets_of
 from control.client import Client, Informer
-from protos.k8s.core_v1_pb2 import Secret
+from control.client.custom import CustomInformers
+from control.client.events import EventRecorder
+from protos.k8s.core_v1_pb2 import Namespace, Secret
 from protos.k8s.networking_v1_pb2 import Ingress, IngressClass
-from proxy.ingress.plan import Directory, Plan, plan
+from proxy.ingress.gateways import add_gateways
+from proxy.ingress.ingresses import add_ingresses
+from proxy.ingress.plan import Directory, Plan, Planner
 from proxy.ingress.workers import Workers
 
 log = logging.getLogger(__name__)
 
 RESTART_S = 0.5
 """Pause before a server that died is replaced, seconds."""
-SECRET_S = 5.0
-"""How long a plan waits for a new secret, seconds. One that cannot be read must not hold up the other ingresses."""
+SYNC_S = 5.0
+"""How long a plan waits for a new watch, seconds. A Secret that cannot be read must not hold up the other routes."""
+
+Scope = tuple[type[Any], str, str]
+"""The class, the namespace and the field selector of a watch."""
 
 
 class IngressWatch:
-    """Watches the ingresses. ``directory`` looks up services; call ``wake`` when they have changed."""
+    """Watches Ingresses and Gateways, and is the ``references.Cluster`` of the latter.
+
+    ``directory`` looks up services; call ``wake`` when they have changed. A node may read Secrets and Namespaces only
+    while it needs them, so their watches come and go.
+    """
 
     def __init__(
-        self, client: Client, directory: Directory, on_first: Callable[[str], None] = lambda address: None
+        self,
+        client: Client,
+        directory: Directory,
+        events: EventRecorder,
+        on_first: Callable[[str], None] = lambda address: None,
     ) -> None:
         """``on_first`` is called with the address of a backend that has got its first connection."""
-        self._directory, self._on_first = directory, on_first
+        self._client, self._directory, self._events, self._on_first = client, directory, events, on_first
         self._ingresses, self._classes = Informer(client, Ingress), Informer(client, IngressClass)
-        self._client = client
-        self._secrets: dict[tuple[str, str, str], tuple[Informer[Secret], asyncio.Task[None]]] = {}
+        self._gateway_api = CustomInformers(client, names.RESOURCES, self.wake)
+        self._has_gateways = asyncio.Event()
+        self._watches: dict[Scope, tuple[Informer[Any], asyncio.Task[None]]] = {}
+        self._watched: dict[str, dict[str, Any]] = {"secrets": {}, "namespaces": {}}
         self._wake = asyncio.Event()
 
     def wake(self) -> None:
         """Plan again soon, because objects may have changed."""
         self._wake.set()
+
+    def watch_gateways(self) -> None:
+        """Start watching the Gateway API. Call this when a Gateway has a Service; until then it costs nothing."""
+        self._has_gateways.set()
+
+    def list(self, resource: str) -> Iterable[Any]:
+        """See ``references.Cluster``. Empty until all resources are known, since one may restrict another."""
+        return self._gateway_api.list(resource) if self._gateway_api.has_synced else ()
+
+    def get(self, resource: str, key: str) -> Any | None:
+        """See ``references.Cluster``."""
+        return self._directory.service(key) if resource == "services" else self._watched[resource].get(key)
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -44,8 +77,9 @@ class IngressWatch:
             informer.add_handler(lambda old, new: self.wake())
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._ingresses.run(), name="ingresses")
+            tasks.create_task(self._follow_gateways(), name="gateways")
             await self._ingresses.synced()
-            while not self._ingresses.list():
+            while not (self._ingresses.list() or self._has_gateways.is_set()):
                 await self._changed()
             tasks.create_task(self._classes.run(), name="ingress classes")
             await self._classes.synced()
@@ -54,45 +88,66 @@ class IngressWatch:
                     await self._serve(tasks)
                 await self._changed()
 
-    async def _plan(self, tasks: asyncio.TaskGroup) -> Plan:
-        ingresses, classes = self._ingresses.list(), {each.metadata.name: each for each in self._classes.list()}
-        served = (each for each in ingresses if is_served(each, classes))
-        named = {(ingress.metadata.namespace, *secret) for ingress in served for secret in secrets_of(ingress)}
-        return plan(ingresses, classes, await self._read_secrets(named, tasks), self._directory)
+    async def _follow_gateways(self) -> None:
+        await self._has_gateways.wait()
+        await self._gateway_api.run()
 
-    async def _read_secrets(self, named: set[tuple[str, str, str]], tasks: asyncio.TaskGroup) -> dict[str, Secret]:
-        """The secrets with these namespaces, names and types. Each has its own watch: a node may read no others."""
-        for key in self._secrets.keys() - named:
-            self._secrets.pop(key)[1].cancel()
-        fresh = []
-        for namespace, name, type_ in named - self._secrets.keys():
-            informer = Informer(self._client, Secret, namespace, field_selector=f"metadata.name={name},type={type_}")
+    async def _plan(self, tasks: asyncio.TaskGroup) -> Plan:
+        ingresses, classes = self._ingresses.list(), {obj.metadata.name: obj for obj in self._classes.list()}
+        gateways = resolve_gateways(self)
+        served = (ingress for ingress in ingresses if is_served(ingress, classes))
+        secrets = {(ingress.metadata.namespace, *secret) for ingress in served for secret in secrets_of(ingress)}
+        secrets |= {(*meta.split_key(key), TLS_SECRET) for key in certificate_secrets(gateways)}
+        scopes: set[Scope] = {(Secret, space, f"metadata.name={name},type={type_}") for space, name, type_ in secrets}
+        if selects_namespaces(gateways):
+            scopes.add((Namespace, "", ""))
+        await self._update_watches(scopes, tasks)
+        planner = Planner(self._directory)
+        add_ingresses(planner, ingresses, classes, self._watched["secrets"])
+        add_gateways(planner, self)
+        return planner.result()
+
+    async def _update_watches(self, scopes: set[Scope], tasks: asyncio.TaskGroup) -> None:
+        """Watch these scopes and no others, and put their objects into ``_watched``."""
+        for scope in self._watches.keys() - scopes:
+            self._watches.pop(scope)[1].cancel()
+        started = []
+        for cls, namespace, selector in scopes - self._watches.keys():
+            informer = Informer(self._client, cls, namespace, field_selector=selector)
             informer.add_handler(lambda old, new: self.wake())
-            self._secrets[namespace, name, type_] = informer, tasks.create_task(informer.run(), name="secret")
-            fresh.append(informer)
+            self._watches[cls, namespace, selector] = informer, tasks.create_task(informer.run(), name=cls.__name__)
+            started.append(informer)
         with suppress(TimeoutError):
-            async with asyncio.timeout(SECRET_S):
-                for informer in fresh:
+            async with asyncio.timeout(SYNC_S):
+                for informer in started:
                     await informer.synced()
-        return {meta.key(each): each for informer, _ in self._secrets.values() for each in informer.list()}
+        objects = [obj for informer, _ in self._watches.values() for obj in informer.list()]
+        for resource, cls in (("secrets", Secret), ("namespaces", Namespace)):
+            self._watched[resource] = {meta.key(obj): obj for obj in objects if isinstance(obj, cls)}
 
     async def _changed(self) -> None:
         await self._wake.wait()
         self._wake.clear()
 
+    def _report_unavailable(self, router: str, address: str, cause: str) -> None:
+        """Record an event for a port that cannot be opened. The host's own addresses are only used where free."""
+        service = self._directory.service(router.rpartition(":")[0])
+        if service is not None and address.rpartition(":")[0] not in self._directory.host_addresses:
+            self._events.warning(service, LISTEN_FAILED, f"Cannot listen on {address}: {cause}")
+
     async def _serve(self, tasks: asyncio.TaskGroup) -> None:
         """Run server processes for as long as there is something to serve."""
-        workers = Workers(self._on_first, self.wake)
+        workers = Workers(self._on_first, self.wake, on_unavailable=self._report_unavailable)
         first = workers.all[0]
         try:
-            while (wanted := await self._plan(tasks)) and not first.ending.done():
-                workers.tell(wanted)
+            while (plan := await self._plan(tasks)) and not first.ending.done():
+                workers.tell(plan)
                 changing = asyncio.create_task(self._changed())
                 await asyncio.wait((changing, first.ending), return_when=asyncio.FIRST_COMPLETED)
                 changing.cancel()
         finally:
             code = await workers.leave()
-        if wanted:
+        if plan:
             log.error("HTTP server died: starting another", extra={"exit_code": code})
             await asyncio.sleep(RESTART_S)
             self.wake()

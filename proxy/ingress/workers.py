@@ -62,9 +62,16 @@ class Worker:
 class Workers:
     """All processes. ``wake`` is called when ``tell`` should be, because their number may change."""
 
-    def __init__(self, on_first: Callable[[str], None], wake: Callable[[], None], most: int = 0) -> None:
-        """``on_first`` is called with the address of a backend that has got its first connection."""
-        self._on_first, self._wake = on_first, wake
+    def __init__(
+        self,
+        on_first: Callable[[str], None],
+        wake: Callable[[], None],
+        most: int = 0,
+        on_unavailable: Callable[[str, str, str], None] = lambda router, address, cause: None,
+    ) -> None:
+        """``on_first`` is called with the address of a backend that has got its first connection, and
+        ``on_unavailable`` for an address that cannot be opened."""
+        self._on_first, self._wake, self._on_unavailable = on_first, wake, on_unavailable
         self._most = most or len(os.sched_getaffinity(0))
         self._processors, self._idle = Processors(), 0.0
         self.all = [Worker(self.heard)]
@@ -75,6 +82,8 @@ class Workers:
         kind, _, value = line.partition(" ")
         if kind == "first":
             return self._on_first(value)
+        if kind == "unavailable":
+            return self._on_unavailable(*value.split(" ", 2))
         worker.load, self._idle = float(value), self._processors.idle()
         if worker.load >= BUSY or len(self.all) > 1:
             self._wake()

@@ -26,12 +26,15 @@ backend one
 """
 
 TARGET = {"backends": [["127.0.0.1", 8080]], "policy": "round-robin", "affinity_s": 0}
+ROUTE = {
+    "hostname": "web.test",
+    "match": {"path": {"type": "PathPrefix", "value": "/"}},
+    "backends": [{"target": "web"}],
+}
 PLAN = {
-    "listeners": [["127.0.0.1", 8081, False]],
-    "routes": [["web.test", "/", False, "web"]],
-    "default": "",
+    "listeners": [{"address": "127.0.0.1", "port": 8081, "router": "web"}],
+    "routers": {"web": {"port": 8081, "hosts": {"": [ROUTE]}}},
     "targets": {"web": TARGET},
-    "certificates": [],
 }
 
 # The control half's part is played by the process itself.

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from control.api import apiservers, claims, ingress, references
+from control.api.gateway.gateways import certificate_secrets, resolve_gateways, selects_namespaces
 from control.api.kinds import by_name
 from control.api.nodes import LEASE_NAMESPACE, UPGRADE_LEASE, is_unrestricted
 from control.api.selectors import required_value
@@ -51,17 +52,37 @@ def node_may(node: str, request: Attributes, feed: Feed) -> bool:
 
 
 def proxy_may(request: Attributes, feed: Feed) -> bool:
-    """Whether a proxy needs ``request`` now: pods and namespaces for network policies, secrets for ingresses."""
+    """Whether a proxy needs ``request`` now, for a NetworkPolicy, an Ingress or a Gateway."""
     if request.group or request.verb not in READ.split():
         return False
-    if request.resource in ("pods", "namespaces"):
-        return len(feed.cache(by_name("networkpolicies"))) > 0
+    if request.resource in ("pods", "namespaces") and len(feed.cache(by_name("networkpolicies"))) > 0:
+        return True
+    if request.resource == "namespaces":
+        return selects_namespaces(resolve_gateways(_GatewayObjects(feed)))
     if request.resource != "secrets" or not request.namespace or not request.name:
         return False
     secret = (request.name, required_value(request.field_selector, "type"))
+    if secret[1] == ingress.TLS_SECRET:
+        certificates = certificate_secrets(resolve_gateways(_GatewayObjects(feed)))
+        if f"{request.namespace}/{request.name}" in certificates:
+            return True
     classes = {each.metadata.name: each for each in _all("ingressclasses", "", feed)}
     served = (each for each in _all("ingresses", request.namespace, feed) if ingress.is_served(each, classes))
     return any(secret in ingress.secrets_of(each) for each in served)
+
+
+class _GatewayObjects:
+    """The Gateway API objects in the watch caches, as a ``references.Cluster``. Permissions depend on no others."""
+
+    def __init__(self, feed: Feed) -> None:
+        self._feed = feed
+
+    def list(self, resource: str) -> Iterator[Any]:
+        for kind in self._feed.kinds.defined().get(resource, ())[:1]:
+            yield from (item.obj for item in self._feed.cache(kind).items(prefix_of(kind, "")))
+
+    def get(self, resource: str, key: str) -> None:
+        return None
 
 
 def is_old(node: str, feed: Feed) -> bool:

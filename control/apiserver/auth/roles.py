@@ -6,6 +6,7 @@ Source: Kubernetes' reference "Using RBAC Authorization", default roles and role
 from collections.abc import Iterator
 
 from control.api import meta
+from control.api.gateway import names as gateway
 from control.api.nodecertificates import GROUP as NODES
 from control.apiserver.auth import issuer
 from control.apiserver.store.identity import AUTHENTICATED, MASTERS, PROXY, UNAUTHENTICATED
@@ -146,6 +147,8 @@ ROLES: dict[str, tuple[rbac.PolicyRule, ...]] = {
         rule(READ, "", "endpoints nodes services"),
         rule(READ, "discovery.k8s.io", "endpointslices"),
         rule(READ, "networking.k8s.io", "ingressclasses ingresses networkpolicies"),
+        rule(READ, gateway.GROUP, " ".join(resource.partition(".")[0] for resource in gateway.RESOURCES)),
+        rule(READ, "apiextensions.k8s.io", "customresourcedefinitions", " ".join(gateway.RESOURCES)),
     ),
     "knarr:hollow-nodes": (
         rule(f"{READ} delete", "", "pods"),

@@ -6,24 +6,24 @@ from typing import Any
 from knarr.rpc.http2.frames import ErrorCode, StreamFault
 from knarr.rpc.http2.headers import RESPONSE, trailers
 from proxy.ingress.exchange import Exchange
-from proxy.ingress.gateway import Gateway
 from proxy.ingress.http2.fields import response_block, trailers_block
 from proxy.ingress.http2.session import Session
 from proxy.ingress.http2.streams import Stream
 from proxy.ingress.messages import WITHOUT_BODY, Answer, Refusal, Request, answered, fault_of, value_of
+from proxy.ingress.state import Listener, ServerState
 
-GRPC_STATUS = {401: 16, 403: 7, 404: 12, 502: 14, 503: 14}
-"""The gRPC status codes into which gRPC's clients translate these HTTP statuses; 13 is INTERNAL."""
+GRPC_STATUS = {401: 16, 403: 7, 404: 12, 421: 14, 500: 14, 502: 14, 503: 14, 504: 14}
+"""The gRPC status codes for the proxy's own responses. 14 is UNAVAILABLE; any other status becomes 13, INTERNAL."""
 
 
 class ClientSession(Session):
-    """A client's connection. ``scheme`` is b"http" or b"https"."""
+    """A client's connection."""
 
-    def __init__(self, gateway: Gateway, scheme: bytes) -> None:
+    def __init__(self, state: ServerState, listener: Listener, server_name: str = "") -> None:
         super().__init__()
-        self.gateway, self.scheme = gateway, scheme
+        self.state, self.listener, self.scheme, self.server_name = state, listener, listener.scheme, server_name
         self.address = ""
-        self.heard_at = gateway.clock()
+        self.heard_at = state.clock()
         self._new: list[Visit] = []
 
     @property
@@ -35,16 +35,16 @@ class ClientSession(Session):
         """See asyncio.Protocol."""
         super().connection_made(transport)
         self.address = (transport.get_extra_info("peername") or ("",))[0]
-        self.gateway.clients.add(self)
+        self.state.clients.add(self)
 
     def connection_lost(self, err: Exception | None) -> None:
         """See asyncio.Protocol."""
-        self.gateway.clients.discard(self)
+        self.state.clients.discard(self)
         super().connection_lost(err)
 
     def data_received(self, data: bytes) -> None:
         """See asyncio.Protocol."""
-        self.heard_at = self.gateway.clock()
+        self.heard_at = self.state.clock()
         super().data_received(data)
 
     def opened(self, id: int, meaning: Any) -> Stream:
@@ -149,16 +149,13 @@ class Visit(Exchange):
 
     def _write_refusal(self, why: Refusal) -> None:
         kind = value_of(self.request.headers, b"content-type") or b""
-        if kind.startswith(b"application/grpc") and not why.location:
+        if kind.startswith(b"application/grpc") and why.status >= 400:
             return self.stream.head(RESPONSE + trailers(GRPC_STATUS.get(why.status, 13), why.text), is_end=True)
-        body = f"{why.text}\n".encode()
-        fields = [(b"content-type", b"text/plain; charset=utf-8"), (b"content-length", b"%d" % len(body))]
-        fields += [(b"location", why.location)] if why.location else []
-        fields += [(b"www-authenticate", why.challenge)] if why.challenge else []
-        has_body = self.request.method != b"HEAD"
+        fields = [(name, value) for _, value, name in why.all_headers]
+        has_body = self.request.method != b"HEAD" and bool(why.text)
         self.stream.head(response_block(why.status, fields), is_end=not has_body)
         if has_body:
-            self.stream.send(body)
+            self.stream.send(why.body)
             self.stream.end()
         return None
 

@@ -69,8 +69,10 @@ class Call:
     def ask(self, exchange: Any, body: Sequence[bytes]) -> None:
         """See exchange.Upstream."""
         self._exchange, self._stream = exchange, self._backend.open(self)
-        request, client = exchange.request, exchange.client
+        request, client = exchange.outgoing, exchange.client
         fields = forwarded(request, client.address, client.scheme)
+        if (value_of(exchange.request.headers, b"te") or b"").lower() == b"trailers":
+            fields.append((b"te", b"trailers"))
         host = value_of(request.headers, b"host") or b""
         is_end = exchange.is_whole and not body
         self._stream.head(request_block(request.method, self._backend.scheme, host, request.target, fields), is_end)
@@ -115,7 +117,7 @@ class Call:
         self._has_head = True
         has_body = meaning.status not in WITHOUT_BODY and exchange.request.method != b"HEAD"
         self._left = meaning.length if has_body else None
-        exchange.head(meaning)
+        exchange.head(exchange.filter(meaning))
         if not is_end:
             exchange.flush()
 

@@ -19,8 +19,9 @@ from protos.k8s.core_v1_pb2 import Secret, Service
 from protos.k8s.networking_v1_pb2 import Ingress, IngressClass
 from proxy.ingress import passwords
 from proxy.ingress.client import ClientConnection
-from proxy.ingress.gateway import Gateway
-from proxy.ingress.plan import plan
+from proxy.ingress.ingresses import add_ingresses
+from proxy.ingress.plan import Planner
+from proxy.ingress.state import Listener, ServerState
 
 HASHES = [
     "$apr1$abcd1234$3pXHI0bijMAuO3UU4f.E./",
@@ -49,7 +50,8 @@ class Directory:
     silent = host_addresses = ()
 
     def service(self, key: str) -> Service | None:
-        return Service(metadata={"name": "ingress", "namespace": "kube-system"}) if "ingress" in key else None
+        metadata = {"name": "ingress", "namespace": "kube-system"}
+        return Service(metadata=metadata, spec={"ports": [{"port": 80}]}) if "ingress" in key else None
 
 
 @pytest.fixture
@@ -59,22 +61,25 @@ async def get() -> AsyncIterator[Callable[..., Any]]:
     async def backend(request: web.BaseRequest) -> web.Response:
         return web.Response(text=request.headers.get("Authorization", "") + await request.text())
 
-    gateway, classes = Gateway(), {"knarr": IngressClass(spec={"controller": CONTROLLER})}
-    server = await asyncio.get_running_loop().create_server(lambda: ClientConnection(gateway, b"http"), "127.0.0.1", 0)
+    listener = Listener("kube-system/ingress:80")
+    state, classes = ServerState(), {"knarr": IngressClass(spec={"controller": CONTROLLER})}
+    server = await asyncio.get_running_loop().create_server(lambda: ClientConnection(state, listener), "127.0.0.1", 0)
     async with server, RawTestServer(backend) as upstream, aiohttp.ClientSession() as session:
 
         async def request(annotations: dict[str, str], login: str = "", path: str = "/private") -> tuple[int, str]:
-            config = plan([ingress(annotations), ingress({}, "/")], classes, SECRETS, Directory())
+            planner = Planner(Directory())
+            add_ingresses(planner, [ingress(annotations), ingress({}, "/")], classes, SECRETS)
+            config = planner.result()
             for target in config["targets"].values():
                 target["backends"] = [["127.0.0.1", upstream.port]]
-            gateway.follow(config)
+            state.follow(config)
             url = URL(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}{path}", encoded=True)
             headers = {"Authorization": f"Basic {base64.b64encode(login.encode()).decode()}"} if login else {}
             async with session.post(url, headers=headers, data="body") as response:
                 return response.status, response.headers.get("WWW-Authenticate") or await response.text()
 
         yield request
-        await gateway.drain(0)
+        await state.drain(0)
 
 
 @pytest.mark.parametrize("hashed", HASHES)
@@ -98,6 +103,7 @@ async def test_an_unnormalized_path_does_not_bypass_a_restriction(get: Callable[
     for path in ("/x/../private", "//private", "/./private/a", "/x/%2e%2e/private", "/private%23x"):
         assert (await get(BASIC, path=path))[0] == 400, path
     assert (await get(BASIC, path="/x/../public"))[0] == 200
+    assert (await get({**BASIC, "force-ssl-redirect": "true"}, path="/x/../private"))[0] == 400
 
 
 async def test_source_ranges(get: Callable[..., Any]) -> None:

@@ -11,9 +11,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
 import pytest
+from routing import http_plan, route
 
 from proxy.ingress.client import ClientConnection
-from proxy.ingress.gateway import Gateway
+from proxy.ingress.state import Listener, ServerState
 
 Respond = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
@@ -27,10 +28,10 @@ SMALL = struct.pack("i", 4096)
 
 
 class Site:
-    """A gateway for ``a.test`` with one backend, which ``respond`` is."""
+    """A state for ``a.test`` with one backend, which ``respond`` is."""
 
-    def __init__(self, gateway: Gateway, port: int) -> None:
-        self.gateway, self.port = gateway, port
+    def __init__(self, state: ServerState, port: int) -> None:
+        self.state, self.port = state, port
 
     async def open(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         sock = socket.socket()
@@ -54,19 +55,18 @@ async def site(respond: Respond) -> AsyncIterator[Site]:
             await respond(reader, writer)
         writer.close()
 
-    gateway, loop = Gateway(), asyncio.get_running_loop()
+    state, loop = ServerState(), asyncio.get_running_loop()
     async with await asyncio.start_server(behave, "127.0.0.1", 0) as backend:
-        target = {"backends": [backend.sockets[0].getsockname()], "policy": "", "affinity_s": 0}
-        gateway.follow({"routes": [["a.test", "/", False, "web"]], "default": "", "targets": {"web": target}})
+        state.follow(http_plan(0, [backend.sockets[0].getsockname()[1]], [route("a.test")]))
         listening = socket.create_server(("127.0.0.1", 0))
         listening.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SMALL)
-        async with await loop.create_server(lambda: ClientConnection(gateway, b"http"), sock=listening):
-            yield Site(gateway, listening.getsockname()[1])
-            await gateway.drain(0)
+        async with await loop.create_server(lambda: ClientConnection(state, Listener("test")), sock=listening):
+            yield Site(state, listening.getsockname()[1])
+            await state.drain(0)
             for _ in range(3):  # the transports tell it in the loop's next turns
                 await asyncio.sleep(0)
-            assert not gateway.clients
-            assert [slot.open for each in gateway.balancers.values() for slot in each.slots()] == [0]
+            assert not state.clients
+            assert [slot.open for each in state.balancers.values() for slot in each.slots()] == [0]
 
 
 def saying(*answers: bytes, asked: list[bytes] | None = None) -> Respond:
@@ -238,7 +238,7 @@ async def test_a_connection_to_a_backend_goes_on_after_a_slow_reader() -> None:
     async with site(saying(answer, OK)) as at:
         _, slow = await at.open()
         slow.write(GET)
-        slot = at.gateway.balancers["web"].slots()[0]
+        slot = at.state.balancers["web"].slots()[0]
         while True:  # until it is answered, as far as the backend is concerned
             await asyncio.sleep(0.01)
             if slot.total and not slot.open:
@@ -311,7 +311,7 @@ async def test_connections_have_tcp_keepalive() -> None:
         reader, writer = await at.open()
         writer.write(SWITCHING_GET)
         await reader.readuntil(b"\r\n\r\n")
-        (client,) = at.gateway.clients
+        (client,) = at.state.clients
         ends = (client.transport, client._tunnel)
         assert all(end.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) for end in ends)
         writer.close()

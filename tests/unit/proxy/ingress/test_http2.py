@@ -12,6 +12,7 @@ import grpc
 import hpack
 import pytest
 from aiohttp import web
+from routing import http_plan
 
 from knarr.rpc.http2 import frames
 from proxy.ingress.server import serve
@@ -64,14 +65,7 @@ async def ingress(port: int, protocol: str = "") -> AsyncIterator[int]:
     _, writer = await asyncio.open_connection(sock=ours)
     with socket.create_server(("127.0.0.1", 0)) as free:
         at = free.getsockname()[1]
-    target = {"backends": [["127.0.0.1", port]] * bool(port), "policy": "", "affinity_s": 0, "protocol": protocol}
-    plan = {
-        "listeners": [["127.0.0.1", at, False]],
-        "routes": [["", "/", False, "web"]],
-        "default": "",
-        "targets": {"web": target},
-        "certificates": [],
-    }
+    plan = http_plan(at, [port] * bool(port), protocol=protocol)
     writer.write(json.dumps(plan).encode() + b"\n")
     while True:
         try:

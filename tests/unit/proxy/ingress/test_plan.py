@@ -6,7 +6,31 @@ import pytest
 
 from control.api.codec import from_json
 from control.api.ingress import CONTROLLER
-from proxy.ingress.plan import plan
+from proxy.ingress.ingresses import add_ingresses
+from proxy.ingress.messages import Refusal, Request, header
+from proxy.ingress.plan import Planner
+from proxy.ingress.routes import Router
+from proxy.ingress.state import Listener
+
+
+def plan(ingresses: Any, classes: Any, secrets: Any, directory: Any) -> Any:
+    planner = Planner(directory)
+    add_ingresses(planner, ingresses, classes, secrets)
+    return planner.result()
+
+
+def outcome(planned: Any, host: str, path: str, port: int = 80) -> str:
+    """The target and the path of a request, or where it is redirected to."""
+    request = Request(b"GET", path.encode(), [header("Host", host)])
+    route = Router(planned["routers"][f"kube-system/ingress:{port}"]["hosts"]).route(host, path, request)
+    if route is None:
+        return "404"
+    destination = route.pick()
+    for filter_ in destination.filters:
+        request = filter_.request(request, Listener(""))
+        if isinstance(request, Refusal):
+            return f"{request.status} {request.headers[0][1].decode()}"
+    return f"{destination.target.removeprefix('default/')} {request.target.decode()}"
 
 
 def make(
@@ -25,12 +49,12 @@ def backend(name: str, port: Any) -> dict[str, Any]:
     return {"service": {"name": name, "port": {"name" if isinstance(port, str) else "number": port}}}
 
 
-def rule(host: str, name: str, port: Any, path_type: str = "Prefix") -> dict[str, Any]:
-    return {"host": host, "http": {"paths": [{"path": "/a", "pathType": path_type, "backend": backend(name, port)}]}}
+def rule(host: str, name: str, port: Any, path_type: str = "Prefix", path: str = "/a") -> dict[str, Any]:
+    return {"host": host, "http": {"paths": [{"path": path, "pathType": path_type, "backend": backend(name, port)}]}}
 
 
 class Directory:
-    """Two services, and the gateway's."""
+    """Two services, and that of the Ingresses."""
 
     silent: tuple[str, ...] = ()
     host_addresses: tuple[str, ...] = ()
@@ -78,22 +102,53 @@ def test_ingresses_of_ours_are_served_the_older_first() -> None:
         {},
         Directory(),
     )
-    assert found["routes"] == [
-        ["a.test", "/a", True, "default/web:http"],
-        ["", "/a", False, "default/web:80"],
-        ["a.test", "/a", False, "default/gone:80"],
+    requests = [("a.test", "/a"), ("b.test", "/a"), ("a.test", "/a/b"), ("a.test", "/b")]
+    assert [outcome(found, *request) for request in requests] == [
+        "web:http /a",
+        "web:80 /a",
+        "gone:80 /a/b",
+        "web:81 /b",
     ]
-    assert found["default"] == "default/web:81"
     backends = {name: target["backends"] for name, target in found["targets"].items()}
     ready = [["10.244.0.2", 8080]]
     assert backends == {"default/web:http": ready, "default/web:80": ready, "default/gone:80": [], "default/web:81": []}
-    assert found["listeners"] == [
-        ["10.96.0.9", 80, False],
-        ["10.98.0.1", 80, False],
-        ["10.96.0.9", 443, True],
-        ["10.98.0.1", 443, True],
-        ["0.0.0.0", 30443, True],
+    routers = found["routers"]
+    assert [(entry["address"], entry["port"], routers[entry["router"]]["tls"]) for entry in found["listeners"]] == [
+        ("10.96.0.9", 80, False),
+        ("10.98.0.1", 80, False),
+        ("10.96.0.9", 443, True),
+        ("10.98.0.1", 443, True),
+        ("0.0.0.0", 30443, True),
     ]
+
+
+def test_the_most_specific_route_wins() -> None:
+    rules = [
+        rule("", "any", 1, path="/"),
+        rule("*.foo.com", "wild", 1, path="/"),
+        rule("bar.foo.com", "root", 1, path="/"),
+        rule("bar.foo.com", "prefix", 1),
+        rule("bar.foo.com", "exact", 1, "Exact"),
+        rule("bar.foo.com", "later", 1, "Exact"),
+        rule("bar.foo.com", "longer", 1, path="/a/b"),
+    ]
+    found = plan([ingress("one", rules=rules)], CLASSES, {}, Directory())
+    expected = {
+        ("BAR.foo.com:8080", "/a"): "exact",
+        ("bar.foo.com", "/a/"): "prefix",
+        ("bar.foo.com", "/a/b/c"): "longer",
+        ("bar.foo.com", "/x"): "root",
+        ("x.foo.com", "/a/b"): "wild",
+        **{(host, "/a/b"): "any" for host in ("foo.com", "y.x.foo.com", "[::1]:80", "")},
+    }
+    assert {request: outcome(found, *request).partition(":")[0] for request in expected} == expected
+
+
+def test_source_ranges_of_the_service_apply_to_its_load_balancer_address() -> None:
+    directory = Directory()
+    directory.services["kube-system/ingress"].spec.loadBalancerSourceRanges.append("192.0.2.0/24")
+    listeners = plan([ingress("one")], CLASSES, {}, directory)["listeners"]
+    assert {entry["address"] for entry in listeners if entry["sources"] == ["192.0.2.0/24"]} == {"10.98.0.1"}
 
 
 def test_annotations_redirect_and_rewrite_all_paths_of_an_ingress() -> None:
@@ -102,7 +157,9 @@ def test_annotations_redirect_and_rewrite_all_paths_of_an_ingress() -> None:
     other = ingress("two", 1, rules=[rule("b.test", "web", 80)])
     other.metadata.annotations["knarr.dev/ssl-redirect"] = "true"
     found = plan([noted, other], CLASSES, {}, Directory())
-    assert [route[4:] for route in found["routes"]] == [[False, "/v1"], [True, ""]]
+    assert outcome(found, "a.test", "/a/x") == "web:80 /v1/x"
+    assert outcome(found, "b.test:30080", "/a/x") == "308 https://b.test/a/x"
+    assert outcome(found, "b.test", "/a/x", port=443) == "web:80 /a/x"
 
 
 def annotated(name: str, path: str = "/a", host: str = "a.test", tls: Any = (), **notes: str) -> Any:
@@ -114,27 +171,20 @@ def annotated(name: str, path: str = "/a", host: str = "a.test", tls: Any = (), 
     return made
 
 
-def test_annotations_of_ingress_nginx_are_supported() -> None:
-    tls = [{"hosts": ["*.b.test"], "secretName": "x"}]
-    ingresses = [
-        annotated("a", ssl_redirect="true"),  # without a certificate there would be nothing to redirect to
-        annotated("b", host="x.b.test", ssl_redirect="true", tls=tls),
-        annotated("c", force_ssl_redirect="true"),
-        annotated("d", path="/a(/|$)(.*)", rewrite_target="/$2"),
-        annotated("e", path="/[ab]", use_regex="true"),
-        annotated("f", path="/[ab]"),
-        annotated("g", rewrite_target="/"),
-    ]
-    found = plan(ingresses, CLASSES, {}, Directory())["routes"]
-    assert [route[1:2] + route[4:] for route in found] == [
-        ["/a"],
-        ["/a", True, ""],
-        ["/a", True, ""],
-        ["/a(/|$)(.*)", False, "", "/$2", True],
-        ["/[ab]", False, "", "", True],
-        ["/[ab]"],
-        ["/a", False, "", "/", False],
-    ]
+@pytest.mark.parametrize(
+    ("options", "requested", "expected"),
+    [
+        ({"ssl_redirect": "true"}, "/a", "web:80 /a"),  # without a certificate there would be nothing to redirect to
+        ({"ssl_redirect": "true", "tls": [{"hosts": ["*.test"], "secretName": "x"}]}, "/a", "308 https://a.test/a"),
+        ({"force_ssl_redirect": "true"}, "/a", "308 https://a.test/a"),
+        ({"path": "/a(/|$)(.*)", "rewrite_target": "/$2"}, "/a/x", "web:80 /x"),
+        ({"path": "/[ab]", "use_regex": "true"}, "/b", "web:80 /b"),
+        ({"path": "/[ab]"}, "/b", "404"),
+        ({"rewrite_target": "/"}, "/a/x", "web:80 /"),
+    ],
+)
+def test_annotations_of_ingress_nginx_are_supported(options: Any, requested: str, expected: str) -> None:
+    assert outcome(plan([annotated("a", **options)], CLASSES, {}, Directory()), "a.test", requested) == expected
 
 
 def test_backends_speak_what_their_port_or_the_ingress_says() -> None:
@@ -154,10 +204,10 @@ def test_certificates_come_from_the_ingress_namespace() -> None:
     secrets = {"default/cert": make("Secret", "cert", data=data), "other/far": make("Secret", "far", data=data)}
     tls = [{"hosts": ["a.test"], "secretName": "cert"}, {"hosts": ["b.test"], "secretName": "far"}]
     found = plan([ingress("one", tls=tls, rules=[rule("a.test", "web", 80)])], CLASSES, secrets, Directory())
-    assert found["certificates"] == [[["a.test"], "C\nK"]]
+    assert found["routers"]["kube-system/ingress:443"]["certificates"] == [["a.test", "C\nK"]]
 
 
-def test_nothing_is_served_without_ingresses_or_when_somebody_else_is_the_gateway() -> None:
+def test_nothing_is_served_without_ingresses_or_when_the_service_has_pods() -> None:
     directory = Directory()
     assert plan([ingress("x", ingressClassName="theirs")], CLASSES, {}, directory) == {}
     directory.services["kube-system/ingress"].spec.selector["app"] = "nginx"

@@ -3,8 +3,17 @@
 from urllib.parse import unquote
 
 import pytest
+from routing import route
 
-from proxy.ingress.routes import Route, Router, is_host
+from proxy.ingress.filters import modify_path
+from proxy.ingress.hostnames import patterns_of
+from proxy.ingress.messages import Request
+from proxy.ingress.routes import Router
+
+
+def is_routed(path_type: str, path: str, requested: str) -> bool:
+    router = Router({"": [route("", path, path_type=path_type)]})
+    return router.route("any", requested, Request()) is not None
 
 
 @pytest.mark.parametrize(
@@ -25,41 +34,20 @@ from proxy.ingress.routes import Route, Router, is_host
     ],
 )
 def test_paths_match_by_their_type(path: str, is_exact: bool, asked: str, matches: bool) -> None:
-    assert Router([["", path, is_exact, "found"]], "default").find("any", asked) == ("found" if matches else "default")
+    assert is_routed("Exact" if is_exact else "PathPrefix", path, asked) == matches
 
 
-def test_a_wildcard_stands_for_one_label() -> None:
-    answers = [is_host("*.foo.com", host) for host in ("bar.foo.com", "baz.bar.foo.com", "foo.com")]
-    assert answers == [True, False, False]
-
-
-def test_the_most_particular_route_wins() -> None:
-    router = Router(
-        [
-            ["", "/", False, "any"],
-            ["*.foo.com", "/", False, "wild"],
-            ["bar.foo.com", "/", False, "root"],
-            ["bar.foo.com", "/a", False, "prefix"],
-            ["bar.foo.com", "/a", True, "exact"],
-            ["bar.foo.com", "/a", True, "younger"],
-            ["bar.foo.com", "/a/b", False, "longer"],
-        ]
-    )
-    asked = [("BAR.foo.com:8080", "/a"), ("bar.foo.com", "/a/"), ("bar.foo.com", "/a/b/c"), ("bar.foo.com", "/x")]
-    assert [router.find(*each) for each in asked] == ["exact", "prefix", "longer", "root"]
-    assert [router.find(host, "/a/b") for host in ("x.foo.com", "foo.com", "[::1]:80", "")] == [
-        "wild",
-        "any",
-        "any",
-        "any",
-    ]
-    assert Router().find("any", "/") == ""
+def test_wildcards_stand_for_one_label_or_for_several() -> None:
+    hosts = ("bar.foo.com", "baz.bar.foo.com", "foo.com")
+    assert ["*.foo.com" in patterns_of(host) for host in hosts] == [True, False, False]
+    assert ["**.foo.com" in patterns_of(host) for host in hosts] == [True, True, False]
 
 
 @pytest.mark.parametrize(
     ("path", "rewrite", "asked", "sent"),
     [
-        ("/shop", "", "/shop/cart?a=/shop", "/shop/cart?a=/shop"),
+        ("/shop", "", "/shop/cart?a=/shop", "/cart?a=/shop"),
+        ("/shop", "/a b", "/shop/", "/a%20b/"),
         ("/shop", "/", "/shop/cart?a=/shop", "/cart?a=/shop"),
         ("/shop", "/", "/shop", "/"),
         ("/shop/", "/v1/", "/shop/a%2Fb", "/v1/a%2Fb"),
@@ -70,7 +58,8 @@ def test_the_most_particular_route_wins() -> None:
     ],
 )
 def test_the_path_of_a_rule_is_replaced(path: str, rewrite: str, asked: str, sent: str) -> None:
-    assert Route("", path, False, "t", rewrite=rewrite).rewritten(asked.encode()) == sent.encode()
+    modifier = {"type": "ReplacePrefixMatch", "replacePrefixMatch": rewrite}
+    assert modify_path(asked.encode(), modifier, {"type": "PathPrefix", "value": path}) == sent.encode()
 
 
 @pytest.mark.parametrize(
@@ -87,10 +76,14 @@ def test_the_path_of_a_rule_is_replaced(path: str, rewrite: str, asked: str, sen
     ],
 )
 def test_paths_may_be_regular_expressions(path: str, template: str, asked: str, sent: str | None) -> None:
-    route = Router([["", path, False, "t", False, "", template, True]]).route("", unquote(asked.partition("?")[0]))
-    assert (route.rewritten(asked.encode()).decode() if route.target else None) == sent
+    assert is_routed("RegularExpressionPrefix", path, unquote(asked.partition("?")[0])) == (sent is not None)
+    if sent is not None:
+        modifier = {"type": "ReplaceWithGroups", "template": template}
+        assert (
+            modify_path(asked.encode(), modifier, {"type": "RegularExpressionPrefix", "value": path}) == sent.encode()
+        )
 
 
 def test_the_whole_path_is_replaced_without_an_expression() -> None:
-    route = Router([["", "/a", False, "t", False, "", "/b", False]]).route("", "/a/x")
-    assert route.rewritten(b"/a/x?y") == b"/b?y"
+    modifier = {"type": "ReplaceWithGroups", "template": "/b"}
+    assert modify_path(b"/a/x?y", modifier, {"type": "PathPrefix", "value": "/a"}) == b"/b?y"

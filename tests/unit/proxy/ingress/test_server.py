@@ -18,11 +18,15 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
+from routing import http_plan, route
 from yarl import URL
 
+from proxy.ingress.ingresses import REDIRECT_TO_TLS
 from proxy.ingress.server import serve
 
 Tell = Callable[..., Awaitable[None]]
+PREFIX = {"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/v1"}}}
+GROUPS = {"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplaceWithGroups", "template": "/$2"}}}
 
 
 def free_port() -> int:
@@ -74,13 +78,15 @@ async def server() -> AsyncIterator[tuple[int, Tell]]:
     port = free_port()
 
     async def tell(*backends: int, tls: int = 0, certificates: Any = ()) -> None:
-        target = {"backends": [["127.0.0.1", each] for each in backends], "policy": "round-robin", "affinity_s": 0}
-        listeners = [["127.0.0.1", port, False], *([["127.0.0.1", tls, True]] if tls else [])]
-        routes = [["a.test", "/", False, "web"], ["*.b.test", "/", False, "web"]]
-        routes.append(["c.test", "/shop", False, "web", True, "/v1"])
-        routes.append(["d.test", "/shop(/|$)(.*)", False, "web", False, "", "/$2", True])
-        plan = {"listeners": listeners, "routes": routes, "default": "", "targets": {"web": target}}
-        writer.write(json.dumps({**plan, "certificates": certificates}).encode() + b"\n")
+        routes = [route("a.test"), route("*.b.test")]
+        routes.append(route("d.test", "/shop(/|$)(.*)", GROUPS, path_type="RegularExpressionPrefix"))
+        plan = http_plan(port, backends, [*routes, route("c.test", "/shop", REDIRECT_TO_TLS)])
+        if tls:
+            pairs = [[name, pem] for names, pem in certificates for name in names or [""]]
+            secure = http_plan(tls, backends, [*routes, route("c.test", "/shop", PREFIX)], certificates=pairs)
+            plan["routers"]["secure"] = secure["routers"]["test"]
+            plan["listeners"].append({**secure["listeners"][0], "router": "secure"})
+        writer.write(json.dumps(plan).encode() + b"\n")
         await listens(tls or port)
 
     yield port, tell
@@ -164,7 +170,7 @@ async def test_a_backend_that_refuses_is_replaced_and_errors_say_why(server: tup
     async with backend(echo) as at, aiohttp.ClientSession() as client:
         await tell(free_port(), at)
         assert [(await ask())[0] for _ in range(4)] == [203] * 4
-        assert await ask("c.test") == (404, "no ingress has a path for c.test/\n")
+        assert await ask("c.test") == (404, "no route matches c.test/\n")
         await tell(free_port())
         assert await until(502) == "no backend of web answers\n"
         await tell()
@@ -272,12 +278,8 @@ async def test_backends_may_speak_tls() -> None:
             ours, theirs = socket.socketpair()
             running = asyncio.create_task(serve(theirs))
             _, writer = await asyncio.open_connection(sock=ours)
-            target = {"backends": [["127.0.0.1", to]], "policy": "", "affinity_s": 0, "protocol": protocol}
-            plan = {"listeners": [["127.0.0.1", port, is_tls]], "routes": [["", "/", False, "web"]], "default": ""}
-            certificates = [[[], certificate("x")]] * is_tls
-            writer.write(
-                json.dumps({**plan, "targets": {"web": target}, "certificates": certificates}).encode() + b"\n"
-            )
+            plan = http_plan(port, [to], protocol=protocol, certificates=[["", certificate("x")]] if is_tls else None)
+            writer.write(json.dumps(plan).encode() + b"\n")
             stack.push_async_callback(asyncio.wait, [running])
             stack.callback(writer.close)
 
@@ -440,9 +442,7 @@ async def test_a_running_request_outlives_a_killed_control_process() -> None:
     ours, theirs = socket.socketpair()
     running, port = asyncio.create_task(serve(theirs)), free_port()
     async with backend(slowly) as at:
-        target = {"backends": [["127.0.0.1", at]], "policy": "", "affinity_s": 0}
-        plan = {"listeners": [["127.0.0.1", port, False]], "routes": [], "default": "web", "targets": {"web": target}}
-        ours.sendall(json.dumps({**plan, "certificates": []}).encode() + b"\n")
+        ours.sendall(json.dumps(http_plan(port, [at])).encode() + b"\n")
         await listens(port)
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")

@@ -3,10 +3,10 @@
 import asyncio
 import socket
 from pathlib import Path
-from typing import Any
 
 import pytest
 from claims import free_port
+from routing import http_plan
 
 from proxy.ingress.workers import Workers
 from proxy.workers import Processors
@@ -34,9 +34,8 @@ async def test_further_processes_start_under_load_and_end_when_idle(monkeypatch:
     idle = 0.1
     monkeypatch.setattr(Processors, "idle", lambda _: idle)
     port, woken = free_port(), asyncio.Event()
-    target = {"backends": [], "policy": "", "affinity_s": 0}
-    plan: dict[str, Any] = {"listeners": [["127.0.0.1", port, False]], "routes": [], "default": "web"}
-    plan |= {"targets": {"web": target}, "certificates": []}
+    plan = http_plan(port, [])
+    target = plan["targets"]["web"]
     workers = Workers(lambda address: None, woken.set, most=2)
     try:
         workers.tell(plan)

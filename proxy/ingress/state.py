@@ -1,10 +1,12 @@
 """The state that all connections of the HTTP server share: routes, backends, idle connections."""
 
 import asyncio
+import ipaddress
+import json
 import random
 import time
 from collections.abc import Callable, Mapping
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from proxy.balancer import Backend, Balancer, Policy
 from proxy.ingress.access import Access
@@ -17,7 +19,7 @@ SWEEP_S = 15.0
 
 
 class Client(Protocol):
-    """A client's connection, as the gateway uses it: ``client.ClientConnection``, ``http2.client.ClientSession``."""
+    """A client's connection, as the server uses it: ``client.ClientConnection``, ``http2.client.ClientSession``."""
 
     transport: Any
     heard_at: float
@@ -30,16 +32,34 @@ class Client(Protocol):
         """Take no more requests, and close when the running ones have ended."""
 
 
-class Gateway:
-    """The shared state. ``router`` and ``balancers`` follow the last plan."""
+class Listener(NamedTuple):
+    """What all connections to one address have in common."""
+
+    router: str
+    scheme: bytes = b"http"
+    port: int = 80
+    """The port of the Service, which differs from the socket's for a node port."""
+    sources: tuple[str, ...] = ()
+    """The CIDRs of the clients that may connect; empty for all."""
+
+    def admits(self, client: str) -> bool:
+        """Whether a client at this address may connect."""
+        if not self.sources:
+            return True
+        networks = (ipaddress.ip_network(source, strict=False) for source in self.sources)
+        return bool(client) and any(ipaddress.ip_address(client) in network for network in networks)
+
+
+class ServerState:
+    """The shared state. ``routers`` and ``balancers`` follow the last plan."""
 
     def __init__(self) -> None:
-        self.router = Router()
+        self.routers: dict[str, Router] = {}
         self.balancers: dict[str, Balancer] = {}
         self.protocols: dict[str, str] = {}
         """The protocol of each target's backends, see ``upstream.Address``."""
-        self.access: dict[str, Access] = {}
-        """The restrictions of the targets that have any."""
+        self._access: dict[str, Access] = {}  # by its rules; it is kept over plans, with the passwords it has verified
+        self._tables: dict[str, Any] = {}
         self.pool = Pool()
         self.clients: set[Client] = set()
         self.clock = time.monotonic
@@ -59,12 +79,19 @@ class Gateway:
             balancer.affinity_s = target["affinity_s"]
             self.protocols[name] = target.get("protocol", "")
             balancer.update([Backend(*backend) for backend in target["backends"]])
-        previous, self.access = self.access, {}
-        for name, target in targets.items():
-            if rules := target.get("access"):
-                is_unchanged = name in previous and previous[name].rules == rules
-                self.access[name] = previous[name] if is_unchanged else Access(rules)
-        self.router = Router(plan["routes"], plan["default"])
+        tables = {name: router["hosts"] for name, router in plan["routers"].items()}
+        if tables != self._tables:  # most plans only change endpoints
+            self._tables = tables
+            self._replace_routers()
+
+    def _replace_routers(self) -> None:
+        previous, self._access = self._access, {}
+
+        def access_of(rules: Mapping[str, Any]) -> Access:
+            key = json.dumps(rules, sort_keys=True)
+            return self._access.setdefault(key, previous.get(key) or Access(rules))
+
+        self.routers = {name: Router(hosts, access_of) for name, hosts in self._tables.items()}
 
     async def sweep(self, then: Callable[[], None] = lambda: None) -> None:
         """Close connections that are silent and call ``then``, again and again, until cancelled."""

@@ -1,0 +1,6 @@
+"""The rules of the Gateway API (gateway.networking.k8s.io), shared by the controller and the proxies. Pure.
+
+``gateways.resolve_gateways`` checks the Gateways of our classes, and ``routes.attach_routes`` attaches routes to their
+listeners. The controller turns the result into status conditions, and each proxy turns it into a routing table, so the
+status describes what is served.
+"""

@@ -1,0 +1,78 @@
+"""References between Gateway API objects: lookups, ReferenceGrants, and hostname matching."""
+
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple, Protocol
+
+from control.api.gateway import fields, names
+
+
+class Cluster(Protocol):
+    """The objects that resolution reads: ``names.RESOURCES``, ``services``, ``secrets`` and ``namespaces``."""
+
+    def list(self, resource: str) -> Iterable[Any]:
+        """The objects of one of ``names.RESOURCES``; none if its CRD is not installed."""
+
+    def get(self, resource: str, key: str) -> Any | None:
+        """A Service, Secret or Namespace by its key."""
+
+
+class Problem(NamedTuple):
+    """The reason and the message of a condition that is not in its healthy state."""
+
+    reason: str
+    message: str
+
+
+class Reference(NamedTuple):
+    """An object that another one refers to."""
+
+    group: str
+    kind: str
+    namespace: str
+    name: str
+
+    @classmethod
+    def parse(cls, ref: Mapping[str, Any], namespace: str, kind: str, group: str = "") -> "Reference":
+        """Read a reference in a spec. The other arguments are the defaults."""
+        return cls(ref.get("group", group), ref.get("kind", kind), ref.get("namespace", namespace), ref.get("name", ""))
+
+    @property
+    def key(self) -> str:
+        """``namespace/name``."""
+        return f"{self.namespace}/{self.name}"
+
+    @property
+    def full_kind(self) -> str:
+        """``Kind.group``, or ``Kind`` in the core group."""
+        return f"{self.kind}.{self.group}".rstrip(".")
+
+
+def check_grant(cluster: Cluster, kind: str, namespace: str, target: Reference) -> Problem | None:
+    """Check that an object of ``kind`` in ``namespace`` may refer to ``target``."""
+    if target.namespace == namespace:
+        return None
+    source = {"group": names.GROUP, "kind": kind, "namespace": namespace}
+    for grant in cluster.list(names.GRANTS):
+        if grant.metadata.namespace != target.namespace:
+            continue
+        spec, unsupported = fields.read_spec(grant, fields.GRANT)
+        if unsupported or source not in spec.get("from", ()):
+            continue
+        for to in spec.get("to", ()):
+            if (to.get("group", ""), to.get("kind"), to.get("name", target.name)) == (*target[:2], target.name):
+                return None
+    message = f"no ReferenceGrant allows {kind}s in namespace {namespace} to refer to {target.kind} {target.key}"
+    return Problem("RefNotPermitted", message)
+
+
+def covers(pattern: str, hostname: str) -> bool:
+    """Whether every name that ``hostname`` matches is also matched by ``pattern``.
+
+    An empty pattern matches all names, and a wildcard matches one or more labels.
+    """
+    return pattern in ("", hostname) or (pattern.startswith("*.") and hostname.endswith(pattern[1:]))
+
+
+def intersect(one: str, other: str) -> bool:
+    """Whether some name matches both hostnames."""
+    return covers(one, other) or covers(other, one)

@@ -1,0 +1,77 @@
+"""Informers for custom resources whose CRDs may be installed, upgraded and removed at any time."""
+
+import asyncio
+import builtins
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from control.api.custom.definitions import kinds_of
+from control.api.kinds import define
+from control.client.client import Client
+from control.client.informer import Informer
+from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+
+
+class CustomInformers:
+    """Keeps a copy of the objects of some custom resources, each named ``plural.group``, in its preferred version."""
+
+    def __init__(self, client: Client, resources: Iterable[str], on_change: Callable[[], None]) -> None:
+        """``on_change`` is called after any object or CRD has changed."""
+        self._client, self._on_change = client, on_change
+        self._resources = tuple(resources)
+        self._informers: dict[str, Informer[Any] | None] = {}
+        self._messages: dict[str, type[Any]] = {}
+
+    @property
+    def has_synced(self) -> bool:
+        """Whether every resource has been listed once, or is known not to be installed."""
+        return len(self._informers) == len(self._resources)
+
+    def list(self, resource: str) -> builtins.list[Any]:
+        """The objects of a resource; none if it is not installed."""
+        informer = self._informers.get(resource)
+        return informer.list() if informer is not None else []
+
+    def message(self, resource: str) -> type[Any] | None:
+        """The protobuf class of a resource's objects, if it is installed."""
+        return self._messages.get(resource)
+
+    async def run(self) -> None:
+        """Follow the API server until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            for resource in self._resources:
+                tasks.create_task(self._follow_definition(resource, tasks), name=resource)
+
+    async def _follow_definition(self, resource: str, tasks: asyncio.TaskGroup) -> None:
+        definitions = Informer(self._client, CustomResourceDefinition, field_selector=f"metadata.name={resource}")
+        changed = asyncio.Event()
+        definitions.add_handler(lambda old, new: changed.set())
+        tasks.create_task(definitions.run(), name="definition")
+        await definitions.synced()
+        watched, task = None, None
+        while True:
+            changed.clear()
+            definition = definitions.get(resource)
+            kinds = kinds_of(definition) if definition is not None else ()
+            if kinds:
+                define(resource, kinds)
+            message = kinds[0].message if kinds else None
+            if message is not watched and task is not None:
+                task.cancel()
+            if message is None:
+                self._informers[resource] = None
+                self._messages.pop(resource, None)
+                self._on_change()
+            elif message is not watched:
+                task = tasks.create_task(self._follow_objects(resource, message), name="objects")
+            watched = message
+            await changed.wait()
+
+    async def _follow_objects(self, resource: str, message: type[Any]) -> None:
+        informer = Informer(self._client, message)
+        informer.add_handler(lambda old, new: self._on_change())
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(informer.run(), name="informer")
+            await informer.synced()  # until then, the objects of the previous version stay visible
+            self._informers[resource], self._messages[resource] = informer, message
+            self._on_change()

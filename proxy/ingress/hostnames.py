@@ -1,0 +1,35 @@
+"""Hostname patterns of the routing table. Pure.
+
+A pattern is a name, ``*.name`` for one more label (Ingress), ``**.name`` for one or more (Gateway API), or "" for all.
+"""
+
+from collections.abc import Mapping
+from typing import TypeVar
+
+T = TypeVar("T")
+
+LABELS_MAX = 127
+
+
+def patterns_of(name: str) -> list[str]:
+    """The patterns that match a name, the most specific first."""
+    labels = name.rsplit(".", LABELS_MAX)
+    suffixes = [".".join(labels[index:]) for index in range(1, len(labels))]
+    wildcards = [*(f"*.{suffix}" for suffix in suffixes[:1]), *(f"**.{suffix}" for suffix in suffixes)]
+    return [*dict.fromkeys((name, *wildcards, ""))]
+
+
+def most_specific(by_pattern: Mapping[str, T], name: str) -> T | None:
+    """The value of the most specific pattern that matches a name."""
+    return next((by_pattern[pattern] for pattern in patterns_of(name) if pattern in by_pattern), None)
+
+
+def split_host(host: str) -> tuple[str, int]:
+    """The name and the port of a Host header. The port is 0 if the header has none."""
+    name, colon, port = host.rpartition(":")
+    return (name, int(port)) if colon and port.isdecimal() and len(port) <= 5 else (host, 0)
+
+
+def normalize(host: str) -> str:
+    """The name of a Host header or of a TLS handshake, as patterns spell it."""
+    return split_host(host)[0].lower().rstrip(".")
