@@ -19,14 +19,14 @@ FLAGS = (
     cli.option("--project-directory", default="", metavar="DIR", help="Where paths begin [at the first file]."),
     cli.option("--env-file", "env_files", multiple=True, metavar="FILE", help="Variables [.env]; repeatable."),
     cli.option("--profile", "profiles", multiple=True, metavar="NAME", help="Activate a profile; repeatable."),
-    *(cli.option(name, hidden=True) for name in ("--ansi", "--progress", "--parallel")),
+    *(cli.Ignored(name) for name in ("--ansi", "--progress", "--parallel")),
 )
 SERVICES = cli.argument("names", nargs=-1, metavar="[SERVICE...]")
 INDEX = cli.option("--index", type=cli.at_least(1), default=0, metavar="N", help="The container's number [the first].")
 TIMEOUT = cli.option("-t", "--timeout", type=int, metavar="SECONDS", help="How long a container may take to stop.")
 
 
-def _begin(context: Any, ansi: str, progress: str, parallel: str, **flags: Any) -> None:
+def _begin(context: Any, ansi: str | None, progress: str | None, parallel: str | None, **flags: Any) -> None:
     context.of_compose = flags
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # as Ctrl-C: changes in progress are completed
 

@@ -30,7 +30,9 @@ def find(client: Client, path: str) -> Any:
         return None
 
 
-def provide(context: Any, client: Client, project: Project, builds: bool | None, policy: str | None) -> None:
+def provide(
+    context: Any, client: Client, project: Project, builds: bool | None, policy: str | None, quiet_pull: bool = False
+) -> None:
     """Pull or build the images that are missing, and those that a pull policy asks for.
 
     ``builds`` is True to build all that can be built, and False to build none. ``policy`` replaces ``pull_policy``.
@@ -47,7 +49,7 @@ def provide(context: Any, client: Client, project: Project, builds: bool | None,
             wanted == "always" or (is_missing and wanted != "never" and reference not in built)
         ):
             say(f"Image {reference} Pulling")
-            pull(client, reference, service.get("platform", ""))
+            pull(client, reference, service.get("platform", ""), quiet_pull)
     with redirect_stdout(sys.stderr):  # stdout is for the containers
         build(context, project, unbuilt)
 

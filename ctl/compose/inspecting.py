@@ -15,6 +15,7 @@ from ctl.compose.project import RESOURCES
 from ctl.container.listing import row_of
 from ctl.errors import fail
 from ctl.parsing import cli
+from ctl.parsing.flags import warn_ignored
 from ctl.printing import rows
 
 COLUMNS = {name: name.upper() for name in ("Name", "Image", "Command", "Service", "RunningFor", "Status", "Ports")}
@@ -38,6 +39,8 @@ def ps(
     containers = session.existing(names)[2]
     shown = [c for c in containers if (c.summary["State"] in states if states else every or c.is_up)]
     if quiet or services:
+        warn_ignored("with --quiet or --services", {"--format": form})
+        warn_ignored("with --quiet", {"--services": quiet and services})
         _lines(dict.fromkeys(each.id if quiet else each.service for each in shown))
     else:
         described = [_row(session, container) for container in shown]
@@ -73,6 +76,7 @@ def _lines(words: Any) -> None:
 @LISTING
 def ls(session: Session, every: bool, quiet: bool, form: str) -> None:
     """List the projects that have containers."""
+    warn_ignored("with --quiet", {"--format": quiet and form})
     containers = [each for each in containers_of(session.client, "") if every or each.is_up]
     described = []
     for name in sorted({each.labels[PROJECT] for each in containers}):
@@ -83,7 +87,7 @@ def ls(session: Session, every: bool, quiet: bool, form: str) -> None:
     columns = {"Name": "NAME", "Status": "STATUS", "ConfigFiles": "CONFIG FILES"}
     text = (
         json.dumps(described) + "\n"
-        if form == "json"
+        if form == "json" and not quiet
         else rows.shown(described, "{{.Name}}" if quiet else form, columns)
     )
     cli.echo(text, nl=False)
@@ -152,6 +156,8 @@ def config(session: Session, names: Sequence[str], output: Path | None, form: st
     profiles = {name for each in (project.services | project.inactive).values() for name in each.get("profiles", ())}
     known = model | {"profiles": profiles, "images": {*map(project.image_of, project.services)}}
     if wanted := [kind for kind, is_set in lists.items() if is_set]:
+        others = {f"--{kind}": True for kind in wanted[1:]}
+        warn_ignored(f"with --{wanted[0]}", {**others, "--output": output, "--format": form != "yaml"})
         _lines(sorted(known[wanted[0]]))
     elif not quiet:
         text = json.dumps({key: value for key, value in model.items() if value}, indent=2).replace("$", "$$")

@@ -20,6 +20,7 @@ from ctl.container.errors import DaemonError
 from ctl.container.flags import parse_env
 from ctl.errors import fail
 from ctl.parsing import cli
+from ctl.parsing.flags import warn_ignored
 
 NO_DEPS = cli.option("--no-deps", is_flag=True, help="Do not start the services that these depend on.")
 IMAGES = cli.options(
@@ -27,7 +28,7 @@ IMAGES = cli.options(
         "--build/--no-build", "builds", default=None, help="Build all images, or none [those that are missing]."
     ),
     cli.option("--pull", "policy", type=cli.choice("always", "missing", "never"), help="When to pull images."),
-    cli.option("--quiet-pull", is_flag=True, hidden=True),
+    cli.option("--quiet-pull", is_flag=True, help="Pull without progress output."),
 )
 CREATION = cli.options(
     SERVICES,
@@ -48,7 +49,7 @@ PROGRAM = cli.options(
     cli.option("-w", "--workdir", metavar="DIR", help="The working directory."),
     cli.option("-T", "--no-tty", "--no-TTY", is_flag=True, help="No terminal [one, if we have one]."),
     cli.option("-i", "--interactive", is_flag=True, default=True, help="Pass stdin on [true]."),
-    cli.option("-t", "--tty", is_flag=True, hidden=True),
+    cli.Implied("-t", "--tty", is_flag=True, help="Allocate a terminal, which is the default if there is one."),
     cli.argument("name", metavar="SERVICE"),
 )
 
@@ -83,6 +84,7 @@ def up(
     """
     if (detach or wait) and (aborts or judge):
         fail("--abort-on-container-exit and --exit-code-from stay attached: leave out --detach and --wait")
+    warn_ignored("without --wait", {"--wait-timeout": wait_timeout and not wait})
     if judge and judge not in session.project(creation["names"]).choose(creation["names"]).services:
         fail(f"--exit-code-from {judge}: no such service is started")
     project, steps = _create(session, **creation)
@@ -153,7 +155,7 @@ def _create(
             fail(f"--scale {name}={number}: SERVICE=NUMBER is expected, SERVICE one of {', '.join(project.services)}")
         project.services[name]["scale"] = int(number)
     check(project)
-    images.provide(session.context, session.client, project, builds, policy)
+    images.provide(session.context, session.client, project, builds, policy, quiet_pull)
     for orphan in containers_of(session.client, project.name):
         if orphan.service in project.services | project.inactive:
             continue
@@ -228,7 +230,7 @@ def run(session: Session, name: str, command: Sequence[str], no_deps: bool, **fl
     for mount in service["volumes"]:
         if mount["type"] == "volume" and mount.get("source"):
             project.model["volumes"].setdefault(mount["source"], {"name": mount["source"]})
-    images.provide(session.context, session.client, project, flags["builds"], flags["policy"])
+    images.provide(session.context, session.client, project, flags["builds"], flags["policy"], flags["quiet_pull"])
     Up(session.client, project).create_resources()
     others = [other for other in project.services if other != name]
     if others:

@@ -10,6 +10,7 @@ from ctl.container.group import engine_command, names_of, show_documents
 from ctl.container.prompts import parse_filters
 from ctl.cri.show import ago, human_size
 from ctl.parsing import cli
+from ctl.parsing.flags import warn_ignored
 from ctl.printing import rows
 
 COMMAND_CHARACTERS = 20
@@ -46,6 +47,7 @@ OMITTED: dict[str, dict[str, Any]] = {
 def ps(client: Client, filters: tuple[str, ...], form: str, sizes: bool, **given: Any) -> None:
     """List containers, newest first."""
     wanted = parse_filters(filters, FILTERS)
+    warn_ignored("with --quiet", {"--format": form and given["quiet"]})
     last = 1 if given["latest"] else given["last"]
     every = given["every"] or last >= 0 or "exited" in wanted
     listed = client.get("/containers/json", all=every, size=sizes or "Size" in form, filters=wanted)

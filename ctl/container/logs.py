@@ -29,8 +29,8 @@ period = cli.options(
 @cli.option("-n", "--tail", default="all", metavar="N", help="Only the last N lines.")
 @period
 @cli.option("-t", "--timestamps", is_flag=True, help="Show timestamps.")
-@cli.option("--details", is_flag=True, help="Accepted for compatibility; there are no details.")
-def logs(client: Client, name: str, tail: str, since: str, until: str, details: bool, **switches: bool) -> None:
+@cli.option("--details", is_flag=True, help="Show the labels and variables that the log options select.")
+def logs(client: Client, name: str, tail: str, since: str, until: str, **switches: bool) -> None:
     """Print what a container wrote to its stdout and stderr, to ours."""
     if tail != "all" and not tail.removeprefix("-").isdecimal():
         fail(f'invalid value for "--tail": {tail}: a number or all is expected')

@@ -125,7 +125,7 @@ def connect(client: Client, name: str, container: str, aliases: Texts, links: Te
 @engine_command("disconnect")
 @cli.argument("name", metavar="NETWORK")
 @cli.argument("container", metavar="CONTAINER")
-@cli.option("-f", "--force", is_flag=True, help="No effect: it never needs force.")
+@cli.Implied("-f", "--force", is_flag=True, help="Accepted for compatibility; a disconnect never needs force.")
 def disconnect(client: Client, name: str, container: str, force: bool) -> None:
     """Disconnect a container from a network."""
     client.post(f"/networks/{name}/disconnect", {"Container": container, "Force": force})

@@ -10,6 +10,7 @@ from ctl.container.errors import DaemonError
 from ctl.container.group import REFUSED, engine_command, for_each_named, names_of
 from ctl.errors import Failure, fail
 from ctl.parsing import cli
+from ctl.parsing.flags import warn_ignored
 
 detach_keys = cli.option(
     "--detach-keys",
@@ -30,12 +31,12 @@ sig_proxy = cli.option("--sig-proxy/--no-sig-proxy", default=True, help="Forward
     multiple=True,
     type=cli.Choice(("stdin", "stdout", "stderr"), ignores_case=True),
     metavar="STREAM",
-    help="Accepted for compatibility; the foreground has all three.",
+    help="Accepted for compatibility; --detach and --interactive select the streams.",
 )
 @cli.options(detach_keys, sig_proxy, *OPTIONS)
 @cli.argument("image")
 @cli.argument("words", nargs=-1, metavar="[COMMAND] [ARG...]")
-def run(client: Client, keys: str, sig_proxy: bool, **given: Any) -> None:
+def run(client: Client, keys: str, sig_proxy: bool, attach: tuple[str, ...], **given: Any) -> None:
     """Create and run a container from an image, pulled when it is not here.
 
     Ends with the program's exit code; 125 when the runtime refuses, 126 when the program cannot be invoked, 127 when
@@ -45,6 +46,8 @@ def run(client: Client, keys: str, sig_proxy: bool, **given: Any) -> None:
         ctl container run --name web -p 8080:8080 -d kubia
         ctl container run --rm -it busybox sh
     """
+    streams = set() if given["detach"] else {"stdout", "stderr", *(["stdin"] if given["interactive"] else [])}
+    warn_ignored("in ctl: --detach and --interactive select the streams", {"--attach": attach and {*attach} != streams})
     flags.parse_detach_keys(keys)
     attached.require_terminal(given["interactive"] and not given["detach"], given["tty"])
     with attached.removed_if_interrupted(client, given["auto_remove"]) as create:

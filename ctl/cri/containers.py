@@ -12,6 +12,7 @@ from ctl.cri.pods import run_pod
 from ctl.cri.selection import find_containers, id_of_image, namespace_of, pod_name_of
 from ctl.errors import CtlError
 from ctl.parsing import cli
+from ctl.parsing.flags import refuse_with, warn_ignored
 
 COLUMNS = ("CONTAINER", "IMAGE", "CREATED", "STATE", "NAME", "ATTEMPT", "POD ID", "POD", "NAMESPACE")
 STATES = ("Created", "Running", "Exited", "Unknown")
@@ -39,6 +40,7 @@ filters = cli.options(
 @options.output()
 async def ps(cri: Cri, form: str, verbose: bool, quiet: bool, no_trunc: bool, resolve: bool, **filters: Any) -> None:
     """List containers."""
+    options.warn_of_listing(form, quiet, verbose)
     containers = await find_containers(cri, **filters)
     if form != "table":
         show.print_data({"containers": [show.to_dict(container) for container in containers]}, form)
@@ -102,6 +104,7 @@ def _fields(container: Any) -> list[tuple[str, object]]:
 @options.document()
 async def inspect(cri: Cri, ids: tuple[str, ...], form: str, quiet: bool, **filters: Any) -> None:
     """Display the status of one or more containers."""
+    options.warn_of_filters(ids, filters)
     chosen = ids or [container.id for container in await find_containers(cri, **filters)]
     if not chosen:
         raise CtlError("no container: name one, or change the filters")
@@ -170,6 +173,8 @@ pull_flags = cli.options(
 async def create(cri: Cri, pod_id: str, config: Path, pod_config: Path, **pulling: Any) -> None:
     """Create a new container in a pod and print its id. Pulls its image when crictl.yaml says so."""
     pull = _pull(pulling, default=cri.settings.pull_image_on_create)
+    if not pull:
+        warn_ignored("without --with-pull", {f"--{name}": pulling[name] for name in ("creds", "auth", "username")})
     cli.echo(await _create(cri, pod_id, config, load_pod_config(pod_config), pull=pull, **pulling))
 
 
@@ -245,6 +250,7 @@ async def run(cri: Cri, config: Path, pod_config: Path, runtime: str, **pulling:
 @cli.option("-a", "--all", "every", is_flag=True, help="Stop all running containers.")
 async def stop(cri: Cri, ids: tuple[str, ...], timeout: int, every: bool) -> None:
     """Stop one or more running containers."""
+    refuse_with("IDs", {"--all": every and ids})
     chosen = [container.id for container in await find_containers(cri)] if every else ids
     if not chosen and not every:
         raise CtlError("no container: name one, or all with --all")
@@ -266,6 +272,7 @@ async def _stop(cri: Cri, container_id: str, timeout_s: int) -> None:
 @cli.option("-a", "--all", "every", is_flag=True, help="Remove all containers.")
 async def rm(cri: Cri, ids: tuple[str, ...], force: bool, keep_logs: bool, every: bool) -> None:
     """Remove one or more containers."""
+    refuse_with("IDs", {"--all": every and ids})
     chosen = [container.id for container in await find_containers(cri, every=True)] if every else ids
     if not chosen and not every:
         raise CtlError("no container: name one, or all with --all")

@@ -41,6 +41,7 @@ async def images(
     conditions: tuple[str, ...],
 ) -> None:
     """List images."""
+    options.warn_of_listing(form, quiet, verbose)
     matches = matching(await find_images(cri, repository), conditions)
     if form != "table":
         show.print_data({"images": [show.to_dict(image) for image in matches]}, form)
@@ -96,6 +97,7 @@ async def inspecti(
     cri: Cri, ids: tuple[str, ...], name: str, conditions: tuple[str, ...], form: str, quiet: bool
 ) -> None:
     """Return the status of one or more images."""
+    options.warn_of_filters(ids, {"name": name, "conditions": conditions})
     chosen = ids or [image.id for image in matching(await find_images(cri, name), conditions)]
     if not chosen:
         raise CtlError("no image: name one, or change the filter")

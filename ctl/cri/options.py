@@ -1,11 +1,12 @@
 """Flags that several of crictl's commands share."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from ctl.parsing import cli
 from ctl.parsing.cli import Choice
 from ctl.parsing.durations import parse_duration
+from ctl.parsing.flags import warn_ignored
 
 Function = Callable[..., Any]
 
@@ -36,7 +37,22 @@ def document(default: str = "json", formats: tuple[str, ...] = ("json", "yaml", 
 def with_template(values: dict[str, Any]) -> dict[str, Any]:
     """Put the value of ``--template`` into that of ``-o``: ``go-template=TEXT``."""
     template = values.pop("template", "")
+    warn_ignored("without --output go-template", {"--template": template and values.get("form") != "go-template"})
     return {**values, "form": f"go-template={template}"} if values.get("form") == "go-template" else values
+
+
+def warn_of_filters(ids: Sequence[str], filters: Mapping[str, Any]) -> None:
+    """Warn about the filters of a command that uses them only if no IDs are given."""
+    names = {"every": "--all", "labels": "--label", "conditions": "--filter"}
+    warn_ignored("with IDs", {names.get(name, f"--{name}"): ids and value for name, value in filters.items()})
+
+
+def warn_of_listing(form: str, quiet: bool, verbose: bool) -> None:
+    """Warn about the flags of a listing that another flag overrides."""
+    if form != "table":
+        warn_ignored(f"with --output {form}", {"--quiet": quiet, "--verbose": verbose})
+    elif quiet:
+        warn_ignored("with --quiet", {"--verbose": verbose})
 
 
 quiet_ids = cli.option("-q", "--quiet", is_flag=True, help="Only IDs.")

@@ -10,6 +10,7 @@ from ctl.cri.group import cri
 from ctl.cri.selection import find_pods
 from ctl.errors import CtlError
 from ctl.parsing import cli
+from ctl.parsing.flags import refuse_with
 
 COLUMNS = ("POD ID", "CREATED", "STATE", "NAME", "NAMESPACE", "ATTEMPT", "RUNTIME")
 STATES = {0: "Ready", 1: "NotReady"}
@@ -33,6 +34,7 @@ filters = cli.options(
 @options.output()
 async def pods(cri: Cri, form: str, verbose: bool, quiet: bool, no_trunc: bool, **filters: Any) -> None:
     """List pods."""
+    options.warn_of_listing(form, quiet, verbose)
     sandboxes = await find_pods(cri, **filters)
     if form != "table":
         show.print_data({"items": [show.to_dict(pod) for pod in sandboxes]}, form)
@@ -82,6 +84,7 @@ async def inspectp(cri: Cri, ids: tuple[str, ...], form: str, quiet: bool, **fil
     """Display the status of one or more pods."""
     from protos.cri import runtime_pb2 as pb
 
+    options.warn_of_filters(ids, filters)
     chosen = ids or [pod.id for pod in await find_pods(cri, **filters)]
     if not chosen:
         raise CtlError("no pod: name one, or change the filters")
@@ -143,6 +146,7 @@ async def stopp(cri: Cri, ids: tuple[str, ...]) -> None:
 @cli.option("-a", "--all", "every", is_flag=True, help="Remove all pods.")
 async def rmp(cri: Cri, ids: tuple[str, ...], force: bool, every: bool) -> None:
     """Remove one or more pods."""
+    refuse_with("IDs", {"--all": every and ids})
     chosen = [pod.id for pod in await find_pods(cri)] if every else ids
     if not chosen and not every:
         raise CtlError("no pod: name one, or all with --all")

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from ctl.cri.client import Cri
 from ctl.cri.config import labels_of
 from ctl.errors import CtlError
+from ctl.parsing.flags import warn_ignored
 
 if TYPE_CHECKING:
     from protos.cri.runtime_pb2 import Container, PodSandbox
@@ -59,6 +60,7 @@ async def find_containers(
     state, or a count. Raises CtlError."""
     from protos.cri import runtime_pb2 as pb
 
+    warn_ignored("with --latest or --last", {"--state": state and (latest or last)})
     wanted = pb.ContainerFilter(id=by_id, pod_sandbox_id=pod, label_selector=labels_of(labels))
     if not (latest or last or (every and not state)):
         wanted.state.MergeFrom(pb.ContainerStateValue(state=f"CONTAINER_{(state or 'running').upper()}"))

@@ -13,6 +13,7 @@ from ctl.cri.selection import find_containers
 from ctl.cri.stream_client import StreamTLS, forward_connection, join_command
 from ctl.errors import CtlError, Failure
 from ctl.parsing import cli
+from ctl.parsing.flags import warn_ignored
 
 tls_flags = cli.options(
     cli.option("--tls-sni", "--tls-server-name", default="localhost", metavar="NAME", help="Server name to verify."),
@@ -64,6 +65,11 @@ async def exec_(
     **filters: Any,
 ) -> None:
     """Run a command in a running container, and end with its exit code. With filters, in all that match."""
+    _warn_of_transport(transport)
+    if sync:
+        warn_ignored("with --sync", {"--tty": tty, "--interactive": interactive})
+    else:
+        warn_ignored("without --sync", {"--timeout": timeout, "--parallel": parallel})
     tls = StreamTLS(tls_ca, tls_cert, tls_key, tls_sni)
     chosen, command = await _targets(cri, words, filters)
     if parallel and sync:
@@ -81,6 +87,10 @@ async def exec_(
             code = await _exec(cri, container_id, command, interactive, tty, tls)
         if code and not ignore_errors:
             raise Failure(code)
+
+
+def _warn_of_transport(transport: object) -> None:
+    warn_ignored("in ctl, which always uses WebSocket", {"--transport=spdy": transport == "spdy"})
 
 
 async def _targets(cri: Cri, words: tuple[str, ...], filters: dict[str, Any]) -> tuple[list[str], list[str]]:
@@ -132,6 +142,7 @@ async def attach(cri: Cri, container_id: str, tty: bool, stdin: bool, transport:
     _require_terminal(stdin, tty)
     request = pb.AttachRequest(container_id=container_id, tty=tty, stdin=stdin, stdout=True, stderr=not tty)
     answer = await cri.call(cri.runtime.Attach(request), f"attaching to container {container_id}")
+    _warn_of_transport(transport)
     if code := await join_command(answer.url, stdin, tty, StreamTLS(**tls)):
         raise Failure(code)
 
@@ -145,6 +156,7 @@ async def port_forward(cri: Cri, pod_id: str, ports: tuple[str, ...], transport:
     """Forward local ports to a pod, until Ctrl-C."""
     from protos.cri import runtime_pb2 as pb
 
+    _warn_of_transport(transport)
     trust = StreamTLS(**tls)
     status = cri.runtime.PodSandboxStatus(pb.PodSandboxStatusRequest(pod_sandbox_id=pod_id))
     # If there is no such pod, fail now and not at the first connection.

@@ -21,6 +21,7 @@ from ctl.image.group import familiar, image_command
 from ctl.image.output import parse_output, write_output
 from ctl.image.progress import Steps, Transfer, steps_on
 from ctl.parsing import cli
+from ctl.parsing.flags import warn_ignored
 from knarr.rpc.calls import CallFailed
 
 if TYPE_CHECKING:
@@ -87,9 +88,9 @@ _PROXY_KEYS = ("httpProxy", "httpsProxy", "ftpProxy", "noProxy", "allProxy")
 @cli.option("--explain", is_flag=True, help="Explain for each step that runs why it was not cached.")
 @cli.option("--iidfile", type=cli.PATH, metavar="FILE", help="Write the image ID to FILE.")
 @cli.option("--metadata-file", type=cli.PATH, metavar="FILE", help="Write digests and names of the image as JSON.")
-@cli.option("--load", is_flag=True, help="Accepted for compatibility; the image is always loaded.")
+@cli.Implied("--load", is_flag=True, help="Accepted for compatibility; the image is always loaded.")
 @cli.option("--push", is_flag=True, help="Push the image after the build.")
-@cli.option("--rm", "--force-rm", "rm", is_flag=True, help="Accepted for compatibility; no containers remain.")
+@cli.Implied("--rm", "--force-rm", "rm", is_flag=True, help="Accepted for compatibility; no containers remain.")
 @cli.option(
     "--build-context",
     "contexts",
@@ -101,8 +102,8 @@ _PROXY_KEYS = ("httpProxy", "httpsProxy", "ftpProxy", "noProxy", "allProxy")
     "--cache-from", multiple=True, metavar="SOURCE", help="Accepted for compatibility; only the local cache is used."
 )
 @cli.option("--cache-to", multiple=True, metavar="PLACE", help="Accepted, as --cache-from.")
-@cli.option("--provenance", type=cli.choice("false"), help="Accepted: images get no attestations.")
-@cli.option("--sbom", type=cli.choice("false"), help="Accepted, as --provenance.")
+@cli.Implied("--provenance", type=cli.choice("false"), help="Accepted for compatibility; images get no attestations.")
+@cli.Implied("--sbom", type=cli.choice("false"), help="Accepted for compatibility; images get no SBOM.")
 @cli.option("-q", "--quiet", is_flag=True, help="Print only the image ID.")
 async def build(
     images: "ImagesStub",
@@ -161,8 +162,7 @@ async def build(
         **options,
     )
     to_stdout = any(output.path == "-" for output in wanted)
-    if (cache_from or cache_to) and not quiet:
-        cli.echo("--cache-from and --cache-to change nothing: this node's own cache is the only one", err=True)
+    warn_ignored("in ctl: builds use only the cache of this node", {"--cache-from": cache_from, "--cache-to": cache_to})
     steps = steps_on(sys.stderr if to_stdout else sys.stdout, style, quiet, explain)
     with ExitStack() as opened:
         files = _open_context(context, dockerfile, start, opened)

@@ -9,6 +9,7 @@ from ctl.cri.show import human_duration, human_size
 from ctl.image.contract import pb
 from ctl.image.group import familiar, filter_option, image_command
 from ctl.parsing import cli
+from ctl.parsing.flags import warn_ignored
 from ctl.printing import zero
 from ctl.printing.rows import shown
 
@@ -42,7 +43,7 @@ def short(digest: str, full: bool = False) -> str:
 @cli.argument("reference", default="", metavar="[REPOSITORY[:TAG]]")
 @cli.option("-q", "--quiet", is_flag=True, help="Show only IDs.")
 @cli.option("--digests", is_flag=True, help="Show digests.")
-@cli.option("-a", "--all", "every", is_flag=True, help="Accepted for compatibility; all images are listed.")
+@cli.Implied("-a", "--all", "every", is_flag=True, help="Accepted for compatibility; all images are listed.")
 @cli.option("--artifacts", is_flag=True, help="List only OCI artifacts other than images.")
 @filter_option("-f", "--filter")
 @_format
@@ -69,6 +70,7 @@ async def ls(
     if artifacts:
         listed = [image for image in listed if image.artifact_type]
     if quiet:
+        warn_ignored("with --quiet", {"--format": form, "--digests": digests})
         ids = dict.fromkeys(short(image.id, no_trunc) for image in listed)
         cli.echo("".join(f"{image_id}\n" for image_id in ids), nl=False)
         return
@@ -151,27 +153,29 @@ def _artifact_document(answer: Any) -> dict[str, Any]:
 @image_command("history", short_help="Show what made an image's layers.")
 @cli.argument("name", metavar="IMAGE")
 @cli.option("-q", "--quiet", is_flag=True, help="Show only IDs.")
-@cli.option("-H", "--human", is_flag=True, help="Accepted: sizes and dates are for people, and --format has others.")
+@cli.option("-H", "--human", is_flag=True, default=True, help="Print sizes and dates in a readable format [true].")
 @_format
 @_no_trunc
 async def history(images: "ImagesStub", name: str, quiet: bool, human: bool, form: str, no_trunc: bool) -> None:
     """Show what made an image's layers, newest first."""
     entries = (await images.History(pb.HistoryRequest(image=name))).entries
     if quiet:
+        warn_ignored("with --quiet", {"--format": form})
         cli.echo("".join(f"{short(e.id, no_trunc) or '<missing>'}\n" for e in entries), nl=False)
         return
-    cli.echo(shown([_history_row(entry, no_trunc) for entry in entries], form, _HISTORY), nl=False)
+    cli.echo(shown([_history_row(entry, no_trunc, human) for entry in entries], form, _HISTORY), nl=False)
 
 
-def _history_row(entry: "HistoryEntry", full: bool) -> dict[str, str]:
+def _history_row(entry: "HistoryEntry", full: bool, human: bool) -> dict[str, str]:
     command = " ".join(entry.created_by.split())
     if not full and len(command) > _CREATED_BY_CHARACTERS:
         command = command[: _CREATED_BY_CHARACTERS - 1] + "…"
+    since = ago(entry.created_s) if human else time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(entry.created_s))
     return {
         "ID": short(entry.id, full) or "<missing>",
-        "CreatedSince": ago(entry.created_s) if entry.created_s else "N/A",
+        "CreatedSince": since if entry.created_s else "N/A",
         "CreatedAt": at(entry.created_s) if entry.created_s else "N/A",
         "CreatedBy": command,
-        "Size": human_size(entry.size_bytes, 3),
+        "Size": human_size(entry.size_bytes, 3) if human else str(entry.size_bytes),
         "Comment": entry.comment,
     }

@@ -27,7 +27,7 @@ async def tag(images: "ImagesStub", source: str, target: str) -> tuple[str, ...]
 @image_command("rm", short_help="Remove images.")
 @cli.argument("names", nargs=-1, required=True, metavar="IMAGE...")
 @cli.option("-f", "--force", is_flag=True, help="Remove the image even if it has several tags or is in use.")
-@cli.option("--no-prune", is_flag=True, help="Accepted: no image here has parents that would go along.")
+@cli.Implied("--no-prune", is_flag=True, help="Accepted for compatibility; parent images are never removed.")
 async def rm(images: "ImagesStub", names: tuple[str, ...], force: bool, no_prune: bool) -> None:
     """Remove names of images; an image goes with its last name, or when named by its id.
 

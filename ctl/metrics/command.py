@@ -11,6 +11,7 @@ from ctl.local.state.components import components
 from ctl.local.state.settings import read_settings
 from ctl.metrics.targets import scrape_config, targets
 from ctl.parsing import cli
+from ctl.parsing.flags import refuse_with
 
 TIMEOUT_S = 10.0
 
@@ -21,7 +22,10 @@ TIMEOUT_S = 10.0
 @cli.option("--grafana", is_flag=True, help="Print a dashboard that shows them in Grafana.")
 def metrics(context: Context, component: str, prometheus: bool, grafana: bool) -> None:
     """Print the metrics of all components of this machine, or of one, in Prometheus' text format."""
+    if component:
+        refuse_with("a component", {"--prometheus": prometheus, "--grafana": grafana})
     if grafana:
+        refuse_with("--grafana", {"--prometheus": prometheus})
         from ctl.metrics.dashboard import dashboard
 
         return cli.echo(json.dumps(dashboard(), indent=2))

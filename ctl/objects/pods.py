@@ -16,9 +16,11 @@ DEFAULT_CONTAINER = "kubectl.kubernetes.io/default-container"
 WORKLOADS = ("deployments", "statefulsets", "daemonsets", "replicationcontrollers", "jobs")
 
 
-async def object_named(client: Client, word: str, namespace: str, others: Sequence[str] = WORKLOADS) -> Any:
+async def object_named(
+    client: Client, word: str, namespace: str, others: Sequence[str] = WORKLOADS, quiet: bool = False
+) -> Any:
     """The object that ``TYPE/NAME`` names. A name alone means the pod or, if there is none, the first object of the
-    kinds ``others``; that choice is printed on stderr.
+    kinds ``others``; that choice is printed on stderr, unless ``quiet``.
 
     Raises NotFound.
     """
@@ -29,18 +31,19 @@ async def object_named(client: Client, word: str, namespace: str, others: Sequen
         for other in map(by_name, others if "/" not in word else ()):
             with suppress(errors.NotFound, errors.Forbidden):
                 obj = await client.get(other.message, name, namespace=namespace if other.namespaced else "")
-                cli.echo(f"No pod is named {name}: using {other.singular}/{name}", err=True)
+                if not quiet:
+                    cli.echo(f"No pod is named {name}: using {other.singular}/{name}", err=True)
                 return obj
         raise
 
 
-async def pod_named(client: Client, word: str, namespace: str, announce: bool = False) -> core.Pod:
+async def pod_named(client: Client, word: str, namespace: str, announce: bool = False, quiet: bool = False) -> core.Pod:
     """The named pod, or the most useful pod of the named controller or service. ``announce``: print that choice on
-    stderr.
+    stderr. ``quiet``: as for :func:`object_named`.
 
     Raises NotFound, and CtlError if the object selects no pod.
     """
-    obj = await object_named(client, word, namespace)
+    obj = await object_named(client, word, namespace, quiet=quiet)
     if isinstance(obj, core.Pod):
         return obj
     pods = await pods_of(client, obj)

@@ -102,6 +102,13 @@ class Ignored(Parameter):
         super().__init__("option", names, {**attributes, "hidden": True, "default": None})
 
 
+class Implied(Parameter):
+    """An option that requests what ctl does anyway, so no command reads it. Its help says why."""
+
+    def __init__(self, *names: str, **attributes: Any) -> None:
+        super().__init__("option", names, attributes)
+
+
 def option(*names: str, **attributes: Any) -> Parameter:
     """An option, declared as with ``click.option``."""
     return Parameter("option", names, attributes)

@@ -135,8 +135,11 @@ _OWNERS = cli.option(
 
 
 def _with_template(form: str, template: str) -> str:
-    """The value of ``-o`` with the template, if the format takes one and has none."""
+    """The value of ``-o`` with the template, if the format takes one and has none. Otherwise warn."""
     is_open = not form or ("=" not in form and form.startswith(("go-template", "template", "jsonpath")))
+    warn_ignored(
+        f"with --output {form.partition('=')[0]}{'=...' * ('=' in form)}", {"--template": template and not is_open}
+    )
     return f"{form or 'go-template'}={template}" if template and is_open else form
 
 
@@ -149,6 +152,17 @@ def validation(function: Function) -> Function:
         flag_value="strict",
         metavar="strict|warn|ignore",
         help="Refuse manifests with unknown or duplicate fields (strict, the default), warn of them, or ignore them.",
+    )(function)
+
+
+def implied_validation(function: Function) -> Function:
+    """Add ``--validate`` to a command that reads no manifest, and so never sends an unknown field."""
+    return cli.Implied(
+        "--validate",
+        type=_validation,
+        flag_value="strict",
+        metavar="strict|warn|ignore",
+        help="Accepted for compatibility; what this command sends has no unknown fields.",
     )(function)
 
 

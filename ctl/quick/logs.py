@@ -44,7 +44,7 @@ def logs(context: Context, **values: Any) -> None:
 def _print(context: Context, values: dict[str, Any]) -> bool:
     """Print the log of a container of a pod. False if something else is named, or the server refuses."""
     words = values["words"]
-    if len(words) not in (1, 2) or not uses_only(FAST_OPTIONS, logs, values):
+    if len(words) not in ((1,) if values["container"] else (1, 2)) or not uses_only(FAST_OPTIONS, logs, values):
         return False
     if values["follow"] and has_more_servers(context):  # the general form goes on when this server is lost
         return False

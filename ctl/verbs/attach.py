@@ -19,7 +19,7 @@ async def attach(
     context: Context, client: Client, pod_name: str, stdin: bool, tty: bool, container: str, quiet: bool
 ) -> None:
     """Join a running container: its output from now on, and with -i its input."""
-    pod = await pod_named(client, pod_name, context.current_namespace())
+    pod = await pod_named(client, pod_name, context.current_namespace(), quiet=quiet)
     code = await attach_to(client, pod, container_of(pod, container), stdin, tty)
     if code:
         raise Failure(code)

@@ -9,6 +9,7 @@ from ctl.command import cluster_command, output
 from ctl.connecting.context import Context
 from ctl.errors import CtlError, Failure
 from ctl.parsing import cli
+from ctl.parsing.flags import refuse_with, warn_ignored
 from ctl.printing.output import format_objects, parse_output
 from ctl.printing.table import render
 from protos.k8s import authorization_v1_pb2 as pb
@@ -51,9 +52,13 @@ async def can_i(
     if lists:
         if words:
             raise CtlError("list option must be specified with no arguments")
+        refuse_with("--list", {"--quiet": quiet, "--all-namespaces": all_namespaces, "--subresource": subresource})
         return await _list(client, namespace, no_headers)
     if len(words) != 2:
         raise CtlError("you must specify two arguments: verb resource or verb resource/resourceName")
+    warn_ignored("without --list", {"--no-headers": no_headers})
+    if words[1].startswith("/"):
+        refuse_with("a non-resource URL", {"--subresource": subresource})
     wanted = _attributes(words[0], words[1], subresource, namespace)
     review = pb.SelfSubjectAccessReview()
     field = "nonResourceAttributes" if isinstance(wanted, pb.NonResourceAttributes) else "resourceAttributes"

@@ -1,7 +1,7 @@
 """``ctl events``: lists events, oldest first."""
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from typing import Any
 
@@ -10,6 +10,7 @@ from control.api.printers.core import seen
 from control.client import Client, errors
 from ctl.command import all_namespaces, cluster_command, output
 from ctl.connecting.context import Context
+from ctl.errors import CtlError
 from ctl.objects.resources import one_object
 from ctl.parsing import cli
 from ctl.printable import printable
@@ -46,21 +47,30 @@ async def events(
         kind, name = one_object([about])
         selector = selector_for(kind.kind, name)
     wanted = {each.lower() for each in types.split(",") if each}
+    if not wanted <= {"normal", "warning"}:
+        raise CtlError("valid --types are Normal or Warning")
     page = await client.list(core.Event, namespace or None, field_selector=selector)
     matching = sorted((each for each in page.items if not wanted or each.type.lower() in wanted), key=happened)
-    if output_format:
-        return cli.echo(format_objects(parse_output(output_format), matching, as_list=True), nl=False, raw=True)
-    if not matching and not watch:
+    form = parse_output(output_format) if output_format else None
+    if not (matching or watch or form):
         where = "" if all_namespaces else f" in {namespace} namespace."
         cli.echo(f"No events found{where}", err=True)
         return
-    cli.echo(_table(matching, all_namespaces, not no_headers), nl=False)
+
+    def show(items: Sequence[Any], is_first: bool = False) -> None:
+        headers = is_first and not no_headers
+        if form is None:
+            return cli.echo(_table(items, all_namespaces, headers), nl=False)
+        separator = "---\n" if form.form == "yaml" and not is_first else ""
+        cli.echo(separator + format_objects(form, items, as_list=is_first, headers=headers), nl=False, raw=True)
+
+    show(matching, is_first=True)
     if watch:
-        await _follow(client, namespace, selector, wanted, page.resource_version, all_namespaces)
+        await _follow(client, namespace, selector, wanted, page.resource_version, show)
 
 
 async def _follow(
-    client: Client, namespace: str, selector: str, types: set[str], version: str, with_namespace: bool
+    client: Client, namespace: str, selector: str, types: set[str], version: str, show: Callable[[Sequence[Any]], None]
 ) -> None:
     while True:
         watch = client.watch(core.Event, namespace or None, field_selector=selector, resource_version=version)
@@ -69,7 +79,7 @@ async def _follow(
                 async for change in changes:
                     version = change.resource_version or version
                     if change.type in ("ADDED", "MODIFIED") and (not types or change.object.type.lower() in types):
-                        cli.echo(_table([change.object], with_namespace, headers=False), nl=False)
+                        show([change.object])
         except errors.Expired:
             version = (await client.list(core.Event, namespace or None, limit=1)).resource_version
 

@@ -31,7 +31,7 @@ async def exec_(
     """Run a command in a container: 'ctl exec POD -- ls /', 'ctl exec -it POD -- sh'. Exit code: the command's."""
     if not words:
         raise CtlError("you must specify at least one command for the container")
-    pod = await pod_named(client, pod_name, context.current_namespace())
+    pod = await pod_named(client, pod_name, context.current_namespace(), quiet=quiet)
     if pod.status.phase in ("Succeeded", "Failed"):
         raise CtlError(f"cannot exec into a container in a completed pod; current phase is {pod.status.phase}")
     code = await exec_in(client, pod, container_of(pod, container), list(words), stdin, tty)

@@ -11,6 +11,7 @@ from ctl.command import all_namespaces, cluster_command
 from ctl.connecting.context import Context
 from ctl.objects.resources import kind_named, one_object
 from ctl.parsing import cli
+from ctl.parsing.flags import warn_ignored
 from ctl.parsing.moments import age, local
 from ctl.printing.output import json_text
 from ctl.printing.table import render
@@ -52,6 +53,7 @@ async def history(
     """
     response: pb.HistoryResponse | pb.ChangesResponse
     if words:
+        warn_ignored("with a name", {"--all-namespaces": all_namespaces})
         is_filtered = not with_components and not output_format
         request = pb.HistoryRequest(object=reference(context, words), limit=max(limit, is_filtered * SEARCHED))
         response = await client.history(request)

@@ -13,6 +13,7 @@ from ctl.objects.pods import container_names, container_of, pod_named, pods_of
 from ctl.objects.resources import by_name, one_object
 from ctl.parsing import cli
 from ctl.parsing.durations import parse_duration
+from ctl.parsing.flags import refuse_with, warn_ignored
 from ctl.verbs.get import list_all
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import stream_pb2 as stream
@@ -48,6 +49,11 @@ async def logs(
         raise CtlError("expected 'logs [-f] [-p] (POD | TYPE/NAME) [-c CONTAINER]', or -l LABELS")
     if since and since_time:
         raise CtlError("at most one of --since and --since-time may be used")
+    if container and words[1:]:
+        raise CtlError("only one of -c or an inline [CONTAINER] arg is allowed")
+    if container or words[1:]:
+        refuse_with("a container name", {"--all-containers": all_containers})
+    warn_ignored("without --follow", {"--max-log-requests": most is not None and not follow})
     namespace = context.current_namespace()
     pods = await _pods(client, words, selector, namespace, all_pods)
     prefix = prefix or all_pods

@@ -5,10 +5,11 @@ from typing import Any
 
 from control.api.kinds import by_name
 from control.client import Client
-from ctl.command import cluster_command, dry_run, output, validation
+from ctl.command import cluster_command, dry_run, output
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
 from ctl.parsing import cli
+from ctl.parsing.flags import implied_validation
 from ctl.verbs.updating import update
 from ctl.verbs.writing import write_each
 from protos.k8s import core_v1_pb2 as core
@@ -60,7 +61,7 @@ def apply_taints(node: core.Node, changes: Sequence[tuple[core.Taint, bool]], ov
 @cli.option("--overwrite", is_flag=True, help="Overwrite existing taints.")
 @dry_run
 @output()
-@validation
+@implied_validation
 async def taint(
     context: Context,
     client: Client,
@@ -70,7 +71,7 @@ async def taint(
     overwrite: bool,
     dry_run: str,
     output_format: str,
-    validate: str,
+    validate: str | None,
 ) -> None:
     """Keep pods off nodes: 'ctl taint nodes a gpu=yes:NoSchedule', 'ctl taint nodes a gpu-'."""
     kind = by_name("nodes")

@@ -11,6 +11,7 @@ from ctl.command import all_namespaces, cluster_command
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
 from ctl.parsing import cli
+from ctl.parsing.flags import refuse_with
 from ctl.printing.table import render
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.metrics_v1beta1_pb2 import NodeMetrics, PodMetrics
@@ -81,6 +82,7 @@ async def pods(
     """Usage of pods."""
     namespace = "" if all_namespaces else context.current_namespace()
     if name:
+        refuse_with("a name", {"--selector": labels, "--field-selector": fields, "--all-namespaces": all_namespaces})
         metrics = [await client.get(PodMetrics, name, namespace=namespace)]
     else:
         metrics = await _listed(client.list(PodMetrics, namespace, label_selector=labels, field_selector=fields))
@@ -117,6 +119,7 @@ async def nodes(
 ) -> None:
     """Usage of nodes, also in percent of the resources that pods may use."""
     if name:
+        refuse_with("a name", {"--selector": labels})
         metrics = [await client.get(NodeMetrics, name)]
     else:
         metrics = await _listed(client.list(NodeMetrics, label_selector=labels))

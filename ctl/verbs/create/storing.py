@@ -4,11 +4,12 @@ from collections.abc import Callable, Sequence
 from itertools import zip_longest
 from typing import Any
 
-from ctl.command import dry_run, output, saving, validation
+from ctl.command import dry_run, output, saving
 from ctl.connecting.context import Context
 from ctl.objects.learning import Learning
 from ctl.objects.manifests import place
 from ctl.parsing import cli
+from ctl.parsing.flags import implied_validation
 from ctl.printing.output import dry_run_note, echo_objects, parse_output
 from ctl.verbs.writing import write_each
 from knarr.rpc.calls import finish
@@ -19,14 +20,14 @@ def generator(name: str) -> Callable[[Callable[..., Any]], cli.Command]:
 
     def decorate(function: Callable[..., Any]) -> cli.Command:
         def command(
-            context: Context, dry_run: str, output_format: str, saves: bool, validate: str, **flags: Any
+            context: Context, dry_run: str, output_format: str, saves: bool, validate: str | None, **flags: Any
         ) -> None:
             with Learning(context):
                 create_objects(context, [function(**flags)], dry_run, output_format, saves)
 
         command.__doc__ = function.__doc__
         command.__dict__["parameters"] = function.__dict__.get("parameters", ())
-        return cli.Command(dry_run(output()(saving(validation(command)))), name)
+        return cli.Command(dry_run(output()(saving(implied_validation(command)))), name)
 
     return decorate
 

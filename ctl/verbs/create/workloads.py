@@ -4,12 +4,13 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from ctl.command import dry_run, output, saving, validation
+from ctl.command import dry_run, output, saving
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
 from ctl.objects.generators import check_name, check_port
 from ctl.objects.resources import one_object
 from ctl.parsing import cli
+from ctl.parsing.flags import implied_validation
 from ctl.verbs.create.storing import create_objects, generator
 from knarr.rpc import calls
 from protos.k8s import apps_v1_pb2 as apps
@@ -69,7 +70,7 @@ def _template(template: core.PodTemplateSpec, name: str, image: str, command: Se
 @cli.option("--from", "source", default="", metavar="cronjob/NAME", help="CronJob to create the job from.")
 @dry_run
 @output()
-@validation
+@implied_validation
 @saving
 def job(
     context: Context,
@@ -79,7 +80,7 @@ def job(
     source: str,
     dry_run: str,
     output_format: str,
-    validate: str,
+    validate: str | None,
     saves: bool,
 ) -> None:
     """Create a job: 'ctl create job pi --image=pi -- pi 100', 'ctl create job now --from=cronjob/pi'."""

@@ -211,6 +211,7 @@ async def test_lists_are_filtered_and_formatted_as_dockers(runtime: Any, tmp_pat
     assert inspected.out == f"{new} A=1\n"
     history = await runtime.ctl("history", "--format", "{{.CreatedBy}}", "two")
     assert history.out.splitlines() == ["ENV A=1", "COPY Dockerfile /"]
+    assert (await runtime.ctl("history", "--human=false", "--format", "{{.Size}}", "two")).out.split()[1].isdecimal()
     assert "Total reclaimed space: 0B" in (await runtime.ctl("prune", "-f", "--filter", "label=none")).out
     assert f"deleted: {old}" in (await runtime.ctl("prune", "-f", "--filter", "label=kind")).out
     assert await ls() == ["here/one:v1", "two:latest"]

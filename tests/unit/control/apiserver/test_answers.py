@@ -5,6 +5,7 @@ import json
 import os
 import re
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -242,3 +243,43 @@ async def test_both_ways_watch_the_same(state: Path, store: Any, make_server: An
     lines = [re.sub(rb" *\d+s *", b" ", text).splitlines() for text in joined]
     assert lines[0] == lines[1]
     assert lines[0][0].split()[0] == b"NAME" and lines[0][4].startswith(b"a ")
+
+
+OVERRIDDEN = {
+    "get pods -o json --template={{.kind}}": "Warning: --template has no effect with --output json",
+    "logs a c -c c": "only one of -c or an inline",
+    "logs a -c c --all-containers": "--all-containers cannot be used with a container name",
+    "logs -l no=pod --max-log-requests=1": "Warning: --max-log-requests has no effect without --follow",
+    "events --types=Error": "valid --types are Normal or Warning",
+    "top pod a -l app=web": "--selector cannot be used with a name",
+    "top node a -l app=web": "--selector cannot be used with a name",
+    "auth can-i --list -q": "--quiet cannot be used with --list",
+    "auth can-i get /healthz --subresource=log": "--subresource cannot be used with a non-resource URL",
+    "history pod/a -A": "Warning: --all-namespaces has no effect with a name",
+    "metrics --grafana --prometheus": "--prometheus cannot be used with --grafana",
+}
+
+
+async def test_a_flag_that_another_overrides_is_refused_or_named_in_a_warning(state: Path) -> None:
+    for (line, expected), result in zip(OVERRIDDEN.items(), await run(state, [*OVERRIDDEN]), strict=True):
+        assert expected in result[1], line
+
+
+async def test_events_are_watched_in_any_format(state: Path) -> None:
+    async def record(name: str) -> None:
+        event = {"apiVersion": "v1", "kind": "Event", "metadata": {"name": name}, "involvedObject": subject}
+        (state / name).write_text(json.dumps(event))
+        assert (await run(state, [f"create -f {state / name}"]))[0][2] == 0
+
+    subject = {"kind": "Pod", "name": "watched", "namespace": "default"}
+    await record("first")
+    words = ["-m", "ctl", f"--state-dir={state}", "events", "--for=pod/watched", "--watch", "-o=name"]
+    process = await asyncio.create_subprocess_exec(sys.executable, *words, stdout=-1)
+    try:
+        assert process.stdout and await process.stdout.readline() == b"event/first\n"
+        await record("second")
+        assert await process.stdout.readline() == b"event/second\n"
+    finally:
+        with suppress(ProcessLookupError):
+            process.kill()
+        await process.wait()

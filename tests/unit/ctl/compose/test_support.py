@@ -35,13 +35,13 @@ def every_key(project):
 
 
 class Recorder:
-    """Stands for an engine that has no networks, volumes and containers, and keeps what it is sent."""
+    """Stands for an engine that has only some external networks and volumes, and keeps what it is sent."""
 
-    def __init__(self):
-        self.sent = []
+    def __init__(self, existing=("/networks/theirs", "/volumes/external")):
+        self.sent, self._existing = [], existing
 
     def get(self, path, **query):
-        if path.endswith(("/theirs", "/external")):
+        if path in self._existing:
             return {"Name": path.rpartition("/")[2]}
         return {"Id": "image"} if path.startswith("/images/") else []
 
@@ -60,6 +60,11 @@ def requests_of(project, scratch):
     engine = Recorder()
     steps = up.Up(engine, project)
     steps.create_resources()
+    for existing in ("/networks/theirs", "/volumes/external"):
+        try:
+            up.Up(Recorder([existing]), project).create_resources()
+        except CtlError as err:  # the other one is missing
+            engine.sent.append(str(err))
     for name, service in project.services.items():
         engine.sent.append(replicas_of(service))
         try:

@@ -269,3 +269,14 @@ def test_events_tell_what_happens(ctl: Ctl, argv: list[str], configs: Path, runt
     process.send_signal(signal.SIGINT)
     assert process.wait(20) == 130
     assert b'"name": "seen"' in seen
+
+
+def test_a_flag_that_another_overrides_is_refused_or_named_in_a_warning(ctl: Ctl, container: str) -> None:
+    for words, flag in (
+        (("ps", "-q", "-o", "json"), "--quiet"),
+        (("ps", "--latest", "--state", "exited"), "--state"),
+        (("inspect", container, "--label", "a=b"), "--label"),
+        (("info", "--template", "{{.status}}"), "--template"),
+    ):
+        assert f"Warning: {flag} has no effect" in ctl(*words).stderr
+    assert "--all cannot be used with IDs" in ctl("rm", "--all", "nosuch", code=1).stderr
