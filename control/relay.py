@@ -176,7 +176,7 @@ async def port_forward(
     Raises StreamFailed.
     """
     try:
-        async with http.ws_connect(url, protocols=(V4,), max_msg_size=0, heartbeat=30, ssl=False) as socket:
+        async with http.ws_connect(url, protocols=(V5, V4), max_msg_size=0, heartbeat=30, ssl=False) as socket:
             sending = asyncio.create_task(_send_data(socket, requests), name="forward-input")
             try:
                 async for body in _receive_data(socket):
@@ -210,7 +210,9 @@ async def _send_data(socket: "aiohttp.ClientWebSocketResponse", requests: AsyncI
         if kind == "data":
             await socket.send_bytes(b"\0" + request.data)
         elif kind == "closed":
-            return  # the protocol has no half-close: output still arrives until the client ends the call
+            if socket.protocol == V5:  # v4 has no half-close
+                await socket.send_bytes(bytes([CLOSE, 0]))
+            return
 
 
 def http_error() -> type[Exception]:

@@ -44,7 +44,8 @@ from cri_runtime.pod.stats import Stats
 from cri_runtime.pod.world import World
 from cri_runtime.service.images import IMAGE_SERVICES, add_image_services, open_images
 from cri_runtime.service.measures import Measures
-from cri_runtime.service.runtime import Parts, PodsService, RuntimeService
+from cri_runtime.service.pods import PodsService
+from cri_runtime.service.runtime import Parts, RuntimeService
 from cri_runtime.service.streaming import StreamingServer
 from knarr.files import make_directory
 from knarr.linux.trees import make_top
@@ -141,7 +142,7 @@ async def serve(config: Config) -> None:
         parts = Parts(world, sandboxes, containers, execs, Stats(world, layers), layers, streaming, about)
         aftercare = _with_engine(world, config, stack)
         runtime_pb2_grpc.add_RuntimeServiceServicer_to_server(measures.timed(RuntimeService(parts)), server)
-        pods_pb2_grpc.add_PodsServicer_to_server(PodsService(sandboxes), server)
+        pods_pb2_grpc.add_PodsServicer_to_server(PodsService(world, sandboxes), server)
         add_image_services(server, images, streaming)
         with _private_files():
             await stack.enter_async_context(

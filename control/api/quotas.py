@@ -11,7 +11,7 @@ from control.api import meta
 from control.api.kind import Kind
 from control.api.kinds import KNOWN, Kinds
 from control.api.qos import qos_class
-from control.api.resources import Amounts, amount, amounts, pod_limits, pod_requests, text_of
+from control.api.resources import Amounts, amount, amounts, has_pod_level, pod_limits, pod_requests, text_of
 from control.api.selectors import Requirement
 from protos.k8s import core_v1_pb2 as core
 
@@ -137,8 +137,11 @@ def _taken_by_pod(pod: core.Pod) -> Iterator[tuple[str, int]]:
 
 
 def _unstated(quota: core.ResourceQuota, obj: Any) -> list[str]:
-    """The quota's entries for CPU and memory that some containers do not state, with the containers' names."""
-    if not isinstance(obj, core.Pod):
+    """The quota's entries for CPU and memory that some containers do not state, with the containers' names.
+
+    Containers of a pod with pod-level resources need not state any.
+    """
+    if not isinstance(obj, core.Pod) or has_pod_level(obj):
         return []
     missing = []
     for name in sorted(name for name in quota.spec.hard if _unit(name) in MUST_BE_STATED):

@@ -33,6 +33,11 @@ def text_of(name: str, value: int) -> str:
     return quantity.format_milli(value) if name == "cpu" else quantity.format_value(value, "binary")
 
 
+def has_pod_level(pod: core.Pod) -> bool:
+    """Whether the pod has requests or limits of its own (``spec.resources``), which its containers share."""
+    return bool(pod.spec.resources.requests or pod.spec.resources.limits)
+
+
 def pod_requests(pod: core.Pod) -> Amounts:
     """The resources that the pod needs: the sum of its containers, or the largest init container if that is more, and
     the overhead of its runtime class. What the pod itself requests counts instead of the sum.
@@ -51,6 +56,17 @@ def pod_limits(pod: core.Pod) -> Amounts:
     total = container_total(pod, lambda resources: resources.limits) | amounts(pod.spec.resources.limits)
     _add(total, {name: value for name, value in amounts(pod.spec.overhead).items() if name in total})
     return total
+
+
+def enforced_limits(pod: core.Pod) -> Amounts:
+    """The limits that bound the pod as a whole: its own, and the sum for a resource that every container limits."""
+    own = amounts(pod.spec.resources.limits)
+    containers = [amounts(spec.resources.limits) for spec in (*pod.spec.initContainers, *pod.spec.containers)]
+    return {
+        name: value
+        for name, value in pod_limits(pod).items()
+        if own.get(name) or all(limits.get(name) for limits in containers)
+    }
 
 
 def container_total(pod: core.Pod, part: Callable[[core.ResourceRequirements], Mapping[str, Quantity]]) -> Amounts:
@@ -73,6 +89,9 @@ def container_total(pod: core.Pod, part: Callable[[core.ResourceRequirements], M
 
 def scoring_requests(pod: core.Pod) -> tuple[int, int]:
     """(millicores, bytes) that the pod is expected to use: requests, and a guess for containers that state none."""
+    if pod.spec.resources.requests:
+        total, count = pod_requests(pod), len(pod.spec.containers)
+        return total.get("cpu", count * UNSTATED_CPU_MILLI), total.get("memory", count * UNSTATED_MEMORY_BYTES)
     cpu = memory = 0
     for spec in pod.spec.containers:
         own = amounts(spec.resources.requests)

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from control.api import meta
 from control.api.quantity import format_value, parse, resource_value
+from control.api.resources import pod_requests
 from control.controllers.owned import is_active
 from protos.k8s import autoscaling_v2_pb2 as autoscaling
 from protos.k8s import core_v1_pb2 as core
@@ -138,6 +139,11 @@ def _load(pod: core.Pod, name: str, target: autoscaling.MetricTarget, only: str)
     """The target and the request of a pod, or of ``only`` one container. Raises Unmeasured."""
     if not target.HasField("averageUtilization"):
         return _amount(target)
+    if pod.spec.resources.requests and not only:
+        if not (total := Fraction(pod_requests(pod).get(name, 0), 1000 if name == "cpu" else 1)):
+            why = f"missing pod-level request for {name} in Pod {pod.metadata.name}"
+            raise Unmeasured("FailedGetResourceMetric", why)
+        return Load(Fraction(0), total * target.averageUtilization / 100, total)
     sidecars = (spec for spec in pod.spec.initContainers if spec.restartPolicy == "Always")
     counted = [spec for spec in (*sidecars, *pod.spec.containers) if only in ("", spec.name)]
     reason = "FailedGetContainerResourceMetric" if only else "FailedGetResourceMetric"

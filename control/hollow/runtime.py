@@ -7,21 +7,22 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from itertools import count
 
-from control.kubelet.decisions.plan import (
+from control.kubelet.decisions.actions import (
     Action,
     FinishPod,
     PullImage,
     RemoveContainer,
     RemoveSandbox,
     ResizeContainer,
+    ResizePod,
     RunSandbox,
     StartContainer,
     StopContainer,
     StopSandbox,
-    is_sidecar,
-    spec_hash,
 )
+from control.kubelet.decisions.plan import spec_hash
 from control.kubelet.decisions.qos import limits_of
+from control.kubelet.decisions.restart import is_sidecar
 from control.kubelet.decisions.state import Container, PodRuntime, Sandbox, State, pod_runtime
 from control.kubelet.execute import Executor
 from control.kubelet.probing.probes import Answer, Prober
@@ -113,6 +114,8 @@ class HollowExecutor(Executor):
             case ResizeContainer():
                 if (known := hollow.find(uid, action.id)) is not None:
                     hollow.put(uid, replace(known, limits=action.limits))
+            case ResizePod():
+                self.subject.pod_limits = action.limits
             case StopContainer():
                 self._end(action.id, 0)
             case RemoveContainer():
@@ -143,7 +146,8 @@ class HollowExecutor(Executor):
             image_ref=spec.image,
             spec_hash=spec_hash(spec),
             backoff_s=action.backoff_s,
-            limits=limits_of(spec),
+            limits=limits_of(spec, self._pod().spec.resources.limits),
+            cycle=action.cycle,
         )
         self._hollow.put(self.subject.uid, container)
         if (end := end_of(self._pod(), spec)) is not None:
@@ -185,7 +189,7 @@ def end_of(pod: core.Pod, spec: core.Container) -> tuple[float, int] | None:
     if FOR_EVER.search(text) or is_sidecar(spec):
         return None
     naps, exits = NAP.findall(text), EXIT.findall(text)
-    ends = pod.spec.restartPolicy in ("Never", "OnFailure") or any(
+    ends = (spec.restartPolicy or pod.spec.restartPolicy) in ("Never", "OnFailure") or any(
         spec.name == each.name for each in pod.spec.initContainers
     )
     if not (ends or naps or exits):

@@ -222,7 +222,9 @@ class Placement:
             for name, bits in (("cpu", 0), ("memory", 20))
             if f"Insufficient {name}" in reasons
         }
-        if less and min(less.values()) > 0:
+        if less.keys() & self.pod.spec.resources.requests.keys():
+            yield remedies.manifest(self.pod, self.world, "lower the pod's resources.requests, if it needs less")
+        elif less and min(less.values()) > 0:
             first = next(iter(less))
             largest = max(self.pod.spec.containers, key=lambda c: resources.amounts(c.resources.requests).get(first, 0))
             requests = ",".join(f"{name}={resources.text_of(name, value)}" for name, value in less.items())

@@ -6,6 +6,7 @@ The kubelet's decisions are in the pod's status and events, so this only reads t
 import re
 
 from control.api import meta, resources, times
+from control.api.restarts import should_restart
 from control.insight import remedies, running
 from control.insight.placement import Placement
 from control.insight.serving import traffic
@@ -108,7 +109,8 @@ def _is_crashing(pod: core.Pod, status: core.ContainerStatus, now: float) -> boo
     """Whether a container waits for its restart, or is in the first seconds after several short runs."""
     state, last = status.state, status.lastState.terminated
     if state.HasField("terminated"):
-        is_kept = pod.spec.restartPolicy == "Always" and not remedies.is_init(pod, status.name)
+        spec = remedies.container_named(pod, status.name)
+        is_kept = should_restart(spec, pod.spec, 0) and not remedies.is_init(pod, status.name)
         return is_kept or state.terminated.exitCode != 0
     was_short = last.finishedAt.seconds - last.startedAt.seconds < SETTLED_S
     is_fresh = status.restartCount > 1 and was_short and now - state.running.startedAt.seconds < SETTLED_S

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from control.api import resources
+from control.api.restarts import should_restart
 from control.insight import remedies
 from control.insight.words import Finding, amount, answer, count, listed, sentence
 from control.insight.world import World
@@ -68,7 +69,8 @@ def how_it_ended(last: Any) -> str:
 def why_ended(pod: core.Pod, status: core.ContainerStatus, world: World) -> pb.WhyResponse:
     """Explain a container that has failed for good, or that ends after each start."""
     last, previous = last_end(status), status.state.HasField("running")
-    is_over = pod.status.phase == "Failed" or pod.spec.restartPolicy == "Never"
+    spec = remedies.container_named(pod, status.name)
+    is_over = pod.status.phase == "Failed" or not should_restart(spec, pod.spec, last.exitCode)
     start = f"Pod {pod.metadata.name} {'has failed' if is_over else 'restarts again and again'}: "
     start += f"{'init ' if remedies.is_init(pod, status.name) else ''}container {status.name}"
     line, reasons = last_line(pod, status.name, world, previous), [how_it_ended(last)]
@@ -77,8 +79,12 @@ def why_ended(pod: core.Pod, status: core.ContainerStatus, world: World) -> pb.W
     steps = [remedies.logs(pod, status.name, "read the last words of the container", previous)]
     killing = world.last_event(pod, "Killing")
     kind = re.search(f"{status.name} failed (liveness|startup) probe", killing.message) if killing else None
-    limit = resources.amounts(remedies.container_named(pod, status.name).resources.limits).get("memory")
-    if last.reason == "OOMKilled" and limit:
+    limit = resources.amounts(spec.resources.limits).get("memory")
+    shared = resources.amounts(pod.spec.resources.limits).get("memory")
+    if last.reason == "OOMKilled" and shared and (not limit or limit >= shared):
+        text = f"{start} was killed at the pod's memory limit of {amount('memory', shared)}."
+        steps.insert(0, remedies.manifest(pod, world, "raise the pod's resources.limits.memory"))
+    elif last.reason == "OOMKilled" and limit:
         text = f"{start} uses more memory than its limit of {amount('memory', limit)}."
         more = f"-c {status.name} --limits=memory={resources.text_of('memory', 2 * limit)}"
         steps.insert(0, remedies.change(pod, world, "set resources", more, "double the limit"))

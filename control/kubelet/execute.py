@@ -2,16 +2,32 @@
 
 import asyncio
 import logging
+from collections import defaultdict
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from control.api import claims
+from control.api.resources import has_pod_level
 from control.client import errors
 from control.kubelet.allocation import userns
 from control.kubelet.cri.images import Backoffs, Image, credentials
 from control.kubelet.decisions import qos
+from control.kubelet.decisions.actions import (
+    Action,
+    FinishPod,
+    PullImage,
+    RemoveContainer,
+    RemoveSandbox,
+    ResizeContainer,
+    ResizePod,
+    RunSandbox,
+    StartContainer,
+    StopContainer,
+    StopSandbox,
+)
 from control.kubelet.decisions.config import (
     Inputs,
     Node,
@@ -24,24 +40,14 @@ from control.kubelet.decisions.config import (
     wants_recursion,
 )
 from control.kubelet.decisions.env import ConfigError, Sources, environment
-from control.kubelet.decisions.plan import (
-    Action,
-    FinishPod,
-    PullImage,
-    RemoveContainer,
-    RemoveSandbox,
-    ResizeContainer,
-    RunSandbox,
-    StartContainer,
-    StopContainer,
-    StopSandbox,
-    grace_of,
-)
-from control.kubelet.decisions.resize import allotted
+from control.kubelet.decisions.plan import grace_of
+from control.kubelet.decisions.resize import allotted, allotted_pod
 from control.kubelet.housekeeping.podlogs import link_log, link_name, remove_log
 from control.kubelet.probing.hooks import HookFailed, run_hook
+from control.kubelet.resizing import limit_pod, resize_container, resize_pod
 from control.kubelet.services import Subject
 from control.kubelet.storage import exclusive, nfs
+from control.kubelet.storage.envfiles import read_env_files
 from control.kubelet.storage.volumes import refuse_block_volumes, wanted_objects
 from control.kubelet.tokens import Tokens
 from protos.cri import runtime_pb2 as cri
@@ -54,7 +60,7 @@ STOP_MARGIN_S = 30.0
 """How much longer than the grace period a StopContainer call may take, seconds."""
 
 MIN_GRACE_S = 2
-"""Minimum grace period that is left for a container after its preStop hook, seconds."""
+"""Minimum grace period that is left for a container after its preStop hook and its turn in the order, seconds."""
 
 
 class Executor:
@@ -64,6 +70,7 @@ class Executor:
         self.subject, self.services = subject, subject.services
         self._prefetched: set[str] = set()
         self._hooked: set[str] = set()
+        self._stopped: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)  # by container id
         self._tokens = Tokens(self.services)
         self._backoffs: Backoffs = {}
         self._mounting = asyncio.Lock()  # containers are prepared in parallel
@@ -78,7 +85,9 @@ class Executor:
             case StartContainer():
                 await self._start(action)
             case ResizeContainer():
-                await self._resize(action)
+                await resize_container(self.subject, action)
+            case ResizePod():
+                await resize_pod(self.subject, self._pod(), action)
             case StopContainer():
                 await self._stop(action)
             case RemoveContainer():
@@ -132,11 +141,19 @@ class Executor:
     async def _start(self, action: StartContainer) -> None:
         spec = self._spec(action.name)
         container_id = action.created or await self._create(self._pod(), spec, action)
+        await self._limit_new_pod(action.sandbox_id)
         await self._call("StartContainer", cri.StartContainerRequest(container_id=container_id))
         self._link_log(action, container_id)
         self.subject.event("Normal", "Started", f"Started container {spec.name}", spec.name)
         if spec.lifecycle.HasField("postStart"):
             await self._after_start(spec, container_id)
+
+    async def _limit_new_pod(self, sandbox_id: str) -> None:
+        """Set the pod-level limits before the first container starts. Its creation has created the pod's cgroup."""
+        pod, runtime = self._pod(), self.subject.runtime
+        if has_pod_level(pod) and not (runtime is not None and runtime.has_started_containers):
+            pod = allotted_pod(pod) if self.subject.is_resize_refused else pod
+            await limit_pod(self.subject, pod, sandbox_id, qos.pod_limits_of(pod))
 
     def _link_log(self, action: StartContainer, container_id: str) -> None:
         pod, node = self._pod(), self.services.node
@@ -156,6 +173,7 @@ class Executor:
                 await asyncio.to_thread(remove_log, Path(self.services.node.log_root), container.log_path)
                 if container.message_path:
                     Path(container.message_path).unlink(missing_ok=True)
+        self._stopped.pop(container_id, None)
         await self._call("RemoveContainer", cri.RemoveContainerRequest(container_id=container_id))
         self.services.runtime.forget([container_id])
 
@@ -170,7 +188,8 @@ class Executor:
         if any(map(wants_recursion, spec.volumeMounts)):
             inputs = replace(inputs, can_protect_submounts=(await self._features(pod)).recursive_read_only_mounts)
         if self.subject.is_resize_refused:
-            spec = allotted(pod, spec)
+            pod, spec = allotted_pod(pod), allotted(pod, spec)
+        inputs = replace(inputs, cycle=action.cycle)
         config = container_config(pod, spec, action.attempt, action.backoff_s, node, inputs)
         runtime = self.subject.runtime
         attempt = runtime.sandbox.attempt if runtime is not None and runtime.sandbox is not None else 0
@@ -200,7 +219,8 @@ class Executor:
         message = volumes.message_file(pod, spec.name, attempt)
         target = spec.terminationMessagePath or "/dev/termination-log"
         mounts.append(cri.Mount(container_path=target, host_path=str(message)))
-        variables, paths = environment(pod, spec, sources), volumes.mount(pod, sources)
+        paths = volumes.mount(pod, sources)
+        variables = environment(pod, spec, replace(sources, env_files=read_env_files(spec, paths)))
         self.subject.volume_paths = paths
         subpaths = {
             index: str(volumes.subpath(pod, spec.name, index, volume_path(mount, paths), path))
@@ -230,34 +250,36 @@ class Executor:
             raise ConfigError(f'target container "{name}" is not running')
         return target.id
 
-    async def _resize(self, action: ResizeContainer) -> None:
-        """Change the limits of a running container. A memory limit below its usage would kill it."""
-        limits = action.limits
-        if limits.memory_bytes:
-            answer = await self._call("ContainerStats", cri.ContainerStatsRequest(container_id=action.id))
-            if (used := answer.stats.memory.working_set_bytes.value) > limits.memory_bytes:
-                raise OSError(
-                    f"memory limit {limits.memory_bytes} of container {action.name} is below its usage {used}"
-                )
-        change = cri.LinuxContainerResources(
-            cpu_period=qos.CPU_PERIOD_US,
-            cpu_shares=limits.cpu_shares,
-            cpu_quota=limits.cpu_quota,
-            memory_limit_in_bytes=limits.memory_bytes,
-        )
-        request = cri.UpdateContainerResourcesRequest(container_id=action.id, linux=change)
-        await self._call("UpdateContainerResources", request)
-        log.info("resized container", extra={"pod": self.subject.key, "container": action.name})
-
     async def _stop(self, action: StopContainer) -> None:
-        """Run the preStop hook, then stop the container, both within the grace period."""
+        """Run the preStop hook, wait for the containers that stop first, and stop the container, all within the grace
+        period."""
         self.subject.event("Normal", "Killing", action.reason, action.name)
-        grace_s, spec = action.grace_s, self.subject.spec(action.name)
-        if spec is not None and spec.lifecycle.HasField("preStop") and grace_s > 0 and action.id not in self._hooked:
-            self._hooked.add(action.id)
-            grace_s = await self._before_stop(spec, action)
-        request = cri.StopContainerRequest(container_id=action.id, timeout=grace_s)
-        await self.services.runtime.call("StopContainer", request, grace_s + STOP_MARGIN_S)
+        grace_s, spec, stopped = action.grace_s, self.subject.spec(action.name), self._stopped[action.id]
+        stopped.clear()
+        try:
+            if (
+                spec is not None
+                and spec.lifecycle.HasField("preStop")
+                and grace_s > 0
+                and action.id not in self._hooked
+            ):
+                self._hooked.add(action.id)
+                grace_s = await self._before_stop(spec, action)
+            if action.after and grace_s > 0:
+                grace_s = await self._wait_for_stops(action.after, grace_s)
+            request = cri.StopContainerRequest(container_id=action.id, timeout=grace_s)
+            await self.services.runtime.call("StopContainer", request, grace_s + STOP_MARGIN_S)
+        finally:
+            stopped.set()
+
+    async def _wait_for_stops(self, container_ids: tuple[str, ...], grace_s: int) -> int:
+        """Wait until these containers are stopped; returns the rest of the grace period."""
+        began = self.services.now()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(grace_s):
+                for container_id in container_ids:
+                    await self._stopped[container_id].wait()
+        return max(grace_s - round(self.services.now() - began), min(grace_s, MIN_GRACE_S))
 
     # -- hooks ---------------------------------------------------------------------------------------------------
 

@@ -14,7 +14,7 @@ from control.kubelet.cri.runtime import Runtime
 from control.kubelet.csi.mounter import Mounter
 from control.kubelet.decisions.config import DNS, Node
 from control.kubelet.decisions.plan import ephemeral, specs
-from control.kubelet.decisions.state import PodRuntime
+from control.kubelet.decisions.state import Limits, PodRuntime
 from control.kubelet.housekeeping.settings import DEFAULTS, DeadPolicy
 from control.kubelet.probing.http import Http
 from control.kubelet.storage.volumes import Volumes
@@ -59,6 +59,8 @@ class Subject:
         self.last_pod: core.Pod | None = None
         self.runtime: PodRuntime | None = None
         self.is_resize_refused = False
+        self.pod_limits: Limits | None = None
+        """See ``View.pod_limits``."""
         self.volume_paths: Mapping[str, str] = {}
         """Where the pod's volumes are on the node, by name."""
 

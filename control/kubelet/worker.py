@@ -19,24 +19,19 @@ from control.kubelet.cri.runtime import RuntimeFailed
 from control.kubelet.cri.spans import pod_uid
 from control.kubelet.csi.mounter import DriverFailed
 from control.kubelet.decisions import qos
-from control.kubelet.decisions.env import ConfigError
-from control.kubelet.decisions.plan import (
-    EVICTED,
+from control.kubelet.decisions.actions import (
     Action,
-    Eviction,
-    Failure,
     FinishPod,
     PullImage,
     RemoveSandbox,
     ResizeContainer,
+    ResizePod,
     RunSandbox,
     StartContainer,
-    View,
-    keeps_nothing,
-    over,
-    plan_pod,
-    specs,
+    StopContainer,
 )
+from control.kubelet.decisions.env import ConfigError
+from control.kubelet.decisions.plan import EVICTED, Eviction, Failure, View, keeps_nothing, over, plan_pod, specs
 from control.kubelet.decisions.podstatus import IMAGE_BACKOFF_SHOWS_AFTER_S, pod_status
 from control.kubelet.decisions.resize import Refusal, grows
 from control.kubelet.decisions.state import Container, Limits, PodRuntime
@@ -87,6 +82,7 @@ class PodWorker:
         self._unmounted = False
         self._resize_error = ""
         self._resized: dict[str, Limits] = {}
+        self._replaced: set[str] = set()
         self.judge_resize: Callable[[core.Pod], Refusal | None] = lambda pod: None
         """Says why the node cannot give a pod more resources. ``Kubelet`` sets it."""
         self.emptied = asyncio.Event()
@@ -217,6 +213,8 @@ class PodWorker:
         if pod is not None and over(pod) and not any(container.running for container in runtime.containers):
             await self._unmount()
         plan = plan_pod(pod, runtime, view, now)
+        if not any(isinstance(action, ResizeContainer | ResizePod) for action in plan.actions):
+            self._resize_error = ""
         idle = [action for action in plan.actions if action.key not in stale | self._busy]
         fresh = [action for action in idle if self._may_try(action, now)]
         # Report before destroying: afterwards the containers' exit codes are lost.
@@ -242,6 +240,8 @@ class PodWorker:
             self._discard,
             resize_error=self._resize_error,
             resized=self._resized,
+            pod_limits=self.subject.pod_limits,
+            replaced=self._replaced,
             kept=dead.per_container,
             kept_s=dead.age_min_s,
         )
@@ -316,6 +316,8 @@ class PodWorker:
 
     async def _perform(self, action: Action) -> None:
         name = action.name if isinstance(action, StartContainer | PullImage) else ""
+        if isinstance(action, StopContainer) and action.is_replaced:
+            self._replaced.add(action.id)
         try:
             await self._executor.execute(action)
             if isinstance(action, StartContainer | RunSandbox):
@@ -340,7 +342,7 @@ class PodWorker:
     def _failed(self, action: Action, name: str, err: RuntimeFailed | OSError) -> None:
         facts = {"pod": self.subject.key, "action": " ".join(action.key), "cause": str(err)}
         log.warning("action failed", extra=facts)
-        if isinstance(action, ResizeContainer):
+        if isinstance(action, ResizeContainer | ResizePod):
             self._resize_error = str(err)
         elif isinstance(action, RunSandbox):
             self.subject.event("Warning", "FailedCreatePodSandBox", f"Failed to create pod sandbox: {err}")

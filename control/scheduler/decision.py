@@ -15,6 +15,7 @@ from control.scheduler.cache import NodeInfo, PodRecord
 from control.scheduler.filters import LASTING, Filter, passing_filters, shape_of
 from control.scheduler.neighbours import (
     NO_NEIGHBOURS,
+    Host,
     LabelsOf,
     Neighbours,
     Placed,
@@ -22,6 +23,7 @@ from control.scheduler.neighbours import (
     neighbours_of,
 )
 from control.scheduler.scores import SCORES
+from control.scheduler.taints import untolerated
 from protos.k8s import core_v1_pb2 as core
 
 ENOUGH = 100
@@ -118,17 +120,17 @@ def surroundings(
     If the pod itself has no such constraints, only pods with required anti-affinity matter.
     """
     every = depends_on_others(pod)
-    keys = [
-        (key, info.labels)
-        for info in nodes
-        if every or info.repelling
-        for key in (info.pods if every else info.repelling)
-    ]
-    if not keys and not every:
+    hosts = [(info, _host(pod, info)) for info in nodes if every or info.repelling]
+    if not hosts and not every:
         return NO_NEIGHBOURS
-    placed = [Placed(other, labels) for key, labels in keys if (other := pod_of(key)) is not None]
-    others = [info.labels for info in nodes if required_fits(pod, info.labels, info.name)]
-    return neighbours_of(pod, placed, others, labels_of)
+    keys = ((key, host) for info, host in hosts for key in (info.pods if every else info.repelling))
+    placed = [Placed(other, host) for key, host in keys if (other := pod_of(key)) is not None]
+    return neighbours_of(pod, placed, [host for _, host in hosts], labels_of)
+
+
+def _host(pod: core.Pod, info: NodeInfo) -> Host:
+    is_tainted = info.taints and untolerated(info.taints, pod.spec.tolerations, ("NoSchedule", "NoExecute"))
+    return Host(info.labels, required_fits(pod, info.labels, info.name), not is_tainted)
 
 
 def fits(pod: core.Pod, record: PodRecord, info: NodeInfo) -> bool:

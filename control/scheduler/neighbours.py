@@ -19,11 +19,21 @@ LabelsOf = Callable[[str], Labels]
 """The labels of a namespace."""
 
 
+class Host(NamedTuple):
+    """A node as seen by the pod that is being scheduled."""
+
+    labels: Labels
+    is_selected: bool = True
+    """Whether it matches the pod's node selector and required node affinity."""
+    is_tolerated: bool = True
+    """Whether the pod tolerates its NoSchedule and NoExecute taints."""
+
+
 class Placed(NamedTuple):
-    """A pod that has a node, and the labels of this node."""
+    """A pod that has a node."""
 
     pod: core.Pod
-    node: Labels
+    node: Host
 
 
 class Rule(NamedTuple):
@@ -67,8 +77,8 @@ def depends_on_others(pod: core.Pod) -> bool:
     )
 
 
-def neighbours_of(pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Labels], labels_of: LabelsOf) -> Neighbours:
-    """The constraints on ``pod`` from the ``placed`` pods. ``nodes``: the labels of the nodes that its spec allows."""
+def neighbours_of(pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Host], labels_of: LabelsOf) -> Neighbours:
+    """The constraints on ``pod`` from the ``placed`` pods. ``nodes``: all nodes of the cluster."""
     rules = [*_together(pod, placed, nodes, labels_of), *_apart(pod, placed, labels_of)]
     points: Counter[tuple[str, str]] = Counter()
     affinity = pod.spec.affinity
@@ -80,7 +90,7 @@ def neighbours_of(pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Label
             term = weighted.podAffinityTerm
             for other in placed:
                 if _selects(term, pod, other.pod, labels_of):
-                    points[term.topologyKey, other.node.get(term.topologyKey, "")] += sign * weighted.weight
+                    points[term.topologyKey, other.node.labels.get(term.topologyKey, "")] += sign * weighted.weight
     for constraint in pod.spec.topologySpreadConstraints:
         key, counts = constraint.topologyKey, _spread(constraint, pod, placed, nodes)
         if constraint.whenUnsatisfiable == "ScheduleAnyway":
@@ -90,7 +100,7 @@ def neighbours_of(pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Label
     return Neighbours(tuple(rules), points)
 
 
-def _together(pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Labels], labels_of: LabelsOf) -> Iterable[Rule]:
+def _together(pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Host], labels_of: LabelsOf) -> Iterable[Rule]:
     """The rules for required affinity. The first pod of a group, which matches its own terms, may go anywhere."""
     terms = pod.spec.affinity.podAffinity.requiredDuringSchedulingIgnoredDuringExecution
     there = [p.node for p in placed if terms and all(_selects(term, pod, p.pod, labels_of) for term in terms)]
@@ -113,8 +123,8 @@ def _apart(pod: core.Pod, placed: Sequence[Placed], labels_of: LabelsOf) -> Iter
                 yield Rule(term.topologyKey, _values(term.topologyKey, [other.node]), False, reason)
 
 
-def _values(key: str, nodes: Iterable[Labels]) -> frozenset[str]:
-    return frozenset(labels[key] for labels in nodes if key in labels)
+def _values(key: str, nodes: Iterable[Host]) -> frozenset[str]:
+    return frozenset(node.labels[key] for node in nodes if key in node.labels)
 
 
 def _selects(term: core.PodAffinityTerm, owner: core.Pod, other: core.Pod, labels_of: LabelsOf) -> bool:
@@ -141,15 +151,26 @@ def _matches(selector: LabelSelector, labels: Labels, more: tuple[Requirement, .
 
 
 def _spread(
-    constraint: core.TopologySpreadConstraint, pod: core.Pod, placed: Iterable[Placed], nodes: Iterable[Labels]
+    constraint: core.TopologySpreadConstraint, pod: core.Pod, placed: Iterable[Placed], nodes: Iterable[Host]
 ) -> dict[str, int]:
-    """For each domain that the pod could go to, the number of pods there that ``constraint`` counts."""
-    counts = dict.fromkeys(_values(constraint.topologyKey, nodes), 0)
-    for other, labels in placed:
-        value = labels.get(constraint.topologyKey, "")
+    """The number of matching pods in each domain. Only eligible nodes form domains, and only their pods count."""
+    action = constraint.whenUnsatisfiable
+    keys = [other.topologyKey for other in pod.spec.topologySpreadConstraints if other.whenUnsatisfiable == action]
+
+    def is_eligible(node: Host) -> bool:
+        return (
+            all(key in node.labels for key in keys)
+            and (node.is_selected or constraint.nodeAffinityPolicy == "Ignore")
+            and (node.is_tolerated or constraint.nodeTaintsPolicy != "Honor")
+        )
+
+    counts = dict.fromkeys(_values(constraint.topologyKey, filter(is_eligible, nodes)), 0)
+    if not constraint.labelSelector.ListFields() and not _alike(pod, constraint.matchLabelKeys, "In"):
+        return counts  # as in Kubernetes, an empty selector counts no pods
+    for other, node in placed:
         same = other.metadata.namespace == pod.metadata.namespace and not meta.is_deleting(other)
-        if value in counts and same and _counts(constraint, pod, other):
-            counts[value] += 1
+        if same and is_eligible(node) and _counts(constraint, pod, other):
+            counts[node.labels[constraint.topologyKey]] += 1
     return counts
 
 

@@ -243,6 +243,7 @@ class Scheduler:
         if new is None:
             assert old is not None
             self.cache.remove_node(old.metadata.name)
+            self._wake("neighbours")  # the emptiest domain of a topology spread may be gone
             return
         self.cache.set_node(new)
         if old is None or _offer(old) != _offer(new):

@@ -23,7 +23,7 @@ from cri_runtime.cgroups.files import (
     write,
     write_all,
 )
-from cri_runtime.cgroups.limits import Limits, v1_writes, v2_writes
+from cri_runtime.cgroups.limits import CPU_PERIOD_US, Limits, v1_writes, v2_writes
 from cri_runtime.cgroups.v2 import V2
 
 ALWAYS = ("cpu", "cpuacct", "memory", "pids", "devices")
@@ -202,7 +202,18 @@ class V1:
             for file, same in groupby(writes, itemgetter(0)):
                 write(file, *(value for _, value in same))
         else:
-            write_all(_grow_first(writes))
+            write_all([*self._child_quotas(path, limits), *_grow_first(writes)])
+
+    def _child_quotas(self, path: str, limits: Limits) -> list[tuple[str, str]]:
+        """The writes that lower the CPU quotas of child cgroups to that in ``limits``. Unlike v2, v1 refuses a quota
+        below that of a child, even if the child has no processes."""
+        home, writes = self._dir("cpu", path), []
+        for name in subdirectory_names(home) if limits.cpu_quota_us > 0 else ():
+            period = read_int(f"{home}/{name}/cpu.cfs_period_us") or CPU_PERIOD_US
+            highest = limits.cpu_quota_us * period // (limits.cpu_period_us or CPU_PERIOD_US)
+            if (read_int(file := f"{home}/{name}/cpu.cfs_quota_us") or 0) > highest:
+                writes.append((file, str(highest)))
+        return writes
 
     def _make(self, controllers: Iterable[str], path: str) -> None:
         for controller in controllers:

@@ -38,11 +38,20 @@ class Watched:
         while True:
             await asyncio.sleep(WATCH_S)
             for directory in self._limited:
-                limit, pids = read_int(directory / "memory.max") or 0, self._recent(directory.name)
-                # The resident size is cheap to read, but counts a shared page for each process.
-                if limit < _memory(pids, "status", "Rss") and limit < _memory(pids, "smaps_rollup", "Pss_"):
-                    (directory / "memory.events").write_text("oom_kill 1\n")
-                    signal_all(directory.name, signal.SIGKILL)
+                self._enforce(directory)
+
+    def _enforce(self, directory: Path) -> None:
+        """Above the limit, kill the container; if the limit is a pod's, the container that uses the most."""
+        limit = read_int(directory / "memory.max") or 0
+        places = [directory, *(directory / name for name in subdirectory_names(directory))]
+        pids = {place: self._recent(place.name) for place in places}
+        # The resident size is cheap to read, but counts a shared page for each process.
+        if limit < sum(_memory(own, "status", "Rss") for own in pids.values()):
+            used = {place: _memory(own, "smaps_rollup", "Pss_") for place, own in pids.items()}
+            if limit < sum(used.values()):
+                victim = max(used, key=used.__getitem__)
+                (victim / "memory.events").write_text("oom_kill 1\n")
+                signal_all(victim.name, signal.SIGKILL)
 
     def missing_ancestors(self, path: str) -> list[str]:
         """See the protocol."""

@@ -1,4 +1,4 @@
-"""Changes the resources of existing containers, as clients and plugins ask."""
+"""Changes the resources of existing containers and of pods, as clients and plugins ask."""
 
 import logging
 from dataclasses import replace
@@ -7,7 +7,7 @@ from pathlib import Path
 from cri_runtime.cgroups.base import CgroupError
 from cri_runtime.pod import lifecycle, spec
 from cri_runtime.pod.documents import read_spec, write_spec
-from cri_runtime.pod.errors import ResourcesRefused
+from cri_runtime.pod.errors import InvalidConfig, ResourcesRefused
 from cri_runtime.pod.records import ContainerRecord
 from cri_runtime.pod.validate import validate_resources
 from cri_runtime.pod.world import Container, World
@@ -42,6 +42,21 @@ async def update_resources(
         container.record = replace(container.record, resources=merged.SerializeToString())
         await world.records.save(container.record)
     world.hooks.updated(container.record)
+
+
+def limit_pod(world: World, name: str, resources: cri.LinuxContainerResources) -> None:
+    """Limit the cgroup parent of a sandbox. Raises NotFound, WrongState, InvalidConfig, ResourcesRefused."""
+    record = world.sandbox(name).record
+    lifecycle.require_ready(record)
+    parent = record.message.linux.cgroup_parent.strip("/")
+    if not parent:  # the default parent is shared with other pods
+        raise InvalidConfig("pod_sandbox_id", "the sandbox has no cgroup parent of its own")
+    if not world.containers_of(record.id):  # an empty parent may be removed at any time
+        raise InvalidConfig("pod_sandbox_id", "the sandbox has no container")
+    try:
+        world.cgroups.apply(f"/{parent}", spec.limits_of(resources))
+    except CgroupError as err:
+        raise ResourcesRefused(f'pod sandbox "{record.id[:13]}": {err}') from err
 
 
 async def _join_new_cgroups(world: World, container: Container) -> None:

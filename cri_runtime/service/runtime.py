@@ -32,8 +32,6 @@ from knarr.release import VERSION
 from knarr.rpc.serving import unimplemented
 from protos.cri import runtime_pb2 as cri
 from protos.cri.runtime_pb2_grpc import RuntimeServiceServicer
-from protos.knarr import pods_pb2
-from protos.knarr.pods_pb2_grpc import PodsServicer
 
 API_VERSION = "v1"
 KUBELET_API_VERSION = "0.1.0"
@@ -60,21 +58,6 @@ class Parts:
     streaming: StreamingServer
     config: dict[str, Any]
     """The daemon's settings, for a verbose Status."""
-
-
-class PodsService(PodsServicer):
-    """``knarr.pods.v1.Pods``, see pods.proto."""
-
-    def __init__(self, sandboxes: Sandboxes) -> None:
-        self._sandboxes = sandboxes
-
-    @translated
-    async def SetNetwork(
-        self, request: pods_pb2.SetNetworkRequest, context: grpc.aio.ServicerContext
-    ) -> pods_pb2.SetNetworkResponse:
-        """Connect a sandbox to the pod network or disconnect it, and replace its host ports."""
-        work = self._sandboxes.set_network(request.pod_sandbox_id, request.is_attached, request.port_mappings)
-        return pods_pb2.SetNetworkResponse(ips=await asyncio.shield(work))
 
 
 @unimplemented

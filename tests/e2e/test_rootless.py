@@ -185,6 +185,16 @@ def test_a_container_above_its_memory_limit_is_killed(one: User) -> None:
     assert re.search(r"greedy +0/1 +OOMKilled", pods) and not re.search("modest.*OOMKilled", pods)
 
 
+def test_the_containers_of_a_pod_share_its_memory_limit(one: User) -> None:
+    def holding(name: str, size: int) -> dict[str, object]:
+        program = f"import time; data = b'x' * {size}; time.sleep(999)"
+        return {"name": name, "image": "python:host", "command": ["python3", "-c", program]}
+
+    containers = [holding("c", 60_000_000), holding("small", 40_000_000)]
+    one.output("shared", "", containers=containers, resources={"limits": {"memory": "90Mi"}})
+    assert re.search(r"shared +1/2 +OOMKilled", one.ctl("get", "pods"))
+
+
 def test_no_process_outlives_a_container_that_shares_the_machines_processes(one: User) -> None:
     program = "import os, time\nif pid := os.fork(): print(pid)\nelse: os.setsid(); time.sleep(999)"
     orphan = one.output("host", program, hostPID=True, hostNetwork=True)

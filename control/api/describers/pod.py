@@ -15,6 +15,7 @@ def describe_pod(pod: Any, recent_events: Sequence[Any] | None, now_s: float) ->
         *head(pod, *_place(pod)),
         *_status(pod),
         *controlled_by(pod),
+        *(["Resources:", *indented(1, _resources(pod.spec))] if pod.spec.HasField("resources") else []),
         *containers("Init Containers", pod.spec.initContainers, _by_name(pod.status.initContainerStatuses)),
         *containers("Containers", pod.spec.containers, _by_name(pod.status.containerStatuses)),
         *containers("Ephemeral Containers", _ephemeral(pod), _by_name(pod.status.ephemeralContainerStatuses)),
@@ -90,11 +91,15 @@ def _container(spec: Any, status: Any | None) -> Lines:
         if status.lastState.ListFields():
             lines += _state("Last State", status.lastState)
         lines += [f"Ready:\t{status.ready}", f"Restart Count:\t{status.restartCount}"]
-    lines += quantities("Limits", spec.resources.limits) + quantities("Requests", spec.resources.requests)
+    lines += _resources(spec)
     for name in ("liveness", "readiness", "startup"):
         if spec.HasField(f"{name}Probe"):
             lines.append(f"{name.capitalize()}:\t{probe(getattr(spec, f'{name}Probe'))}")
     return lines + _environment(spec) + _mounts(spec)
+
+
+def _resources(spec: Any) -> Lines:
+    return quantities("Limits", spec.resources.limits) + quantities("Requests", spec.resources.requests)
 
 
 def _ports(ports: Sequence[Any]) -> Lines:
@@ -172,6 +177,9 @@ def _value(variable: Any) -> str:
         return f" ({source.fieldRef.apiVersion or 'v1'}:{source.fieldRef.fieldPath})"
     if source.HasField("resourceFieldRef"):
         return f" ({source.resourceFieldRef.resource})"
+    if source.HasField("fileKeyRef"):
+        file = source.fileKeyRef
+        return f"<set to the key '{file.key}' of file '{file.path}' in volume '{file.volumeName}'>"
     reference, kind = (
         (source.configMapKeyRef, "config map")
         if source.HasField("configMapKeyRef")

@@ -5,8 +5,10 @@ Containers, volumes, placement and security have files of their own, updates are
 
 import re
 from collections.abc import Mapping
+from operator import attrgetter
 
-from control.api import quantity
+from control.api.quantity import QuantityError
+from control.api.resources import HUGE_PAGES, amounts, container_total, text_of
 from control.api.validation import names
 from control.api.validation.amounts import validate_requirements
 from control.api.validation.containers import (
@@ -20,6 +22,7 @@ from control.api.validation.faults import Faults
 from control.api.validation.goform import go_form
 from control.api.validation.objectmeta import validate_annotations, validate_labels
 from control.api.validation.placement import validate_affinity, validate_spread, validate_tolerations
+from control.api.validation.references import validate_env_volumes
 from control.api.validation.security import validate_pod_security
 from control.api.validation.volumes import validate_volumes
 from protos.k8s import core_v1_pb2 as core
@@ -101,6 +104,8 @@ def validate_pod_spec(spec: core.PodSpec, path: str, faults: Faults, pod: core.P
     _validate_users(spec, path, faults)
     _validate_hostname(spec, f"{path}.hostnameOverride", faults)
     _validate_names(spec, path, faults)
+    for at, container in all_containers(spec, path):
+        validate_env_volumes(container.env, spec.volumes, f"{at}.env", faults)
 
 
 def _validate_claims(spec: core.PodSpec, path: str, faults: Faults) -> None:
@@ -123,14 +128,36 @@ def _validate_resources(spec: core.PodSpec, path: str, faults: Faults) -> None:
     """Check the resources of the pod as a whole, which its containers share."""
     if not spec.HasField("resources"):
         return
+    if spec.os.name == "windows":
+        faults.forbidden(path, "may not be set for a windows pod")
+        return
     if spec.resources.claims:
         faults.forbidden(f"{path}.claims", "claims may not be set for Resources at pod-level")
     validate_requirements(spec.resources, path, faults, purpose="for pods")
-    for name, amount in sorted(spec.resources.requests.items()):
-        asked = sum(quantity.resource_value(each.resources.requests, name) for each in spec.containers)
-        if asked > quantity.parse(amount.string or "0"):
-            message = f"must be greater than or equal to aggregate container requests of {quantity.format_value(asked)}"
-            faults.invalid(f"{path}.requests[{name}]", amount.string, message)
+    try:
+        _validate_containers_fit(spec, path, faults)
+    except QuantityError:
+        pass  # already reported at the field of the quantity
+
+
+def _validate_containers_fit(spec: core.PodSpec, path: str, faults: Faults) -> None:
+    """The containers' requests and huge pages must fit into the pod's together, and their other limits one by one."""
+    pod = core.Pod(spec=spec)
+    for field in ("requests", "limits"):
+        own, total = getattr(spec.resources, field), container_total(pod, attrgetter(field))
+        for name, value in sorted(amounts(own).items()):
+            if total.get(name, value) > value and (field == "requests" or name.startswith(HUGE_PAGES)):
+                aggregate = f"aggregate container {field} of {text_of(name, total[name])}"
+                faults.invalid(
+                    f"{path}.{field}[{name}]", own[name].string, f"must be greater than or equal to {aggregate}"
+                )
+    pod_limits = amounts(spec.resources.limits)
+    for index, container in enumerate(spec.containers):
+        for name, value in sorted(amounts(container.resources.limits).items()):
+            if value > pod_limits.get(name, value):
+                message = f"must be less than or equal to pod limits of {spec.resources.limits[name].string}"
+                at = f"{path}.containers[{index}][{name}].limits"
+                faults.invalid(at, container.resources.limits[name].string, message)
 
 
 def _validate_dns(spec: core.PodSpec, path: str, faults: Faults) -> None:

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
+from control.api.restarts import can_restart_all, should_restart
 from control.api.validation import names
 from control.api.validation.faults import Faults, Shown
 from control.api.validation.goform import go_form
@@ -62,7 +63,7 @@ def _validate_nomination(new: core.Pod, old: core.Pod, faults: Faults) -> None:
 def _validate_transitions(new: core.Pod, old: core.Pod, faults: Faults) -> None:
     """Only a container that may restart can leave the terminated state."""
     containers = [*old.spec.initContainers, *old.spec.containers]
-    restart_all = any(rule.action == "RestartAllContainers" for each in containers for rule in each.restartPolicyRules)
+    restart_all = can_restart_all(old.spec)
     for field in ("containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"):
         if restart_all and field[0] != "e":
             continue
@@ -72,18 +73,8 @@ def _validate_transitions(new: core.Pod, old: core.Pod, faults: Faults) -> None:
             if now is None or not before.state.HasField("terminated") or now.state.HasField("terminated"):
                 continue
             known = [each for each in containers if each.name == before.name and field[0] != "e"]
-            if not known or not _restarts(known[0], old.spec, before.state.terminated.exitCode):
+            if not known or not should_restart(known[0], old.spec, before.state.terminated.exitCode):
                 faults.forbidden(f"status.{field}[{index}].state", "may not be transitioned to non-terminated state")
-
-
-def _restarts(container: core.Container, spec: core.PodSpec, exit_code: int) -> bool:
-    """Whether the container starts again after this exit code."""
-    for rule in container.restartPolicyRules if container.restartPolicy else ():
-        is_named = exit_code in rule.exitCodes.values
-        if rule.HasField("exitCodes") and is_named is (rule.exitCodes.operator == "In") and rule.action == "Restart":
-            return True
-    policy = container.restartPolicy or spec.restartPolicy
-    return exit_code != 0 if policy == "OnFailure" else policy != "Never"
 
 
 def _validate_resources(status: core.ContainerStatus, spec: core.Container | None, path: str, faults: Faults) -> None:

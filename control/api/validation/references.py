@@ -86,6 +86,19 @@ def _validate_file_key(ref: core.FileKeySelector, path: str, faults: Faults) -> 
             faults.each_invalid(f"{path}.{name}", value, rule(value))
 
 
+def validate_env_volumes(env: Sequence[core.EnvVar], volumes: Sequence[core.Volume], path: str, faults: Faults) -> None:
+    """An env file must be in an emptyDir volume of the pod."""
+    for index, variable in enumerate(env):
+        if not variable.valueFrom.HasField("fileKeyRef"):
+            continue
+        at, name = f"{path}[{index}].valueFrom.fileKeyRef.volumeName", variable.valueFrom.fileKeyRef.volumeName
+        source = next((volume.volumeSource for volume in volumes if volume.name == name), None)
+        if source is None:
+            faults.not_found(at, name)
+        elif not source.HasField("emptyDir"):
+            faults.invalid(at, name, "referenced volume must be of type emptyDir")
+
+
 def validate_field_ref(ref: core.ObjectFieldSelector, path: str, known: Sequence[str], faults: Faults) -> None:
     """The field must be one of ``known``, or a single label or annotation of the pod."""
     if not ref.fieldPath:

@@ -1,4 +1,4 @@
-"""Validation of in-place resizes: new requests and limits for the containers of a pod that may already run.
+"""Validation of in-place resizes: new requests and limits for a pod that may already run, and for its containers.
 
 Source: kubernetes.io, Resize CPU and Memory Resources assigned to Containers.
 """
@@ -36,22 +36,24 @@ def validate_resize(new: core.Pod, old: core.Pod, faults: Faults) -> None:
         faults.forbidden("spec.containers", "a resize may not add, remove, rename or reorder containers")
         return
     for (path, container), (_, before) in zip(_containers(new), _containers(old), strict=True):
-        _validate_change(container, before, f"{path}.resources", faults)
+        is_resized = not equal(container.resources, before.resources)
+        if is_resized and path.startswith("spec.initContainers") and container.restartPolicy != "Always":
+            faults.forbidden(
+                f"{path}.resources", "init containers can only be resized if their restartPolicy is Always"
+            )
+        _validate_change(container.resources, before.resources, f"{path}.resources", faults)
+    _validate_change(new.spec.resources, old.spec.resources, "spec.resources", faults)
     if qos_class(new) != qos_class(old):
         why = f"the pod's QoS class may not change: it is {qos_class(old)} and would be {qos_class(new)}"
         faults.invalid("spec", qos_class(new), why)
 
 
-def _validate_change(new: core.Container, old: core.Container, path: str, faults: Faults) -> None:
-    if equal(new.resources, old.resources):
-        return
-    if not equal(_fixed(new.resources), _fixed(old.resources)):
+def _validate_change(new: core.ResourceRequirements, old: core.ResourceRequirements, path: str, faults: Faults) -> None:
+    if not equal(_fixed(new), _fixed(old)):
         faults.forbidden(path, "only cpu and memory can be resized")
-    if path.startswith("spec.initContainers") and new.restartPolicy != "Always":
-        faults.forbidden(path, "init containers can only be resized if their restartPolicy is Always")
     for field in ("requests", "limits"):
         for name in RESOURCES:
-            if name in getattr(old.resources, field) and name not in getattr(new.resources, field):
+            if name in getattr(old, field) and name not in getattr(new, field):
                 faults.forbidden(f"{path}.{field}[{name}]", "can be changed, but not removed")
 
 

@@ -21,11 +21,11 @@ from control.apiserver.store.cache import Cache
 from control.apiserver.store.feed import DEFINITIONS, Feed
 from control.apiserver.store.identity import MASTERS
 from control.apiserver.store.storage import prefix_of
-from protos.k8s.core_v1_pb2 import ResourceQuota
+from protos.k8s.core_v1_pb2 import Pod, ResourceQuota
 
 NAMESPACES, CLASSES, PRIORITIES = by_name("namespaces"), by_name("storageclasses"), by_name("priorityclasses")
 RANGES, QUOTAS = by_name("limitranges"), by_name("resourcequotas")
-INGRESS_CLASSES, RUNTIMES = by_name("ingressclasses"), by_name("runtimeclasses")
+INGRESS_CLASSES, RUNTIMES, NODES = by_name("ingressclasses"), by_name("runtimeclasses"), by_name("nodes")
 DEFAULTED = {
     "PersistentVolumeClaim": (CLASSES, claims.DEFAULT_CLASS, "storageClassName"),
     "Ingress": (INGRESS_CLASSES, ingress.DEFAULT_CLASS, "ingressClassName"),
@@ -39,6 +39,7 @@ PROTECTION = {"PersistentVolumeClaim": claims.CLAIM_PROTECTION, "PersistentVolum
 PERMANENT = ("default", "kube-system", "kube-public", "kube-node-lease")
 TOLERATED_S = 300
 NOT_READY = ("node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable")
+TOPOLOGY_LABELS = ("topology.kubernetes.io/zone", "topology.kubernetes.io/region")
 
 
 Hook = Callable[[Request, Feed], None]
@@ -131,6 +132,19 @@ def _runtime_class(request: Request, feed: Feed) -> None:
             raise forbidden(request.kind, request.name, why)
         spec.nodeSelector[key] = value
     spec.tolerations.extend(each for each in class_.scheduling.tolerations if each not in spec.tolerations)
+
+
+def _topology_labels(request: Request, feed: Feed) -> None:
+    """Label a pod that is created with a node. Other pods get the labels when they are bound."""
+    if request.kind.native == "Pod" and request.verb == "create" and request.obj is not None:
+        copy_topology_labels(request.obj, feed)
+
+
+def copy_topology_labels(pod: Pod, feed: Feed) -> None:
+    """Copy the zone and region labels of the pod's node to the pod, if the node exists."""
+    node = feed.cache(NODES).get(NODES.registry_prefix + pod.spec.nodeName) if pod.spec.nodeName else None
+    labels = node.metadata.labels if node is not None else {}
+    pod.metadata.labels.update({key: labels[key] for key in TOPOLOGY_LABELS if key in labels})
 
 
 def _default_resources(request: Request, feed: Feed) -> None:
@@ -284,6 +298,7 @@ HOOKS: tuple[Hook, ...] = (
     _default_tolerations,
     _priority,
     _runtime_class,
+    _topology_labels,
     _default_resources,
     _default_class,
     _storage_protection,

@@ -13,8 +13,8 @@ from urllib.parse import quote, urlencode
 
 import grpc
 
+from control import spdystreams
 from control.api import errors, times
-from control.apiserver.nodes import spdystreams
 from control.relay import StreamFailed
 from knarr.rpc.serving import open_channel
 from knarr.rpc.tls import TLS, Reloading

@@ -43,7 +43,7 @@ async def forward_ports(request: web.Request, relay: Relay) -> web.WebSocketResp
             raise OSError(err.message) from err
 
     names = offered(request) or [V4]  # a client that names no protocol gets binary channels
-    channels = next((name for name in (V4, V5, V4_TEXT) if name in names and TUNNEL not in names), None)
+    channels = next((name for name in (V5, V4, V4_TEXT) if name in names and TUNNEL not in names), None)
     ports = ports_of(request) if channels else []
     socket = await accept(request, (channels or TUNNEL,))
     messages = ClientMessages(socket)

@@ -16,7 +16,7 @@ import grpc
 
 from control.api.resources import amounts
 from control.kubelet.decisions.env import ConfigError
-from control.kubelet.decisions.plan import is_sidecar
+from control.kubelet.decisions.restart import is_sidecar
 from control.kubelet.storage.records import read_record, write_record
 from knarr.linux.paths import Held
 from knarr.rpc.serving import new_server, open_channel, running

@@ -23,7 +23,8 @@ from control.kubelet.kubelet import Kubelet
 from control.kubelet.logs.logformat import Place
 from control.kubelet.node import apiservers
 from control.kubelet.probing.http import Http
-from control.relay import StreamFailed, deliver, port_forward, remote_command
+from control.relay import StreamFailed, deliver, remote_command
+from control.spdystreams import forward_to_runtime
 from knarr.rpc.http2.call import keeps_requests
 from protos.cri import runtime_pb2 as cri
 from protos.knarr import node_pb2, node_pb2_grpc
@@ -116,7 +117,7 @@ class NodeService(node_pb2_grpc.NodeServicer):
             sandbox = targets.sandbox(worker_of(self.kubelet, start.namespace, start.pod))
             request = cri.PortForwardRequest(pod_sandbox_id=sandbox, port=[start.port])
             answer = await self.runtime.call("PortForward", request)
-            async with aclosing(port_forward(self.http, answer.url, requests)) as messages:
+            async with aclosing(forward_to_runtime(answer.url, start.port, requests)) as messages:
                 async for message in messages:
                     yield message
         except CAUGHT as err:

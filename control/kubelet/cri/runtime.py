@@ -27,6 +27,7 @@ from protos.cri import runtime_pb2 as cri
 from protos.cri.runtime_pb2_grpc import ImageServiceStub, RuntimeServiceStub
 from protos.knarr import images_pb2
 from protos.knarr.images_pb2_grpc import ImagesStub
+from protos.knarr.pods_pb2_grpc import PodsStub
 
 log = logging.getLogger(__name__)
 
@@ -78,6 +79,7 @@ class Runtime:
         self._runtime = RuntimeServiceStub(self._channel)
         self._images = ImageServiceStub(self._channel)
         self._own = ImagesStub(self._channel)
+        self._pods = PodsStub(self._channel)
         # The status of an exited container never changes, so it is requested only once.
         self._exited: dict[str, cri.ContainerStatus] = {}
 
@@ -86,8 +88,8 @@ class Runtime:
         await self._channel.close()
 
     async def call(self, name: str, request: Any, timeout_s: float | None = CALL_TIMEOUT_S) -> Any:
-        """Call rpc ``name`` of ImageService if it has one, else of RuntimeService. ``timeout_s`` None: no limit."""
-        stub: Any = self._images if hasattr(self._images, name) else self._runtime
+        """Call rpc ``name`` of ImageService, knarr's Pods or RuntimeService. ``timeout_s`` None: no limit."""
+        stub: Any = next((stub for stub in (self._images, self._pods) if hasattr(stub, name)), self._runtime)
         try:
             with self.spans.measured(name, request) as metadata:
                 return await getattr(stub, name)(request, timeout=timeout_s, wait_for_ready=False, metadata=metadata)

@@ -13,6 +13,7 @@ from control.kubelet.decisions.plan import grace_of, spec_hash
 from control.kubelet.decisions.state import (
     BACKOFF,
     CONTAINER_NAME,
+    CYCLE,
     GRACE,
     HASH,
     LIMITS,
@@ -106,6 +107,8 @@ class Inputs:
     """The pod's user namespace."""
     can_protect_submounts: bool = False
     """Whether the runtime has recursive read-only mounts. One without them would silently ignore the request."""
+    cycle: int = 0
+    """See ``Container.cycle``."""
 
 
 def parse_resolv_conf(text: str) -> DNS:
@@ -138,14 +141,14 @@ def dns_config(pod: core.Pod, dns: DNS) -> cri.DNSConfig:
 
 
 def hostname_of(pod: core.Pod) -> str:
-    """The pod's hostname: spec.hostname, else its name, cut to 63 characters."""
-    return (pod.spec.hostname or pod.metadata.name)[:HOSTNAME_MAX].rstrip("-.")
+    """The pod's hostname: spec.hostnameOverride, else spec.hostname, else its name, cut to 63 characters."""
+    return (pod.spec.hostnameOverride or pod.spec.hostname or pod.metadata.name)[:HOSTNAME_MAX].rstrip("-.")
 
 
 def full_name_of(pod: core.Pod, domain: str) -> str:
-    """The name under which the cluster's DNS knows a pod of a headless service; "" without ``spec.subdomain``."""
+    """The pod's own fully qualified name; "" without ``spec.subdomain``, or with ``spec.hostnameOverride``."""
     name, where = pod.spec.subdomain, pod.metadata.namespace
-    return f"{hostname_of(pod)}.{name}.{where}.svc.{domain}" if name else ""
+    return f"{hostname_of(pod)}.{name}.{where}.svc.{domain}" if name and not pod.spec.hostnameOverride else ""
 
 
 def kernel_hostname_of(pod: core.Pod, domain: str) -> str:
@@ -282,7 +285,7 @@ def container_config(
         working_dir=spec.workingDir,
         envs=[cri.KeyValue(key=key, value=_bytes(value)) for key, value in variables.items()],
         labels={**_pod_labels(pod), CONTAINER_NAME: spec.name},
-        annotations=_annotations(spec, attempt, backoff_s, inputs.message_path),
+        annotations=_annotations(pod, spec, attempt, backoff_s, inputs),
         log_path=f"{spec.name}/{attempt}.log",
         stdin=spec.stdin,
         stdin_once=spec.stdinOnce,
@@ -290,7 +293,7 @@ def container_config(
     )
     config.mounts.extend(_mounts(pod, spec, inputs))
     config.linux.resources.CopyFrom(qos.container_resources(pod, spec, node.memory_bytes))
-    config.linux.resources.hugepage_limits.extend(hugepages.limits(spec, node.hugepages))
+    config.linux.resources.hugepage_limits.extend(hugepages.limits(pod, spec, node.hugepages))
     if node.unified_cgroups:
         config.linux.resources.unified["memory.oom.group"] = "1"  # the OOM killer ends all processes or none
     config.linux.security_context.CopyFrom(_security(pod, spec, inputs.image_user, node))
@@ -329,10 +332,12 @@ def _bytes(value: str | bytes) -> bytes:
     return value if isinstance(value, bytes) else value.encode()
 
 
-def _annotations(spec: core.Container, attempt: int, backoff_s: float, message_path: str) -> dict[str, str]:
-    limits = " ".join(map(str, qos.limits_of(spec)))
+def _annotations(pod: core.Pod, spec: core.Container, attempt: int, backoff_s: float, inputs: Inputs) -> dict[str, str]:
+    limits = " ".join(map(str, qos.limits_of(spec, pod.spec.resources.limits)))
     notes = {HASH: spec_hash(spec), RESTART_COUNT: str(attempt), BACKOFF: str(backoff_s), LIMITS: limits}
-    return {**notes, MESSAGE_PATH: message_path} if message_path else notes
+    if inputs.cycle:
+        notes[CYCLE] = str(inputs.cycle)
+    return {**notes, MESSAGE_PATH: inputs.message_path} if inputs.message_path else notes
 
 
 def subpath_of(mount: core.VolumeMount, environment: Mapping[str, str | bytes]) -> str:

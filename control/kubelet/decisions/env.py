@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 
 from control.api import quantity
+from control.kubelet.decisions import envfile
 from protos.k8s import core_v1_pb2 as core
 
 REFERENCE = re.compile(r"\$\$|\$\(([-._a-zA-Z][-._a-zA-Z0-9]*)\)")
@@ -42,6 +43,8 @@ class Sources:
     node_name: str = ""
     pod_ips: tuple[str, ...] = ()
     allocatable: Mapping[str, str] = field(default_factory=dict)
+    env_files: Mapping[tuple[str, str], bytes] = field(default_factory=dict)
+    """The content of one container's env files, by (volume name, path)."""
 
 
 def environment(pod: core.Pod, spec: core.Container, sources: Sources) -> dict[str, str | bytes]:
@@ -114,7 +117,26 @@ def _value(
             secret_ref.optional,
             pod,
         )
+    if source.HasField("fileKeyRef"):
+        return _file_key(source.fileKeyRef, sources)
     raise ConfigError(f"env {variable.name}: valueFrom names no source this kubelet knows")
+
+
+def _file_key(ref: core.FileKeySelector, sources: Sources) -> bytes | None:
+    """The value of a key in an env file. As in Kubernetes, an empty value counts as a missing key."""
+    content, file = (
+        sources.env_files.get((ref.volumeName, ref.path)),
+        f'env file "{ref.path}" in volume {ref.volumeName}',
+    )
+    try:
+        value = envfile.lookup(content or b"", ref.key)
+    except ValueError as err:
+        raise ConfigError(f"couldn't parse {file}: {err}") from err
+    if b"\0" in value:
+        raise ConfigError(f'key "{ref.key}" of {file} contains a NUL byte')
+    if not value and not ref.optional:
+        raise ConfigError(f"{file} not found" if content is None else f'key "{ref.key}" not found in {file}')
+    return value or None
 
 
 def _needed(objects: Mapping[str, T | None], kind: str, name: str, optional: bool) -> T | None:
@@ -175,13 +197,11 @@ def resource_value(
     named = [c for c in (*pod.spec.initContainers, *pod.spec.containers) if c.name == ref.containerName]
     chosen = named[0] if named else spec
     kind, _, name = ref.resource.partition(".")
-    amounts = chosen.resources.limits if kind == "limits" else chosen.resources.requests
-    if name in amounts:
-        text = amounts[name].string
-    else:
-        text = allocatable.get(name, "0") if kind == "limits" else "0"
+    value = quantity.resource_value(chosen.resources.limits if kind == "limits" else chosen.resources.requests, name)
+    if kind == "limits" and not value:  # the container is limited by its pod, or else by the node
+        value = quantity.resource_value(pod.spec.resources.limits, name) or quantity.parse(allocatable.get(name, "0"))
     divisor = quantity.parse(ref.divisor.string or "0") or quantity.parse("1")
-    return str(math.ceil(quantity.parse(text) / divisor))
+    return str(math.ceil(value / divisor))
 
 
 def service_variables(namespace: str, services: Iterable[core.Service], enabled: bool) -> dict[str, str]:

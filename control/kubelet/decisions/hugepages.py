@@ -26,9 +26,9 @@ def read_hugepages(place: Path = Path("/sys/kernel/mm/hugepages")) -> tuple[tupl
     return tuple((quantity.format_value(size, "binary"), total) for size, total in sorted(bytes_by_size.items()))
 
 
-def limits(spec: core.Container, sizes: tuple[str, ...]) -> list[cri.HugepageLimit]:
-    """A container's limits, for pages of each of ``sizes``: 0 unless it asks for some."""
-    amounts = spec.resources.limits
+def limits(pod: core.Pod, spec: core.Container | None, sizes: tuple[str, ...]) -> list[cri.HugepageLimit]:
+    """The limits of a container, or with None of the pod, for pages of each of ``sizes``: 0 unless either has one."""
+    amounts = {**pod.spec.resources.limits, **(spec.resources.limits if spec is not None else {})}
     asked = {name.removeprefix(PREFIX): amounts[name].string for name in amounts if name.startswith(PREFIX)}
     return [
         cri.HugepageLimit(page_size=cgroup_size(size), limit=quantity.whole(asked.get(size, "0")))
@@ -46,7 +46,7 @@ def page_bytes(pod: core.Pod, medium: str) -> int:
 
     The medium ``HugePages`` stands for the only size that the pod's containers ask for.
     """
-    specs = (*pod.spec.initContainers, *pod.spec.containers)
+    specs: tuple[core.PodSpec | core.Container, ...] = (pod.spec, *pod.spec.initContainers, *pod.spec.containers)
     asked = {name for spec in specs for name in spec.resources.limits if name.startswith(PREFIX)}
     if medium != MEDIUM:
         size = medium.removeprefix(f"{MEDIUM}-")

@@ -5,155 +5,42 @@ The worker executes the actions and calls it again.
 
 The order is that of Kubernetes' pod lifecycle: the sandbox, the init containers one after the other, then all
 containers at once. If the sandbox dies, a new one replaces it and the init containers run again. On deletion the
-containers stop first, then the sandbox is removed.
+regular containers stop first, then the sidecars in reverse order, and then the sandbox is removed.
 """
 
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
-from control.kubelet.decisions.qos import limits_of
-from control.kubelet.decisions.resize import Refusal, applied, in_effect, needs_restart
-from control.kubelet.decisions.restart import finished, is_backing_off, restart_at, successor_backoff_s
+from control.kubelet.decisions.actions import (
+    Action,
+    FinishPod,
+    PullImage,
+    RemoveContainer,
+    RemoveSandbox,
+    ResizeContainer,
+    ResizePod,
+    RunSandbox,
+    StartContainer,
+    StopContainer,
+    StopSandbox,
+)
+from control.kubelet.decisions.qos import limits_of, pod_limits_of
+from control.kubelet.decisions.resize import Refusal, applied, in_effect, needs_restart, pod_needs_resize
+from control.kubelet.decisions.restart import (
+    CYCLE_MIN_S,
+    Restarts,
+    is_backing_off,
+    is_sidecar,
+    restart_at,
+    successor_backoff_s,
+)
 from control.kubelet.decisions.state import Container, Limits, PodRuntime, State
 from protos.k8s import core_v1_pb2 as core
 
 DEFAULT_GRACE_S = 30
 EVICTED = "Evicted"
 """``status.reason`` of an evicted pod."""
-
-
-@dataclass(frozen=True)
-class RunSandbox:
-    """Start sandbox ``attempt``, after stopping the dead sandboxes in ``replaces``."""
-
-    attempt: int
-    replaces: tuple[str, ...] = ()
-
-    @property
-    def key(self) -> tuple[str, ...]:
-        """Actions with equal keys never run at the same time."""
-        return ("sandbox",)
-
-
-@dataclass(frozen=True)
-class PullImage:
-    """Pull the image of container ``name`` while the sandbox starts."""
-
-    name: str
-
-    @property
-    def key(self) -> tuple[str, ...]:
-        """See RunSandbox."""
-        return ("pull", self.name)
-
-
-@dataclass(frozen=True)
-class StartContainer:
-    """Create and start instance ``attempt`` of container ``name``. ``created``: its id, if it only needs starting."""
-
-    name: str
-    attempt: int
-    sandbox_id: str
-    backoff_s: float = 0.0
-    created: str = ""
-
-    @property
-    def key(self) -> tuple[str, ...]:
-        """See RunSandbox."""
-        return ("start", self.name)
-
-
-@dataclass(frozen=True)
-class ResizeContainer:
-    """Give running container ``id`` other limits."""
-
-    id: str
-    name: str
-    limits: Limits
-
-    @property
-    def key(self) -> tuple[str, ...]:
-        """See RunSandbox."""
-        return ("resize", self.id)
-
-
-@dataclass(frozen=True)
-class StopContainer:
-    """Ask container ``id`` to end within ``grace_s`` seconds, then kill it. ``reason`` is the Killing event's text.
-
-    ``order``: the grace period of the pod's deletion; -1 if the pod is not being deleted.
-    """
-
-    id: str
-    name: str
-    grace_s: int
-    reason: str
-    order: int = -1
-
-    @property
-    def key(self) -> tuple[str, ...]:
-        """Contains ``order``: a stop with a shorter grace period may run while the first stop is still in progress."""
-        return ("stop", self.id, str(self.order))
-
-
-@dataclass(frozen=True)
-class RemoveContainer:
-    """Remove container ``id``."""
-
-    id: str
-
-    @property
-    def key(self) -> tuple[str, ...]:
-        """See RunSandbox."""
-        return ("remove", self.id)
-
-
-@dataclass(frozen=True)
-class StopSandbox:
-    """Stop sandbox ``id`` without removing it, so that the logs of a finished pod stay readable."""
-
-    id: str
-
-    @property
-    def key(self) -> tuple[str, ...]:
-        """See RunSandbox."""
-        return ("stop", self.id)
-
-
-@dataclass(frozen=True)
-class RemoveSandbox:
-    """Stop and remove sandbox ``id`` with all its containers."""
-
-    id: str
-
-    @property
-    def key(self) -> tuple[str, ...]:
-        """See RunSandbox."""
-        return ("remove", self.id)
-
-
-@dataclass(frozen=True)
-class FinishPod:
-    """Delete the pod's object from the API: the runtime has nothing left of the deleted pod."""
-
-    @property
-    def key(self) -> tuple[str, ...]:
-        """See RunSandbox."""
-        return ("finish",)
-
-
-Action = (
-    RunSandbox
-    | PullImage
-    | StartContainer
-    | ResizeContainer
-    | StopContainer
-    | RemoveContainer
-    | StopSandbox
-    | RemoveSandbox
-    | FinishPod
-)
 
 
 @dataclass(frozen=True)
@@ -211,6 +98,10 @@ class View:
     """Why the runtime did not."""
     resized: Mapping[str, Limits] = field(default_factory=dict)
     """The limits of containers that were resized since the kubelet started, by container id."""
+    pod_limits: Limits | None = None
+    """The limits of the pod's cgroup, if they were set since the kubelet started."""
+    replaced: Collection[str] = ()
+    """The ids of containers that were stopped for a new image or new resources."""
     kept: int = 1
     kept_s: float = 0.0
 
@@ -230,7 +121,7 @@ class Plan:
 def plan_pod(pod: core.Pod | None, runtime: PodRuntime, view: View, now: float) -> Plan:
     """The next actions for a pod. ``pod`` None: the API has no such pod, so remove its containers and sandboxes."""
     if pod is None:
-        return _plan_removal(runtime, runtime.grace_s, "Stopping container {}")
+        return _plan_removal(runtime, runtime.grace_s)
     if pod.metadata.HasField("deletionTimestamp"):
         return _plan_deletion(pod, runtime, now)
     if over(pod) or deadline_passed(pod, now) or view.eviction is not None:
@@ -264,37 +155,42 @@ def grace_of(pod: core.Pod) -> int:
     )
 
 
-def is_sidecar(spec: core.Container) -> bool:
-    """True for an init container that keeps running beside the others."""
-    return spec.restartPolicy == "Always"
-
-
 def _plan_deletion(pod: core.Pod, runtime: PodRuntime, now: float) -> Plan:
     """Stop within the rest of the grace period. It counts from the deletion: a kubelet restart does not extend it."""
     total = pod.metadata.deletionGracePeriodSeconds
     left = math.ceil(pod.metadata.deletionTimestamp.seconds + 1 - now)
     if runtime.empty:
         return Plan((FinishPod(),))
-    return _plan_removal(
-        runtime, max(min(total, left), 0 if total == 0 else 1), "Stopping container {}", order=total, pod=pod
-    )
+    return _plan_removal(runtime, max(min(total, left), 0 if total == 0 else 1), order=total, pod=pod)
 
 
-def _plan_removal(runtime: PodRuntime, grace_s: int, reason: str, order: int = 0, pod: core.Pod | None = None) -> Plan:
-    sidecars = {spec.name for spec in pod.spec.initContainers if is_sidecar(spec)} if pod is not None else set()
+def _stop_all(pod: core.Pod | None, runtime: PodRuntime, grace_s: int, order: int = -1) -> tuple[StopContainer, ...]:
+    """Stop all running containers. A sidecar waits for the regular containers and for the sidecars after it."""
     running = [container for container in runtime.containers if container.running]
-    first = [container for container in running if container.name not in sidecars] or running
-    if first:
-        return Plan(tuple(StopContainer(c.id, c.name, grace_s, reason.format(c.name), order) for c in first))
+    after: dict[str, tuple[str, ...]] = {}
+    if pod is not None:
+        earlier = {spec.name for spec in pod.spec.containers}
+        for spec in filter(is_sidecar, reversed(pod.spec.initContainers)):
+            after[spec.name] = tuple(container.id for container in running if container.name in earlier)
+            earlier.add(spec.name)
+    stops = [
+        StopContainer(c.id, c.name, grace_s, f"Stopping container {c.name}", order, after.get(c.name, ()))
+        for c in running
+    ]
+    return tuple(sorted(stops, key=lambda stop: len(stop.after)))
+
+
+def _plan_removal(runtime: PodRuntime, grace_s: int, order: int = 0, pod: core.Pod | None = None) -> Plan:
+    if stops := _stop_all(pod, runtime, grace_s, order):
+        return Plan(stops)
     return Plan(tuple(RemoveSandbox(sandbox.id) for sandbox in runtime.sandboxes))
 
 
 def _plan_rest(pod: core.Pod, runtime: PodRuntime, view: View) -> Plan:
     """Stop the containers and sandbox of a finished pod. Keep them for their logs, unless ``keeps_nothing``."""
     grace_s = grace_of(pod) if view.eviction is None else view.eviction.grace_s
-    running = [container for container in runtime.containers if container.running]
-    if running:
-        return Plan(tuple(StopContainer(c.id, c.name, grace_s, f"Stopping container {c.name}") for c in running))
+    if stops := _stop_all(pod, runtime, grace_s):
+        return Plan(stops)
     if keeps_nothing(pod, view):
         return Plan(tuple(RemoveSandbox(sandbox.id) for sandbox in runtime.sandboxes))
     return Plan(tuple(StopSandbox(sandbox.id) for sandbox in runtime.sandboxes if sandbox.ready))
@@ -305,22 +201,25 @@ class _Planner:
 
     def __init__(self, pod: core.Pod, runtime: PodRuntime, view: View, now: float) -> None:
         self.pod, self.runtime, self.view, self.now = pod, runtime, view, now
-        self.policy = pod.spec.restartPolicy or "Always"
+        self.restarts = Restarts(pod, runtime, view.replaced)
+        self.is_resizing_pod = view.refusal is None and pod_needs_resize(pod, runtime, view.pod_limits)
         self.actions: list[Action] = []
         self.wakes: list[float] = []
 
     def plan(self) -> Plan:
-        if pod_finished(self.pod, self.runtime):
+        if self.restarts.pod_finished():
             return _plan_rest(self.pod, self.runtime, self.view)
         if self.pod.spec.HasField("activeDeadlineSeconds") and self.pod.status.HasField("startTime"):
             self.wakes.append(self.pod.status.startTime.seconds + self.pod.spec.activeDeadlineSeconds)
         if self.runtime.sandbox is None:
             self._plan_sandbox()
         else:
+            if self.is_resizing_pod:
+                self.actions.append(ResizePod(self.runtime.sandbox.id, pod_limits_of(self.pod)))
             self._add_ephemeral()
-            if self._initialised():
+            if self._previous_cycle_ended() and self._initialised():
                 for spec in self.pod.spec.containers:
-                    self._advance(spec, self.policy)
+                    self._advance(spec)
         self._forget_old_instances()
         return Plan(tuple(self.actions), min(self.wakes, default=None))
 
@@ -337,30 +236,47 @@ class _Planner:
         for spec in ephemeral(self.pod):
             newest = self.runtime.newest(spec.name)
             if newest is None or newest.state is State.CREATED:
-                self._advance(spec, "Never")
+                self._advance(spec)
+
+    def _previous_cycle_ended(self) -> bool:
+        """Kill the containers that a RestartAllContainers rule replaces; True if their successors may start."""
+        if running := self.restarts.to_kill():
+            reason = "Container {} is killed because all containers of the pod restart"
+            self.actions += [StopContainer(c.id, c.name, 0, reason.format(c.name), order=0) for c in running]
+            return False
+        trigger = self.restarts.trigger
+        if trigger is not None and 0 <= self.now - trigger.started_s < CYCLE_MIN_S:
+            self.wakes.append(trigger.started_s + CYCLE_MIN_S)
+            return False
+        return True
+
+    def _current(self, name: str) -> Container | None:
+        """The newest instance of a container, if it belongs to the ready sandbox and to the current cycle."""
+        container = self.runtime.in_sandbox(name)
+        return None if container is None or self.restarts.is_superseded(container) else container
 
     def _initialised(self) -> bool:
         """Advance the init containers; True if the regular containers may run."""
-        started = any(self.runtime.in_sandbox(spec.name) for spec in self.pod.spec.containers)
+        started = any(self._current(spec.name) for spec in self.pod.spec.containers)
         for spec in self.pod.spec.initContainers:
             sidecar = is_sidecar(spec)
             if started and not sidecar:
                 continue
-            container = self.runtime.in_sandbox(spec.name)
+            container = self._current(spec.name)
             if container is not None and container.succeeded and not sidecar:
                 continue
-            self._advance(spec, "Always" if sidecar or self.policy == "Always" else self.policy, rerun=True)
+            self._advance(spec, rerun=True)
             up = sidecar and container is not None and container.running and self.view.probed(container).started
             if not up and not started:
                 return False
         return True
 
-    def _advance(self, spec: core.Container, policy: str, rerun: bool = False) -> None:
+    def _advance(self, spec: core.Container, rerun: bool = False) -> None:
         """Take the next step for one container: start it, restart it when due, or stop it if it must be restarted.
 
         ``rerun``: run it again in a new sandbox even if it had finished in an earlier one (init containers).
         """
-        container = self.runtime.in_sandbox(spec.name)
+        container = self._current(spec.name)
         last = self.runtime.newest(spec.name)
         if container is not None and container.running:
             self._check_running(spec, container)
@@ -368,15 +284,17 @@ class _Planner:
             self._start(spec, container.attempt, container.backoff_s, created=container.id)
         elif last is None:
             self._start(spec, 0, 0.0)
+        elif self.restarts.is_superseded(last):
+            self._start(spec, last.attempt + 1, 0.0)
         elif container is None and (rerun or not last.over):
             self._start(spec, last.attempt + 1, last.backoff_s)
-        elif not finished(last, policy):
+        elif not self.restarts.is_final(spec, last):
             self._restart(spec, last)
 
     def _check_running(self, spec: core.Container, container: Container) -> None:
         probed = self.view.probed(container)
         if container.spec_hash and container.spec_hash != spec_hash(spec):
-            self._stop(container, f"Container {spec.name} definition changed, will be restarted")
+            self._replace(container, f"Container {spec.name} definition changed, will be restarted")
         elif probed.failed:
             self._stop(
                 container, f"Container {spec.name} failed {probed.failed} probe, will be restarted", probed.grace_s
@@ -385,11 +303,12 @@ class _Planner:
             self._resize(spec, container)
 
     def _resize(self, spec: core.Container, container: Container) -> None:
-        limits = applied(self.pod, container, self.view.resized)
-        if needs_restart(spec, limits):
-            self._stop(container, f"Container {spec.name} resize requires restart")
-        elif not in_effect(spec, limits):
-            self.actions.append(ResizeContainer(container.id, spec.name, limits_of(spec)))
+        limits = applied(self.pod, spec, container, self.view.resized)
+        if needs_restart(self.pod, spec, limits):
+            self._replace(container, f"Container {spec.name} resize requires restart")
+        elif not in_effect(self.pod, spec, limits) and not self.is_resizing_pod:
+            desired = limits_of(spec, self.pod.spec.resources.limits)
+            self.actions.append(ResizeContainer(container.id, spec.name, desired))
 
     def _restart(self, spec: core.Container, last: Container) -> None:
         if is_backing_off(last, self.now):
@@ -398,8 +317,13 @@ class _Planner:
             self._start(spec, last.attempt + 1, successor_backoff_s(last))
 
     def _start(self, spec: core.Container, attempt: int, backoff_s: float, created: str = "") -> None:
-        if self.runtime.sandbox is not None and not self._held_back(spec.name):
-            self.actions.append(StartContainer(spec.name, attempt, self.runtime.sandbox.id, backoff_s, created))
+        if self.is_resizing_pod and not self.view.resize_error:
+            return  # cgroup v1 refuses a CPU quota above that of the pod
+        if (sandbox := self.runtime.sandbox) is not None and not self._held_back(spec.name):
+            self.actions.append(StartContainer(spec.name, attempt, sandbox.id, backoff_s, created, self.restarts.cycle))
+
+    def _replace(self, container: Container, reason: str) -> None:
+        self.actions.append(StopContainer(container.id, container.name, grace_of(self.pod), reason, is_replaced=True))
 
     def _stop(self, container: Container, reason: str, grace_s: int | None = None) -> None:
         chosen = grace_of(self.pod) if grace_s is None else grace_s
@@ -420,23 +344,6 @@ class _Planner:
             self.actions += [RemoveContainer(c.id) for c in stale if c.finished_s + self.view.kept_s <= self.now]
         used = {container.sandbox_id for container in self.runtime.containers}
         self.actions += [RemoveSandbox(s.id) for s in self.runtime.sandboxes[1:] if s.id not in used]
-
-
-def pod_finished(pod: core.Pod, runtime: PodRuntime) -> bool:
-    """True if every container has ended and none may restart, or an init container failed for good."""
-    policy = pod.spec.restartPolicy or "Always"
-    return init_failed(pod, runtime) or all(_rests(spec, runtime, policy) for spec in pod.spec.containers)
-
-
-def init_failed(pod: core.Pod, runtime: PodRuntime) -> bool:
-    """True if an init container failed and the restart policy forbids another attempt."""
-    last = [runtime.newest(spec.name) for spec in pod.spec.initContainers if not is_sidecar(spec)]
-    return pod.spec.restartPolicy == "Never" and any(c is not None and c.over and not c.succeeded for c in last)
-
-
-def _rests(spec: core.Container, runtime: PodRuntime, policy: str) -> bool:
-    newest = runtime.newest(spec.name)
-    return newest is not None and finished(newest, policy)
 
 
 def spec_hash(spec: core.Container) -> str:

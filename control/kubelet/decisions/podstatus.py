@@ -6,17 +6,19 @@ changes. A container that the runtime no longer has keeps its last reported stat
 
 from collections.abc import Iterable
 
-from control.kubelet.decisions.plan import EVICTED, Failure, View, deadline_passed, ephemeral, init_failed, is_sidecar
+from control.api.resources import pod_requests
+from control.api.restarts import can_restart_all, should_restart
+from control.kubelet.decisions.plan import EVICTED, Failure, View, deadline_passed, ephemeral, over
 from control.kubelet.decisions.qos import qos_class
-from control.kubelet.decisions.resize import applied, in_effect
-from control.kubelet.decisions.restart import finished, is_backing_off
+from control.kubelet.decisions.resize import applied, in_effect, pod_needs_resize, quantities, total_resources
+from control.kubelet.decisions.restart import Restarts, is_backing_off, is_sidecar
 from control.kubelet.decisions.state import Container, PodRuntime, State
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import meta_v1_pb2 as meta
 
 OWNED_CONDITIONS = (
     "PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled", "PodResizePending",
-    "PodResizeInProgress",
+    "PodResizeInProgress", "AllContainersRestarting",
 )  # fmt: skip
 """Conditions that the kubelet writes; it keeps all others as they are."""
 
@@ -40,8 +42,11 @@ class _Status:
     ) -> None:
         self.pod, self.runtime, self.view, self.now = pod, runtime, view, now
         self.host_ip, self.runtime_name = host_ip, runtime_name
-        self.policy = pod.spec.restartPolicy or "Always"
         self.old = pod.status
+        is_deleted = pod.metadata.HasField("deletionTimestamp")
+        is_stopped = is_deleted or over(pod) or view.eviction is not None or deadline_passed(pod, now)
+        self.restarts = Restarts(pod, runtime, view.replaced, is_stopped)
+        self.is_ending = is_stopped or self.restarts.init_failed()
 
     def build(self) -> core.PodStatus:
         status = core.PodStatus(qosClass=self.old.qosClass or qos_class(self.pod), hostIP=self.host_ip)
@@ -51,6 +56,7 @@ class _Status:
         status.startTime.CopyFrom(self.old.startTime if self.old.HasField("startTime") else time_of(self.now))
         if not self._was_kept_out():
             self._containers(status)
+            self._pod_resources(status)
         self._phase(status)
         self._conditions(status)
         if self.pod.metadata.HasField("generation"):
@@ -68,6 +74,23 @@ class _Status:
         status.ephemeralContainerStatuses.extend(
             self._container(spec, self.old.ephemeralContainerStatuses) for spec in ephemeral(self.pod)
         )
+
+    def _pod_resources(self, status: core.PodStatus) -> None:
+        """Report the requests that the node has granted to the pod as a whole, and the resources that are in effect."""
+        is_refused = self.view.refusal is not None
+        allocated = self.old.allocatedResources if is_refused else quantities(pod_requests(self.pod))
+        for name, amount in allocated.items():
+            status.allocatedResources[name].CopyFrom(amount)
+        resources = self.old.resources if is_refused or self._is_resizing() else total_resources(self.pod)
+        if resources.requests or resources.limits:
+            status.resources.CopyFrom(resources)
+
+    def _is_resizing(self) -> bool:
+        specs = (*self.pod.spec.initContainers, *self.pod.spec.containers)
+        instances = ((spec, self.runtime.newest(spec.name)) for spec in specs)
+        if any(newest is not None and not self._has_its_limits(spec, newest) for spec, newest in instances):
+            return True
+        return not self.is_ending and pod_needs_resize(self.pod, self.runtime, self.view.pod_limits)
 
     def _was_kept_out(self) -> bool:
         """True if the pod was evicted or rejected before any container ran: it then has no container statuses."""
@@ -101,7 +124,7 @@ class _Status:
             status.phase, status.reason = "Failed", "DeadlineExceeded"
             status.message = "Pod was active on the node longer than the specified deadline"
         else:
-            status.phase = phase(self.pod, self.runtime)
+            status.phase = phase(self.pod, self.runtime, self.restarts)
         if not status.reason:
             status.ClearField("reason")
             status.ClearField("message")
@@ -125,7 +148,7 @@ class _Status:
             ready=self._ready(spec, newest, init),
         )
         self._resources(spec, newest, old, status)
-        status.state.CopyFrom(self._state(spec, newest, init))
+        status.state.CopyFrom(self._state(spec, newest))
         if status.state.HasField("waiting") and newest.over:
             status.lastState.terminated.CopyFrom(self._terminated(newest))
         elif before is not None:
@@ -147,10 +170,13 @@ class _Status:
         status.resources.CopyFrom(spec.resources if before is None or is_done else before.resources)
 
     def _has_its_limits(self, spec: core.Container, container: Container) -> bool:
-        return not container.running or in_effect(spec, applied(self.pod, container, self.view.resized))
+        limits = applied(self.pod, spec, container, self.view.resized)
+        return not container.running or in_effect(self.pod, spec, limits)
 
     def _ready(self, spec: core.Container, newest: Container, init: bool) -> bool:
         probed = self.view.probed(newest)
+        if self.restarts.is_superseded(newest):
+            return False
         if init and not is_sidecar(spec):
             return newest.succeeded
         return newest.running and probed.started and probed.ready
@@ -170,11 +196,11 @@ class _Status:
                 lost.startedAt.CopyFrom(old.state.running.startedAt)
                 lost.finishedAt.CopyFrom(time_of(self.now))
                 status.state.ClearField("running")
-            if spec.name in self.view.failures and not self._ending():  # as after a restore without the image
+            if spec.name in self.view.failures and not self.is_ending:  # as after a restore without the image
                 if status.state.HasField("terminated"):
                     status.lastState.CopyFrom(status.state)
                 status.state.CopyFrom(core.ContainerState(waiting=self._waiting(spec)))
-            elif self._ending() and status.state.HasField("waiting") and status.lastState.HasField("terminated"):
+            elif self.is_ending and status.state.HasField("waiting") and status.lastState.HasField("terminated"):
                 status.state.CopyFrom(status.lastState)
             return status
         status.state.waiting.CopyFrom(self._waiting(spec))
@@ -187,27 +213,25 @@ class _Status:
         before_init = bool(self.pod.spec.initContainers)
         return core.ContainerStateWaiting(reason="PodInitializing" if before_init else "ContainerCreating")
 
-    def _state(self, spec: core.Container, newest: Container, init: bool) -> core.ContainerState:
+    def _state(self, spec: core.Container, newest: Container) -> core.ContainerState:
         state = core.ContainerState()
         failure = self.view.failures.get(spec.name)
-        policy = "OnFailure" if init and self.policy != "Never" else self.policy
-        policy = spec.restartPolicy or policy
         if newest.running:
             state.running.startedAt.CopyFrom(time_of(newest.started_s))
-        elif finished(newest, policy) or self._ending():
+        elif self.is_ending or self.restarts.is_final(spec, newest):
             state.terminated.CopyFrom(self._terminated(newest))
         elif failure is not None:
             state.waiting.CopyFrom(waiting_of(failure, spec.image, self.now))
+        elif self.restarts.is_superseded(newest):
+            state.waiting.reason = "RestartingAllContainers"
+            state.waiting.message = "A restart rule restarts all containers of the pod"
         elif is_backing_off(newest, self.now):
             state.waiting.CopyFrom(crash_loop(self.pod, spec.name, newest))
+        elif newest.id in self.view.replaced and not should_restart(spec, self.pod.spec, newest.exit_code):
+            state.waiting.reason = "ContainerCreating"  # the API would not let it leave the terminated state
         else:
             state.terminated.CopyFrom(self._terminated(newest))
         return state
-
-    def _ending(self) -> bool:
-        final = self.old.phase in ("Succeeded", "Failed") or init_failed(self.pod, self.runtime)
-        final = final or self.view.eviction is not None
-        return final or self.pod.metadata.HasField("deletionTimestamp") or deadline_passed(self.pod, self.now)
 
     def _terminated(self, container: Container) -> core.ContainerStateTerminated:
         reason = container.reason or ("Completed" if container.exit_code == 0 else "Error")
@@ -240,6 +264,8 @@ class _Status:
             status.conditions.append(self._stamped(condition))
         if (resize := self._resize()) is not None:
             status.conditions.append(self._stamped(resize))
+        if can_restart_all(self.pod.spec):
+            status.conditions.append(self._stamped(self._restarting(status)))
         others = [c for c in self.old.conditions if c.type not in OWNED_CONDITIONS]
         if self.view.eviction is not None and self.view.eviction.is_disruption:
             target = core.PodCondition(type="DisruptionTarget", status="True", reason="TerminationByKubelet")
@@ -253,15 +279,24 @@ class _Status:
             condition.observedGeneration = self.pod.metadata.generation
         return stamped(condition, self.old.conditions, self.now)
 
+    def _restarting(self, status: core.PodStatus) -> core.PodCondition:
+        condition = core.PodCondition(type="AllContainersRestarting", status="False")
+        if status.phase in ("Succeeded", "Failed"):
+            condition.reason = "PodCompleted" if status.phase == "Succeeded" else "PodFailed"
+        elif (trigger := self.restarts.trigger) is not None:
+            condition.status, condition.reason = "True", "RestartAllContainersStarted"
+            condition.message = (
+                f"container {trigger.name} exited with code {trigger.exit_code}, which matches a restart rule"
+            )
+        return condition
+
     def _resize(self) -> core.PodCondition | None:
         """The condition of a resize that is not done yet."""
         if (refusal := self.view.refusal) is not None:
             return core.PodCondition(
                 type="PodResizePending", status="True", reason=refusal.reason, message=refusal.message
             )
-        specs = (*self.pod.spec.initContainers, *self.pod.spec.containers)
-        instances = [(spec, self.runtime.newest(spec.name)) for spec in specs]
-        if all(newest is None or self._has_its_limits(spec, newest) for spec, newest in instances):
+        if not self._is_resizing():
             return None
         condition = core.PodCondition(type="PodResizeInProgress", status="True")
         if self.view.resize_error:
@@ -314,20 +349,19 @@ def latest(runtime: PodRuntime, name: str) -> Container | None:
     return next(iter(started_instances(runtime, name)), None)
 
 
-def phase(pod: core.Pod, runtime: PodRuntime) -> str:
+def phase(pod: core.Pod, runtime: PodRuntime, restarts: Restarts) -> str:
     """The pod's phase from its container statuses (Kubernetes pod lifecycle)."""
-    if init_failed(pod, runtime):
+    if restarts.init_failed():
         return "Failed"
     regular = [latest(runtime, spec.name) for spec in pod.spec.containers]
     if any(container is None for container in regular):
         return "Running" if pod.status.phase == "Running" else "Pending"
-    policy = pod.spec.restartPolicy or "Always"
     ended = [container for container in regular if container is not None and container.over]
-    if len(ended) < len(regular) or policy == "Always":
+    # Once the pod is being deleted, a container's own policy restarts nothing; a Job waits for the final phase.
+    is_last_run = pod.metadata.HasField("deletionTimestamp") and pod.spec.restartPolicy == "Never"
+    if len(ended) < len(regular) or not (is_last_run or restarts.pod_finished()):
         return "Running"
-    if all(container.succeeded for container in ended):
-        return "Succeeded"
-    return "Failed" if policy == "Never" else "Running"
+    return "Succeeded" if all(container.succeeded for container in ended) else "Failed"
 
 
 def waiting_of(failure: Failure, image: str, now: float) -> core.ContainerStateWaiting:

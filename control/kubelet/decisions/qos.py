@@ -3,14 +3,17 @@
 Shares, quota and oom_score_adj follow Kubernetes' formulas.
 """
 
+from collections.abc import Mapping
 from functools import lru_cache
 
 from control.api import quantity
 from control.api.qos import RESOURCES as COMPUTE
 from control.api.qos import qos_class
+from control.api.resources import container_total, enforced_limits, pod_requests
 from control.kubelet.decisions.state import Limits
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
+from protos.k8s.resource_pb2 import Quantity
 
 CPU_PERIOD_US = 100_000
 QUOTA_MIN_US = 1_000
@@ -28,39 +31,39 @@ whole = lru_cache(4096)(quantity.whole)
 
 def container_resources(pod: core.Pod, spec: core.Container, memory_capacity: int) -> cri.LinuxContainerResources:
     """The CRI resources of one container. ``memory_capacity`` is the node's, in bytes."""
-    limits = limits_of(spec)
+    resources = to_cri(limits_of(spec, pod.spec.resources.limits))
+    resources.oom_score_adj = oom_score_adj(pod, spec, memory_capacity)
+    return resources
+
+
+def to_cri(limits: Limits) -> cri.LinuxContainerResources:
+    """``limits`` as a CRI message."""
     return cri.LinuxContainerResources(
         cpu_period=CPU_PERIOD_US,
         cpu_shares=limits.cpu_shares,
         cpu_quota=limits.cpu_quota,
         memory_limit_in_bytes=limits.memory_bytes,
-        oom_score_adj=oom_score_adj(pod, spec, memory_capacity),
     )
 
 
-def limits_of(spec: core.Container) -> Limits:
-    """The cgroup limits that the container's requests and limits ask for."""
-    requests, limits = spec.resources.requests, spec.resources.limits
-    request = requests.get("cpu") or limits.get("cpu")
-    return Limits(
-        cpu_shares=shares(milli(request.string) if request is not None else 0),
-        cpu_quota=quota(milli(limits["cpu"].string)) if "cpu" in limits else 0,
-        memory_bytes=whole(limits["memory"].string) if "memory" in limits else 0,
-    )
+def limits_of(spec: core.Container, pod_level: Mapping[str, Quantity] | None = None) -> Limits:
+    """The cgroup limits of a container. It inherits the ``pod_level`` limits for resources that it does not limit."""
+    requests, both = spec.resources.requests, (spec.resources.limits, pod_level or {})
+    # An init container's CPU limit may be above its pod's, but cgroup v1 refuses such a quota.
+    cpu = min(filter(None, (milli(limits["cpu"].string) for limits in both if "cpu" in limits)), default=0)
+    memory = next(filter(None, (whole(limits["memory"].string) for limits in both if "memory" in limits)), 0)
+    return Limits(shares(milli(requests["cpu"].string) if "cpu" in requests else cpu), quota(cpu), memory)
+
+
+def pod_limits_of(pod: core.Pod) -> Limits:
+    """The limits of the pod's cgroup: its pod-level resources, or else the total of its containers."""
+    limits = enforced_limits(pod)
+    return Limits(shares(pod_requests(pod).get("cpu", 0)), quota(limits.get("cpu", 0)), limits.get("memory", 0))
 
 
 def pod_resources(pod: core.Pod) -> cri.LinuxContainerResources:
-    """The sum over the containers, for the pod's cgroup. The pod has a limit only if every container has one."""
-    specs = pod.spec.containers
-    total = cri.LinuxContainerResources(cpu_period=CPU_PERIOD_US)
-    total.cpu_shares = shares(
-        sum(milli(s.resources.requests["cpu"].string) for s in specs if "cpu" in s.resources.requests)
-    )
-    if all("cpu" in spec.resources.limits for spec in specs):
-        total.cpu_quota = quota(sum(milli(spec.resources.limits["cpu"].string) for spec in specs))
-    if all("memory" in spec.resources.limits for spec in specs):
-        total.memory_limit_in_bytes = sum(whole(spec.resources.limits["memory"].string) for spec in specs)
-    return total
+    """The CRI resources of the pod as a whole."""
+    return to_cri(pod_limits_of(pod))
 
 
 def shares(milli_cpu: int) -> int:
@@ -82,6 +85,10 @@ def oom_score_adj(pod: core.Pod, spec: core.Container, memory_capacity: int) -> 
     if kind == "BestEffort":
         return OOM_BEST_EFFORT
     requested = whole(spec.resources.requests["memory"].string) if "memory" in spec.resources.requests else 0
+    if "memory" in pod.spec.resources.requests:  # the containers get equal parts of what they do not request themselves
+        assigned = container_total(pod, lambda resources: resources.requests).get("memory", 0)
+        rest = whole(pod.spec.resources.requests["memory"].string) - assigned
+        requested += rest // (len(pod.spec.initContainers) + len(pod.spec.containers))
     return max(3, min(999, 1000 - 1000 * requested // max(memory_capacity, 1)))
 
 
@@ -108,8 +115,10 @@ __all__ = [
     "container_resources",
     "limits_of",
     "oom_score_adj",
+    "pod_limits_of",
     "pod_resources",
     "qos_class",
     "quota",
     "shares",
+    "to_cri",
 ]

@@ -1,4 +1,4 @@
-"""In-place resize: new requests and limits for containers that run. Pure.
+"""In-place resize: new requests and limits for a running pod and its containers. Pure.
 
 The pod's status has the resources that its containers got, so that a restarted kubelet knows what is left to do. What
 the node cannot give stays in the spec as a wish.
@@ -7,10 +7,15 @@ the node cannot give stays in the spec as a wish.
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from control.api.resources import amounts
+from control.api import meta, quantity
+from control.api.resources import Amounts, amounts, enforced_limits, has_pod_level, pod_requests, text_of
 from control.kubelet.decisions import qos
-from control.kubelet.decisions.state import Container, Limits
+from control.kubelet.decisions.state import Container, Limits, PodRuntime
 from protos.k8s import core_v1_pb2 as core
+from protos.k8s.resource_pb2 import Quantity
+
+FIELD_RESOURCES = ("cpu", "cpu", "memory")
+"""The resource of each field of ``Limits``."""
 
 
 class Refusal(NamedTuple):
@@ -20,7 +25,7 @@ class Refusal(NamedTuple):
     message: str
 
 
-def applied(pod: core.Pod, container: Container, resized: Mapping[str, Limits]) -> Limits | None:
+def applied(pod: core.Pod, spec: core.Container, container: Container, resized: Mapping[str, Limits]) -> Limits | None:
     """The limits that the kubelet gave a container with its last resize, or else when it created the container.
 
     The runtime may tell others, since its plugins can change them. ``resized``: the resizes since the kubelet started,
@@ -29,32 +34,73 @@ def applied(pod: core.Pod, container: Container, resized: Mapping[str, Limits]) 
     if container.id in resized:
         return resized[container.id]
     status = _status(pod, container.name)
-    if status is not None and status.HasField("resources") and status.containerID.endswith(f"/{container.id}"):
-        return qos.limits_of(core.Container(resources=status.resources))
-    return container.limits
+    if status is None or not status.HasField("resources") or not status.containerID.endswith(f"/{container.id}"):
+        return container.limits
+    reported = core.Container(resources=status.resources)
+    if not has_pod_level(pod):
+        return qos.limits_of(reported)
+    limits = qos.limits_of(reported, pod.status.resources.limits)
+    if container.limits is None:
+        return limits
+    # The pod's status changes only when the whole resize is done, so it can be older than a restarted container.
+    restarting = _restarting_resources(spec)
+    fields = zip(FIELD_RESOURCES, container.limits, limits, strict=True)
+    return Limits(*(initial if name in restarting else value for name, initial, value in fields))
 
 
-def in_effect(spec: core.Container, limits: Limits | None) -> bool:
+def in_effect(pod: core.Pod, spec: core.Container, limits: Limits | None) -> bool:
     """Whether a running container with these limits has those of its spec. Unknown ones (None) count as such."""
-    return not _changed(spec, limits)
+    return not _changed(pod, spec, limits)
 
 
-def needs_restart(spec: core.Container, limits: Limits | None) -> bool:
+def needs_restart(pod: core.Pod, spec: core.Container, limits: Limits | None) -> bool:
     """Whether the container has to be restarted for its new resources, as its resizePolicy says."""
-    policies = {policy.resourceName: policy.restartPolicy for policy in spec.resizePolicy}
-    return any(policies.get(name) == "RestartContainer" for name in _changed(spec, limits))
+    return bool(_changed(pod, spec, limits) & _restarting_resources(spec))
 
 
-def _changed(spec: core.Container, limits: Limits | None) -> set[str]:
+def _restarting_resources(spec: core.Container) -> set[str]:
+    return {policy.resourceName for policy in spec.resizePolicy if policy.restartPolicy == "RestartContainer"}
+
+
+def _changed(pod: core.Pod, spec: core.Container, limits: Limits | None) -> set[str]:
     if limits is None:
         return set()
-    wanted = qos.limits_of(spec)
-    pairs = zip(("cpu", "cpu", "memory"), wanted, limits, strict=True)
-    return {name for name, want, has in pairs if want not in (0, has)}  # no limit: it cannot be taken away again
+    fields = zip(FIELD_RESOURCES, qos.limits_of(spec, pod.spec.resources.limits), limits, strict=True)
+    return {name for name, desired, actual in fields if desired not in (0, actual)}  # a limit cannot be removed
+
+
+def pod_needs_resize(pod: core.Pod, runtime: PodRuntime, limits: Limits | None) -> bool:
+    """Whether the cgroup of a pod with pod-level resources needs other limits than it got with its first container.
+
+    ``limits``: what the cgroup was last given; None if that was before the kubelet started.
+    """
+    if not has_pod_level(pod) or not runtime.has_started_containers:
+        return False
+    return limits != qos.pod_limits_of(pod) if limits is not None else pod.status.resources != total_resources(pod)
+
+
+def total_resources(pod: core.Pod) -> core.ResourceRequirements:
+    """``status.resources`` of a pod without a pending resize: its own resources, or else its containers' total."""
+    if pod.spec.overhead:
+        pod = meta.copy_of(pod)
+        pod.spec.ClearField("overhead")
+    return core.ResourceRequirements(
+        requests={**quantities(pod_requests(pod)), **pod.spec.resources.requests},
+        limits={**quantities(enforced_limits(pod)), **pod.spec.resources.limits},
+    )
+
+
+def quantities(values: Amounts) -> dict[str, Quantity]:
+    """Amounts as a resource list."""
+    return {name: Quantity(string=quantity.canonical(text_of(name, value))) for name, value in values.items()}
 
 
 def grows(pod: core.Pod) -> bool:
-    """Whether a container requests more than its status says it got."""
+    """Whether the pod or one of its containers requests more than its status says it got."""
+    if has_pod_level(pod) and pod.status.allocatedResources:
+        requested, allocated = pod_requests(pod), amounts(pod.status.allocatedResources)
+        if any(requested.get(name, 0) > allocated.get(name, 0) for name in qos.COMPUTE):
+            return True
     for spec in (*pod.spec.initContainers, *pod.spec.containers):
         status = _status(pod, spec.name)
         if status is not None and status.HasField("resources"):
@@ -72,6 +118,15 @@ def allotted(pod: core.Pod, spec: core.Container) -> core.Container:
     result = core.Container()
     result.CopyFrom(spec)
     result.resources.CopyFrom(status.resources)
+    return result
+
+
+def allotted_pod(pod: core.Pod) -> core.Pod:
+    """``pod`` with the pod-level resources that it got, for a start while its resize is refused."""
+    if not has_pod_level(pod) or not pod.status.HasField("resources"):
+        return pod
+    result: core.Pod = meta.copy_of(pod)
+    result.spec.resources.CopyFrom(pod.status.resources)
     return result
 
 

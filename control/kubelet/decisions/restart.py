@@ -1,20 +1,97 @@
-"""When an ended container restarts: restart policy and crash-loop back-off. Pure.
+"""Whether and when containers restart: restart policies and rules, and crash-loop back-off. Pure.
 
 The delays are Kubernetes': the first restart is immediate, then 10 s doubling to 5 min; a run of ten minutes resets the
 sequence. Each container stores the delay before its successor may start in the annotation
 ``knarr.dev/restart-backoff-seconds``, so the sequence survives a kubelet restart.
+
+The rule action RestartAllContainers starts a new *cycle* in the same sandbox. Each container stores the number of its
+cycle in an annotation, and a container of an earlier cycle is *superseded*:
+
+    state                                           current cycle    next step
+    no container of the newest cycle N is a trigger N                as usual
+    one has exited with a code that matches a rule  N + 1            kill all that run, then begin again
+    the first container of N + 1 exists             N + 1            replace the other superseded ones in order
+
+Only containers of the newest cycle can be triggers, so killing the others cannot cause another restart.
 """
 
-from control.kubelet.decisions.state import Container
+from collections.abc import Collection
+
+from control.api.restarts import RESTART_ALL, can_restart_all, rule_action, should_restart
+from control.kubelet.decisions.state import Container, PodRuntime
+from protos.k8s import core_v1_pb2 as core
 
 BACKOFF_INITIAL_S = 10.0
 BACKOFF_MAX_S = 300.0
 RESET_AFTER_S = 2 * BACKOFF_MAX_S
+CYCLE_MIN_S = 1.0
+"""Restarts of all containers have no back-off, but a trigger's start and the next cycle are at least this far apart."""
 
 
-def finished(container: Container, policy: str) -> bool:
-    """True if ``container`` has ended and the pod's restart ``policy`` does not restart it."""
-    return container.over and (policy == "Never" or (policy == "OnFailure" and container.succeeded))
+def is_sidecar(spec: core.Container) -> bool:
+    """True for an init container that keeps running beside the others."""
+    return spec.restartPolicy == "Always"
+
+
+class Restarts:
+    """Which containers of a pod will run again.
+
+    ``replaced``: ids of containers that the kubelet stopped for a new image or new resources; they restart under any
+    policy. ``is_ending``: the pod is being stopped, so exit codes trigger no new cycle.
+    """
+
+    def __init__(
+        self, pod: core.Pod, runtime: PodRuntime, replaced: Collection[str] = (), is_ending: bool = False
+    ) -> None:
+        self._pod, self._runtime, self._replaced = pod, runtime, replaced
+        self._run_once = [spec for spec in pod.spec.initContainers if not is_sidecar(spec)]
+        specs = [*pod.spec.initContainers, *pod.spec.containers] if can_restart_all(pod.spec) else []
+        self._names = {spec.name for spec in specs}
+        self.cycle = max((container.cycle for container in runtime.containers), default=0)
+        self.trigger = None if is_ending else next(filter(None, map(self._as_trigger, specs)), None)
+        self.cycle += self.trigger is not None
+
+    def is_superseded(self, container: Container) -> bool:
+        """Whether a restart of all containers replaces this one. Ephemeral containers are not affected."""
+        return container.name in self._names and container.cycle < self.cycle
+
+    def is_final(self, spec: core.Container, container: Container | None) -> bool:
+        """Whether the container has exited and will not be restarted."""
+        if container is None or not container.over or self.is_superseded(container):
+            return False
+        if container.succeeded and any(spec.name == init.name for init in self._run_once):
+            return True
+        return container.id not in self._replaced and not should_restart(spec, self._pod.spec, container.exit_code)
+
+    def init_failed(self) -> bool:
+        """Whether an init container has failed and will not be restarted."""
+        last = ((spec, self._runtime.newest(spec.name)) for spec in self._run_once)
+        return any(c is not None and not c.succeeded and self.is_final(spec, c) for spec, c in last)
+
+    def pod_finished(self) -> bool:
+        """Whether all regular containers have exited for good, or an init container has failed for good."""
+        regular = self._pod.spec.containers
+        return self.init_failed() or all(self.is_final(spec, self._runtime.newest(spec.name)) for spec in regular)
+
+    def to_kill(self) -> list[Container]:
+        """The superseded containers that still run."""
+        return [
+            container for container in self._runtime.containers if container.running and self.is_superseded(container)
+        ]
+
+    def _as_trigger(self, spec: core.Container) -> Container | None:
+        """The newest instance of ``spec``, if its exit restarts all containers."""
+        last = self._runtime.newest(spec.name)
+        if last is None or not last.over or last.cycle < self.cycle or last.id in self._replaced:
+            return None
+        if rule_action(spec, last.exit_code) != RESTART_ALL:
+            return None
+        is_init = any(spec.name == init.name for init in self._pod.spec.initContainers)
+        if is_init and is_sidecar(spec) and self.pod_finished():  # the kubelet stops the sidecars of a finished pod
+            others = (self._runtime.newest(other.name) for other in (*self._run_once, *self._pod.spec.containers))
+            if all(other is None or (other.over and other.finished_s <= last.finished_s) for other in others):
+                return None
+        return last
 
 
 def restart_at(container: Container) -> float:

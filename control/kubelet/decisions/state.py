@@ -22,6 +22,7 @@ MESSAGE_PATH = "io.kubernetes.container.terminationMessagePath"
 GRACE = "io.kubernetes.pod.terminationGracePeriod"
 BACKOFF = "knarr.dev/restart-backoff-seconds"
 LIMITS = "knarr.dev/limits"
+CYCLE = "knarr.dev/restart-cycle"
 OWNER = "knarr.dev/kubelet"
 """This key names a pod's kubelet, by the kubelet's cgroup root, on a runtime that has pods of others, too."""
 
@@ -69,6 +70,8 @@ class Container:
     message_path: str = ""
     limits: Limits | None = None
     """Those at its creation; None for a container of an earlier version."""
+    cycle: int = 0
+    """How often all containers of the pod had been restarted together when it was created."""
 
     @property
     def running(self) -> bool:
@@ -119,6 +122,13 @@ class PodRuntime:
         newest = self.sandboxes[0] if self.sandboxes else None
         return newest if newest is not None and newest.ready else None
 
+    @property
+    def has_started_containers(self) -> bool:
+        """True if a container has been started in the ready sandbox."""
+        sandbox = self.sandbox
+        started = (container for container in self.containers if container.state is not State.CREATED)
+        return sandbox is not None and any(container.sandbox_id == sandbox.id for container in started)
+
     def instances(self, name: str) -> list[Container]:
         """Every instance of container ``name``, newest first, whichever sandbox it is in."""
         return [container for container in self.containers if container.name == name]
@@ -165,6 +175,7 @@ def container_of(item: cri.Container, status: cri.ContainerStatus) -> Container:
         log_path=status.log_path,
         message_path=notes.get(MESSAGE_PATH, ""),
         limits=Limits(*map(int, notes[LIMITS].split())) if LIMITS in notes else None,
+        cycle=int(notes.get(CYCLE, "0")),
     )
 
 

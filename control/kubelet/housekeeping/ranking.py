@@ -75,6 +75,12 @@ def eviction_message(pod: core.Pod, usage: PodUsage | None, threshold: Threshold
     if (level := levels.get(threshold.signal)) is not None:
         least, left = wanted(threshold, level), level.available
         text += f"Threshold quantity: {_text(least, signal.notation)}, available: {_text(left, signal.notation)}. "
+    if usage is not None and signal.resource == "memory" and "memory" in pod.spec.resources.requests:
+        request = quantity.canonical(pod.spec.resources.requests["memory"].string)
+        text += (
+            f"Pod {pod.metadata.name} was using {_text(usage.memory_bytes)}, request is {request}, "
+            "has larger consumption of memory. "
+        )
     for spec in (*pod.spec.containers, *pod.spec.initContainers):
         own = usage.containers.get(spec.name) if usage is not None else None
         if own is None or signal.resource not in ("memory", STORAGE):

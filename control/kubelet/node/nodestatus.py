@@ -26,6 +26,9 @@ from protos.k8s.coordination_v1_pb2 import Lease
 
 log = logging.getLogger(__name__)
 
+DECLARED_FEATURES = ("InPlacePodLevelResourcesVerticalScaling", "RestartAllContainersOnContainerExits")
+"""Kubernetes' control plane allows these only on nodes that declare them. Sorted, as the API requires."""
+
 LEASE_S = 40
 HEARTBEAT_S = 10.0
 STATUS_EVERY_S = 300.0
@@ -126,6 +129,7 @@ def node_status(
         features = status.runtimeHandlers.add(name=handler.name).features
         features.userNamespaces = handler.features.user_namespaces
         features.recursiveReadOnlyMounts = handler.features.recursive_read_only_mounts
+    status.declaredFeatures.extend(DECLARED_FEATURES)
     for condition in _conditions(pressures, runtime):
         _stamp(condition, old, now)
         status.conditions.append(condition)

@@ -103,6 +103,21 @@ async def test_the_apiserver_reaches_the_kubelets_of_kubernetes(
     await plane.client.delete(core.Pod, pod.metadata.name, namespace="default")
 
 
+async def test_port_forward_passes_on_the_end_of_the_clients_data(plane: Any, manifest: Manifest) -> None:
+    received: asyncio.Queue[bytes] = asyncio.Queue()
+
+    async def read_all(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        received.put_nowait(await reader.read())
+        writer.close()
+
+    await plane.client.create(manifest("listener", FOREVER, hostNetwork=True))
+    await plane.until(lambda: plane.running("listener"))
+    async with await asyncio.start_server(read_all, "127.0.0.1", 0) as server:
+        for data in (b"", b"abc"):
+            await _forward(plane, "listener", server.sockets[0].getsockname()[1], data)
+            assert await asyncio.wait_for(received.get(), 20) == data
+
+
 async def _forward(plane: Any, name: str, port: int, data: bytes) -> bytes:
     call = plane.client.port_forward()
     start = stream_pb2.PortForwardStart(namespace="default", pod=name, port=port)

@@ -283,3 +283,65 @@ async def runtime_name(plane: Any) -> str:
 
 async def is_there(path: Any) -> bool:
     return bool(path.exists())
+
+
+async def test_a_rule_restarts_the_pod_with_its_env_file_and_hostname(plane: Any, manifest: Manifest) -> None:
+    mounts = {"volumeMounts": [{"name": "v", "mountPath": "/v"}]}
+    script = """if [ -e /v/env ]; then echo "RUN='second'"; else echo "RUN='first'"; fi > /v/new; cat /v/new > /v/env"""
+    init = {"name": "init", "image": manifest("x", []).spec.containers[0].image, "command": ["sh", "-c", script]}
+    container = {
+        "env": [{"name": "RUN", "valueFrom": {"fileKeyRef": {"volumeName": "v", "path": "env", "key": "RUN"}}}],
+        "restartPolicy": "Never",
+        "restartPolicyRules": [{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}}],
+    }
+    command = ["sh", "-c", "[ $RUN = second ] || exit 42; cat /proc/sys/kernel/hostname /etc/hosts"]
+    spec = {"initContainers": [init | mounts], "volumes": [{"name": "v"}], "subdomain": "db"}
+    await plane.client.create(manifest("again", command, container, hostnameOverride="other.ex.test", **spec))
+    pod = await plane.until(lambda: pod_in_phase(plane, "again", "Succeeded"))
+    assert [status.restartCount for status in (*pod.status.initContainerStatuses, *pod.status.containerStatuses)] == [
+        1,
+        1,
+    ]
+    lines = (await log_of(plane, "again")).splitlines()
+    assert (lines[0], lines[-1]) == ("other.ex.test", f"{pod.status.podIP}\tother.ex.test")
+
+
+async def test_pod_level_limits_are_shared_and_can_be_resized(plane: Any, manifest: Manifest) -> None:
+    """Each container stays below the limit by itself. On containerd they only inherit it."""
+    grow = "x=.; for i in 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20; do x=$x$x; done"  # 1 MiB
+    fill = f"{grow}; i=0; while [ $i -lt 24 ]; do eval v$i=\\$x; i=$((i+1)); done; echo full; sleep 1000; true"
+    web = manifest(
+        "shared", ["sh", "-c", fill], restartPolicy="Never", resources={"limits": {"cpu": "1", "memory": "48Mi"}}
+    )
+    await plane.client.create(web)
+    pod = await plane.until(lambda: plane.running("shared"))
+    await plane.until(lambda: log_is(plane, "shared", "full\n"))
+    is_shared = plane.runtime.name != "containerd"
+    path = Path(f"knarr_test_{os.getpid()}", "kubepods", f"pod{pod.metadata.uid}")
+
+    def values(*names: str) -> set[str]:
+        place = "" if is_shared else pod.status.containerStatuses[0].containerID.rpartition("/")[2]
+        files = (hierarchy / path / place / name for hierarchy in cgroups.hierarchies() for name in names)
+        return {file.read_text().split()[0] for file in files if file.exists()}
+
+    async def is_resized(cpu: str) -> bool:
+        return bool((await plane.pod("shared")).status.resources.limits["cpu"].string == cpu)
+
+    for cpu, quota, mebibytes in (("500m", "50000", 64), ("900m", "90000", 48)):
+        amounts = {"cpu": cpu, "memory": f"{mebibytes}Mi"}
+        body = {"spec": {"resources": {"requests": amounts, "limits": amounts}}}
+        await plane.client.patch(core.Pod, "shared", body, namespace="default", subresource="resize")
+        await plane.until(lambda cpu=cpu: is_resized(cpu))
+        assert values("cpu.max", "cpu.cfs_quota_us") == {quota}
+        assert values("memory.max", "memory.limit_in_bytes") == {str(mebibytes << 20)}
+
+    async def is_killed() -> bool:
+        status = (await plane.pod("shared")).status
+        reported = (*status.containerStatuses, *status.ephemeralContainerStatuses)
+        return any(entry.state.terminated.reason == "OOMKilled" for entry in reported)
+
+    if is_shared:
+        second = {"name": "second", "image": web.spec.containers[0].image, "command": ["sh", "-c", fill]}
+        body = {"spec": {"ephemeralContainers": [second]}}
+        await plane.client.patch(core.Pod, "shared", body, namespace="default", subresource="ephemeralcontainers")
+        await plane.until(is_killed)

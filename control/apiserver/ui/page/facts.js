@@ -61,6 +61,7 @@ function ofPod({ object: pod, model, usage, answer }) {
   const { name, namespace, uid } = pod.metadata;
   const samples = untilShown(usage.pods.get(`${namespace}/${name}`));
   const limit = (what) => {
+    if (pod.spec.resources?.limits?.[what]) return number(pod.spec.resources.limits[what]);
     const all = pod.spec.containers.map((each) => number(each.resources?.limits?.[what]));
     return all.every(Boolean) ? all.reduce((sum, each) => sum + each, 0) : 0;
   };

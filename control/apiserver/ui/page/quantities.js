@@ -54,7 +54,8 @@ export function reserved(pod) {
   for (const name of ["cpu", "memory"]) {
     const running = [...containers, ...helpers].reduce((sum, each) => sum + of(each, name), 0);
     const first = Math.max(0, ...initContainers.map((each) => of(each, name)));
-    total[name] = Math.max(running, first) + number(pod.spec.overhead?.[name]);
+    const own = pod.spec.resources?.requests?.[name];
+    total[name] = (own ? number(own) : Math.max(running, first)) + number(pod.spec.overhead?.[name]);
   }
   return total;
 }

@@ -69,7 +69,7 @@ const age = (time) => (now() - Date.parse(time)) / 1000;
 
 /** Whether a container waits for its restart, or is in the first seconds after several short runs. */
 function isCrashing({ name, state = {}, lastState, restartCount }, { spec }) {
-  if (state.terminated) return state.terminated.exitCode !== 0 || (spec.restartPolicy === "Always" && spec.containers.some((each) => each.name === name));
+  if (state.terminated) return state.terminated.exitCode !== 0 || spec.containers.some((each) => each.name === name && (each.restartPolicy ?? spec.restartPolicy) === "Always");
   const last = lastState?.terminated;
   const wasShort = last && age(last.startedAt ?? last.finishedAt) - age(last.finishedAt) < SETTLED_S;
   return state.waiting?.reason === "CrashLoopBackOff" || (restartCount > 1 && wasShort && age(state.running?.startedAt) < SETTLED_S);

@@ -210,3 +210,10 @@ def test_a_metric_without_an_answer_forbids_only_to_shrink(autoscaler: Make, web
 def test_bounds_hold_without_any_metric(autoscaler: Make, now: float, replicas: int, wanted: int) -> None:
     scaler = autoscaler(("cpu", HALF_REQUESTED), minReplicas=3)
     assert decide(scaler, Scale(spec={"replicas": replicas}), [], {}, History(), now).replicas == wanted
+
+
+def test_utilization_refers_to_the_pod_level_request(autoscaler: Make, web: Make, now: float) -> None:
+    pods, scaler = [web("a")], autoscaler(("cpu", HALF_REQUESTED))
+    assert asked(scaler, pods, using(now, a="600m"), now).replicas == 6
+    pods[0].spec.resources.requests["cpu"].string = "400m"
+    assert asked(scaler, pods, using(now, a="600m"), now).replicas == 3

@@ -4,15 +4,8 @@ from collections.abc import Callable
 from typing import Any
 
 from control.api import meta
-from control.kubelet.decisions.plan import (
-    Eviction,
-    RemoveContainer,
-    RemoveSandbox,
-    StopContainer,
-    StopSandbox,
-    View,
-    plan_pod,
-)
+from control.kubelet.decisions.actions import RemoveContainer, RemoveSandbox, StopContainer, StopSandbox
+from control.kubelet.decisions.plan import Eviction, View, plan_pod
 from control.kubelet.decisions.podstatus import pod_status
 
 Make = Callable[..., Any]

@@ -40,10 +40,13 @@ def test_the_node_offers_its_pages_instead_of_their_memory(tmp_path: Path) -> No
 
 
 def test_a_container_gets_the_pages_that_it_asks_for_and_no_others() -> None:
-    spec = pod({"hugepages-2Mi": "4Mi", "cpu": "1"}).spec.containers[0]
-    limits = {each.page_size: each.limit for each in hugepages.limits(spec, ("2Mi", "1Gi"))}
+    web = pod({"hugepages-2Mi": "4Mi", "cpu": "1"})
+    spec = web.spec.containers[0]
+    limits = {each.page_size: each.limit for each in hugepages.limits(web, spec, ("2Mi", "1Gi"))}
     assert limits == {"2MB": 4 << 20, "1GB": 0}
-    assert hugepages.limits(pod({}).spec.containers[0], ()) == []
+    assert hugepages.limits(pod({}), pod({}).spec.containers[0], ()) == []
+    web.spec.resources.limits["hugepages-2Mi"].string = "8Mi"
+    assert [hugepages.limits(web, own, ())[0].limit for own in (spec, core.Container())] == [4 << 20, 8 << 20]
 
 
 def test_a_volume_has_the_pages_that_containers_ask_for() -> None:

@@ -2,11 +2,8 @@
 
 from typing import Any
 
-from control.kubelet.decisions.plan import (
-    Failure,
+from control.kubelet.decisions.actions import (
     FinishPod,
-    Plan,
-    Probed,
     PullImage,
     RemoveContainer,
     RemoveSandbox,
@@ -14,9 +11,8 @@ from control.kubelet.decisions.plan import (
     StartContainer,
     StopContainer,
     StopSandbox,
-    View,
-    plan_pod,
 )
+from control.kubelet.decisions.plan import Failure, Plan, Probed, View, plan_pod
 
 NOTHING = View()
 
@@ -201,16 +197,6 @@ def test_grace_period_is_not_started_afresh_and_a_shorter_one_is_a_new_order(
     assert isinstance(later, StopContainer) and later.grace_s == 11
     assert later.key == first.key
     assert plan_pod(pod(deleting=5), running, NOTHING, now).actions[0].key != first.key
-
-
-def test_sidecars_stop_after_the_containers_they_serve(
-    pod: Any, state: Any, sandbox: Any, container: Any, now: float
-) -> None:
-    web = pod("main", init=({"name": "side", "image": "side:1", "restartPolicy": "Always"},), deleting=30)
-    both = state(sandbox(), container("main", "running"), container("side", "running"))
-    assert [a.name for a in plan_pod(web, both, NOTHING, now).actions] == ["main"]
-    alone = state(sandbox(), container("main", "exited"), container("side", "running"))
-    assert [a.name for a in plan_pod(web, alone, NOTHING, now).actions] == ["side"]
 
 
 def test_pod_that_the_api_does_not_know_is_removed(state: Any, sandbox: Any, container: Any, now: float) -> None:

@@ -7,8 +7,9 @@ import pytest
 
 from control.api import meta
 from control.kubelet.decisions import qos
+from control.kubelet.decisions.actions import ResizeContainer, StartContainer, StopContainer
 from control.kubelet.decisions.admission import resize_refusal
-from control.kubelet.decisions.plan import ResizeContainer, StartContainer, StopContainer, View, plan_pod
+from control.kubelet.decisions.plan import View, plan_pod
 from control.kubelet.decisions.podstatus import pod_status
 from control.kubelet.decisions.resize import allotted, grows
 from control.kubelet.decisions.state import Limits
@@ -116,6 +117,6 @@ async def test_the_runtime_gets_the_new_limits_unless_the_memory_is_in_use() -> 
     await executor.execute(ResizeContainer("main-0", "main", Limits(512, 50_000, 200 << 20)))
     change = calls[-1].linux
     assert (change.cpu_shares, change.cpu_quota, change.memory_limit_in_bytes) == (512, 50_000, 200 << 20)
-    with pytest.raises(OSError, match="below its usage"):
+    with pytest.raises(OSError, match=r"memory limit \(\d+\) below current usage"):
         await executor.execute(ResizeContainer("main-0", "main", Limits(512, 50_000, 50 << 20)))
     assert not isinstance(calls[-1], cri.UpdateContainerResourcesRequest)

@@ -5,8 +5,8 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+from control.kubelet.decisions.actions import RemoveContainer, StartContainer
 from control.kubelet.decisions.config import Node
-from control.kubelet.decisions.plan import RemoveContainer, StartContainer
 from control.kubelet.execute import Executor
 from control.kubelet.services import Subject
 from control.kubelet.storage.volumes import Volumes

@@ -6,7 +6,9 @@ from typing import Any
 import pytest
 
 from control.api.codec import from_json
-from control.scheduler.neighbours import NO_NEIGHBOURS, Neighbours, Placed, depends_on_others, neighbours_of
+from control.scheduler.cache import Cache
+from control.scheduler.decision import surroundings
+from control.scheduler.neighbours import NO_NEIGHBOURS, Host, Neighbours, Placed, depends_on_others, neighbours_of
 from protos.k8s import core_v1_pb2 as core
 
 HOST, ZONE = "kubernetes.io/hostname", "topology.kubernetes.io/zone"
@@ -36,7 +38,8 @@ def required(*terms: Any) -> dict[str, Any]:
 
 
 def asked(wanting: core.Pod, *placed: tuple[core.Pod, dict[str, str]]) -> Neighbours:
-    return neighbours_of(wanting, [Placed(*one) for one in placed], NODES, lambda name: SPACES[name])
+    others = [Placed(other, Host(labels)) for other, labels in placed]
+    return neighbours_of(wanting, others, [Host(labels) for labels in NODES], lambda name: SPACES[name])
 
 
 def fitting(neighbours: Neighbours) -> list[str]:
@@ -119,6 +122,41 @@ def test_spread_that_is_only_wished_for_scores() -> None:
     neighbours = asked(web, (web, A1), (web, A2), (web, B1))
     assert fitting(neighbours) == ["a1", "a2", "b1"]
     assert neighbours.score(B1) > neighbours.score(A1)
+
+
+@pytest.mark.parametrize(
+    ("policies", "selector", "taints", "on", "expected"),
+    [
+        ({}, {"disk": "ssd"}, (), ["a1"], "a"),  # zone b is not a domain
+        ({"nodeAffinityPolicy": "Ignore"}, {"disk": "ssd"}, (), ["a1"], "b"),
+        ({}, {}, ("x=y:NoSchedule",), ["a1"], "b"),
+        ({"nodeTaintsPolicy": "Honor"}, {}, ("x=y:NoSchedule",), ["a1"], "a"),
+        ({"nodeTaintsPolicy": "Honor"}, {}, ("x=y:PreferNoSchedule",), ["a1"], "b"),
+        ({"nodeTaintsPolicy": "Honor"}, {}, ("tolerated=y:NoExecute",), ["a1"], "b"),
+        ({"nodeTaintsPolicy": "Honor", "minDomains": 2}, {}, ("x=y:NoSchedule",), ["a1"], ""),
+        ({}, {"pool": "main"}, (), ["a2"], "ab"),  # the pod on the excluded node does not count
+        ({"nodeAffinityPolicy": "Ignore"}, {"pool": "main"}, (), ["a2"], "b"),
+        ({"labelSelector": {}}, {}, (), ["a1"], "ab"),
+        ({"matchLabelKeys": ["revision"]}, {}, (), ["a1"], "ab"),
+    ],
+)
+def test_spread_counts_only_eligible_nodes(
+    node: Any, policies: Any, selector: Any, taints: Any, on: list[str], expected: str
+) -> None:
+    cache, running = Cache(), {}
+    cache.set_node(node("a1", labels=A1 | {"disk": "ssd", "pool": "main"}))
+    cache.set_node(node("a2", labels=A2 | {"disk": "ssd"}))
+    cache.set_node(node("b1", labels=B1 | {"pool": "main"}, taints=taints))
+    for name in on:
+        other = running[f"default/{name}"] = pod("web")
+        other.metadata.name = other.spec.nodeName = name
+        cache.set_pod(other)
+    web = pod("web", spread=[spread(ZONE, **policies)])
+    web.metadata.labels["revision"] = "2"
+    web.spec.nodeSelector.update(selector)
+    web.spec.tolerations.add(key="tolerated", operator="Exists")
+    neighbours = surroundings(web, cache.nodes(), running.get, lambda name: {})
+    assert "".join(zone for zone in "ab" if not neighbours.refusal({ZONE: zone})) == expected
 
 
 def test_most_pods_do_not_mind() -> None:

@@ -140,3 +140,24 @@ async def test_a_status_written_over_grpc_leaves_labels_and_annotations_alone(cl
     after = await client.update_status(created)
     assert after.status.message == "hello"
     assert after.metadata.labels == {"app": "web"} and not after.metadata.annotations
+
+
+async def test_a_pod_gets_the_zone_and_region_of_its_node(client: Client) -> None:
+    topology = {"topology.kubernetes.io/zone": "a", "topology.kubernetes.io/region": "north"}
+    await client.create(core.Node(metadata={"name": "n1", "labels": {**topology, "topology.kubernetes.io/rack": "7"}}))
+    direct, scheduled = pod("direct"), pod("scheduled")
+    direct.spec.nodeName = "n1"
+    scheduled.metadata.labels["topology.kubernetes.io/zone"] = "forged"
+    scheduled.spec.topologySpreadConstraints.add(
+        maxSkew=1,
+        topologyKey="zone",
+        whenUnsatisfiable="ScheduleAnyway",
+        labelSelector={},
+        matchLabelKeys=["rev", "absent"],
+    )
+    scheduled.metadata.labels["rev"] = "2"
+    (merged,) = (await client.create(scheduled)).spec.topologySpreadConstraints[0].labelSelector.matchExpressions
+    assert (merged.key, merged.operator, merged.values) == ("rev", "In", ["2"])
+    await client.bind("default", "scheduled", "n1")
+    for stored in (await client.create(direct), await client.get(core.Pod, "scheduled", namespace="default")):
+        assert {key: value for key, value in stored.metadata.labels.items() if key.startswith("topology")} == topology

@@ -70,6 +70,10 @@ def test_messages() -> None:
         "The node was low on resource: memory. Threshold quantity: 100Mi, available: 50Mi. "
         "Container main was using 64Mi, request is 10Mi, has larger consumption of memory. "
     )
+    shared = pod("a", requests={"memory": "100Mi"})
+    shared.spec.resources.requests["memory"].string = "200Mi"
+    message = eviction_message(shared, memory(256), threshold("memory.available", "100Mi"), levels)
+    assert "Pod a was using 256Mi, request is 200Mi, has larger consumption of memory. Container main" in message
     levels = {"nodefs.inodesFree": Level(4, 1000)}
     assert eviction_message(pod("a"), None, threshold("nodefs.inodesFree", "5%"), levels) == (
         "The node was low on resource: inodes. Threshold quantity: 50, available: 4. "

@@ -1,21 +1,26 @@
-"""Exec, attach and port-forward as a client of a kubelet: translates between SPDY streams and the relay's messages.
+"""Exec, attach and port-forward as a client of a kubelet or runtime: translates between SPDY and the relay's messages.
 
-SPDY, not WebSocket, because kubelets of every version speak it, whatever their runtime, and it can close the input
+SPDY, not WebSocket, because kubelets and runtimes of every version speak it, and it can close the input
 alone. Source: Kubernetes' package k8s.io/client-go/tools/remotecommand.
 """
 
 import asyncio
 import json
+import ssl
 from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing, suppress
 from typing import Any
 
 from control.relay import StreamFailed, exit_of
 from knarr.streams.spdy.codec import Data, GoneAway, Reset
 from knarr.streams.spdy.link import SpdyLink
+from knarr.streams.spdy.opening import Refused, connect
 from protos.knarr import stream_pb2 as pb
 
 COMMAND, FORWARD = "v4.channel.k8s.io", "portforward.k8s.io"
 FRAME_BYTES = 32 << 10
+KEEPALIVE_S = 60.0
+"""Interval of the empty frames that keep the server from closing a forwarded connection as idle, seconds."""
 ERROR, STDIN, STDOUT, STDERR, RESIZE = 1, 3, 5, 7, 9
 """The number of each stream, which must be odd for a client."""
 
@@ -75,6 +80,22 @@ async def _send_data(link: SpdyLink, stream: int, data: bytes) -> None:
         await link.send(link.codec.data(stream, data[at : at + FRAME_BYTES]))
 
 
+async def forward_to_runtime(
+    url: str, port: int, requests: AsyncIterator[pb.PortForwardRequest]
+) -> AsyncGenerator[pb.PortForwardResponse, None]:
+    """Relay one connection through the streaming URL of this node's runtime. Raises StreamFailed."""
+    tls = None
+    if url.startswith("https:"):  # a runtime's certificate is self-signed; the URL came over its local socket
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+    try:
+        async with connect(url, [FORWARD], tls) as link, aclosing(connection(link, port, requests)) as messages:
+            async for message in messages:
+                yield message
+    except (Refused, OSError) as err:
+        raise StreamFailed(f"port forward failed: {err}") from err
+
+
 async def connection(
     link: SpdyLink, port: int, requests: AsyncIterator[pb.PortForwardRequest]
 ) -> AsyncGenerator[pb.PortForwardResponse, None]:
@@ -97,10 +118,20 @@ async def connection(
 
 
 async def _send_connection(link: SpdyLink, requests: AsyncIterator[pb.PortForwardRequest]) -> None:
-    async for request in requests:
-        kind = request.WhichOneof("message")
-        if kind == "data":
+    """Send the client's data, and then the end of its half of the connection."""
+    keepalive = asyncio.create_task(_keep_alive(link), name="forward-keepalive")
+    try:
+        async for request in requests:
+            if request.WhichOneof("message") == "closed":
+                break
             await _send_data(link, STDIN, request.data)
-        elif kind == "closed":
-            await link.send(link.codec.data(STDIN, b"", fin=True))
-            return
+    finally:
+        keepalive.cancel()
+    await link.send(link.codec.data(STDIN, b"", fin=True))
+
+
+async def _keep_alive(link: SpdyLink) -> None:
+    with suppress(ConnectionError):
+        while True:
+            await asyncio.sleep(KEEPALIVE_S)
+            await link.send(link.codec.data(STDIN, b""))

@@ -1,0 +1,54 @@
+"""Sets the cgroup limits of running containers, and those that a pod's containers share."""
+
+import logging
+
+from control.kubelet.cri.runtime import RuntimeSilent
+from control.kubelet.decisions import hugepages, qos
+from control.kubelet.decisions.actions import ResizeContainer, ResizePod
+from control.kubelet.decisions.state import Limits
+from control.kubelet.services import Subject
+from protos.cri import runtime_pb2 as cri
+from protos.k8s import core_v1_pb2 as core
+from protos.knarr.pods_pb2 import SetLimitsRequest
+
+log = logging.getLogger(__name__)
+
+
+async def resize_container(subject: Subject, action: ResizeContainer) -> None:
+    """Change the limits of a running container. Raises RuntimeFailed, OSError."""
+    runtime, limits = subject.services.runtime, action.limits
+    if limits.memory_bytes:
+        response = await runtime.call("ContainerStats", cri.ContainerStatsRequest(container_id=action.id))
+        _check_usage(f'container "{action.name}"', limits, response.stats.memory.working_set_bytes.value)
+    request = cri.UpdateContainerResourcesRequest(container_id=action.id, linux=qos.to_cri(limits))
+    await runtime.call("UpdateContainerResources", request)
+    log.info("resized container", extra={"pod": subject.key, "container": action.name})
+
+
+async def resize_pod(subject: Subject, pod: core.Pod, action: ResizePod) -> None:
+    """Change the limits of a running pod. Raises RuntimeFailed, OSError."""
+    if action.limits.memory_bytes:
+        request = cri.ListContainerStatsRequest(filter=cri.ContainerStatsFilter(pod_sandbox_id=action.id))
+        response = await subject.services.runtime.call("ListContainerStats", request)
+        _check_usage("pod", action.limits, sum(stats.memory.working_set_bytes.value for stats in response.stats))
+    await limit_pod(subject, pod, action.id, action.limits)
+    log.info("resized pod", extra={"pod": subject.key})
+
+
+async def limit_pod(subject: Subject, pod: core.Pod, sandbox_id: str, limits: Limits) -> None:
+    """Limit the cgroup of a sandbox that has a container. Only knarr's runtime offers this. Raises RuntimeFailed."""
+    request = SetLimitsRequest(pod_sandbox_id=sandbox_id, resources=qos.to_cri(limits))
+    request.resources.hugepage_limits.extend(hugepages.limits(pod, None, ()))
+    try:
+        await subject.services.runtime.call("SetLimits", request)
+    except RuntimeSilent:
+        if pod.spec.resources.limits and len(pod.spec.initContainers) + len(pod.spec.containers) > 1:
+            message = "The runtime cannot limit the pod as a whole: spec.resources.limits applies to each container"
+            subject.event("Warning", "PodLimitsNotShared", message)
+    subject.pod_limits = limits
+
+
+def _check_usage(what: str, limits: Limits, used: int) -> None:
+    """Refuse a memory limit that would kill processes. Raises OSError."""
+    if used > limits.memory_bytes:
+        raise OSError(f"cannot set {what} memory limit ({limits.memory_bytes}) below current usage ({used})")

@@ -1,0 +1,46 @@
+"""The order in which the containers of a pod stop."""
+
+import asyncio
+import time
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from control.kubelet.decisions.plan import Eviction, View, plan_pod
+from control.kubelet.execute import Executor
+from control.kubelet.services import Subject
+from protos.cri import runtime_pb2 as cri
+
+
+def sidecar(name: str) -> dict[str, Any]:
+    hook = {"preStop": {"exec": {"command": ["true"]}}}
+    return {"name": name, "image": f"{name}:1", "restartPolicy": "Always", "lifecycle": hook}
+
+
+@pytest.mark.parametrize("cause", ["deleted", "evicted", "completed"])
+async def test_hooks_run_first_and_sidecars_stop_last_in_reverse_order(
+    pod: Any, state: Any, sandbox: Any, container: Any, now: float, cause: str
+) -> None:
+    calls: list[str] = []
+
+    async def call(name: str, request: Any, timeout_s: float | None = None) -> Any:
+        calls.append(f"{name} {request.container_id}")
+        await asyncio.sleep(0.01)
+        calls.append(f"{name} done")
+        return cri.ExecSyncResponse()
+
+    recorder = SimpleNamespace(normal=lambda *args: None)
+    services: Any = SimpleNamespace(runtime=SimpleNamespace(call=call), recorder=recorder, now=time.time, http=None)
+    sidecars = sidecar("first"), sidecar("second")
+    web = pod(init=sidecars, restartPolicy="Never", deleting=30 if cause == "deleted" else None)
+    subject = Subject(services, "u1")
+    subject.accept(web)
+    main = container("main", "exited" if cause == "completed" else "running")
+    runtime = state(sandbox(), container("first", "running"), container("second", "running"), main)
+    view = View(eviction=Eviction("low on memory", grace_s=30) if cause == "evicted" else None)
+    await asyncio.gather(*map(Executor(subject).execute, plan_pod(web, runtime, view, now).actions))
+    names = ["main", "second", "first"] if main.running else ["second", "first"]
+    stops = [entry for name in names for entry in (f"StopContainer {name}-0", "StopContainer done")]
+    assert [entry for entry in calls if entry.startswith("StopContainer")] == stops
+    assert {"ExecSync first-0", "ExecSync second-0"} <= set(calls[: calls.index("StopContainer done")])
