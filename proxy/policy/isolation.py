@@ -116,9 +116,9 @@ def isolate(
     nodes = list(nodes)
     # The packet filter does not see what pods send to their machine, but it does see what they send to these nodes.
     to_node = {
-        node.metadata.name: places.add([Opening(ranges.addresses([address]))])
+        node.metadata.name: places.add([Opening(ranges.addresses([node_ip]))])
         for node in nodes
-        if (address := _address_among_pods(node))
+        if (node_ip := _address_among_pods(node))
     }
     for address, pod in cluster.within(EVERYWHERE) if to_node else ():
         if address in egress and pod.spec.nodeName in to_node:
