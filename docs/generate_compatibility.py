@@ -13,6 +13,13 @@ from control.api import ingressaccess
 from control.api.kinds import SERVED
 from control.api.support.check import classify_fields
 from control.api.support.unsupported import GAPS, LIMITS, Gap
+from cri_runtime.engine.build.buildkit import support as buildkit
+from cri_runtime.engine.containers import support as containers
+from cri_runtime.engine.networks import definition as networks
+from ctl.compose import support as compose
+from ctl.compose.project import RESOURCES
+from ctl.main import ROOT
+from ctl.parsing import cli
 
 PAGE = Path(__file__).with_name("compatibility.md")
 WIDTH = 120
@@ -104,7 +111,141 @@ def ingress_annotations() -> Iterator[str]:
     """)
 
 
-SECTIONS: tuple[Callable[[], Iterator[str]], ...] = (kubernetes_fields, ingress_annotations)
+def _code(names: Iterable[str]) -> str:
+    return ", ".join(f"`{name}`" for name in names)
+
+
+def docker_api() -> Iterator[str]:
+    """The fields and parameters of the Engine API."""
+    yield "## Docker API"
+    yield paragraph("""
+        A field or query parameter that the engine does not support is named in a warning: in `Warnings` when a
+        container is created or updated, in `Warning` when a network is created, and in the output of a build, pull,
+        push or load. Every response also has a `Warning` header for each unknown field and parameter, which the
+        `docker` command does not print. A prune request with an unknown parameter is refused, as is an unknown filter.
+    """)
+    rows = (
+        (_code(containers.WITHOUT_EFFECT), "warning; the container runs without it"),
+        ("an update of anything but the restart policy and the limits for memory, CPUs and processes", "warning"),
+        (
+            f"log options other than {_code(containers.LOG_OPTIONS)}",
+            "warning; **refused** if Docker has no such option",
+        ),
+        ("log drivers other than `json-file`, `local` and `none`; volume drivers other than `local`", "**refused**"),
+        ("`--ipc none`", "warning; the container has a private /dev/shm"),
+        (f"`--security-opt label=`, except {_code(containers.UNCONFINED_LABELS)}", "**refused**: no SELinux labels"),
+        ("device requests other than GPUs and CDI names", "**refused**; their `Options` cause a warning"),
+        ("mounts of type `image`, `npipe` and `cluster`; cluster volumes; a volume's `size`", "**refused**"),
+        (
+            "network drivers other than `bridge`; a network without IPv4, or with two subnets of a version",
+            "**refused**",
+        ),
+        (f"network options other than {_code(networks.OPTIONS)}; IPAM options", "warning"),
+        ("the gateway modes `routed` and `isolated`; `inhibit_ipv4`", "**refused**; use `--internal`"),
+        ("endpoint options other than the interface's name and sysctls", "warning"),
+        ("`--platform` of `docker load`", "warning; the whole archive is loaded"),
+        ("checkpoints, swarm mode, plugins, `docker search`", "**refused**"),
+    )
+    yield table(("input", "what happens"), rows)
+    yield paragraph("""
+        These request what happens anyway, and cause no warning: `--userns host`, because containers have the node's
+        users; the mount options `z`, `Z`, `cached`, `delegated` and `consistent`; and the `isolation` filter.
+    """)
+
+
+def builds() -> Iterator[str]:
+    """The options of the classic builder and of BuildKit, and Dockerfiles."""
+    yield "## Builds"
+    yield paragraph("""
+        An unsupported option is named in the build's output: buildx shows a step `[internal] warnings`, and the classic
+        builder a line that starts with `[Warning]`. An unknown flag of a Dockerfile instruction is an error.
+    """)
+    attributes = sorted({name for names in buildkit.EXPORTERS.values() for name in names})
+    rows = (
+        ("`--cache-from`, `--cache-to`", "warning; builds use only the node's cache, which compares content"),
+        ("`--ulimit`, `--cgroup-parent`, memory and CPU limits", "warning; `RUN` has no limits of its own"),
+        (f"`--annotation`; attributes of `--output` other than `dest`, {_code(attributes)}", "warning"),
+        ("`--allow`", "warning; `RUN --network=host` needs `--network host`"),
+        (f"`BUILDKIT_` build arguments other than {_code(buildkit.BUILTIN_ARGS)}", "warning; they are plain arguments"),
+        ("`# check=error=true`", "warning; there are no build checks"),
+        ("`--call`, `--check`, source policies, attestations, contexts in `oci-layout://`", "**refused**"),
+        ("other frontends; raw LLB, which buildx uses for a `bake` file in a remote repository", "**refused**"),
+        ("`local` and `tar` outputs for several platforms; `tar=false`; `push-by-digest`", "**refused**"),
+        ("`--squash`, `--security-opt`, a user-defined network", "**refused**"),
+        ("`RUN --security=insecure`, `RUN --device`", "**refused**"),
+    )
+    yield table(("input", "what happens"), rows)
+
+
+def _compose_gaps(support: compose.Support, section: str) -> list[str]:
+    """The keys of a section that cause a warning, each as short as possible."""
+    supported = support.supported(section)
+    groups, gaps = compose.groups_of(tuple(supported)), []
+    for key in sorted(compose.keys_of_section(section)):
+        if supported.get(key):
+            gaps.append(f"`{key}` (except {', '.join(supported[key])})")
+        elif key not in supported and key not in groups and key.rpartition(".")[0] in groups:
+            gaps += [f"`{key}`"] if support is not compose.UP or key not in compose.REFUSED else []
+    return gaps
+
+
+def compose_keys() -> Iterator[str]:
+    """The keys of a Compose file, for ``up`` and ``convert``."""
+
+    def gaps_of(support: compose.Support) -> str:
+        rows = ((f"`{section}`", _compose_gaps(support, section)) for section in ("services", *RESOURCES))
+        return table(("section", "keys"), ((section, ", ".join(keys)) for section, keys in rows if keys))
+
+    yield "## Compose"
+    yield paragraph(f"""
+        A key that the Compose Specification does not have is an error. `ctl compose up` and `run` refuse
+        {_code(compose.REFUSED)}, and external secrets and configs. They and `build` warn of these keys:
+    """)
+    yield gaps_of(compose.UP)
+    yield paragraph("""
+        They also warn of `uid`, `gid` and `mode` for a secret or config from a file, which is mounted with its own
+        owner and mode, as in docker compose; of the settings of an external network or volume; and of unknown options
+        in `SOURCE:TARGET:OPTIONS`. A misspelled `ro` is refused. The engine warns of the keys that become
+        [unsupported fields](#docker-api), such as `mem_reservation`.
+    """)
+    yield "`ctl compose convert` omits these keys, with a warning:"
+    yield gaps_of(compose.CONVERT)
+    yield paragraph("""
+        It refuses a seccomp, AppArmor or SELinux profile in `security_opt`. Read its warnings before you apply the
+        manifests: it also omits a `user` that is a name, tmpfs options such as `noexec`, and the separation of networks
+        that are not `internal`.
+    """)
+
+
+def _ignored_flags(command: cli.Command | cli.Group, path: str) -> Iterator[tuple[str, str]]:
+    if names := [parameter.names[0] for parameter in command.parameters if isinstance(parameter, cli.Ignored)]:
+        yield "all" if command is ROOT else f"`{path}`", _code(names)
+    if isinstance(command, cli.Group):
+        for name in command.commands:
+            yield from _ignored_flags(command.find(name), f"{path} {name}")
+
+
+def ctl_flags() -> Iterator[str]:
+    """The flags that are accepted with a warning."""
+    yield "## Flags of ctl"
+    yield paragraph("""
+        An unknown flag is an error; for a flag of `docker`, the error says what to use instead. A flag that another
+        one overrides, such as `--format` with `--quiet`, causes a warning on stderr or is refused. These flags are
+        accepted with a warning, and have no effect:
+    """)
+    rows = (
+        *_ignored_flags(ROOT, "ctl"),
+        ("`ctl image build`", "`--cache-from`, `--cache-to`"),
+        ("`ctl container run`", "`--attach`; `--detach` and `--interactive` select the streams"),
+        ("`ctl cri`", "`--transport=spdy`; streams use WebSocket"),
+    )
+    yield table(("command", "flags"), rows)
+
+
+SECTIONS: tuple[Callable[[], Iterator[str]], ...] = (
+    *(kubernetes_fields, ingress_annotations),
+    *(docker_api, builds, compose_keys, ctl_flags),
+)
 
 
 def render() -> str:
