@@ -152,18 +152,24 @@ class GatewayController(Controller):
         return service
 
     async def _delete_unused_services(self, gateways: Sequence[Gateway]) -> None:
-        """Delete the Services of Gateways that have moved to another class.
+        """Delete the Services of Gateways that have moved to another class, or whose CRD is gone.
 
-        A Gateway that is only rejected keeps its Service, so that it has the same address once it is corrected.
+        The garbage collector cannot do the latter. A Gateway that is only rejected keeps its Service and its address.
         """
-        used = {gateway.service_key for gateway in gateways}
-        self._applied = {key: applied for key, applied in self._applied.items() if key in used}
-        for obj in self.list(names.GATEWAYS):
-            key = f"{obj.metadata.namespace}/{names.service_name(obj.metadata.name)}"
-            service = self._services.get(key) if key not in used and not meta.is_deleting(obj) else None
-            if service is not None and names.is_gateway_service(service) and meta.is_controlled_by(service, obj):
-                metadata = service.metadata
-                await self.client.delete(Service, metadata.name, metadata.namespace, uid=metadata.uid)
+        keys = {gateway.service_key for gateway in gateways}
+        self._applied = {key: applied for key, applied in self._applied.items() if key in keys}
+        owners = {gateway.obj.metadata.uid for gateway in gateways}
+        owners |= {obj.metadata.uid for obj in self.list(names.GATEWAYS) if meta.is_deleting(obj)}  # may orphan it
+        for service in filter(names.is_gateway_service, self._services.list()):
+            owner, metadata = meta.controller_of(service), service.metadata
+            if (
+                owner is not None
+                and owner.kind == "Gateway"
+                and owner.uid not in owners
+                and not meta.is_deleting(service)
+            ):
+                version = metadata.resourceVersion
+                await self.client.delete(Service, metadata.name, metadata.namespace, resource_version=version)
 
     async def _write_status(self, obj: Any, desired: dict[str, Any]) -> None:
         if desired != status.status_of(obj):

@@ -22,6 +22,7 @@ from control.controllers.disruption import DisruptionController
 from control.controllers.endpoints import EndpointsController
 from control.controllers.endpointslices import EndpointSliceController
 from control.controllers.garbage import GarbageCollector
+from control.controllers.gateway import GatewayController
 from control.controllers.ingress import IngressController
 from control.controllers.mirroring import MirroringController
 from control.controllers.node import NodeController
@@ -168,6 +169,7 @@ async def controllers(client: Client) -> AsyncIterator[Environment]:
         EndpointSliceController(env),
         ServiceLBController(env, "10.98.0.0/29"),
         IngressController(env),
+        GatewayController(env),
         NodeController(env, grace_s=1.0, eviction_timeout_s=0.5),
         PodGCController(env, quarantine_s=0.2),
         GarbageCollector(env),

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import datetime
 import json
 import shutil
 import socket
@@ -14,11 +13,7 @@ from typing import Any
 import aiohttp
 import pytest
 from aiohttp import web
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import NameOID
-from routing import http_plan, route
+from routing import certificate, http_plan, route
 from yarl import URL
 
 from proxy.ingress.ingresses import REDIRECT_TO_TLS
@@ -201,27 +196,6 @@ async def test_web_sockets_pass_through(server: tuple[int, Tell]) -> None:
             assert await joined.receive_bytes() == b"cba"
             await joined.send_str("end")
             assert (await joined.receive()).type is aiohttp.WSMsgType.CLOSE and joined.close_code == 4001
-
-
-def certificate(host: str) -> str:
-    """A self-signed certificate with its key, as PEM."""
-    key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, host)])
-    now = datetime.datetime.now(datetime.UTC)
-    made = (
-        x509.CertificateBuilder()
-        .subject_name(name)
-        .issuer_name(name)
-        .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(now - datetime.timedelta(hours=1))
-        .not_valid_after(now + datetime.timedelta(hours=1))
-        .add_extension(x509.SubjectAlternativeName([x509.DNSName(host)]), critical=False)
-        .sign(key, hashes.SHA256())
-    )
-    private = key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
-    return (made.public_bytes(serialization.Encoding.PEM) + private).decode()
 
 
 def trusting(pem: str) -> ssl.SSLContext:
