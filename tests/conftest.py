@@ -1,5 +1,6 @@
 """The setup for all tests, however they are started."""
 
+import gc
 import signal
 import sys
 from pathlib import Path
@@ -14,6 +15,12 @@ surroundings.enter()
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # a shell's background job; the programs that tests interrupt
     signal.signal(signal.SIGINT, signal.default_int_handler)  # would inherit that
+
+
+def pytest_collection_finish() -> None:
+    """Keep the garbage collector from scanning thousands of collected tests and their modules again and again."""
+    gc.collect()
+    gc.freeze()
 
 
 def pytest_collectstart(collector: pytest.Collector) -> None:

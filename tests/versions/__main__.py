@@ -2,7 +2,7 @@
 
 Builds the wheel and installs it outside of the checkout: for each Python beside the newest dependencies, and for the
 oldest Python, the only one that all of them support, beside the oldest too. Then it loads every module and, unless
-``--quick``, runs the demo. ``--quick`` tries only the oldest and the newest combination.
+``--quick``, runs the demo. ``--quick`` tries only the oldest combination, and conda-forge's Python.
 """
 
 import argparse
@@ -49,7 +49,7 @@ def main() -> int:
     parser.add_argument(
         "--quick",
         action="store_true",
-        help="only the oldest and the newest Python and dependencies; load every module, but do not run the demo",
+        help="only the oldest Python and conda-forge's newest; load every module, but do not run the demo",
     )
     parser.add_argument("versions", nargs="*", metavar="VERSION", help="such as 3.12 or conda-3.14; default all")
     options = parser.parse_args()
@@ -61,7 +61,7 @@ def main() -> int:
         )  # left by an earlier build, if somebody built in the checkout
         _run([sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "-w", str(place), str(source)], place)
         rounds: list[tuple[str, Sequence[str]]] = []
-        for version in options.versions or ((PYTHONS[0], PYTHONS[-1]) if options.quick else (*PYTHONS, PORTABLE)):
+        for version in options.versions or ((PYTHONS[0], PORTABLE) if options.quick else (*PYTHONS, PORTABLE)):
             kinds = [[], oldest()] if version == PYTHONS[0] else [[]]
             rounds += [(version, constraints) for constraints in (kinds[-1:] if options.quick else kinds)]
         with ThreadPoolExecutor(2 if options.quick else 1) as threads:  # the demo needs the machine's default ports

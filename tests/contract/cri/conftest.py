@@ -34,7 +34,7 @@ from protos.knarr import images_pb2, images_pb2_grpc
 IMAGE = "contract:1"
 PATIENCE = int(os.environ.get("KNARR_TEST_PATIENCE", "1"))
 """How many times slower than real this machine may be: an emulated one is."""
-PROGRAMS = tuple(os.environ.get("KNARR_TEST_PROGRAMS", "").split()) or (
+PROGRAMS = (
     *(
         "sh",
         "sleep",
