@@ -57,7 +57,7 @@ def keys_of_section(section: str) -> dict[str, bool]:
             return walk(shape[-1], prefix)
         if not isinstance(shape, dict) or "*" in shape:
             return walk(shape["*"], prefix) if isinstance(shape, dict) else {}
-        keys = {}
+        keys: dict[str, bool] = {}
         for key, inner in shape.items():
             nested = walk(inner, f"{prefix}{key}.")
             keys |= {prefix + key: not nested, **nested}

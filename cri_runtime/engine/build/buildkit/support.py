@@ -96,7 +96,8 @@ def check_exporter(exporter: bk.Exporter) -> list[str]:
 
 def _unknown_fields(message: Any) -> Iterator[str]:
     """A warning for each field that the client has set and buildkit.proto does not declare."""
-    for number in sorted({field.field_number for field in UnknownFieldSet(message)}):
+    fields = UnknownFieldSet(message)
+    for number in sorted({fields[index].field_number for index in range(len(fields))}):
         yield _no_effect(f"field {number} of BuildKit's solve request")
 
 
