@@ -87,7 +87,8 @@ def kubernetes_fields() -> Iterator[str]:
     yield paragraph("""
         Fields that Kubernetes itself ignores on Linux, such as `windowsOptions`, and fields for other programs, such as
         the `parameters` of a CSI driver's StorageClass, cause no warning. Annotations of other programs are only
-        stored. Kinds that Kubernetes has only in alpha or beta versions are not served.
+        stored. Kinds that Kubernetes has only in alpha or beta versions are not served. A TokenRequest can be bound
+        only to a Pod; other kinds are refused.
     """)
     yield "### Supported with a difference"
     yield "These cause no warning."

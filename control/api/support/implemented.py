@@ -14,12 +14,10 @@ core.ConfigMapKeySelector: localObjectReference key optional
 core.ConfigMapProjection: localObjectReference items optional
 core.ConfigMapVolumeSource: localObjectReference items defaultMode optional
 core.Container: name image command args workingDir ports envFrom env resources resizePolicy restartPolicy
-core.Container: restartPolicyRules volumeMounts livenessProbe readinessProbe startupProbe lifecycle
+core.Container: volumeMounts livenessProbe readinessProbe startupProbe lifecycle
 core.Container: terminationMessagePath terminationMessagePolicy imagePullPolicy securityContext stdin stdinOnce tty
 core.ContainerPort: name hostPort containerPort protocol hostIP
 core.ContainerResizePolicy: resourceName restartPolicy
-core.ContainerRestartRule: action exitCodes
-core.ContainerRestartRuleOnExitCodes: operator values
 core.DownwardAPIProjection: items
 core.DownwardAPIVolumeFile: path fieldRef resourceFieldRef mode
 core.DownwardAPIVolumeSource: items defaultMode
@@ -342,6 +340,9 @@ apiextensions.CustomResourceValidation: openAPIV3Schema
 apiextensions.JSONSchemaProps: default xKubernetesPreserveUnknownFields xKubernetesEmbeddedResource xKubernetesMapType
 apiextensions.JSONSchemaProps: xKubernetesValidations xKubernetesListMapKeys xKubernetesListType
 apiextensions.ValidationRule: rule message messageExpression reason fieldPath optionalOldSelf
+core.Container: restartPolicyRules
+core.ContainerRestartRule: action exitCodes
+core.ContainerRestartRuleOnExitCodes: operator values
 core.LimitRangeItem: type max min default defaultRequest maxLimitRequestRatio
 core.LimitRangeSpec: limits
 core.NodeSelector: nodeSelectorTerms

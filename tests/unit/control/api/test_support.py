@@ -19,13 +19,13 @@ from control.api.kind import MEASURED
 from control.api.kinds import SERVED, by_name
 from control.api.nodecertificates import SERVING
 from control.api.schemas import schemas_of
-from control.api.support.check import UNLISTED, classify_fields, find_unsupported
+from control.api.support.check import UNLISTED, classify_fields, find_unsupported, table_name
 from control.api.support.implemented import IMPLEMENTED, PASSIVE, parse_table
 from control.api.support.unsupported import BALANCE, BALANCING_POLICIES, GAPS, LIMITS
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.networking_v1_pb2 import Ingress
 from proxy.balancer import Policy
-from proxy.ingress.plan import PROTOCOLS
+from proxy.ingress.ingresses import PROTOCOLS
 from proxy.services import POLICY_ANNOTATION
 
 ROOT = Path(__file__).resolve().parents[4]
@@ -223,9 +223,16 @@ def test_the_schemas_describe_gaps_and_limits() -> None:
     assert "knarr" not in description("Volume", "ephemeral")
 
 
+def test_no_comment_says_that_an_implemented_field_is_ignored() -> None:
+    implemented = {name for table in IMPLEMENTED.values() for name in parse_table(table)}
+    comments = (name for name, text in fields.descriptions().items() if re.search("knarr.* (ignore|not|never)", text))
+    names = {f"{table_name(message)}.{field}" for message, _, field in (name.rpartition(".") for name in comments)}
+    assert names & implemented == set()
+
+
 def test_the_proxies_read_the_supported_annotations() -> None:
     def strings() -> Iterator[str]:
-        yield from names_read_by("proxy/ingress/plan.py")
+        yield from names_read_by("proxy/ingress")
         code = (ROOT / "control/api/ingressaccess.py").read_text().partition("class AccessError")[2]
         yield from re.findall(r"\{NGINX\}([\w-]+)", code)
         yield from (f"{name}-source-range" for name in re.findall(r'"(\w+list)"', code))
