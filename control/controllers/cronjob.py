@@ -1,6 +1,7 @@
 """CronJobs: the loop around ``schedule.reconcile``."""
 
 import logging
+from collections import deque
 
 from control.api import meta
 from control.client import errors
@@ -12,6 +13,8 @@ from protos.k8s import batch_v1_pb2 as batch
 
 log = logging.getLogger(__name__)
 
+DELETED_MAX = 1000
+
 
 class CronJobController(Controller):
     """Creates the jobs of every CronJob, and deletes those beyond its history limits."""
@@ -21,6 +24,8 @@ class CronJobController(Controller):
     def __init__(self, env: Environment) -> None:
         super().__init__(env)
         self.owners, self.jobs = env.informer(batch.CronJob), env.informer(batch.Job)
+        self._deleted: deque[str] = deque(maxlen=DELETED_MAX)
+        """The uids of the jobs that this controller deleted last. They are not reported as missing."""
         self.owners.add_handler(self.enqueue_either)
         self.jobs.add_handler(self._job_changed)
 
@@ -35,7 +40,7 @@ class CronJobController(Controller):
         owner = self.owners.get(key)
         if owner is None:
             return
-        actions = reconcile(owner, controlled(self.jobs, owner), self.env.now())
+        actions = reconcile(owner, await self._jobs_of(owner), self.env.now(), self._deleted)
         try:
             await self._act(owner, actions)
         except errors.NotFound:
@@ -45,6 +50,22 @@ class CronJobController(Controller):
             self.recorder.record(reference_to(owner), *news)
         if actions.look_again_s is not None:
             self.queue.add_after(key, actions.look_again_s)
+
+    async def _jobs_of(self, owner: batch.CronJob) -> list[batch.Job]:
+        """The jobs that ``owner`` controls. An active job that the informer lacks is read, since it may be behind."""
+        jobs = controlled(self.jobs, owner)
+        known = {job.metadata.uid for job in jobs}
+        for reference in (reference for reference in owner.status.active if reference.uid not in known):
+            try:
+                job = await self.client.get(batch.Job, reference.name, namespace=owner.metadata.namespace)
+            except errors.NotFound:
+                continue
+            except errors.ApiError as err:
+                self.recorder.warning(owner, "FailedGet", f"Get job: {err.message}")
+                raise
+            if job.metadata.uid == reference.uid and meta.is_controlled_by(job, owner):
+                jobs = [*jobs, job]
+        return jobs
 
     async def _act(self, owner: batch.CronJob, actions: Actions) -> None:
         for job in actions.delete:
@@ -75,5 +96,9 @@ class CronJobController(Controller):
             await self.client.delete(batch.Job, metadata.name, namespace=metadata.namespace, uid=metadata.uid)
         except (errors.NotFound, errors.Conflict):
             log.debug("job is gone", extra={"job": meta.key(job)})
+        except errors.ApiError as err:
+            self.recorder.warning(owner, "FailedDelete", f"Error deleting job {metadata.name}: {err.message}")
+            raise
         else:
+            self._deleted.append(metadata.uid)
             self.recorder.normal(owner, "SuccessfulDelete", f"Deleted job {metadata.name}")

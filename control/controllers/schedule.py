@@ -4,7 +4,8 @@ A job's name contains the minute that it was due. So a controller that was kille
 not start the job twice.
 """
 
-from collections.abc import Iterable, Sequence
+import re
+from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from typing import NamedTuple
@@ -17,6 +18,8 @@ from protos.k8s import core_v1_pb2 as core
 DUE_AT = "batch.kubernetes.io/cronjob-scheduled-timestamp"
 MANUAL = "cronjob.kubernetes.io/instantiate"
 """Annotation of a job that a user made from the CronJob by hand. Only the history limits count it."""
+
+ZONE_PREFIX = re.compile(r"(?:CRON_)?TZ=(\S+) +")
 
 MISSED_MAX = 100
 """More missed starts than this cause a warning, because a clock may be wrong."""
@@ -53,15 +56,18 @@ class Actions:
     look_again_s: float | None = None
 
 
-def reconcile(owner: batch.CronJob, jobs: Sequence[batch.Job], now: float) -> Actions:
-    """Plan the next actions for ``owner``. ``jobs``: those that it controls."""
+def reconcile(owner: batch.CronJob, jobs: Sequence[batch.Job], now: float, deleted: Container[str] = ()) -> Actions:
+    """Plan the next actions for ``owner``, which controls ``jobs``. ``deleted``: uids of jobs that it has deleted."""
     active = [job for job in jobs if not finished(job) and MANUAL not in job.metadata.annotations]
     delete = [*_surplus(jobs, "Complete", owner.spec.successfulJobsHistoryLimit)]
     delete += _surplus(jobs, "Failed", owner.spec.failedJobsHistoryLimit)
-    status, news = _status(owner, jobs, active), [*_endings(owner, jobs)]
-    if owner.spec.suspend or meta.is_deleting(owner):
+    status, news = _status(owner, jobs, active), [*_job_events(owner, jobs, deleted)]
+    if meta.is_deleting(owner):
         return Actions(delete, None, status, news)
-    schedule = cron.parse(owner.spec.schedule, owner.spec.timeZone)
+    schedule, warnings = _schedule(owner.spec, now)
+    news += warnings
+    if schedule is None:
+        return Actions(delete, None, status, news)
     due, doubts = _due(owner, schedule, now)
     if due is not None and active and owner.spec.concurrencyPolicy == "Forbid":
         due, doubts = None, [ALREADY_ACTIVE]
@@ -71,6 +77,33 @@ def reconcile(owner: batch.CronJob, jobs: Sequence[batch.Job], now: float) -> Ac
     create = new_job(owner, due) if due is not None else None
     following = schedule.next_after(now)
     return Actions(delete, create, status, news + doubts, following - now if following is not None else None)
+
+
+def _schedule(spec: batch.CronJobSpec, now: float) -> tuple[cron.Schedule | None, list[News]]:
+    """The schedule, or None if no job is to start; and the warnings about it.
+
+    Validation does not rule these out: the controller's host may lack a time zone, and an API server keeps old objects.
+    """
+    text, zone, warnings = spec.schedule, spec.timeZone, []
+    try:
+        if zone:
+            cron.zone_of(zone)
+    except cron.CronError as err:
+        return None, [News("Warning", "UnknownTimeZone", f'invalid timeZone: "{zone}": {err}')]
+    if spec.suspend:
+        return None, []
+    if prefix := ZONE_PREFIX.match(text):
+        message = f'CRON_TZ or TZ used in schedule "{text}" is not officially supported; use spec.timeZone instead'
+        text, zone, warnings = text[prefix.end() :], prefix[1], [News("Warning", "UnsupportedSchedule", message)]
+    try:
+        schedule = cron.parse(text, zone)
+    except cron.CronError as err:
+        message = f'unparseable schedule: "{spec.schedule}" : {err}'
+        return None, [*warnings, News("Warning", "UnparseableSchedule", message)]
+    if schedule.next_after(now) is None:
+        message = f"invalid schedule: {spec.schedule} : no date in the next five years matches it"
+        return None, [*warnings, News("Warning", "InvalidSchedule", message)]
+    return schedule, warnings
 
 
 def _due(owner: batch.CronJob, schedule: cron.Schedule, now: float) -> tuple[int | None, list[News]]:
@@ -105,12 +138,19 @@ def _surplus(jobs: Iterable[batch.Job], end: str, limit: int) -> Sequence[batch.
     return ended[: max(0, len(ended) - limit)]
 
 
-def _endings(owner: batch.CronJob, jobs: Iterable[batch.Job]) -> Iterable[News]:
-    """Events for jobs that are listed as active in the status but have finished."""
-    listed = {reference.uid for reference in owner.status.active}
+def _job_events(owner: batch.CronJob, jobs: Iterable[batch.Job], deleted: Container[str]) -> Iterable[News]:
+    """Events for the differences between the jobs and the list of active jobs in the status."""
+    listed = {reference.uid: reference.name for reference in owner.status.active}
     for job in jobs:
-        if job.metadata.uid in listed and (end := finished(job)):
-            yield News("Normal", "SawCompletedJob", f"Saw completed job: {job.metadata.name}, condition: {end}")
+        name, annotations, end = job.metadata.name, job.metadata.annotations, finished(job)
+        if listed.pop(job.metadata.uid, None) is not None:
+            if end:
+                yield News("Normal", "SawCompletedJob", f"Saw completed job: {name}, condition: {end}")
+        elif not end and (MANUAL in annotations or DUE_AT not in annotations):
+            yield News("Warning", "UnexpectedJob", f"Saw a job that the controller did not create or forgot: {name}")
+    for uid, name in listed.items():
+        if uid not in deleted:
+            yield News("Normal", "MissingJob", f"Active job went missing: {name}")
 
 
 def _status(owner: batch.CronJob, jobs: Iterable[batch.Job], active: Iterable[batch.Job]) -> batch.CronJobStatus:

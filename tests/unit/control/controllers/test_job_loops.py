@@ -158,3 +158,30 @@ async def test_a_cron_job_makes_a_job_when_it_is_time(
     await until(ran)
     (job,) = (await client.list(batch.Job, "default")).items
     assert job.metadata.name.startswith("tick-") and job.spec.completions == 1
+
+
+async def test_a_cron_job_reports_a_job_that_a_user_deleted_but_not_one_that_it_replaced(
+    client: Client, clock: list[float], make: Any, until: Until
+) -> None:
+    schedule = f"{(int(time.time()) // 60 + 30) % 60} * * * *"
+    spec = {"schedule": schedule, "concurrencyPolicy": "Replace", "jobTemplate": {"spec": {"template": {"spec": POD}}}}
+    metadata = {"name": "tick", "namespace": "default"}
+    await client.create(make({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": metadata, "spec": spec}))
+
+    async def next_job(previous: str) -> str:
+        async def replaced() -> str:
+            names = [job.name for job in (await client.get(batch.CronJob, "tick", "default")).status.active]
+            return names[0] if len(names) == 1 and previous not in names else ""
+
+        clock[0] += 3600.0
+        await client.patch(batch.CronJob, "tick", {"metadata": {"labels": {"after": previous}}}, namespace="default")
+        return str(await until(replaced))
+
+    async def missing() -> list[str]:
+        events = (await client.list(core.Event, "default")).items
+        return [event.message for event in events if event.reason in ("MissingJob", "UnexpectedJob")]
+
+    name = await next_job(await next_job("none"))
+    await client.delete(batch.Job, name, "default", propagation="Background")
+    assert await until(missing) == [f"Active job went missing: {name}"]
+    assert not (await client.get(batch.CronJob, "tick", "default")).status.active

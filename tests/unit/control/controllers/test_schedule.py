@@ -100,3 +100,37 @@ def test_history_keeps_the_newest() -> None:
     assert [one.metadata.uid for one in actions.delete] == ["uid-08:10:00", "uid-08:20:00", "uid-07:10:00"]
     assert actions.status.lastSuccessfulTime.seconds == at("08:50:05") and not actions.status.active
     assert [news.reason for news in actions.news] == ["SawCompletedJob"]
+
+
+def test_an_active_job_that_is_gone_is_reported_unless_the_controller_deleted_it() -> None:
+    owner = cron_job(last="08:10:00")
+    owner.status.active.add(uid="gone", name="tick-1")
+    actions = reconcile(owner, [], at("08:11:00"))
+    assert actions.news == [("Normal", "MissingJob", "Active job went missing: tick-1")] and not actions.status.active
+    assert not reconcile(owner, [], at("08:11:00"), deleted={"gone"}).news
+
+
+def test_only_a_job_that_the_controller_did_not_create_is_unexpected() -> None:
+    owner = cron_job(last="08:10:00")
+    scheduled, manual = job(owner, "08:10:00"), job(owner, "08:05:00")
+    manual.metadata.annotations[MANUAL] = "manual"
+    [event] = reconcile(owner, [scheduled, manual], at("08:11:00")).news
+    assert event.reason == "UnexpectedJob" and event.message.endswith(manual.metadata.name)
+
+
+@pytest.mark.parametrize(
+    ("spec", "reason", "starts"),
+    [
+        ({"timeZone": "Mars/Olympus"}, "UnknownTimeZone", False),
+        ({"schedule": "often"}, "UnparseableSchedule", False),
+        ({"schedule": "0 0 30 2 *"}, "InvalidSchedule", False),
+        ({"schedule": "CRON_TZ=Asia/Tokyo 10 17 * * *"}, "UnsupportedSchedule", True),
+    ],
+)
+def test_a_bad_schedule_is_reported_and_old_jobs_are_still_deleted(
+    spec: dict[str, str], reason: str, starts: bool
+) -> None:
+    owner = cron_job(failedJobsHistoryLimit=0, **spec)
+    actions = reconcile(owner, [job(owner, "07:10:00", "Failed")], at("08:10:00"))
+    assert [(event.type, event.reason) for event in actions.news] == [("Warning", reason)]
+    assert (actions.create is not None, len(actions.delete)) == (starts, 1)
