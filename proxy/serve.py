@@ -111,7 +111,7 @@ async def serve(
                     executors.place(pods, ())
                     source = _follow_file(services, node, executors, first, ready)
                 else:
-                    client = chosen or Client(server, tls=tls, more_servers=more_servers)
+                    client = chosen or Client(server, tls=tls, field_manager="kube-proxy", more_servers=more_servers)
                     source = _follow_apiserver(
                         client, node, plane, ready, dns, networks, opened, addresses, key, executors, host_ports
                     )

@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 """The annotation with the manifest that was applied last. Fields that only it has are to be removed."""
+CLIENT_SIDE_MANAGER = "kubectl-client-side-apply"
+"""The field manager. It is kubectl's, because tools that migrate objects to server-side apply look for this name."""
 
 
 async def apply_one(

@@ -30,6 +30,8 @@ def parse_rules(text: str) -> list[dict[str, Any]]:
             raise ValueError(f"omitStages has {min(unknown)!r}: use {', '.join(STAGES)}")
         if "ResponseComplete" in omitted:
             rule["level"] = "None"
+        if rule.get("omitManagedFields") is None:
+            rule["omitManagedFields"] = bool(policy.get("omitManagedFields"))
     return policy["rules"]
 
 

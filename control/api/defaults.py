@@ -54,6 +54,8 @@ def _absent(message: Any, **values: Any) -> None:
 def default_pod(pod: core.Pod) -> None:
     """Fill in a pod's defaults. Those of requests and host ports are for pods only, not for templates."""
     default_pod_spec(pod.spec)
+    if pod.spec.terminationGracePeriodSeconds < 0:  # a template keeps its value
+        pod.spec.terminationGracePeriodSeconds = 1
     for container in [*pod.spec.initContainers, *pod.spec.containers]:
         for name, limit in container.resources.limits.items():
             if name not in container.resources.requests:

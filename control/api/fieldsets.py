@@ -7,6 +7,7 @@ Source: structured-merge-diff, fieldpath/serialize.go and path.go.
 
 import json
 from collections.abc import Iterator
+from contextlib import suppress
 
 Tree = dict[str, "Tree"]
 
@@ -16,6 +17,16 @@ SELF = "."
 def has(node: Tree) -> bool:
     """Whether the element itself is in the set, not only its children."""
     return not node or SELF in node
+
+
+def is_well_formed(value: object) -> bool:
+    """Whether a JSON value has the form of a set: objects all the way down."""
+    nodes = [value]
+    for node in nodes:  # the list grows meanwhile
+        if not isinstance(node, dict):
+            return False
+        nodes += node.values()
+    return True
 
 
 def union(one: Tree, other: Tree) -> Tree:
@@ -61,7 +72,7 @@ def paths(tree: Tree, before: str = "") -> Iterator[str]:
 
 
 def _below(node: Tree) -> Tree:
-    return {key: inner for key, inner in node.items() if key != SELF}
+    return {key: inner for key, inner in node.items() if key != SELF} if SELF in node else node
 
 
 def _node(itself: bool, below: Tree) -> Tree:
@@ -71,6 +82,7 @@ def _node(itself: bool, below: Tree) -> Tree:
 def _text(key: str) -> str:
     kind, _, value = key.partition(":")
     if kind == "k":
-        keys = json.loads(value)
-        return "[" + ",".join(f"{name}={json.dumps(item)}" for name, item in sorted(keys.items())) + "]"
+        with suppress(ValueError, AttributeError):  # clients can write any key
+            keys = json.loads(value)
+            return "[" + ",".join(f"{name}={json.dumps(item)}" for name, item in sorted(keys.items())) + "]"
     return f"[={value}]" if kind == "v" else f".{value}"

@@ -1,4 +1,4 @@
-"""The structure of objects for server-side apply: which parts have owners of their own. Pure.
+"""The structure of objects for field management: which parts have owners of their own. Pure.
 
 Each member of an object or map has its own owners. So has each item of a set, and of a list whose items have keys.
 Everything else is atomic, that is, owned as a whole. fields.tsv describes built-in kinds, the schema custom kinds.
@@ -7,6 +7,7 @@ Source: structured-merge-diff, typed/; its schema of the Kubernetes API.
 
 import json
 from collections.abc import Callable, Mapping
+from functools import cache
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
@@ -76,10 +77,12 @@ def of_kind(kind: Kind) -> Type:
     return Type("struct", lambda name: own.below(name) if name in META_MEMBERS else said.below(name))
 
 
+@cache
 def of_message(descriptor: Any) -> Type:
     """The type of a message whose JSON form is an object."""
     members = fields_of(descriptor).members
-    return Type("struct", lambda name: _of_field(members[name][1]) if name in members else ATOM)
+    member_type = cache(lambda name: _of_field(members[name][1]))
+    return Type("struct", lambda name: member_type(name) if name in members else ATOM)
 
 
 def _of_field(field: Field) -> Type:
@@ -93,7 +96,11 @@ def _of_field(field: Field) -> Type:
     if field.list_type == "set":
         return Type("set")
     keys = field.list_type.partition("map:")[2]
-    return Type("list", _all(descriptor), {key: KEY_DEFAULTS.get(key) for key in keys.split(",")}) if keys else ATOM
+    return (
+        Type("list", _all(_unless_atomic(field.message)), {key: KEY_DEFAULTS.get(key) for key in keys.split(",")})
+        if keys
+        else ATOM
+    )
 
 
 def _all(descriptor: Any) -> Callable[[str], Type]:
@@ -134,9 +141,12 @@ def _parts(type_: Type, value: JSON) -> list[tuple[str, Type, JSON]]:
     if type_.kind in ("struct", "map"):
         return [(f"f:{name}", type_.below(name).of(item), item) for name, item in _members(value)]
     items = value if isinstance(value, list) else []
-    if type_.kind == "set":
-        return [(f"v:{_compact(item)}", ATOM, item) for item in items]
-    return [(f"k:{_compact(_keys(type_, item))}", type_.below("").of(item), item) for item in items]
+    return [(item_key(type_, item), type_.below("").of(item), item) for item in items]
+
+
+def item_key(type_: Type, item: JSON) -> str:
+    """The path element of an item of a set or list. Raises BadItem."""
+    return f"v:{_compact(item)}" if type_.kind == "set" else f"k:{_compact(_keys(type_, item))}"
 
 
 def _members(value: JSON) -> list[tuple[str, JSON]]:
@@ -151,8 +161,7 @@ def _keys(type_: Type, item: JSON) -> dict[str, JSON]:
     return keys
 
 
-def _compact(value: JSON) -> str:
-    return json.dumps(value, separators=(",", ":"), sort_keys=True, ensure_ascii=False)
+_compact = json.JSONEncoder(separators=(",", ":"), sort_keys=True, ensure_ascii=False).encode
 
 
 def _whole(type_: Type, parts: list[JSON], keys: list[str]) -> JSON:
@@ -172,33 +181,13 @@ def owned_by(type_: Type, value: JSON) -> Tree:
     return tree
 
 
-def everything(type_: Type, value: JSON) -> Tree:
-    """All fields of a value, including those that contain other fields."""
-    return _with_parts({key: (inner, item) for key, inner, item in _parts(type_, value)})
-
-
-def compare(type_: Type, old: JSON, new: JSON) -> tuple[Tree, Tree]:
-    """The fields that ``new`` changes or adds, and the fields that it removes."""
-    before = {key: (inner, item) for key, inner, item in _parts(type_, old)}
-    after = {key: (inner, item) for key, inner, item in _parts(type_, new)}
-    changed: Tree = {}
-    gone = _with_parts({key: child for key, child in before.items() if key not in after})
-    for key, (inner, item) in after.items():
-        if key not in before:
-            changed |= _with_parts({key: (inner, item)})
-        elif inner.kind == "atomic":
-            if before[key][1] != item:
-                changed[key] = {}
-        else:
-            differ, lost = compare(inner, before[key][1], item)
-            changed |= {key: differ} if differ else {}
-            gone |= {key: lost} if lost else {}
-    return changed, gone
-
-
-def _with_parts(children: dict[str, tuple[Type, JSON]]) -> Tree:
-    trees = {key: {} if inner.kind == "atomic" else everything(inner, item) for key, (inner, item) in children.items()}
-    return {key: {SELF: {}, **below} if below else {} for key, below in trees.items()}
+def fit_to_type(type_: Type, fields: Tree) -> Tree:
+    """A field set for today's schema: the owner of a part of a value that has become atomic owns the whole value."""
+    fitted: Tree = {}
+    for key, node in fields.items():
+        inner = type_.below(key[2:]) if node else ATOM
+        fitted[key] = {} if inner.kind == "atomic" else fit_to_type(inner, node)
+    return fitted
 
 
 def merge(type_: Type, live: JSON, config: JSON) -> JSON:

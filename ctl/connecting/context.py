@@ -51,6 +51,7 @@ class Context(GlobalFlags):
         the cluster's API servers. ``timeout_s``: the limit of a call, if the user has given none.
         """
         from control.client import Client
+        from ctl.connecting.managers import manager_of
 
         target = self.target()
         options: dict[str, Any] = {} if timeout_s is None else {"timeout_s": timeout_s}
@@ -66,7 +67,7 @@ class Context(GlobalFlags):
             warn=_Warnings().tell,
             login=self._login or target.login,
             trace_id=os.urandom(16).hex(),
-            field_manager=self.field_manager or "",
+            field_manager=self.field_manager or manager_of(self.command_path),
             **options,
         )
         self._clients = (*self._clients, client)

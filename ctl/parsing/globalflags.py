@@ -47,6 +47,8 @@ class GlobalFlags:
     chunk_size: int | None = None
     act_as: str | None = None
     act_as_groups: Sequence[str] = ()
+    command_path: Sequence[str] = ()
+    """The names of the command and of its groups, such as ``["set", "image"]``."""
     of_cri: Mapping[str, Any] = {}
     """The options of ``ctl cri``, which are crictl's."""
     of_compose: Mapping[str, Any] = {}

@@ -69,6 +69,7 @@ def read(root: Group, words: Sequence[str], context_of: Callable[..., Any]) -> t
                 raise HelpWanted
             _enter(command, root, context, given, rest[0])
             command = _find(command, rest[0], path)
+            context.command_path = path
             options_first = isinstance(command, Group) or command.options_first
             given, rest = _split([*root.parameters, *command.parameters], rest[1:], options_first)
             for option in root.parameters:

@@ -74,9 +74,14 @@ def format_objects(output: Output, objects: Sequence[Any], as_list: bool, header
     """``objects`` in a format other than a table. ``as_list``: print a List even for a single object."""
     if output.form == "name":
         return "".join(f"{full_name(obj)}\n" for obj in objects)
-    items = [to_json(obj) if output.owners else neat(obj) for obj in objects]
+    items = [document_of(output, obj) for obj in objects]
     document = list_of(items) if as_list else items[0]
     return format_document(output, document, headers)
+
+
+def document_of(output: Output, obj: Any) -> dict[str, Any]:
+    """The JSON object to print. Like kubectl, only whole documents omit managedFields; templates can select them."""
+    return neat(obj) if output.form in ("json", "yaml", "kyaml") and not output.owners else to_json(obj)
 
 
 def format_document(output: Output, document: Any, headers: bool = True) -> str:

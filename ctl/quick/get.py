@@ -83,7 +83,7 @@ def _print(context: Context, values: dict[str, Any]) -> bool:
             label_selector=values["selector"],
             field_selector=values["field_selector"],
             form=form if form in DOCUMENTS else "data",
-            with_owners=values["output_format"].owners,
+            with_owners=values["output_format"].owners or form in TEMPLATES,
         ),
         "DocumentsResponse",
     )

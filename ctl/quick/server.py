@@ -18,8 +18,8 @@ TIMEOUT_S = 30.0
 """The default of ``--request-timeout``."""
 DETAILS = "grpc-status-details-bin"
 """The trailer that all errors of a server have, other than those of a connection."""
-GLOBAL_FLAGS = ("config", "state_dir", "namespace")
-"""The global flags that the fast path implements."""
+GLOBAL_FLAGS = ("config", "state_dir", "namespace", "command_path")
+"""The attributes of the context that the fast path implements: three global flags, and the name of the command."""
 
 
 class Server:

@@ -7,8 +7,11 @@ from control.answers.applying import apply_one, configuration_of, remember
 from control.api.documents import Manifest
 from control.client import Client, errors
 from ctl.connecting.context import Context
+from ctl.connecting.managers import SERVER_SIDE_MANAGER
 from ctl.errors import CtlError
 from ctl.objects.manifests import place, read_manifests
+from ctl.objects.migration import migrate
+from ctl.parsing import cli
 from ctl.parsing.flags import refuse_with, warn_ignored
 from ctl.verbs.pruning import Deletion, pruned
 from ctl.verbs.writing import write_each
@@ -106,18 +109,21 @@ async def apply_on_server(
     configuration = configuration_of(obj, manifest.known_fields())
     if not configuration["metadata"]["annotations"]:
         del configuration["metadata"]["annotations"]
-    try:
-        stored = await client.patch(
-            type(obj),
-            obj.metadata.name,
-            configuration,
-            namespace=obj.metadata.namespace,
-            patch_type="apply",
-            subresource=subresource,
-            field_manager=manager or "ctl",
-            force=force,
-            dry_run=mode == "server",
+    manager, dry_run = manager or SERVER_SIDE_MANAGER, mode == "server"
+
+    async def send() -> Any:
+        name, namespace = obj.metadata.name, obj.metadata.namespace
+        return await client.patch(
+            type(obj), name, configuration, namespace, "apply", subresource, manager, force, dry_run
         )
+
+    try:
+        stored = await send()
     except errors.Conflict as err:
         raise CtlError(f"{err.message}\n{YIELD}") from err
+    try:
+        if not dry_run and not subresource and await migrate(client, stored, manager):
+            stored = await send()
+    except errors.ApiError as err:
+        cli.echo(f"Warning: the object was applied, but its migration from client-side apply failed: {err}", err=True)
     return stored, "serverside-applied"

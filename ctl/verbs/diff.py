@@ -6,7 +6,7 @@ from typing import Any
 
 from control.answers.applying import LAST_APPLIED, apply_one
 from control.api.documents import Manifest
-from control.api.encode import neat
+from control.api.encode import neat, to_json
 from control.api.kinds import by_message
 from control.client import Client, errors
 from ctl.command import cluster_command, filenames
@@ -31,6 +31,7 @@ FAILED = 2
 @cli.option("-l", "--selector", default="", metavar="LABELS", help="Only objects with these labels, such as app=web.")
 @cli.option("--server-side", is_flag=True, help="Compare with what server-side apply would make.")
 @cli.option("--force-conflicts", is_flag=True, help="With --server-side: take over fields that others own.")
+@cli.option("--show-managed-fields", is_flag=True, help="Include managedFields in the diff.")
 async def diff(
     context: Context,
     client: Client,
@@ -42,6 +43,7 @@ async def diff(
     selector: str,
     server_side: bool,
     force_conflicts: bool,
+    show_managed_fields: bool,
 ) -> None:
     """Show what 'ctl apply' would change, or what has changed: 'ctl diff deployment/web --from 10m'.
 
@@ -68,10 +70,10 @@ async def diff(
     try:
         for manifest in read_manifests(files, recursive, selector=selector) if files else ():
             place(manifest.obj, namespace, explicit)
-            for line in await _difference(client, manifest, applied):
+            for line in await _difference(client, manifest, applied, show_managed_fields):
                 differs = True
                 cli.echo(line)
-        for line in await _past(context, client, words, start, end) if words else ():
+        for line in await _past(context, client, words, start, end, show_managed_fields) if words else ():
             differs = True
             cli.echo(line)
     except (errors.ApiError, CtlError) as err:
@@ -82,22 +84,24 @@ async def diff(
 
 
 async def _difference(
-    client: Client, manifest: Manifest, applied: Callable[[Manifest], Awaitable[Any]]
+    client: Client, manifest: Manifest, applied: Callable[[Manifest], Awaitable[Any]], with_managers: bool
 ) -> Iterator[str]:
     obj = manifest.obj
     kind, name = by_message(obj), obj.metadata.name
     try:
-        before = _data(await client.get(type(obj), name, namespace=obj.metadata.namespace))
+        before = _data(await client.get(type(obj), name, namespace=obj.metadata.namespace), with_managers)
     except errors.NotFound:
         before = {}
-    after = _data(await applied(manifest))
+    after = _data(await applied(manifest), with_managers)
     if kind.native == "Secret":
         hide_values(before, after)
     title = ".".join(filter(None, (kind.api_version.replace("/", "."), kind.kind, obj.metadata.namespace, name)))
     return unified_diff(_lines(before), _lines(after), f"LIVE/{title}", f"MERGED/{title}", lineterm="")
 
 
-async def _past(context: Context, client: Client, words: Sequence[str], start: str, end: str) -> Iterator[str]:
+async def _past(
+    context: Context, client: Client, words: Sequence[str], start: str, end: str, with_managers: bool
+) -> Iterator[str]:
     """The changes of an object between two moments."""
     from datetime import datetime
 
@@ -112,7 +116,7 @@ async def _past(context: Context, client: Client, words: Sequence[str], start: s
     async def state(text: str) -> tuple[dict[str, Any], str]:
         moment = await client.moment(parse_moment(text, now))
         try:
-            data = _data(await get_one(client, kind, ref.namespace, name, moment.resource_version))
+            data = _data(await get_one(client, kind, ref.namespace, name, moment.resource_version), with_managers)
         except errors.NotFound:
             data = {}
         return data, f"{named(kind, name)}\t{local(moment.time, now)} (version {moment.resource_version})"
@@ -136,11 +140,10 @@ def hide_values(before: dict[str, Any], after: dict[str, Any]) -> None:
                 values[key] = f"*** ({when})" if changes else "***"
 
 
-def _data(obj: Any) -> dict[str, Any]:
+def _data(obj: Any, with_managers: bool) -> dict[str, Any]:
     """The object without the fields that every write changes."""
-    data = neat(obj)
-    for key in ("resourceVersion", "managedFields"):
-        data["metadata"].pop(key, None)
+    data = to_json(obj) if with_managers else neat(obj)
+    data["metadata"].pop("resourceVersion", None)
     annotations = data["metadata"].get("annotations", {})
     annotations.pop(LAST_APPLIED, None)
     if not annotations:

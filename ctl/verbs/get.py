@@ -8,7 +8,6 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from control.answers.listing import list_all
-from control.api.encode import neat, to_json
 from control.api.kind import Kind
 from control.api.printers.columns import Columns
 from control.client import Client, errors
@@ -18,7 +17,7 @@ from ctl.errors import CtlError, Failure, explain
 from ctl.objects.manifests import requests_of
 from ctl.objects.resources import Request
 from ctl.parsing import cli
-from ctl.printing.output import Output, format_document, format_objects, parse_output, sort_key
+from ctl.printing.output import Output, document_of, format_document, format_objects, parse_output, sort_key
 from ctl.printing.table import Growing, render
 
 
@@ -307,7 +306,7 @@ def _show(table: Table, objects: Sequence[Any], options: Options, headers: bool,
 def _show_document(obj: Any, options: Options, change: str) -> None:
     separator = "---\n" if options.output.form == "yaml" else ""
     if options.with_events:
-        data = to_json(obj) if options.output.owners else neat(obj)
+        data = document_of(options.output, obj)
         text = format_document(options.output, {"type": change, "object": data}, headers=False)
     else:
         text = format_objects(options.output, [obj], as_list=False, headers=False)

@@ -16,9 +16,9 @@ from control.api.cel.schemas import REQUEST_BYTES_MAX, Schema, as_resource, byte
 from control.api.cel.syntax import parse
 from control.api.cel.types import BOOL, STRING, Type, optional_of
 from control.api.cel.values import NONE, Optional
+from control.api.custom.correlation import ABSENT, LIST_TYPE, is_unchanged, old_items
 from control.api.custom.definitions import RULES, schemas_below
 from control.api.scalars import JSON
-from control.api.validation.custom import LIST_KEYS, LIST_TYPE
 from control.api.validation.faults import Faults
 
 SCHEMA_COST_MAX = 10 * REQUEST_COST_MAX
@@ -85,7 +85,8 @@ def validate_rules(schema: Schema, path: str, faults: Faults) -> None:
         for index, rule in enumerate(place.schema.get(RULES, ())):
             costs |= _validate_rule(rule, f"{place.path}.{RULES}[{index}]", place, faults)
         if "default" in place.schema and not faults.causes:
-            check_rules(place.schema["default"], place.schema["default"], place.schema, faults, f"{place.path}.default")
+            default = place.schema["default"]  # it must obey the rules, also as its own previous value
+            check_rules(default, default, place.schema, faults, f"{place.path}.default", ratchets=False)
         waiting += reversed([*_places_below(place)])
     for at, cost in costs.items():
         if cost > REQUEST_COST_MAX:
@@ -158,29 +159,32 @@ def _too_costly(what: str, factor: float) -> str:
 
 
 class _Value(NamedTuple):
-    """A part of an object. ``old`` is its previous value, or None.
-
-    ``is_unchanged`` says that an update has left it as it was. It may then break rules, which may be newer than it.
-    """
+    """A part of an object. ``old`` is its previous value, or None."""
 
     new: Any
     old: Any
     schema: Schema
     path: str
-    is_unchanged: bool
+    parent: "_Value | None" = None
+
+    def is_ratcheted(self) -> bool:
+        """Whether the update leaves the value as it was. It may then break rules, which may be newer than it."""
+        if self.old is None:
+            return self.parent is not None and self.parent.is_ratcheted()
+        return is_unchanged(self.new, self.old, self.schema)
 
 
-def check_rules(new: JSON, old: JSON, schema: Schema, faults: Faults, path: str = "") -> None:
-    """Report the rules that an object breaks. ``old`` is its previous version, or None."""
-    is_default = new is old  # a default must obey the rules, also as its own previous value
-    budget, waiting = Budget(), [_Value(value_of(new, schema), value_of(old, schema), schema, path, False)]
+def check_rules(new: JSON, old: JSON, schema: Schema, faults: Faults, path: str = "", ratchets: bool = True) -> None:
+    """Report the rules that an object breaks. ``old`` is its previous version, or None.
+
+    If ``ratchets``, an unchanged value that breaks a rule without ``oldSelf`` causes only a warning.
+    """
+    budget, waiting = Budget(), [_Value(value_of(new, schema), value_of(old, schema), schema, path)]
     while waiting:
         value = waiting.pop()
-        if not is_default and value.old is not None and value.new == value.old:
-            value = value._replace(is_unchanged=True)
         for rule in value.schema.get(RULES, ()) if value.new is not None else ():
             try:
-                _check_rule(rule, value, budget, faults)
+                _check_rule(rule, value, budget, faults, ratchets)
             except TooCostly as err:
                 why = f"'{err}': {NO_FURTHER} due to call cost exceeds limit for rule: {_title(rule)}"
                 faults.invalid(value.path, value.schema.get("type", ""), why)
@@ -189,34 +193,28 @@ def check_rules(new: JSON, old: JSON, schema: Schema, faults: Faults, path: str 
 
 
 def _values_below(value: _Value) -> Iterator[_Value]:
-    new, old, schema, path, is_unchanged = value
+    new, old, schema, path, _ = value
     if isinstance(new, dict):
         before, properties = old if isinstance(old, dict) else {}, schema.get("properties", {})
         for key, item in new.items():
             if isinstance(below := properties.get(key, schema.get("additionalProperties")), dict):
                 at = f"{path}.{key}".removeprefix(".") if key in properties else f"{path}[{key}]"
-                yield _Value(item, before.get(key), below, at, is_unchanged)
+                yield _Value(item, before.get(key), below, at, value)
     elif isinstance(new, list) and "items" in schema:
-        keys = schema.get(LIST_KEYS, ())
-        before = {_key(item, keys): item for item in old} if keys and isinstance(old, list) else {}
-        for index, item in enumerate(new):
-            yield _Value(item, before.get(_key(item, keys)), schema["items"], f"{path}[{index}]", is_unchanged)
-
-
-def _key(item: Any, keys: tuple[str, ...]) -> str:
-    return repr([item.get(key) for key in keys]) if isinstance(item, dict) else ""
+        for index, (item, previous) in enumerate(zip(new, old_items(new, old, schema), strict=True)):
+            yield _Value(item, None if previous is ABSENT else previous, schema["items"], f"{path}[{index}]", value)
 
 
 def _title(rule: Schema) -> str:
     return str(rule.get("message") or rule["rule"]).strip()
 
 
-def _check_rule(rule: Schema, value: _Value, budget: Budget, faults: Faults) -> None:
+def _check_rule(rule: Schema, value: _Value, budget: Budget, faults: Faults, ratchets: bool) -> None:
     """Raises TooCostly."""
     names, old = _names_in(rule["rule"]), value.old
     if rule.get("optionalOldSelf"):
         old = NONE if old is None else Optional(old)
-    if names is None or (old is None if "oldSelf" in names else value.is_unchanged):
+    if names is None or (old is None and "oldSelf" in names):
         return
     variables = {"self": value.new, "oldSelf": old}
     try:
@@ -233,6 +231,8 @@ def _check_rule(rule: Schema, value: _Value, budget: Budget, faults: Faults) -> 
     message = message or f"{'' if rule.get('message') else 'failed rule: '}{_title(rule)}"
     path = (value.path + (_field_path(value.schema, rule.get("fieldPath", "")) or "")).removeprefix(".")
     shown = value.new if isinstance(value.new, str | int | float) else None
+    if ratchets and "oldSelf" not in names and value.is_ratcheted():
+        faults = faults.tolerated
     match rule.get("reason"):
         case "FieldValueForbidden":
             faults.forbidden(path, message)

@@ -4,18 +4,29 @@
 rules are in one file per group of kinds. ``faults`` collects errors, ``names`` checks names, ``objectmeta`` metadata.
 """
 
+from collections.abc import Callable
 from typing import Any
 
+from control.api.custom.correlation import ABSENT
 from control.api.encode import to_json
 from control.api.errors import Cause
 from control.api.kind import Custom, Kind, load
 from control.api.kinds import by_message
+from control.api.scalars import JSON
 from control.api.validation.cluster import validate_finalize_update
 from control.api.validation.custom import check
-from control.api.validation.faults import Faults
+from control.api.validation.faults import NULL, Faults
 from control.api.validation.objectmeta import validate_meta, validate_meta_update
 from control.api.validation.podupdates import validate_ephemeral_update as validate_ephemeral_update_of
 from control.api.validation.resize import validate_resize
+
+DUPLICATE = "FieldValueDuplicate"
+BLOCKING = tuple(f"FieldValue{name}" for name in ("NotSupported", "Required", "TooLong", "TooMany", "TypeInvalid"))
+"""Errors after which CEL rules do not run: their types and cost estimates rely on the schema."""
+RULES_SKIPPED = (
+    "some validation rules were not checked because the object was invalid; "
+    "correct the existing errors to complete validation"
+)
 
 
 def validate(obj: Any, kind: Kind | None = None) -> list[Cause]:
@@ -40,23 +51,39 @@ def validate_update(new: Any, old: Any, kind: Kind | None = None) -> list[Cause]
 
     Errors that ``old`` has too are allowed, because ``old`` may have been stored before there was a rule against them.
     """
+    kind = kind or by_message(new)
+    if kind.custom:
+        return _validate_custom_update(new, old, kind, kind.custom).causes
     faults = Faults()
     validate_meta_update(new.metadata, old.metadata, faults)
-    kind = kind or by_message(new)
-    if kind.custom is None:
-        all_faults = validate(new, kind)
-        known = validate(old, kind) if all_faults else []
-        faults.causes += [cause for cause in all_faults if cause not in known]
-        load(kind.update_validation)(new, old, faults)
-        return faults.causes
-    validate_meta(new.metadata, kind, faults)
-    _check_custom(kind.custom, new, old, faults)
+    all_faults = validate(new, kind)
+    known = validate(old, kind) if all_faults else []
+    faults.causes += [cause for cause in all_faults if cause not in known]
+    load(kind.update_validation)(new, old, faults)
     return faults.causes
 
 
-def validate_part(new: Any, old: Any, kind: Kind, subresource: str) -> list[Cause]:
-    """Everything wrong with a write of ``new`` through a subresource; "" is the object itself."""
-    if not subresource or kind.custom or kind.status_is_checked:
+def _validate_custom_update(new: Any, old: Any, kind: Kind, custom: Custom, only_status: bool = False) -> Faults:
+    faults = Faults()
+    validate_meta_update(new.metadata, old.metadata, faults)
+    validate_meta(new.metadata, kind, faults)
+    _check_custom(custom, new, old, faults, only_status)
+    return faults
+
+
+def validate_part(
+    new: Any, old: Any, kind: Kind, subresource: str, warn: Callable[[str], None] = lambda text: None
+) -> list[Cause]:
+    """Everything wrong with a write of ``new`` through a subresource; "" is the object itself.
+
+    ``warn`` is called for each rule that an unchanged value of a custom object breaks.
+    """
+    if kind.custom:
+        faults = _validate_custom_update(new, old, kind, kind.custom, only_status=subresource == "status")
+        for cause in faults.tolerated.causes:
+            warn(f"{cause.field or '<nil>'}: {cause.message}")
+        return faults.causes
+    if not subresource or kind.status_is_checked:
         return validate_update(new, old, kind)
     if subresource == "status":
         return _validate_status(new, old, kind)
@@ -81,22 +108,35 @@ def _validate_status(new: Any, old: Any, kind: Kind) -> list[Cause]:
     return faults.causes
 
 
-def _check_custom(custom: Custom, new: Any, old: Any | None, faults: Faults) -> None:
+def _check_custom(custom: Custom, new: Any, old: Any | None, faults: Faults, only_status: bool = False) -> None:
     """Check a custom object by its schema, then by the schema's rules.
 
-    Errors that ``old`` has too are allowed, because ``old`` may have been stored when the schema was another.
+    Values that ``old`` has too may be invalid, because ``old`` may have been stored under another schema.
     """
     data, before = to_json(new), None if old is None else to_json(old)
-    new_faults, known = Faults(), Faults()
-    check(data, custom.schema, "", new_faults)
-    if new_faults.causes and before is not None:
-        check(before, custom.schema, "", known)
-    left = [cause for cause in new_faults.causes if cause not in known.causes]
-    faults.causes += left
-    if not left and custom.has_rules:
+    schema = custom.schema
+    if only_status:
+        schema = {"properties": {"status": schema.get("properties", {}).get("status", {})}}
+    causes = _schema_errors(data, schema)
+    if causes and before is not None:
+        causes = _schema_errors(data, schema, before)
+        if any(cause.reason == DUPLICATE for cause in _schema_errors(before, custom.schema)):
+            causes = [cause for cause in causes if cause.reason != DUPLICATE]
+    faults.causes += causes
+    if not custom.has_rules:
+        return
+    if any(cause.reason in BLOCKING for cause in faults.causes):
+        faults.invalid("<nil>", NULL, RULES_SKIPPED)
+    else:
         from control.api.cel.rules import check_rules
 
         check_rules(data, before, custom.schema, faults)
+
+
+def _schema_errors(data: JSON, schema: dict[str, Any], old: JSON = ABSENT) -> list[Cause]:
+    faults = Faults()
+    check(data, schema, "", faults, old)
+    return faults.causes
 
 
 def validate_ephemeral_update(new: Any, old: Any) -> list[Cause]:

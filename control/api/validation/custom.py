@@ -8,24 +8,24 @@ from collections.abc import Iterator
 from typing import Any
 
 from control.api import patterns
+from control.api.custom.correlation import ABSENT, LIST_KEYS, LIST_TYPE, is_unchanged, old_items, old_member
 from control.api.scalars import JSON, canonical
 from control.api.validation.faults import Faults
 from control.api.validation.formats import has_format
 
 INT_OR_STRING = "x-kubernetes-int-or-string"
-LIST_TYPE, LIST_KEYS = "x-kubernetes-list-type", "x-kubernetes-list-map-keys"
 
 
-def check(value: JSON, schema: dict[str, Any], path: str, faults: Faults) -> None:
-    """Report everything in ``value`` that ``schema`` does not allow."""
-    if not _check_type(value, schema, path, faults) or value is None:
+def check(value: JSON, schema: dict[str, Any], path: str, faults: Faults, old: JSON = ABSENT) -> None:
+    """Report everything in ``value`` that ``schema`` does not allow, except the parts that are the same in ``old``."""
+    if is_unchanged(value, old, schema) or not _check_type(value, schema, path, faults) or value is None:
         return
     if isinstance(value, str):
         _check_text(value, schema, path, faults)
     elif isinstance(value, dict):
-        _check_object(value, schema, path, faults)
+        _check_object(value, schema, path, faults, old)
     elif isinstance(value, list):
-        _check_list(value, schema, path, faults)
+        _check_list(value, schema, path, faults, old)
     elif not isinstance(value, bool):
         _check_number(value, schema, path, faults)
     if "enum" in schema and not any(_same(value, allowed) for allowed in schema["enum"]):
@@ -102,7 +102,7 @@ def _plain(number: float) -> float:
     return int(number) if number == int(number) else number
 
 
-def _check_object(value: dict[str, JSON], schema: dict[str, Any], path: str, faults: Faults) -> None:
+def _check_object(value: dict[str, JSON], schema: dict[str, Any], path: str, faults: Faults, old: JSON) -> None:
     if len(value) < schema.get("minProperties", 0):
         message = f"{path} in body should have at least {schema['minProperties']} properties"
         faults.invalid(path, len(value), message)
@@ -112,7 +112,7 @@ def _check_object(value: dict[str, JSON], schema: dict[str, Any], path: str, fau
     for key, item in value.items():
         below = properties.get(key, others)
         if isinstance(below, dict):
-            check(item, below, _join(path, key), faults)
+            check(item, below, _join(path, key), faults, old_member(old, key))
         elif below is False:
             faults.invalid(path, key, f"{path}.{key} in body is a forbidden property")
     for key in schema.get("required", ()):
@@ -124,13 +124,13 @@ def _join(path: str, key: str) -> str:
     return f"{path}.{key}" if path else key
 
 
-def _check_list(value: list[JSON], schema: dict[str, Any], path: str, faults: Faults) -> None:
+def _check_list(value: list[JSON], schema: dict[str, Any], path: str, faults: Faults, old: JSON) -> None:
     if len(value) < schema.get("minItems", 0):
         faults.invalid(path, len(value), f"{path} in body should have at least {schema['minItems']} items")
     if len(value) > schema.get("maxItems", len(value)):
         faults.too_many(path, len(value), schema["maxItems"])
-    for index, item in enumerate(value):
-        check(item, schema.get("items", {}), f"{path}[{index}]", faults)
+    for index, (item, previous) in enumerate(zip(value, old_items(value, old, schema), strict=True)):
+        check(item, schema.get("items", {}), f"{path}[{index}]", faults, previous)
     seen = set()
     for index, key in _keys(value, schema):
         text = canonical(key)

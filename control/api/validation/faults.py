@@ -5,6 +5,7 @@ A path is text: ``spec.containers[0].name``. Source: apimachinery, util/validati
 
 import json
 from collections.abc import Callable, Iterable, Sequence
+from functools import cached_property
 from typing import Any
 
 from google.protobuf.message import Message
@@ -32,6 +33,11 @@ class Faults:
 
     def __init__(self) -> None:
         self.causes: list[Cause] = []
+
+    @cached_property
+    def tolerated(self) -> "Faults":
+        """Collects the errors that do not refuse the object. Clients get them as warnings."""
+        return Faults()
 
     def required(self, path: str, detail: str = "") -> None:
         """A required value is missing."""

@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 
 from control.api.kind import Kind, load
+from control.api.managedfields import MANAGER_BYTES_MAX, SUBRESOURCE_BYTES_MAX
 from control.api.validation import names
 from control.api.validation.faults import Faults
 from protos.k8s.core_v1_pb2 import NodeSelectorRequirement
@@ -90,6 +91,26 @@ def validate_finalizer_domain(finalizer: str, path: str, faults: Faults) -> None
     """A finalizer is one of Kubernetes', or begins with a domain."""
     if "/" not in finalizer and finalizer not in FINALIZERS:
         faults.invalid(path, finalizer, "name is neither a standard finalizer name nor is it fully qualified")
+
+
+def validate_managed_fields(meta: ObjectMeta, faults: Faults) -> None:
+    """Check the names in entries of managedFields."""
+    for index, entry in enumerate(meta.managedFields):
+        path = f"metadata.managedFields[{index}]"
+        validate_field_manager(entry.manager, f"{path}.manager", faults)
+        if len(entry.subresource.encode()) > SUBRESOURCE_BYTES_MAX:
+            faults.too_long(f"{path}.subresource", SUBRESOURCE_BYTES_MAX)
+
+
+def validate_field_manager(name: str, path: str, faults: Faults) -> None:
+    """The name of a field manager is short and printable."""
+    if len(name.encode()) > MANAGER_BYTES_MAX:
+        faults.too_long(path, MANAGER_BYTES_MAX)
+    for index, char in enumerate(name[:MANAGER_BYTES_MAX]):
+        if not char.isprintable():
+            faults.invalid(
+                path, name, f"invalid character U+{ord(char):04X} (at position {len(name[:index].encode())})"
+            )
 
 
 def validate_selector(selector: LabelSelector, path: str, faults: Faults) -> None:

@@ -8,9 +8,10 @@ import copy
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from control.api.custom.correlation import LIST_KEYS, LIST_TYPE
 from control.api.custom.pruning import EMBEDDED, PRESERVE, prune
 from control.api.patterns import PatternError, regex
-from control.api.validation.custom import INT_OR_STRING, LIST_KEYS, LIST_TYPE, check
+from control.api.validation.custom import INT_OR_STRING, check
 from control.api.validation.faults import NULL, Faults
 
 Schema = dict[str, Any]

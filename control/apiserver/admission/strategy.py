@@ -236,8 +236,6 @@ def _has(obj: Any, field: str) -> bool:
 
 def create_pod(pod: core.Pod) -> None:
     """Complete a new pod."""
-    if pod.spec.terminationGracePeriodSeconds < 0:
-        pod.spec.terminationGracePeriodSeconds = 1
     pod.status.phase = "Pending"
 
 

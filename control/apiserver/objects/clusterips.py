@@ -12,10 +12,12 @@ from control.api.kinds import by_name
 from control.api.validation import names
 from control.api.validation.service import HEADLESS
 from control.apiserver.admission import strategy
+from control.apiserver.objects import ownership
 from control.apiserver.objects.addresses import MANAGER, OURS, Network
 from control.apiserver.store.basis import Companion
 from control.apiserver.store.cache import Cache
 from control.apiserver.store.feed import Feed
+from control.apiserver.store.identity import SERVER_MANAGER
 from protos.k8s.core_v1_pb2 import Service
 from protos.k8s.networking_v1_pb2 import IPAddress, ServiceCIDR
 
@@ -66,7 +68,9 @@ def companions(new: Service | None, old: Service | None, feed: Feed) -> tuple[Co
         current = known.get(key)
         # An object that only looks right belongs to a former service of this name, and goes when that goes.
         if current is None or name not in held or not meta.equal(current.spec, address.spec):
-            strategy.prepare_create(ADDRESSES, address, times.now())
+            now = times.now()
+            ownership.record_create(ADDRESSES, address, SERVER_MANAGER, now.seconds)
+            strategy.prepare_create(ADDRESSES, address, now)
             companions.append(Companion(ADDRESSES, key, address, _revision(current)))
             companions += _protected(name, feed.cache(RANGES))
     for address in (*addresses_of(old), *(_balanced(old) if new is None else ())):

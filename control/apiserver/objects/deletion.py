@@ -39,7 +39,7 @@ def plan_deletion(kind: Kind, obj: Any, grace_s: int | None, propagation: str, n
     if not obj.metadata.HasField("deletionTimestamp"):
         _mark(kind, marked, _grace(kind, obj, grace_s), now_s)
     elif grace_s is not None:  # without a grace period in the request, the pod keeps the one it has
-        _shorten(marked, _grace(kind, obj, grace_s))
+        _shorten(marked, _grace(kind, obj, grace_s), now_s)
     if is_done(kind, marked):
         return Plan(removed=True, marked=marked)
     return Plan(removed=False, marked=marked if marked != obj else None)
@@ -87,8 +87,10 @@ def _mark(kind: Kind, obj: Any, grace: int, now_s: int) -> None:
         set_condition(obj.status.conditions, "Terminating", "True", "InstanceDeletionPending", message)
 
 
-def _shorten(obj: Any, grace: int) -> None:
+def _shorten(obj: Any, grace: int, now_s: int) -> None:
     meta = obj.metadata
     if grace < meta.deletionGracePeriodSeconds:
         meta.deletionTimestamp.seconds -= meta.deletionGracePeriodSeconds - grace
         meta.deletionGracePeriodSeconds = grace
+        if meta.deletionTimestamp.seconds < now_s:  # the shorter period is over already
+            meta.deletionTimestamp.seconds, meta.deletionGracePeriodSeconds = now_s, min(grace, 1)

@@ -12,6 +12,7 @@ from google.protobuf.descriptor import Descriptor
 from control.api.encode import encode
 from control.api.errors import BadRequest
 from control.api.fields import Field, fields_of
+from control.api.meta import copy_of
 from control.api.scalars import JSON
 
 STEP = re.compile(r"\[((?:[^\]]|\](?![.\[]|$))*)\]|([^.\[]+)")
@@ -68,6 +69,15 @@ def check_message(message: Any) -> None:
         check_json(encode(message))
     except (ValueError, TypeError, OverflowError) as err:
         raise BadRequest(f"the object has a value that JSON cannot express: {err}") from err
+
+
+def check_written(obj: Any, subresource: str) -> None:
+    """The same for the parts of an object that a write through the subresource takes from the client unchecked."""
+    rest = copy_of(obj)
+    del rest.metadata.managedFields[:]
+    if subresource == "status" and "spec" in rest.DESCRIPTOR.fields_by_name:
+        rest.ClearField("spec")
+    check_message(rest)
 
 
 def misfit(data: JSON, message: type[Any], path: str) -> str:

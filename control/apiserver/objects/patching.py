@@ -50,6 +50,8 @@ def apply_patch(kind: Kind, obj: Any, type_: str, body: JSON, unknown: Unknown |
         message = strict_message(unknown_fields)
         raise _unfit(kind, name, message, [("patch", f"Invalid value: {message}")])
     _check_identity(kind, obj.metadata, new.metadata)
+    if content["metadata"].get("managedFields") == []:  # protobuf cannot tell this from an omitted list
+        new.metadata.managedFields.add()
     if new.metadata.uid not in ("", obj.metadata.uid):
         message = f"Invalid value: {quoted(new.metadata.uid)}: {IMMUTABLE}"
         raise invalid(kind, name, [Cause("FieldValueInvalid", message, "metadata.uid")])

@@ -1,13 +1,15 @@
 """Verbs that only pods have: bind to a node, and evict within the disruption budgets."""
 
 from dataclasses import replace
+from functools import cache
 from time import time
 
-from control.api import errors, meta, selectors, times
+from control.api import errors, managedfields, meta, selectors, times
 from control.api.events import scheduled
 from control.api.kinds import by_name
 from control.apiserver.admission import strategy
 from control.apiserver.admission.noderestriction import restrict_node
+from control.apiserver.objects import ownership
 from control.apiserver.objects.decisions import is_judged
 from control.apiserver.objects.reading import select
 from control.apiserver.objects.registry import NOW, DeleteOptions, Registry
@@ -63,12 +65,24 @@ async def bind(
         if not with_event:
             return NOTHING
         event = scheduled(new, node, time())
-        strategy.prepare_create(EVENTS, event, times.now())
+        now = times.now()
+        managedfields.write(event, [_scheduled_entry()._replace(time_s=now.seconds)])
+        strategy.prepare_create(EVENTS, event, now)
         key = key_of(EVENTS, namespace, event.metadata.name)
         return Basis(companions=(Companion(EVENTS, key, event, revision=0, lease=lease),))
 
-    await registry.change(PODS, namespace, pod, bound, WriteOptions("binding", user, dry_run, beside=scheduled_event))
+    await registry.change(
+        PODS, namespace, pod, bound, WriteOptions("binding", user, dry_run, owned=True, beside=scheduled_event)
+    )
     return with_event
+
+
+@cache
+def _scheduled_entry() -> managedfields.Entry:
+    """The entry in the managedFields of the event Scheduled, which has the same fields for every pod."""
+    event = scheduled(core.Pod(), "node", 1.0)
+    ownership.record_create(EVENTS, event, "kube-scheduler", 0)
+    return managedfields.read(event)[0]
 
 
 async def evict(registry: Registry, namespace: str, pod: str, options: DeleteOptions = NOW, user: User = LOCAL) -> None:
@@ -78,7 +92,7 @@ async def evict(registry: Registry, namespace: str, pod: str, options: DeleteOpt
     if obj.status.phase not in SERVES_NOBODY and not meta.is_deleting(obj):
         await _spend_budget(registry, obj, options.dry_run)
     if not options.dry_run:
-        await registry.change(PODS, namespace, pod, _evicted, WriteOptions("status", user))
+        await registry.change(PODS, namespace, pod, _evicted, WriteOptions("status", user, owned=True))
     await registry.delete(PODS, namespace, pod, replace(options, uid=options.uid or obj.metadata.uid), user)
 
 
@@ -114,7 +128,7 @@ async def _spend_budget(registry: Registry, pod: core.Pod, dry_run: bool) -> Non
 
     name = covering[0].metadata.name
     try:
-        options = WriteOptions("status", dry_run=dry_run)
+        options = WriteOptions("status", dry_run=dry_run, owned=True)
         await registry.change(BUDGETS, pod.metadata.namespace, name, spent, options)
     except errors.Conflict as err:
         raise _not_now(pod, "Other evictions came first: try again", retry_after_seconds=1) from err

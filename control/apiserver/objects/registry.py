@@ -13,7 +13,7 @@ from control.api.scalars import JSON
 from control.apiserver.admission import strategy
 from control.apiserver.admission.webhooks import connection
 from control.apiserver.auth.authorization import Attributes, authorize
-from control.apiserver.objects import ownership, patching, scale
+from control.apiserver.objects import apply, ownership, patching, scale
 from control.apiserver.objects.reading import Listing, Selection, require_scale
 from control.apiserver.objects.writing import NOW, WRITE_TRIES, DeleteOptions, WriteOptions, Writer, settle_namespace
 from control.apiserver.requests import audit
@@ -79,7 +79,7 @@ class Registry(Writer):
             scale.set_replicas(kind, new, wanted.spec.replicas)
             new.metadata.resourceVersion = wanted.metadata.resourceVersion
             new.metadata.uid = wanted.metadata.uid or new.metadata.uid
-            ownership.note(kind, old, new, user.program or user.name, "scale", times.now())
+            ownership.record_scale(kind, old, new, user.manager, wanted.spec.replicas)
             return new
 
         named = wanted.metadata.namespace, wanted.metadata.name
@@ -125,20 +125,20 @@ class Registry(Writer):
         dry_run: bool = False,
         force: bool = False,
     ) -> tuple[Any, bool]:
-        """Server-side apply: set the fields of ``config`` and make ``user.program`` their owner.
+        """Server-side apply: set the fields of ``config`` and make ``user.manager`` their owner.
 
         Returns the object and whether it is new. Raises BadRequest, Invalid, Forbidden when it would be new and
         ``user`` may not create it, and Conflict when others own the fields and ``force`` is not set.
         """
         audit.carried(config)
         is_scale = subresource == "scale"
-        ownership.check_config(_SCALE if is_scale else kind, name, config, user.program)
+        apply.check_config(_SCALE if is_scale else kind, name, config)
         if is_scale:
             require_scale(kind)
             config = scale.config_of(kind, config)
 
         def applied(old: Any) -> Any:
-            new = ownership.apply(kind, old, config, user.program, force, subresource, times.now())
+            new = apply.apply(kind, old, config, user.manager, force, subresource, times.now().seconds)
             new.metadata.name = name
             if not patching.names_version(config):
                 new.metadata.resourceVersion = ""
@@ -155,7 +155,7 @@ class Registry(Writer):
                     raise
             authorize(user, Attributes.of("create", kind, namespace, name), self.feed)
             try:
-                return await self.create(await compute(applied, None), namespace, user, dry_run), True
+                return await self._create_with(await compute(applied, None), namespace, options), True
             except errors.AlreadyExists:
                 continue
         raise errors.conflict(kind, name, errors.MODIFIED)

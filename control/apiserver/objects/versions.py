@@ -93,13 +93,12 @@ class VersionedRegistry(Registry):
         cache = self.feed.cache(chosen.kind)
         await self._from_cache(chosen.kind, [item.obj for item in cache.items(chosen.prefix)])
 
-    async def create(self, obj: Any, namespace: str = "", user: User = LOCAL, dry_run: bool = False) -> Any:
-        """Store a new object, or answer a review. Raises AlreadyExists, Invalid, NotFound (namespace), Forbidden."""
+    async def _create_with(self, obj: Any, namespace: str, options: WriteOptions) -> Any:
         kind = self._kind_of(obj)
         if kind.stored_as:
             _check(kind, obj, None)
-            obj = _to_stored(kind, obj)
-        return shown(kind, await super().create(obj, namespace, user, dry_run))
+            obj, options = _to_stored(kind, obj), replace(options, version=kind.api_version)
+        return shown(kind, await super()._create_with(obj, namespace, options))
 
     async def change(
         self, kind: Kind, namespace: str, name: str, change: Callable[[Any], Any], options: WriteOptions
@@ -112,8 +111,10 @@ class VersionedRegistry(Registry):
             _check(kind, new, old)
             return _to_stored(kind, new)
 
-        effective_change = converted if kind.stored_as else change
-        return shown(kind, await super().change(stored_kind(kind), namespace, name, effective_change, options))
+        if not kind.stored_as:
+            return await super().change(kind, namespace, name, change, options)
+        options = replace(options, version=kind.api_version)
+        return shown(kind, await super().change(stored_kind(kind), namespace, name, converted, options))
 
     async def delete(
         self, kind: Kind, namespace: str, name: str, options: DeleteOptions = NOW, user: User = LOCAL

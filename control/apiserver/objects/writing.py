@@ -11,11 +11,12 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
-from control.api import defaults, errors, meta, times
+from control.api import defaults, errors, managedfields, meta, times
 from control.api.kind import ANSWERED, Kind, load
 from control.api.kinds import UnknownKind
+from control.api.managedfields import UPDATE, Manager
 from control.api.validation import validate_new, validate_part
-from control.apiserver.admission import admission, reviews, strategy
+from control.apiserver.admission import admission, remarks, reviews, strategy
 from control.apiserver.admission.podsecurity import check_security
 from control.apiserver.admission.remarks import remark
 from control.apiserver.admission.webhooks import Webhooks
@@ -24,7 +25,7 @@ from control.apiserver.objects import deletion, ownership
 from control.apiserver.objects.addresses import Allocator
 from control.apiserver.objects.decisions import Decisions
 from control.apiserver.objects.events import EventLeases
-from control.apiserver.objects.misfits import check_message
+from control.apiserver.objects.misfits import check_written
 from control.apiserver.objects.podranges import NODES, PodRanges
 from control.apiserver.objects.reading import FRESH_S, Reader, check_stored, check_subresource
 from control.apiserver.requests import audit
@@ -33,7 +34,7 @@ from control.apiserver.store.basis import NOTHING, Basis, Outdated
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.identity import LOCAL, User
 from control.apiserver.store.journal import signed
-from control.apiserver.store.storage import Changed, KeyExists, Storage, Stored, key_of
+from control.apiserver.store.storage import Changed, KeyExists, ObjectTooLarge, Storage, Stored, key_of
 from knarr.offload import compute, edit
 
 NAME_TRIES, WRITE_TRIES = 8, 50
@@ -47,7 +48,8 @@ class WriteOptions:
     """How to change an object: through which subresource ("" is the object itself), and for whom.
 
     Attributes:
-        owned: whether the change has set the owners of the fields itself.
+        owned: whether managedFields are final: the change has set them itself, or is not recorded there.
+        version: the API version of the request, if objects are stored in another.
         beside: ``(new)`` returns what the transaction does besides.
     """
 
@@ -55,6 +57,7 @@ class WriteOptions:
     user: User = LOCAL
     dry_run: bool = False
     owned: bool = False
+    version: str = ""
     beside: Callable[[Any], Basis] | None = None
 
 
@@ -101,7 +104,10 @@ class Writer(Reader):
 
     async def create(self, obj: Any, namespace: str = "", user: User = LOCAL, dry_run: bool = False) -> Any:
         """Store a new object, or answer a review. Raises AlreadyExists, Invalid, NotFound (namespace), Forbidden."""
-        kind = self._kind_of(obj)
+        return await self._create_with(obj, namespace, WriteOptions("", user, dry_run))
+
+    async def _create_with(self, obj: Any, namespace: str, options: WriteOptions) -> Any:
+        kind, user = self._kind_of(obj), options.user
         audit.carried(obj)
         signed(user)
         if kind.source == ANSWERED:
@@ -120,7 +126,7 @@ class Writer(Reader):
             if generated:
                 new.metadata.name = strategy.generated_name(new.metadata.generateName, random.choice)
             try:
-                return await self._create(kind, new, user, dry_run)
+                return await self._create(kind, new, options)
             except Outdated as err:
                 await self._decisions.again(err)
             except KeyExists as err:
@@ -130,12 +136,15 @@ class Writer(Reader):
                     raise _taken(kind, new.metadata.name, there) from err
         raise errors.TooManyRequests(BUSY, errors.Details(retry_after_seconds=1))
 
-    async def _create(self, kind: Kind, obj: Any, user: User, dry_run: bool) -> Any:
+    async def _create(self, kind: Kind, obj: Any, options: WriteOptions) -> Any:
+        user, dry_run = options.user, options.dry_run
         namespace, name, now = obj.metadata.namespace, obj.metadata.name, times.now()
         basis = self._decisions.admitted(kind) | self._decisions.placed(kind, namespace)
         request = admission.Request("create", kind, namespace, name, user, obj, dry_run=dry_run)
 
         def prepare(new: Any) -> None:
+            if not options.owned:
+                ownership.record_create(kind, new, user.manager, now.seconds, options.version)
             strategy.prepare_create(kind, new, now)
             defaults.set_defaults(new, kind)
 
@@ -145,7 +154,7 @@ class Writer(Reader):
             await self.webhooks.validate(request)
             await compute(self._check, request)
             async with self._decisions.within_quotas(kind, obj, None) as fits:
-                return await self._write_new(kind, obj, dry_run, basis | settled | fits)
+                return await self._write_new(kind, obj, options, basis | settled | fits)
 
     async def _admit(
         self, request: admission.Request, prepare: Callable[[Any], None], restore: Callable[[Any, Any], None]
@@ -168,30 +177,38 @@ class Writer(Reader):
             if request.verb == "create" and request.kind.completion:
                 basis |= await load(request.kind.completion)(self, obj)
 
+        def restore_all(new: Any) -> None:
+            error = managedfields.find_error(new)
+            entries = managedfields.read(before if error else new)
+            if error:
+                remarks.add(f"mutating admission left invalid metadata.managedFields, which were restored: {error}")
+            restore(new, before)
+            managedfields.write(new, entries)
+
         await run_hooks(prepare)
         before = await compute(meta.copy_of, obj)
-        await self.webhooks.mutate(request, lambda: run_hooks(lambda new: restore(new, before)))
+        await self.webhooks.mutate(request, lambda: run_hooks(restore_all))
         return basis
 
     def _check(self, request: admission.Request) -> None:
         """Collect the warnings about a valid object, and check its JSON form and the rules of its namespace."""
         if request.subresource != "binding":
-            check_message(request.obj)
+            check_written(request.obj, request.subresource)
         if not request.subresource:
             remark(request.kind, request.obj, request.old)
         if request.verb == "create" or request.subresource == "resize":
             admission.check_limits(request.kind, request.obj, self.feed)
         check_security(request, self.feed)
 
-    async def _write_new(self, kind: Kind, obj: Any, dry_run: bool, basis: Basis) -> Any:
+    async def _write_new(self, kind: Kind, obj: Any, options: WriteOptions, basis: Basis) -> Any:
         name = obj.metadata.name
         key = key_of(kind, obj.metadata.namespace, name)
-        if dry_run:
+        if options.dry_run:
             if (there := await self._storage.get(kind, key)) is not None:
                 raise _taken(kind, name, there)
             return obj
         lease = await self.events.lease(len(self.feed.cache(kind))) if kind.expires else 0
-        revision = await self._storage.create(kind, key, obj, lease, basis)
+        revision = await _store_fitting(obj, options, lambda: self._storage.create(kind, key, obj, lease, basis))
         obj.metadata.resourceVersion = await self._shown(kind, revision)
         audit.carried(answered=obj)
         return obj
@@ -271,31 +288,44 @@ class Writer(Reader):
         request = admission.Request("update", kind, *named, user, new, old.obj, subresource, dry_run)
 
         def prepare(new: Any) -> None:
-            owners = [*new.metadata.managedFields]
-            strategy.prepare(kind, new, old.obj, subresource, now)
-            ownership.restore(new, owners)
-            if not options.owned:
-                ownership.note(kind, old.obj, new, user.program or user.name, subresource, now)
             new.metadata.resourceVersion = old.obj.metadata.resourceVersion
+            manager = Manager(user.manager, UPDATE, options.version or kind.api_version, subresource)
+            if options.owned:
+                entries = [*new.metadata.managedFields]
+                strategy.prepare(kind, new, old.obj, subresource, now)
+                del new.metadata.managedFields[:]
+                new.metadata.managedFields.extend(entries)
+            elif subresource:  # first drop the changes that it does not permit
+                strategy.prepare(kind, new, old.obj, subresource, now)
+                ownership.record_update(kind, old.obj, new, manager, now.seconds)
+            else:  # what the strategy sets has no owner
+                ownership.record_update(kind, old.obj, new, manager, now.seconds)
+                strategy.prepare(kind, new, old.obj, subresource, now)
 
         admitted = self._decisions.admitted(kind, subresource) | more
         await self._admit(request, prepare, lambda new, _: strategy.prepare(kind, new, old.obj, subresource, now))
         async with self._decisions.settled(kind, new, old.obj) as settled:
-            _refuse(kind, new.metadata.name, await compute(validate_part, new, old.obj, kind, subresource))
+            _refuse(kind, new.metadata.name, await compute(validate_part, new, old.obj, kind, subresource, remarks.add))
             await compute(self._check, request)
             await self.webhooks.validate(request)
             async with self._decisions.within_quotas(kind, new, old.obj) as fits:
-                return await self._store_changed(kind, old, new, dry_run, admitted | settled | fits)
+                return await self._store_changed(kind, old, new, options, admitted | settled | fits)
 
-    async def _store_changed(self, kind: Kind, old: Stored, new: Any, dry_run: bool, basis: Basis) -> Any:
-        if dry_run or (not old.is_stale and await compute(meta.equal, new, old.obj)):
+    async def _store_changed(self, kind: Kind, old: Stored, new: Any, options: WriteOptions, basis: Basis) -> Any:
+        if await compute(ownership.is_unchanged, new, old.obj):
+            managedfields.copy(old.obj, new)
+            if not old.is_stale:
+                return new
+        if options.dry_run:
             return new
         if deletion.is_done(kind, new):
             basis |= await self._decisions.leaving(kind, old)
             revision = await self._storage.delete(kind, old.key, old.revision, basis)
         else:
             lease = await self.events.lease(len(self.feed.cache(kind))) if kind.expires else 0
-            revision = await self._storage.replace(kind, old.key, new, old.revision, lease, basis)
+            revision = await _store_fitting(
+                new, options, lambda: self._storage.replace(kind, old.key, new, old.revision, lease, basis)
+            )
         new.metadata.resourceVersion = await self._shown(kind, revision)
         audit.carried(answered=new)
         return new
@@ -332,6 +362,17 @@ class Writer(Reader):
             revision = await self._storage.replace(kind, old.key, result, old.revision, basis=basis)
             result.metadata.resourceVersion = await self._shown(kind, revision)
         return result, plan.removed
+
+
+async def _store_fitting(obj: Any, options: WriteOptions, store: Callable[[], Awaitable[int]]) -> int:
+    """Call ``store``. If the object is too large, try without managedFields, unless an apply depends on them."""
+    try:
+        return await store()
+    except ObjectTooLarge:
+        if options.owned or not obj.metadata.managedFields:
+            raise
+    del obj.metadata.managedFields[:]
+    return await store()
 
 
 async def _stay() -> None:

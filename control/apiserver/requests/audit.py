@@ -23,6 +23,7 @@ from google.protobuf.message import Message
 
 from control.api import auditpolicy
 from control.api.codec import to_json
+from control.api.encode import neat
 from control.api.errors import ApiError
 from control.apiserver.requests.fairness import Busy, Fairness, Seat
 from control.apiserver.requests.measures import Requests
@@ -76,6 +77,7 @@ class Rule:
     verbs: Sequence[str] = ()
     namespaces: Sequence[str] = ()
     resources: Sequence[Mapping[str, Any]] = ()
+    omit_managed_fields: bool = False
 
     def covers(self, user: "User", about: "Attributes") -> bool:
         """Whether the rule is about this request."""
@@ -131,7 +133,7 @@ class Auditor:
             if self._write is not None and entry.user is not None and entry.about is not None:
                 rule = next((each for each in self._rules if each.covers(entry.user, entry.about)), None)
                 if rule is not None and rule.level != NONE:
-                    event = _event(entry, entry.user, entry.about, rule.level, code)
+                    event = _event(entry, entry.user, entry.about, rule, code)
                     self._write(json.dumps(event, ensure_ascii=False))
 
 
@@ -182,7 +184,8 @@ def annotate(key: str, value: str) -> None:
         entry.annotations.setdefault(key, value)
 
 
-def _event(entry: Entry, user: "User", about: "Attributes", level: str, code: int) -> dict[str, Any]:
+def _event(entry: Entry, user: "User", about: "Attributes", rule: Rule, code: int) -> dict[str, Any]:
+    level = rule.level
     plural, _, part = about.resource.partition("/")
     if code == 200 and about.verb == "create" and part not in STREAMED:
         code = 201
@@ -206,9 +209,9 @@ def _event(entry: Entry, user: "User", about: "Attributes", level: str, code: in
         **({"annotations": entry.annotations} if entry.annotations else {}),
     }
     if level in (REQUEST, RESPONSE) and entry.sent is not None:
-        event["requestObject"] = _plain(entry.sent)
+        event["requestObject"] = _plain(entry.sent, rule)
     if level == RESPONSE and entry.answered is not None:
-        event["responseObject"] = _plain(entry.answered)
+        event["responseObject"] = _plain(entry.answered, rule)
     return event
 
 
@@ -216,8 +219,10 @@ def _person(user: "User") -> dict[str, Any]:
     return {"username": user.name, "groups": [*user.groups], **({"uid": user.uid} if user.uid else {})}
 
 
-def _plain(content: Any) -> Any:
-    return to_json(content) if isinstance(content, Message) else content
+def _plain(content: Any, rule: Rule) -> Any:
+    if not isinstance(content, Message):
+        return content
+    return neat(content) if rule.omit_managed_fields else to_json(content)
 
 
 def _text(at: datetime) -> str:
@@ -237,7 +242,8 @@ def _rule(entry: Mapping[str, Any]) -> Rule:
     given = {name: tuple(entry.get(key) or ()) for name, key in fields.items()}
     if entry.get("nonResourceURLs"):  # health checks and discovery are not logged
         return Rule(NONE, users=("",))
-    return Rule(entry["level"], **given, resources=tuple(entry.get("resources") or ()))
+    resources = tuple(entry.get("resources") or ())
+    return Rule(entry["level"], **given, resources=resources, omit_managed_fields=entry["omitManagedFields"])
 
 
 class _Private(RotatingFileHandler):

@@ -9,11 +9,11 @@ from control.api import errors
 from control.api.groups.group import Group
 from control.api.selectors import number
 from control.api.validation.faults import Faults
+from control.api.validation.objectmeta import validate_field_manager
 from control.apiserver.objects.registry import DeleteOptions
 from knarr.units import parse_duration
 from protos.k8s.meta_v1_pb2 import DeleteOptions as DeleteOptionsMessage
 
-PROGRAM_BYTES_MAX = 128
 VALIDATIONS = ("", "Ignore", "Strict", "Warn")
 MATCHES = ("Exact", "NotOlderThan", "")
 PROPAGATIONS = ("Foreground", "Background", "Orphan", "nil")
@@ -120,12 +120,7 @@ def is_dry_run(query: MultiMapping[str], options: str, patch_type: str = "") -> 
         faults.required("fieldManager", "is required for apply patch")
     elif patch_type not in ("", "apply") and "force" in query:
         faults.forbidden("force", "may not be specified for non-apply patch")
-    if len(program.encode()) > PROGRAM_BYTES_MAX:
-        faults.too_long("fieldManager", PROGRAM_BYTES_MAX)
-    for index, char in enumerate(program):
-        if not char.isprintable():
-            message = f"invalid character U+{ord(char):04X} (at position {len(program[:index].encode())})"
-            faults.invalid("fieldManager", program, message)
+    validate_field_manager(program, "fieldManager", faults)
     dry_run = query.getall("dryRun", [])
     _check_dry_run(dry_run, faults)
     if query.get("fieldValidation", "") not in VALIDATIONS:

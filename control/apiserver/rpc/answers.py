@@ -75,10 +75,10 @@ class Answers(ClusterServicer):
     @streaming
     async def Apply(self, request: pb.ApplyRequest, context: Call) -> AsyncGenerator[pb.Said, None]:
         """Make objects be as manifests say."""
-        from control.answers.applying import apply_one
+        from control.answers.applying import CLIENT_SIDE_MANAGER, apply_one
 
         warnings = _Warnings()
-        client = _client(self, context, warnings)
+        client = _client(self, context, warnings, CLIENT_SIDE_MANAGER)
         for kind, manifest in await compute(_manifest, request):
             try:
                 _, done = await apply_one(client, manifest, "none", compute)
@@ -146,11 +146,11 @@ class _Warnings:
         return "".join(f"Warning: {text}\n" for text in self.all[start:])
 
 
-def _client(service: Answers, context: Call, warnings: _Warnings) -> "Client":
+def _client(service: Answers, context: Call, warnings: _Warnings, field_manager: str = "") -> "Client":
     """A client that may do what the caller may."""
     from control.client import Client
 
-    return Client("", service=_Own(service, context), warn=warnings.add)
+    return Client("", service=_Own(service, context), warn=warnings.add, field_manager=field_manager)
 
 
 async def _read(

@@ -26,6 +26,7 @@ from control.apiserver.auth.revoked import admitted
 from control.apiserver.explaining import insight
 from control.apiserver.nodes.relay import NodeRelay
 from control.apiserver.objects import accounts, pods
+from control.apiserver.objects.apply import require_manager
 from control.apiserver.objects.reading import Event, Listing, select
 from control.apiserver.objects.registry import DeleteOptions, Registry
 from control.apiserver.objects.workload_images import wait_for_change, workload_images
@@ -141,7 +142,7 @@ class Cluster(Answers):
         """Create an object."""
         obj, kind = self._unpacked(request.object)
         namespace = request.namespace or obj.metadata.namespace
-        user = self._authorized(context, "create", kind, namespace)
+        user = _as_writer(self._authorized(context, "create", kind, namespace), request, context)
         with collecting(kind) as warnings:
             return _object(await self._registry.create(obj, request.namespace, user, request.dry_run), warnings)
 
@@ -153,7 +154,7 @@ class Cluster(Answers):
         obj, kind = self._unpacked(request.object)
         name, namespace = obj.metadata.name, obj.metadata.namespace
         user = self._authorized(context, "update", kind, namespace, name, request.subresource)
-        user = user.using(request.field_manager)
+        user = _as_writer(user, request, context)
         with collecting(kind) as warnings:
             # The contract says that a write of the status writes nothing else. Over HTTP, Kubernetes' rule applies.
             changed = await self._registry.update(
@@ -166,7 +167,7 @@ class Cluster(Answers):
         if not request.object.Unpack(scale):
             raise errors.BadRequest(f"subresource scale takes an autoscaling/v1 Scale, got {request.object.type_url!r}")
         user = self._authorized(context, "update", kind, scale.metadata.namespace, scale.metadata.name, "scale")
-        user = user.using(request.field_manager)
+        user = _as_writer(user, request, context)
         return _object(await self._registry.update_scale(kind, scale, user, request.dry_run), deprecations(kind))
 
     @answering
@@ -182,9 +183,10 @@ class Cluster(Answers):
         except ValueError as err:
             raise errors.BadRequest(f"the patch is not JSON: {err}") from err
         target = kind, request.namespace, request.name
-        how = request.subresource, user.using(request.field_manager), request.dry_run
+        how = request.subresource, _as_writer(user, request, context), request.dry_run
         with collecting(kind) as warnings:
             if patch_type == "apply":
+                require_manager(request.field_manager)
                 return _object((await self._registry.apply(*target, body, *how, request.force))[0], warnings)
             return _object(await self._registry.patch(*target, patch_type, body, *how), warnings)
 
@@ -458,6 +460,14 @@ def _watch_event(event: Event) -> pb.WatchEvent:
         resource_version=str(event.revision),
         initial_events_end=event.initial_end,
     )
+
+
+def _as_writer(user: User, request: Any, context: grpc.aio.ServicerContext) -> User:
+    """The user with the field manager of a request: its ``field_manager``, or else the name in its user agent."""
+    if name := request.field_manager:
+        # These are ctl's managers. kubectl has no gRPC, so the journal must not name it as the program.
+        return user.using("" if name == "ctl" or name.startswith("kubectl") else name, name)
+    return user.using("", str(dict(context.invocation_metadata() or ()).get("user-agent", "")).partition("/")[0])
 
 
 def _options(options: pb.DeleteOptions) -> DeleteOptions:

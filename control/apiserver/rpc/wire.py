@@ -38,7 +38,7 @@ CODES: dict[type[errors.ApiError], grpc.StatusCode] = {
 
 async def abort(context: grpc.aio.ServicerContext, err: errors.ApiError) -> NoReturn:
     """End the call with ``err``."""
-    code = CODES.get(type(err), grpc.StatusCode.INTERNAL)
+    code = next((CODES[cls] for cls in type(err).__mro__ if cls in CODES), grpc.StatusCode.INTERNAL)
     context.set_trailing_metadata(((DETAILS, details_of(err, code)),))
     await context.abort(code, err.message[:1000])
     raise AssertionError("abort returned")

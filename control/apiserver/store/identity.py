@@ -10,15 +10,18 @@ from cryptography.x509.oid import NameOID
 
 from control.api import nodecertificates
 from control.api.errors import Unauthorized
+from control.api.managedfields import manager_name
 from protos.k8s.authentication_v1_pb2 import ExtraValue, UserInfo
 
 MASTERS, AUTHENTICATED, UNAUTHENTICATED = "system:masters", "system:authenticated", "system:unauthenticated"
 PROXY = "system:kube-proxy"
+SERVER_MANAGER = "kube-apiserver"
+"""The field manager of the server's own writes."""
 
 
 @dataclass(frozen=True)
 class User:
-    """A user's name and groups. Writes are recorded as made by ``program``, or by the user's name when it is "".
+    """A user's name and groups. The journal records ``program`` for each write, and managedFields ``manager``.
 
     Service accounts have a ``uid``, and ``extra`` says how they proved who they are.
     """
@@ -26,6 +29,7 @@ class User:
     name: str
     groups: tuple[str, ...] = ()
     program: str = field(default="", compare=False)
+    manager: str = field(default=SERVER_MANAGER, compare=False)
     uid: str = field(default="", compare=False)
     extra: Mapping[str, Sequence[str]] = field(default_factory=dict, compare=False)
     asker: "User | None" = field(default=None, compare=False)
@@ -39,9 +43,9 @@ class User:
         is_node = self.name.startswith(nodecertificates.PREFIX) and nodecertificates.GROUP in self.groups
         return self.name.removeprefix(nodecertificates.PREFIX) if is_node else ""
 
-    def using(self, program: str) -> "User":
-        """The same user, writing with ``program``."""
-        return replace(self, program=program)
+    def using(self, program: str, manager: str = "") -> "User":
+        """The same user, writing with ``program``. That is also the field manager, unless ``manager`` is given."""
+        return replace(self, program=program, manager=manager_name(manager or program) or "unknown")
 
     def info(self) -> UserInfo:
         """The user as clients and webhooks see it."""

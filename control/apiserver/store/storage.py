@@ -41,6 +41,10 @@ class KeyExists(Exception):
     """The key of an object to create exists already."""
 
 
+class ObjectTooLarge(BadRequest):
+    """The store refuses a value of this size."""
+
+
 class Changed(Exception):
     """The key is not at the revision that the write expected. ``current`` is the object there now, or None."""
 
@@ -133,7 +137,7 @@ def translate(err: etcd_errors.EtcdError) -> Exception:
     if isinstance(err, etcd_errors.Compacted):
         return Expired("the resource version is too old: the store has compacted it; list again")
     if isinstance(err, etcd_errors.TooLarge) or "message larger than max" in str(err):  # the latter is gRPC's
-        return BadRequest(f"the object is larger than the store accepts: make it smaller, or split it ({err})")
+        return ObjectTooLarge(f"the object is larger than the store accepts: make it smaller, or split it ({err})")
     if isinstance(err, etcd_errors.RequestTimeout):
         return Timeout(f"the store did not answer in time: {err}")
     return Unavailable(f"the store cannot be used: {err}")

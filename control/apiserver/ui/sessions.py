@@ -80,7 +80,9 @@ class Sessions:
     def dump(self) -> str:
         """The sessions that may outlive the process, as JSON: those whose browser's owner is known."""
         self._forget()
-        return json.dumps({key: asdict(each) for key, each in self._sessions.items() if each.owner is not None})
+        return json.dumps(
+            {key: asdict(each, dict_factory=_stored) for key, each in self._sessions.items() if each.owner is not None}
+        )
 
     def load(self, text: str) -> bool:
         """Take the sessions of ``dump``; True if one has not ended yet. Raises ValueError, TypeError, KeyError."""
@@ -93,6 +95,11 @@ class Sessions:
         now = self._clock()
         self._invitations = {key: each for key, each in self._invitations.items() if each.is_valid(now, INVITATION_S)}
         self._sessions = {key: each for key, each in self._sessions.items() if each.is_valid(now, SESSION_S)}
+
+
+def _stored(fields: list[tuple[str, Any]]) -> dict[str, Any]:
+    """The field manager belongs to a request, and earlier releases could not load a session that has one."""
+    return {name: value for name, value in fields if name != "manager"}
 
 
 def _user(fields: dict[str, Any]) -> User:

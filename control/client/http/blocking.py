@@ -46,7 +46,7 @@ class Blocking:
         """Send a request and return the connection, and the response once its headers are there. Raises ApiError."""
         proxy = proxy_for(self._credentials.login)
         try:
-            given = self._credentials.headers()
+            given = {"User-Agent": "knarr", **self._credentials.headers()}
             context = self._credentials.context() if self.server.startswith("https:") else None
         except OSError as err:
             raise lost(self.server, err) from err

@@ -549,12 +549,12 @@ def test_both_apply_on_the_server(populated: Any, kubectl: Callable[..., Any], t
         manifest.write_text(text)
         return run("apply", "--server-side", "-f", str(manifest), *flags)
 
-    assert apply(kubectl, "1").stdout == apply(populated.run, "1").stdout == "configmap/owned serverside-applied\n"
-    ours, theirs = apply(populated.run, "2"), apply(kubectl, "2")
+    assert apply(populated.run, "0").stdout == apply(kubectl, "1").stdout == "configmap/owned serverside-applied\n"
+    ours, theirs = (apply(run, "2", "--field-manager=other") for run in (populated.run, kubectl))
     assert ours.returncode == theirs.returncode == 1
     assert ours.stderr.splitlines()[0] == 'error: Apply failed with 1 conflict: conflict with "kubectl": .data.a'
-    assert theirs.stderr.splitlines()[0] == ours.stderr.splitlines()[0].replace("kubectl", "ctl")
-    assert apply(kubectl, "2", "--force-conflicts").returncode == 0
+    assert theirs.stderr.splitlines()[0] == ours.stderr.splitlines()[0]
+    assert apply(kubectl, "2", "--field-manager=other", "--force-conflicts").returncode == 0
     words = ("get", "cm", "owned", "-o", "yaml", "--show-managed-fields")
     assert populated.ctl(*words) == kubectl(*words).stdout
     assert apply(populated.run, "2").returncode == 0

@@ -67,7 +67,8 @@ function report(words, text, button = null) {
 async function write(method, path, body, type = "application/json") {
   const id = crypto.randomUUID().replaceAll("-", "");
   const headers = { "Content-Type": type, traceparent: `00-${id}-${id.slice(0, 16)}-01` };
-  return (await ask(path, { method, headers, body: JSON.stringify(body) })).json();
+  const query = method === "DELETE" ? "" : "?fieldManager=knarr-ui";
+  return (await ask(path + query, { method, headers, body: JSON.stringify(body) })).json();
 }
 
 /** Replace the spec `before` by `after`. This fails if somebody else has changed it, whose change would be lost. */

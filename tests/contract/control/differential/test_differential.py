@@ -90,6 +90,8 @@ CREATED_ONLY_BY = {
 """Likewise, these resources are listed only after scenarios that match."""
 VARYING = [
     (r'"(uid|resourceVersion|[\w./-]*(Timestamp|Time|restartedAt|controller-uid))": "[^"]*"', r'"\1": ""'),
+    (r'k:\{\\"uid\\":[^}]*\}', "k:UID"),
+    (r'"knarr Update', '"kubectl Update'),  # with --raw, the manager is the user agent
     (r"kube-api-access-\w+", "kube-api-access"),
     (r'"10\.[\d.]+"', '"CLUSTER-IP"'),
     (r'"nodePort": (?!30080)\d+', '"nodePort": 0'),
@@ -215,8 +217,13 @@ def collect(connection: http.client.HTTPSConnection, namespace: str, script: str
 
 
 def normalize(obj: dict[str, Any]) -> dict[str, Any]:
-    """Remove the names of field managers, and parse the last applied manifest."""
-    obj["metadata"].pop("managedFields", None)
+    """Remove the times of field managers, and parse the last applied manifest."""
+    obj["metadata"]["managedFields"] = {
+        " ".join(entry.get(name, "") for name in ("manager", "operation", "apiVersion", "subresource")): entry[
+            "fieldsV1"
+        ]
+        for entry in obj["metadata"].get("managedFields", ())
+    }
     annotations = obj["metadata"].get("annotations", {})
     if LAST_APPLIED in annotations:
         annotations[LAST_APPLIED] = json.loads(annotations[LAST_APPLIED])

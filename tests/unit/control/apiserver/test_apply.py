@@ -57,6 +57,20 @@ def owned(obj: Any) -> dict[str, Any]:
     }
 
 
+async def create_untracked(client: Client, obj: Any) -> None:
+    """Store an object without managedFields, as earlier releases did."""
+    created = await client.create(obj)
+    del created.metadata.managedFields[:]
+    created.metadata.managedFields.add()
+    await client.update(created)
+
+
+async def test_kubectl_continues_where_an_earlier_ctl_applied(apply: Applier) -> None:
+    await apply(config_map(a="1", b="1"), by="ctl")
+    applied = await apply(config_map(a="2"), by="kubectl")
+    assert applied.data == {"a": "2"} and list(owned(applied)) == ["kubectl Apply"]
+
+
 async def test_an_applied_object_is_created_and_owned(apply: Applier) -> None:
     applied = await apply(config_map({"a": "1"}, key="value"))
     assert applied.data == {"key": "value"} and applied.metadata.uid
@@ -102,7 +116,7 @@ async def test_an_update_owns_what_it_changes(client: Client, apply: Applier) ->
     updated = await client.update(applied)
     [updater] = [entry for entry in updated.metadata.managedFields if entry.operation == "Update"]
     assert json.loads(updater.fieldsV1.Raw) == {"f:spec": {"f:replicas": {}}}
-    with pytest.raises(errors.Conflict, match=r"conflict with .* using apps/v1 at .*Z: \.spec\.replicas$"):
+    with pytest.raises(errors.Conflict, match=r"conflict with .* using apps/v1: \.spec\.replicas$"):
         await apply(deployment(replicas=1))
     kept = await apply(deployment())  # an apply that omits the field leaves it to them
     assert kept.spec.replicas == 5
@@ -132,8 +146,8 @@ async def test_values_are_compared_as_objects_have_them(apply: Applier) -> None:
 
 
 async def test_fields_that_nobody_applied_belong_to_before_first_apply(client: Client, apply: Applier) -> None:
-    created = await client.create(core.ConfigMap(metadata={"name": "m", "namespace": "default"}, data={"a": "1"}))
-    assert not created.metadata.managedFields
+    await create_untracked(client, core.ConfigMap(metadata={"name": "m", "namespace": "default"}, data={"a": "0"}))
+    assert not (await client.patch(core.ConfigMap, "m", {"data": {"a": "1"}}, "default")).metadata.managedFields
     with pytest.raises(errors.Conflict, match=r'conflict with "before-first-apply" using v1: \.data\.a'):
         await apply(config_map(a="2"))
     assert (await apply(config_map(b="2"))).data == {"a": "1", "b": "2"}
@@ -143,7 +157,7 @@ async def test_commands_take_over_what_they_had_merged_themselves(client: Client
     applied = json.dumps({"data": {"a": "1", "b": "1"}, "metadata": {"name": "m"}})
     annotations = {"kubectl.kubernetes.io/last-applied-configuration": applied}
     metadata = {"name": "m", "namespace": "default", "annotations": annotations}
-    await client.create(core.ConfigMap(metadata=metadata, data={"a": "1", "b": "1", "c": "1"}))
+    await create_untracked(client, core.ConfigMap(metadata=metadata, data={"a": "1", "b": "1", "c": "1"}))
     assert (await apply(config_map(a="2"), by="kubectl")).data == {"a": "2", "c": "1"}
 
 

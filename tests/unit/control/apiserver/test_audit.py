@@ -18,7 +18,9 @@ from protos.k8s import core_v1_pb2 as core
 POLICY = """
 apiVersion: audit.k8s.io/v1
 kind: Policy
+omitManagedFields: true
 rules:
+- {level: RequestResponse, omitManagedFields: false, resources: [{group: "", resources: [podtemplates]}]}
 - {level: None, verbs: [get], resources: [{group: "", resources: [secrets]}]}
 - {level: Metadata, resources: [{group: "", resources: [secrets, "*/status"]}]}
 - {level: Request, verbs: [patch]}
@@ -89,6 +91,14 @@ async def test_each_request_is_logged_as_the_policy_says(client: Client, tmp_pat
     assert (created["requestObject"]["data"], created["responseObject"]["metadata"]["name"]) == ({"k": "v"}, "a")
     assert patched["requestObject"] == {"data": {"k": "w"}} and "responseObject" not in patched
     assert patched["objectRef"]["name"] == "a"
+
+
+async def test_a_rule_can_keep_the_managed_fields_that_its_policy_omits(client: Client, tmp_path: Path) -> None:
+    named, spec = {"name": "a", "namespace": "default"}, {"containers": [{"name": "c", "image": "i"}]}
+    await client.create(core.ConfigMap(metadata=named, data={"k": "v"}))
+    await client.create(core.PodTemplate(metadata=named, template={"spec": spec}))
+    lines = [json.loads(line) for line in (tmp_path / "log").read_text().splitlines()]
+    assert ["managedFields" in line["responseObject"]["metadata"] for line in lines] == [False, True]
 
 
 async def test_an_apply_that_creates_is_a_patch(client: Client, tmp_path: Path) -> None:

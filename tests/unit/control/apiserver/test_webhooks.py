@@ -290,3 +290,23 @@ async def test_an_injected_container_gets_its_token_and_default_resources(
     assert injected.resources == own.resources and injected.resources.limits["cpu"].string == "200m"
     assert [mount.name for mount in injected.volumeMounts] == [volume.name for volume in pod.spec.volumes] != []
     assert injected.volumeMounts == own.volumeMounts
+
+
+async def test_what_a_webhook_sets_has_no_owner_and_it_cannot_corrupt_the_entries(server: Any, hook: Hook) -> None:
+    rule = {"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods", "pods/status"]}
+    label = {"op": "add", "path": "/metadata/labels", "value": {"injected": "yes"}}
+    corrupt = {"op": "replace", "path": "/metadata/managedFields/0/operation", "value": "Steal"}
+    warnings: list[str] = []
+    async with Client(server.address, field_manager="me", warn=warnings.append) as client:
+        await client.create(configuration("Mutating", hook.at("/label", patching(label, corrupt), rules=[rule])))
+        spec = {"containers": [{"name": "c", "image": "i"}]}
+        pod = await client.create(core.Pod(metadata={"name": "a", "namespace": "default"}, spec=spec))
+        pod.status.phase = "Running"
+        pod = await client.update_status(pod)
+    entries = to_json(pod)["metadata"]["managedFields"]
+    assert pod.metadata.labels == {"injected": "yes"}
+    assert [(entry["operation"], [*entry["fieldsV1"]]) for entry in entries] == [
+        ("Update", ["f:spec"]),
+        ("Update", ["f:status"]),
+    ]
+    assert any("managedFields" in text for text in warnings)

@@ -211,7 +211,7 @@ async def test_an_object_that_the_store_cannot_hold_or_has_damaged_is_reported(c
     big = config_map("big", a="x" * 900_000)
     big.metadata.annotations["a"] = "x" * 200_000
     for index in range(3):
-        big.metadata.managedFields.add(manager="x" * 300_000, operation=str(index))
+        big.metadata.ownerReferences.add(apiVersion="v1", kind="Node", name="x" * 300_000, uid=str(index))
     with pytest.raises(errors.BadRequest, match="larger than the store accepts"):
         await client.create(big)
     await client.create(config_map("c"))

@@ -8,6 +8,8 @@ from smallobjects import config_map, pod
 
 from control.api import meta
 from control.api.codec import from_json, to_json
+from control.api.kinds import by_name
+from control.apiserver.objects.deletion import plan_deletion
 from control.client import Client, errors
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import policy_v1_pb2 as policy
@@ -37,6 +39,14 @@ async def test_a_second_deletion_that_names_no_time_leaves_the_pod_its_own(clien
     await client.delete(core.Pod, "web", namespace="default", grace_period_seconds=600)
     again = await client.delete(core.Pod, "web", namespace="default")
     assert again.metadata.deletionGracePeriodSeconds == 600
+
+
+@pytest.mark.parametrize(("grace_s", "expected"), [(20, (1020, 20)), (5, (1010, 1)), (-7, (1010, 1)), (0, (1010, 0))])
+def test_a_shorter_grace_period_does_not_end_in_the_past(grace_s: int, expected: tuple[int, int]) -> None:
+    metadata = {"deletionTimestamp": {"seconds": 1030}, "deletionGracePeriodSeconds": 30}
+    pod = core.Pod(metadata=metadata, spec={"nodeName": "n"})
+    marked = plan_deletion(by_name("pods"), pod, grace_s, "", now_s=1010).marked.metadata
+    assert (marked.deletionTimestamp.seconds, marked.deletionGracePeriodSeconds) == expected
 
 
 async def test_an_unscheduled_pod_goes_at_once_and_preconditions_hold(client: Client) -> None:

@@ -1,0 +1,192 @@
+"""Server-side apply: merge a configuration into an object, and make its manager the owner of those fields. Pure.
+
+Source: structured-merge-diff, merge/update.go; apimachinery, util/managedfields.
+"""
+
+import json
+from functools import reduce
+from typing import Any
+
+from control.api import errors, fieldsets, managedfields, structure
+from control.api.codec import DecodeError, from_json, to_json
+from control.api.comparison import compare
+from control.api.fieldsets import Tree
+from control.api.kind import Kind
+from control.api.managedfields import APPLY, UPDATE, Entry, Manager
+from control.api.scalars import JSON, canonical
+from control.api.structure import Type
+from control.api.validation.objectmeta import ANNOTATIONS_BYTES_MAX
+from control.apiserver.objects.ownership import Write, writable
+from control.apiserver.objects.patching import undeclared, undecodable
+
+BEFORE_FIRST_APPLY = "before-first-apply"
+"""The manager of the existing fields when an object without entries is applied."""
+COMMANDS = ("kubectl", "ctl")
+"""The managers of kubectl and of earlier releases of ctl. They count as one, and may have applied client-side."""
+LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
+
+
+def require_manager(manager: str) -> None:
+    """An apply must name its field manager: the user agent is no substitute. Raises Invalid."""
+    if not manager:
+        cause = errors.Cause("FieldValueRequired", "Required value: is required for apply patch", "fieldManager")
+        text = f'PatchOptions.meta.k8s.io "" is invalid: {cause.field}: {cause.message}'
+        raise errors.Invalid(text, errors.Details(causes=(cause,)))
+
+
+def check_config(kind: Kind, name: str, config: JSON) -> None:
+    """Check that ``config`` can be applied to the object ``name``. Raises BadRequest."""
+    if not isinstance(config, dict):
+        raise errors.BadRequest("invalid object type: /, Kind=")
+    named = config.get("apiVersion"), config.get("kind")
+    if named != (kind.api_version, kind.kind):
+        group, _, version = str(named[0] or "").rpartition("/")
+        raise errors.BadRequest(f"invalid object type: {group}/{version}, Kind={named[1] or ''}")
+    metadata = config.get("metadata") or {}
+    if not isinstance(metadata, dict) or metadata.get("name", name) != name:
+        given = metadata.get("name") if isinstance(metadata, dict) else metadata
+        raise errors.BadRequest(f"the name of the object ({given}) does not match the name on the URL ({name})")
+    if metadata.get("managedFields"):
+        raise errors.BadRequest("metadata.managedFields must be nil")
+
+
+def apply(kind: Kind, live: Any, config: JSON, name: str, force: bool, subresource: str, now_s: int) -> Any:
+    """``live`` (None: a new object) with the fields of ``config``, applied by the manager ``name``.
+
+    Fields that the manager applied before and that ``config`` no longer has are removed, unless others own them
+    too. Raises BadRequest, Invalid, and Conflict naming the fields that others own.
+    """
+    type_, manager = structure.of_kind(kind), Manager(name, APPLY, kind.api_version, subresource)
+    before = _plain(live) if live is not None else {}
+    try:
+        desired = _normalize(kind, config)
+        fields = writable(kind, subresource, structure.owned_by(type_, desired))
+        client_side = _applied_by_client(type_, before, manager)
+        entries = [] if live is None else managedfields.read(live)
+        entries = [entry.with_fields(structure.fit_to_type(type_, entry.fields)) for entry in entries]
+        if live is not None and not entries:
+            entries = _first_entries(kind, live, manager, client_side, now_s)
+        own = [entry for entry in entries if _is_same_applier(entry.manager, manager)]
+        others = [entry for entry in entries if entry not in own]
+        previous = reduce(fieldsets.union, (entry.fields for entry in own), Tree())
+        dropped = reduce(fieldsets.difference, (fields, *(entry.fields for entry in others)), previous)
+        new = _decode(kind, structure.remove(type_, structure.merge(type_, before, desired), dropped))
+        write = Write(kind, live, new, subresource)
+        if not force:
+            _refuse_conflicts(others, write, client_side)
+        others = [write.take_from(entry) for entry in others]
+    except structure.BadItem as err:
+        raise errors.BadRequest(f"cannot apply {kind.resource}: {err}") from err
+    time_s = now_s if _plain(new) != before else max((entry.time_s for entry in own), default=0)
+    managedfields.write(new, [*others, Entry(manager, time_s, managedfields.serialize(fields))])
+    if name in COMMANDS and not subresource:
+        _update_last_applied(new, config)
+    return new
+
+
+def _is_same_applier(one: Manager, other: Manager) -> bool:
+    if one.name in COMMANDS and other.name in COMMANDS:
+        one = one._replace(name=other.name)
+    return one.identity == other.identity
+
+
+def _update_last_applied(obj: Any, config: JSON) -> None:
+    """Keep the annotation of client-side apply current, if the object has it: a later one must know what to remove."""
+    annotations = obj.metadata.annotations
+    if not annotations.get(LAST_APPLIED):
+        return
+    metadata = {**(config.get("metadata") or {})}
+    metadata["annotations"] = {k: v for k, v in (metadata.get("annotations") or {}).items() if k != LAST_APPLIED}
+    annotations[LAST_APPLIED] = canonical({**config, "metadata": metadata}).decode() + "\n"
+    if sum(len(key) + len(value.encode()) for key, value in annotations.items()) > ANNOTATIONS_BYTES_MAX:
+        del annotations[LAST_APPLIED]
+
+
+def _plain(obj: Any) -> JSON:
+    data = to_json(obj)
+    data["metadata"].pop("managedFields", None)
+    return _without_nulls(data)
+
+
+def _without_nulls(value: JSON) -> JSON:
+    """``value`` without its null members."""
+    if isinstance(value, dict):
+        return {key: _without_nulls(item) for key, item in value.items() if item is not None}
+    return [_without_nulls(item) for item in value] if isinstance(value, list) else value
+
+
+def _normalize(kind: Kind, config: JSON) -> JSON:
+    """The configuration with its values in the form that objects have: ``1000m`` is ``1``. Raises BadRequest."""
+    given = _without_nulls(config)
+    unknown: list[tuple[str, str]] = []
+    decoded = to_json(_decode(kind, given, unknown))
+    if unknown:
+        metadata = decoded["metadata"]
+        name = "/".join(filter(None, (metadata.get("namespace"), metadata.get("name"))))
+        raise undeclared(kind, name, unknown)
+    return _with_values_of(given, decoded)
+
+
+def _with_values_of(given: JSON, normal: JSON) -> JSON:
+    if isinstance(given, dict) and isinstance(normal, dict):
+        return {key: _with_values_of(item, normal.get(key, item)) for key, item in given.items()}
+    if isinstance(given, list) and isinstance(normal, list) and len(given) == len(normal):
+        return [_with_values_of(*pair) for pair in zip(given, normal, strict=True)]
+    return given if normal is None else normal
+
+
+def _decode(kind: Kind, data: JSON, unknown: list[tuple[str, str]] | None = None) -> Any:
+    try:
+        return from_json(data, kind.message, kind=kind, unknown=unknown)
+    except DecodeError as err:
+        raise undecodable(kind, err) from err
+
+
+def _first_entries(kind: Kind, live: Any, manager: Manager, client_side: Tree, now_s: int) -> list[Entry]:
+    """The entries for an object that has none: an earlier release stored it, or a client cleared them."""
+    entries = [Entry(manager, 0, managedfields.serialize(writable(kind, "", client_side)))]
+    for subresource in ("", "status") if manager.subresource == "status" else ("",):
+        existing = Write(kind, None, live, subresource).changes(kind.api_version).changed
+        fields = managedfields.serialize(fieldsets.difference(existing, client_side))
+        entries.append(Entry(Manager(BEFORE_FIRST_APPLY, UPDATE, manager.version, subresource), now_s, fields))
+    return entries
+
+
+def _applied_by_client(type_: Type, live: JSON, manager: Manager) -> Tree:
+    """The fields that the manager has applied client-side, and that have not been changed since."""
+    text = live.get("metadata", {}).get("annotations", {}).get(LAST_APPLIED)
+    if manager.name not in COMMANDS or manager.subresource or not text:
+        return {}
+    try:
+        applied = _without_nulls(json.loads(text))
+        return reduce(fieldsets.difference, compare(type_, applied, live), structure.owned_by(type_, applied))
+    except ValueError:
+        return {}
+
+
+def _refuse_conflicts(others: list[Entry], write: Write, exempt: Tree) -> None:
+    """Raise Conflict if the write changes fields of ``others`` that are not ``exempt``."""
+    conflicts: dict[str, list[str]] = {}
+    for entry in sorted(others):
+        contested = fieldsets.difference(write.changes(entry.manager.version).changed, exempt)
+        if paths := [*fieldsets.paths(fieldsets.intersection(entry.fields, contested))]:
+            conflicts[_describe(entry.manager)] = paths
+    causes = tuple(
+        errors.Cause("FieldManagerConflict", f"conflict with {manager}", path)
+        for manager, paths in conflicts.items()
+        for path in paths
+    )
+    if len(causes) == 1:
+        message = f"Apply failed with 1 conflict: {causes[0].message}: {causes[0].field}"
+        raise errors.Conflict(message, errors.Details(causes=causes))
+    if causes:
+        lists = ("\n- ".join([f"conflicts with {manager}:", *paths]) for manager, paths in conflicts.items())
+        message = f"Apply failed with {len(causes)} conflicts: " + "\n".join(lists)
+        raise errors.Conflict(message, errors.Details(causes=causes))
+
+
+def _describe(manager: Manager) -> str:
+    text = json.dumps(manager.name)
+    if manager.subresource:
+        text += f" with subresource {json.dumps(manager.subresource)}"
+    return text if manager.operation == APPLY else f"{text} using {manager.version}"
