@@ -198,6 +198,9 @@ def prepare_resize_update(new: core.Pod, old: core.Pod) -> None:
     sent: core.Pod = copy_of(new)
     new.CopyFrom(old)
     new.metadata.resourceVersion = sent.metadata.resourceVersion
+    new.spec.ClearField("resources")
+    if sent.spec.HasField("resources"):
+        new.spec.resources.CopyFrom(sent.spec.resources)
     for wanted, kept in (
         (sent.spec.initContainers, new.spec.initContainers),
         (sent.spec.containers, new.spec.containers),
@@ -237,6 +240,11 @@ def _has(obj: Any, field: str) -> bool:
 def create_pod(pod: core.Pod) -> None:
     """Complete a new pod."""
     pod.status.phase = "Pending"
+    labels = pod.metadata.labels
+    for constraint in pod.spec.topologySpreadConstraints:  # matchLabelKeys become part of the selector
+        for key in constraint.matchLabelKeys:
+            if key in labels and constraint.HasField("labelSelector"):
+                constraint.labelSelector.matchExpressions.add(key=key, operator="In", values=[labels[key]])
 
 
 def classify(kind: Kind, obj: Any) -> None:

@@ -8,6 +8,7 @@ from control.api import errors, managedfields, meta, selectors, times
 from control.api.events import scheduled
 from control.api.kinds import by_name
 from control.apiserver.admission import strategy
+from control.apiserver.admission.admission import copy_topology_labels
 from control.apiserver.admission.noderestriction import restrict_node
 from control.apiserver.objects import ownership
 from control.apiserver.objects.decisions import is_judged
@@ -53,6 +54,7 @@ async def bind(
         new.metadata.resourceVersion = ""
         new.metadata.uid = uid or new.metadata.uid
         new.spec.nodeName = node
+        copy_topology_labels(new, registry.feed)
         meta.set_condition(new.status.conditions, "PodScheduled", "True")
         return new
 
