@@ -98,7 +98,6 @@ def default_pod_spec(spec: core.PodSpec) -> None:
         _default_container(added.ephemeralContainerCommon)
     for volume in spec.volumes:
         _default_volume(volume)
-    spec.ClearField("schedulingGroup")  # as in Kubernetes while the feature is off
 
 
 def _default_container(container: core.Container | core.EphemeralContainerCommon) -> None:

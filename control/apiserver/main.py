@@ -32,6 +32,7 @@ from control.apiserver.jobs.presence import Presence
 from control.apiserver.jobs.quotas import run_quota_counting
 from control.apiserver.jobs.ranges import run_ranges
 from control.apiserver.jobs.tokensecrets import run_token_secrets
+from control.apiserver.jobs.unsupported import run_unsupported_events
 from control.apiserver.nodes.relay import NodeRelay
 from control.apiserver.nodes.usage import Usage
 from control.apiserver.objects.addresses import Allocator
@@ -380,6 +381,7 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
             tasks.create_task(run_policy_status(registry), name="policies"),
             tasks.create_task(run_role_aggregation(registry), name="aggregated roles"),
             tasks.create_task(run_quota_counting(registry), name="quotas"),
+            tasks.create_task(run_unsupported_events(registry), name="unsupported fields"),
             tasks.create_task(storage.journal.run(), name="journal"),
             tasks.create_task(run_compaction(etcd, journal=storage.journal, kept=options.kept), name="compaction"),
         ]

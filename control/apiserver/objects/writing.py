@@ -6,6 +6,7 @@ if the caller named a resourceVersion, it fails with Conflict instead. Every ste
 goes through ``knarr.offload``.
 """
 
+import asyncio
 import random
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
@@ -15,6 +16,7 @@ from control.api import defaults, errors, managedfields, meta, times
 from control.api.kind import ANSWERED, Kind, load
 from control.api.kinds import UnknownKind
 from control.api.managedfields import UPDATE, Manager
+from control.api.support.check import Finding
 from control.api.validation import validate_new, validate_part
 from control.apiserver.admission import admission, remarks, reviews, strategy
 from control.apiserver.admission.podsecurity import check_security
@@ -38,6 +40,7 @@ from control.apiserver.store.storage import Changed, KeyExists, ObjectTooLarge, 
 from knarr.offload import compute, edit
 
 NAME_TRIES, WRITE_TRIES = 8, 50
+UNSUPPORTED_QUEUE_MAX = 1000
 BUSY = "too many writes of other servers came first: try again"
 PARTS = ("", "status", "finalize", "ephemeralcontainers", "resize", "binding", "approval")
 """The object itself, and the subresources that are a part of it. A write through one changes only that part."""
@@ -92,6 +95,8 @@ class Writer(Reader):
         """Removes this server from the endpoints of the service ``kubernetes``."""
         self.metrics: Callable[[], Awaitable[str]] = _no_metrics
         """The page of metrics."""
+        self.unsupported: asyncio.Queue[tuple[Any, list[Finding]]] = asyncio.Queue(UNSUPPORTED_QUEUE_MAX)
+        """Stored objects with their new unsupported settings. ``jobs/unsupported.py`` records events for them."""
         self._decisions = Decisions(self, storage, feed)
 
     def _kind_of(self, obj: Any) -> Kind:
@@ -113,6 +118,7 @@ class Writer(Reader):
         if kind.source == ANSWERED:
             new = meta.copy_of(obj)
             settle_namespace(kind, new, namespace)
+            remark(kind, new)
             if kind.completion:
                 await load(kind.completion)(self, new)
                 return new
@@ -152,9 +158,11 @@ class Writer(Reader):
         async with self._decisions.settled(kind, obj, None) as settled:
             _refuse(kind, name, await compute(validate_new, obj, kind))
             await self.webhooks.validate(request)
-            await compute(self._check, request)
+            findings = await compute(self._check, request)
             async with self._decisions.within_quotas(kind, obj, None) as fits:
-                return await self._write_new(kind, obj, options, basis | settled | fits)
+                stored = await self._write_new(kind, obj, options, basis | settled | fits)
+        self._report_unsupported(request, findings)
+        return stored
 
     async def _admit(
         self, request: admission.Request, prepare: Callable[[Any], None], restore: Callable[[Any, Any], None]
@@ -190,15 +198,23 @@ class Writer(Reader):
         await self.webhooks.mutate(request, lambda: run_hooks(restore_all))
         return basis
 
-    def _check(self, request: admission.Request) -> None:
-        """Collect the warnings about a valid object, and check its JSON form and the rules of its namespace."""
+    def _check(self, request: admission.Request) -> list[Finding]:
+        """Collect the warnings about a valid object, and check its JSON form and the rules of its namespace.
+
+        Returns the unsupported settings that the request adds.
+        """
         if request.subresource != "binding":
             check_written(request.obj, request.subresource)
-        if not request.subresource:
-            remark(request.kind, request.obj, request.old)
+        can_add_settings = request.subresource in ("", "ephemeralcontainers")
+        findings = remark(request.kind, request.obj, request.old) if can_add_settings else []
         if request.verb == "create" or request.subresource == "resize":
             admission.check_limits(request.kind, request.obj, self.feed)
         check_security(request, self.feed)
+        return findings
+
+    def _report_unsupported(self, request: admission.Request, findings: list[Finding]) -> None:
+        if findings and not request.dry_run and not self.unsupported.full():
+            self.unsupported.put_nowait((request.obj, findings))
 
     async def _write_new(self, kind: Kind, obj: Any, options: WriteOptions, basis: Basis) -> Any:
         name = obj.metadata.name
@@ -306,10 +322,12 @@ class Writer(Reader):
         await self._admit(request, prepare, lambda new, _: strategy.prepare(kind, new, old.obj, subresource, now))
         async with self._decisions.settled(kind, new, old.obj) as settled:
             _refuse(kind, new.metadata.name, await compute(validate_part, new, old.obj, kind, subresource, remarks.add))
-            await compute(self._check, request)
+            findings = await compute(self._check, request)
             await self.webhooks.validate(request)
             async with self._decisions.within_quotas(kind, new, old.obj) as fits:
-                return await self._store_changed(kind, old, new, options, admitted | settled | fits)
+                stored = await self._store_changed(kind, old, new, options, admitted | settled | fits)
+        self._report_unsupported(request, findings)
+        return stored
 
     async def _store_changed(self, kind: Kind, old: Stored, new: Any, options: WriteOptions, basis: Basis) -> Any:
         if await compute(ownership.is_unchanged, new, old.obj):

@@ -105,7 +105,9 @@ kind: Deployment
 metadata: {name: two}
 spec:
   selector: {matchLabels: {app: two}}
-  template: {metadata: {labels: {app: two}}, spec: {containers: [{name: c, image: i}]}}
+  template:
+    metadata: {labels: {app: two}}
+    spec: {containers: [{name: c, image: i}], securityContext: {seLinuxChangePolicy: Recursive}}
 """
 BAD = """
 apiVersion: v1
@@ -200,6 +202,7 @@ async def test_both_ways_write_the_same(state: Path) -> None:
     for line, one, other in zip([*lines, *last], quick, general, strict=True):
         assert one[:3] == other[:3], line
     assert quick[0][0] == "configmap/one created\ndeployment.apps/two created\n"
+    assert quick[0][1].startswith("Warning: spec.template.spec.securityContext.seLinuxChangePolicy: not supported")
     assert not any(result[3] for result in quick[: len(lines) + 2]), "protobuf was loaded"
 
 
