@@ -17,6 +17,7 @@ from ctl.errors import CtlError, Failure, explain
 from ctl.objects.manifests import requests_of
 from ctl.objects.resources import Request
 from ctl.parsing import cli
+from ctl.parsing.flags import warn_ignored
 from ctl.printing.output import Output, document_of, format_document, format_objects, parse_output, sort_key
 from ctl.printing.table import Growing, render
 
@@ -67,7 +68,14 @@ async def get(
     with_events: bool,
 ) -> None:
     """Print what ``ctl.quick.get`` leaves to this command."""
+    selection = {"--selector": selector, "--field-selector": field_selector, "--all-namespaces": all_namespaces}
+    columns = {"--show-labels": show_labels, "--label-columns": label_columns, "--show-kind": show_kind}
+    changes = {"--watch": watch, "--watch-only": watch_only, "--output-watch-events": with_events}
+    once = {"--sort-by": sort_by, "--ignore-not-found": ignore_not_found}
     if raw:
+        warn_ignored(
+            "with --raw", selection | columns | changes | once | {"--at": moment, "--subresource": subresource}
+        )
         return _raw(context, raw, bool(resources or files), output_format)
     requests = requests_of(context, resources, files, recursive)
     if subresource and not all(request.names for request in requests):
@@ -89,6 +97,13 @@ async def get(
     )
     if options.all_namespaces and any(request.names for request in requests):
         raise CtlError("a resource cannot be retrieved by name across all namespaces")
+    if (selector or field_selector) and any(request.names for request in requests):
+        raise CtlError("name cannot be provided when a selector is specified")
+    if subresource == "scale":
+        warn_ignored("with --subresource=scale", columns | changes | once | {"--at": moment})
+    else:
+        warn_ignored("without a table", {} if options.output.is_table else columns)
+        warn_ignored("with --watch", once if watch or watch_only else {})
     if moment:
         if watch or watch_only:
             raise CtlError("--at shows one moment, and --watch what comes: use one of them")
@@ -180,8 +195,6 @@ async def fetch(client: Client, request: Request, options: Options) -> tuple[lis
     if not request.names:
         selectors = options.selector, options.field_selector
         return await list_all(client, request.kind, namespace, *selectors, options.version), []
-    if options.selector or options.field_selector:
-        raise CtlError("name cannot be provided when a selector is specified")
     objects, missing = [], []
     for name in request.names:
         try:

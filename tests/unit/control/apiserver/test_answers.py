@@ -249,6 +249,11 @@ async def test_both_ways_watch_the_same(state: Path, store: Any, make_server: An
 
 
 OVERRIDDEN = {
+    "get pods -o json -L app": "Warning: --label-columns has no effect without a table",
+    "get pod nope --watch --sort-by=.metadata.name": "Warning: --sort-by has no effect with --watch",
+    "get pod a --watch --field-selector=a=b": "name cannot be provided when a selector is specified",
+    "get deploy/web --subresource=scale --watch": "Warning: --watch has no effect with --subresource=scale",
+    "get --raw=/healthz -l app=web": "Warning: --selector has no effect with --raw",
     "get pods -o json --template={{.kind}}": "Warning: --template has no effect with --output json",
     "logs a c -c c": "only one of -c or an inline",
     "logs a -c c --all-containers": "--all-containers cannot be used with a container name",
