@@ -44,7 +44,7 @@ class Hook:
         if review["apiVersion"] == "admission.k8s.io/v1beta1":
             return web.json_response({"response": {"allowed": False, "status": {"message": "got v1beta1"}}})
         if request.path == "/slow":
-            await asyncio.sleep(30)
+            await asyncio.Event().wait()  # until the API server gives up
         response = {"uid": review["request"]["uid"], "allowed": True, **self.answers[request.path](review["request"])}
         return web.json_response({"apiVersion": review["apiVersion"], "kind": "AdmissionReview", "response": response})
 
