@@ -73,7 +73,7 @@ async def hook(authority: Any) -> AsyncIterator[Hook]:
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(tls.cert, tls.key)
     app = web.Application()
-    runner = web.AppRunner(app, shutdown_timeout=0)
+    runner = web.AppRunner(app, handler_cancellation=True)
     instance = Hook(0, authority.ca.read_bytes())
     app.router.add_post("/{path}", instance.serve)
     await runner.setup()
