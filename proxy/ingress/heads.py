@@ -16,27 +16,27 @@ HEAD_BYTES_MAX = 2048
 
 
 class Known(dict[bytes, T], Generic[T]):
-    """A cache of parsed heads. When there are too many, it starts anew."""
+    """A cache of parsed heads. It is cleared when it is full."""
 
     def __init__(self) -> None:
         super().__init__()
-        self._seen: set[int] = set()
+        self._hashes: set[int] = set()
 
     def is_again(self, head: bytes) -> bool:
-        """Whether the head has come before. Only then is it worth the time to remember it."""
+        """Whether the head was seen before. Only a repeated head is worth caching."""
         key = hash(head)
-        if key in self._seen:
+        if key in self._hashes:
             return len(head) <= HEAD_BYTES_MAX
-        if len(self._seen) >= SEEN_MAX:
-            self._seen.clear()
-        self._seen.add(key)
+        if len(self._hashes) >= SEEN_MAX:
+            self._hashes.clear()
+        self._hashes.add(key)
         return False
 
-    def keep(self, head: bytes, meaning: T) -> None:
-        """Remember what a head means."""
+    def keep(self, head: bytes, parsed: T) -> None:
+        """Cache a parsed head."""
         if len(self) >= KNOWN_MAX:
             self.clear()
-        self[head] = meaning
+        self[head] = parsed
 
 
 class Answers(Known[Answer]):
@@ -59,11 +59,11 @@ class Requests(Known[tuple[Request, int]]):
         entry = self.get(data[start:end])
         if entry is None or entry[1] != len(data) - end:
             return None
-        known, first = entry[0], FIRST_LINE.match(data)
-        if first is None:
+        cached, first_line = entry[0], FIRST_LINE.match(data)
+        if first_line is None:
             return None
-        method, target = first.groups()
-        return Request(method, target, known.headers, True, known.is_last, False, known.lines), data[end:]
+        method, target = first_line.groups()
+        return Request(method, target, cached.headers, True, cached.is_last, False, cached.lines), data[end:]
 
     def learn(self, data: bytes, request: Request) -> None:
         """Remember the headers of ``request``, which the parser has read from ``data``, if that is all there was."""
