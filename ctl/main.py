@@ -72,6 +72,7 @@ SECTIONS = {
     "Workloads and services": {
         "run": ("ctl.verbs.run:run", "Run an image, as replicated pods or as one pod"),
         "expose": ("ctl.verbs.expose:expose", "Expose a controller, pod or service as a new service"),
+        "url": ("ctl.url.command:url", "Print a URL of a route, Service or container for this shell"),
         "scale": ("ctl.verbs.scale:scale", "Set the number of replicas of a workload"),
         "set": ("ctl.verbs.set:set_", "Set images, variables, resources and the like of a workload"),
         "autoscale": ("ctl.verbs.autoscale:autoscale", "Scale a workload automatically by resource usage"),

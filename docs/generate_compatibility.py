@@ -243,8 +243,17 @@ def ctl_flags() -> Iterator[str]:
     yield table(("command", "flags"), rows)
 
 
+def gateway_api() -> Iterator[str]:
+    """A link to the limits in the guide."""
+    yield "## Gateway API"
+    yield paragraph("""
+        A Gateway or a route with an unsupported field is not accepted, and its status names the field.
+        [gateway.md](gateway.md#what-is-not-supported) lists the unsupported fields and kinds, and what happens then.
+    """)
+
+
 SECTIONS: tuple[Callable[[], Iterator[str]], ...] = (
-    *(kubernetes_fields, ingress_annotations),
+    *(kubernetes_fields, ingress_annotations, gateway_api),
     *(docker_api, builds, compose_keys, ctl_flags),
 )
 

@@ -10,6 +10,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
+from control.api.addons import missing_crd_hint
 from control.api.groups import SERVED
 from control.api.kind import ANSWERED, Kind, message_class
 from control.api.kind import MEASURED as _MEASURED
@@ -149,6 +150,8 @@ class Kinds:
         kind = self._names().get(text.lower())
         if kind is None and self._ask(text):
             kind = self._names().get(text.lower())
+        if kind is None and (install := missing_crd_hint(text)):
+            raise UnknownKind(f"there is no resource type {text!r}: {install}")
         if kind is None:
             close = self.similar(text)
             hint = f", did you mean {close}?" if close else "; `ctl api-resources` lists all"
@@ -210,6 +213,10 @@ class Kinds:
 
     def _unknown_type(self, api_version: str, kind: str) -> str:
         types = _TYPES.keys() | self._by_kind.keys()
+        group = api_version.partition("/")[0]
+        is_installed = any(version.startswith(f"{group}/") and name.lower() == kind.lower() for version, name in types)
+        if not is_installed and (install := missing_crd_hint(f"{kind}.{group}")):
+            return f"there is no kind {kind!r} in {api_version!r}: {install}"
         if same_kind := sorted(version for version, name in types if name == kind):
             return f"there is no {kind} in {api_version!r}: use apiVersion {' or '.join(same_kind)}"
         names = {name.lower(): name for _, name in sorted(types)}

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from control.api import meta
+from control.api.gateway import names as gateway_api
 from control.insight import remedies, workloads
 from control.insight.tree import COUNTED, state_of
 from control.insight.why import followed
@@ -14,6 +15,7 @@ from protos.knarr import insight_pb2 as pb
 PLURALS = (
     *("nodes", *remedies.OWNERS.values(), "pods"),
     *("services", "ingresses", "persistentvolumeclaims", "horizontalpodautoscalers"),
+    *(gateway_api.GATEWAYS, *gateway_api.ROUTES.values()),
 )
 EXPLAINED_MAX = 200
 """How many objects are examined. Each may cost a run of the scheduler, or questions to a node."""
@@ -44,6 +46,8 @@ def _objects(world: World, namespace: str, plural: str) -> Iterator[Any]:
     for each in PLURALS:
         objects = world.list(each, "" if each == "nodes" else namespace)
         yield from (obj for obj in objects if remedies.top_owner(obj, world) is obj)
+    if not namespace:  # in a namespace, a GatewayClass shows up as the cause for its Gateways
+        yield from world.list(gateway_api.CLASSES)
 
 
 def _rank(obj: Any, world: World) -> int:

@@ -3,14 +3,15 @@
 import json
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from difflib import get_close_matches
 from shlex import quote
 from typing import Any
 
 from control.api import meta
-from control.api.events import REFUSED
-from control.api.ingress import CLASS, certificate_faults, is_served
+from control.api.events import LISTEN_FAILED, LISTENING, REFUSED
+from control.api.gateway.names import is_gateway_service
+from control.api.ingress import CLASS, NAME, NAMESPACE, certificate_faults, is_served
 from control.api.selectors import from_labels, from_message
 from control.controllers.serving import ports_of, serves, target_port
 from control.insight import remedies, running
@@ -29,6 +30,8 @@ BUILT_IN = {
 CLIENTS_MAX = 10
 REFUSALS_S = 600
 """For how long a refused connection is mentioned, seconds."""
+LISTEN_FAILURES_S = 75
+"""A proxy repeats its ListenFailed event every 30 seconds, so an older one no longer applies."""
 SIMILARITY = 0.85
 """How similar, from 0 to 1, the labels of other pods have to be to count as what a selector meant."""
 
@@ -185,7 +188,7 @@ def _wrong_port(service: core.Service, pod: core.Pod, world: World) -> pb.WhyRes
             continue
         used = [target_port(each, pod) for each in service.spec.ports]
         steps = [
-            _replacing(service, f"/spec/ports/{place}/targetPort", other, "send them to the port that it has")
+            set_field(service, f"/spec/ports/{place}/targetPort", other, "send them to the port that it has")
             for other in running.open_ports(pod, protocol, world)
             if other not in used
         ][:2]
@@ -196,7 +199,8 @@ def _wrong_port(service: core.Service, pod: core.Pod, world: World) -> pb.WhyRes
     return None
 
 
-def _replacing(obj: Any, path: str, value: Any, purpose: str) -> Step:
+def set_field(obj: Any, path: str, value: Any, purpose: str) -> Step:
+    """The step that sets the field at a JSON pointer."""
     patch = remedies.as_patch([{"op": "add", "path": path, "value": value}])
     return f"ctl patch {named(obj)}{within(obj)} --type=json {patch}", purpose
 
@@ -223,6 +227,12 @@ def _walled(service: core.Service, policy: Any) -> pb.WhyResponse:
 def _by_hand(service: core.Service, world: World) -> pb.WhyResponse:
     name = f"Service {service.metadata.name}"
     endpoints = world.get("endpoints", meta.key(service))
+    for text, steps in listen_failures(service, world):
+        return answer(service, f"{name} has a port that is not open: {text}.", steps=steps)
+    if is_gateway_service(service) and (owner := meta.controller_of(service)) is not None:
+        text = f"{name} has the addresses of Gateway {owner.name}. It needs no pods: the proxy of each node serves it."
+        steps = [(f"ctl why {quote(f'gateway/{owner.name}')}{within(service)}", "check the Gateway and its routes")]
+        return answer(service, text, steps=steps, is_problem=False)
     if server := BUILT_IN.get(meta.key(service)):
         return answer(service, f"{name} needs no pods: {server} answers.", is_problem=False)
     if "endpoints" in world.hidden:
@@ -237,6 +247,43 @@ def _by_hand(service: core.Service, world: World) -> pb.WhyResponse:
     why = ["Without a selector, somebody has to create its Endpoints by hand."]
     steps = [(f"ctl edit {'service/' + service.metadata.name}{within(service)}", "give it a selector")]
     return answer(service, f"{name} has no endpoints: it has no selector.", why, steps)
+
+
+def listen_failures(service: core.Service, world: World, ports: Collection[int] | None = None) -> Iterator[Finding]:
+    """The addresses of a Gateway's or the Ingresses' Service that a proxy cannot open. ``ports`` limits the check."""
+    if not world.visible("events", service.metadata.namespace):
+        return
+    checked = [port for port in service.spec.ports if ports is None or port.port in ports]
+    numbers = {number for port in checked for number in (port.port, port.nodePort)}
+    events = world.events(service)
+    opened = {
+        (event.source.host, event.message.rpartition(" ")[2]): event.lastTimestamp.seconds
+        for event in events
+        if event.reason == LISTENING
+    }
+    for event in reversed(events):
+        is_current = event.reason == LISTEN_FAILED and world.now - event.lastTimestamp.seconds < LISTEN_FAILURES_S
+        match = re.search(r"(\S+:(\d+)): (.*)", event.message) if is_current else None
+        if (
+            match
+            and int(match[2]) in numbers
+            and opened.get((event.source.host, match[1]), 0) < event.lastTimestamp.seconds
+        ):
+            host = f"node {event.source.host}" if event.source.host else "a node"
+            text = f"{ago(event.lastTimestamp, world.now)}, {host} could not listen on {match[1]} ({match[3]})"
+            purpose = f"on {host}, find the program that has the port; the proxy takes it as soon as it is free"
+            yield text, [(f"ss -ltnp 'sport = {match[2]}'", purpose)]
+
+
+def store_certificate(namespace: str, name: str, replace: bool) -> Step:
+    """The step that creates or replaces a TLS Secret."""
+    command = f"ctl create secret tls {quote(name)}{_namespace_flag(namespace)} --cert=tls.crt --key=tls.key"
+    suffix = " --dry-run=client -o yaml | ctl replace --force -f -" if replace else ""
+    return command + suffix, "store the certificate and its key"
+
+
+def _namespace_flag(namespace: str) -> str:
+    return "" if namespace == "default" else f" -n {quote(namespace)}"
 
 
 def _routes(ingress: Ingress) -> Iterator[tuple[str, str, Any]]:
@@ -263,11 +310,14 @@ def why_ingress(ingress: Ingress, world: World) -> pb.WhyResponse:
         text = f"{name} is not served: " + (f"its class {wanted} does not exist." if wanted else "it has no class.")
         steps = [("ctl get ingressclasses", "see the classes")]
         if CLASS in classes:
-            steps.insert(0, _replacing(ingress, "/spec/ingressClassName", CLASS, "use the cluster's own"))
+            steps.insert(0, set_field(ingress, "/spec/ingressClassName", CLASS, "use the cluster's own"))
         return answer(ingress, text, steps=steps)
     reasons: list[pb.Reason] = []
     if wanted in classes and not is_served(ingress, classes):
         reasons.append(because(f"The controller {classes[wanted].spec.controller} has to serve it."))
+    shared = world.peek("services", f"{NAMESPACE}/{NAME}") if is_served(ingress, classes) else None
+    for text, steps in listen_failures(shared, world) if shared is not None else ():
+        return answer(ingress, f"{name} has a port that is not open: {text}.", steps=steps)
     services = {each.metadata.name: each for each in world.list("services", ingress.metadata.namespace)}
     if "services" in world.hidden:
         return answer(ingress, f"{name} leads to services, which you may not list.", reasons, is_problem=False)
@@ -280,11 +330,11 @@ def why_ingress(ingress: Ingress, world: World) -> pb.WhyResponse:
         cause = cause or (service if below.is_problem else None)
     for secret, fault in certificate_faults(ingress, lambda key: world.get("secrets", key)):
         if "secrets" not in world.hidden:
-            create = f"ctl create secret tls {quote(secret)}{within(ingress)} --cert=tls.crt --key=tls.key"
             text = f"{name} has no certificate: its secret {secret} {fault}."
             is_absent = world.lacks("secrets", f"{ingress.metadata.namespace}/{secret}")
-            replace = "" if is_absent else " --dry-run=client -o yaml | ctl replace --force -f -"
-            return answer(ingress, text, reasons, [(create + replace, "store the certificate and its key")])
+            return answer(
+                ingress, text, reasons, [store_certificate(ingress.metadata.namespace, secret, not is_absent)]
+            )
     text = f"{name} does not reach all its pods." if cause else f"{name} sends requests to its services."
     return answer(ingress, text, reasons, is_problem=cause is not None, cause=cause)
 
@@ -292,14 +342,27 @@ def why_ingress(ingress: Ingress, world: World) -> pb.WhyResponse:
 def _wrong_backend(ingress: Ingress, pointer: str, backend: Any, services: dict[str, core.Service]) -> Finding | None:
     service = services.get(backend.name)
     if service is None:
-        similar = get_close_matches(backend.name, sorted(services), 1)
-        steps = [_replacing(ingress, f"{pointer}/name", each, "use the one with a similar name") for each in similar]
-        steps.append((f"ctl get services{within(ingress)}", "see which services there are"))
+        steps = suggest_services(ingress, f"{pointer}/name", f"{ingress.metadata.namespace}/{backend.name}", services)
         return f"service {backend.name}, which does not exist", steps
     ports, port = service.spec.ports, backend.port.name or backend.port.number
-    if service.spec.type == "ExternalName" or not ports or any(port in (each.name, each.port) for each in ports):
+    if (number := intended_port(service, port)) is None:
         return None
     has = listed([f"{each.port} ({each.name})" if each.name else str(each.port) for each in ports])
-    meant = next((each for each in ports if each.targetPort.intVal == port), ports[0])
-    step = _replacing(ingress, f"{pointer}/port", {"number": meant.port}, "name the service's port, not the pod's")
+    step = set_field(ingress, f"{pointer}/port", {"number": number}, "name the service's port, not the pod's")
     return f"port {port} of service {backend.name}, which has only {has}", [step]
+
+
+def suggest_services(obj: Any, pointer: str, missing: str, existing: Iterable[str]) -> list[Step]:
+    """The steps for a reference to a Service that does not exist. ``missing`` is its key, ``existing`` are names."""
+    namespace, name = meta.split_key(missing)
+    similar = get_close_matches(name, sorted(existing), 1)
+    steps = [set_field(obj, pointer, other, "use the one with a similar name") for other in similar]
+    return [*steps, (f"ctl get services{_namespace_flag(namespace)}", "see which services there are")]
+
+
+def intended_port(service: core.Service, requested: int | str) -> int | None:
+    """The port that a reference to a Service probably means; None if the Service has the requested one."""
+    ports = service.spec.ports
+    if service.spec.type == "ExternalName" or not ports or any(requested in (port.name, port.port) for port in ports):
+        return None
+    return next((port for port in ports if port.targetPort.intVal == requested), ports[0]).port

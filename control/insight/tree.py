@@ -1,11 +1,15 @@
-"""``ctl tree``: what an object owns, and for services and ingresses the way of a request to its pods. Pure."""
+"""``ctl tree``: what an object owns, or the path of a request from a Gateway, Ingress or Service to pods. Pure."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Any
 
 from control.api import meta
+from control.api.gateway import names
+from control.api.gateway.references import Reference
 from control.api.printers.pods import status_of
+from control.insight import gatewayapi, gateways, routes
+from control.insight.gatewayapi import gateway_kind
 from control.insight.serving import obstacle, selected, targets
 from control.insight.words import native, reference
 from control.insight.workloads import pods_of, ready, wanted
@@ -15,6 +19,12 @@ from protos.knarr import insight_pb2 as pb
 COUNTED = ("Deployment", "ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet")
 DEPTH = 12
 """How deep the tree goes. Owners may form a circle."""
+REFERENCED = {
+    "Service": "services",
+    "Secret": "secrets",
+    **{f"{kind}.{names.GROUP}": resource for kind, resource in gatewayapi.RESOURCES.items()},
+}
+"""The resources in which the references of Gateway API objects are looked up, by ``Kind.group``."""
 
 Owned = dict[str, list[Any]]
 """The objects by the uid of each owner."""
@@ -26,7 +36,13 @@ def tree(obj: Any, world: World, kinds: Iterable[str]) -> pb.Branch:
     if kind == "Ingress":
         return _branch(obj, "", world, _routes(obj, world))
     if kind == "Service":
-        return _branch(obj, "", world, _reached(obj, world))
+        return _branch(obj, "", world, [*_reached(obj, world), *_served_gateway(obj, world)])
+    if gateway_kind(obj) == "GatewayClass":
+        return _branch(obj, "", world, (_gateway(item, "has", world) for item in gateways.gateways_of(obj, world)))
+    if gateway_kind(obj) == "Gateway":
+        return _gateway(obj, "", world)
+    if gateway_kind(obj):
+        return _branch(obj, "", world, [*_parents(obj, world), *_backends(obj, world)])
     owned, everything = defaultdict[str, list[Any]](list), dict[str, Any]()
     for plural in kinds:
         for each in world.list(plural, obj.metadata.namespace):
@@ -59,6 +75,97 @@ def _routes(ingress: Any, world: World) -> Iterator[pb.Branch]:
             yield _branch(service, f"routes {route} to", world, _reached(service, world))
 
 
+def _served_gateway(service: Any, world: World) -> Iterator[pb.Branch]:
+    for gateway in world.visible(names.GATEWAYS, service.metadata.namespace) or () if not service.spec.selector else ():
+        if meta.is_controlled_by(service, gateway):
+            yield _gateway(gateway, "has the addresses of", world)
+
+
+def _gateway(gateway: Any, relation: str, world: World) -> pb.Branch:
+    children = []
+    if relation != "has":
+        target = Reference(names.GROUP, "GatewayClass", "", gatewayapi.spec_of(gateway).get("gatewayClassName", ""))
+        children.append(_referenced(gateway, target, names.CLASSES, "belongs to", world))
+    for listener in gatewayapi.listeners_of(gateway):
+        for target in listener.certificates:
+            branch = _referenced(gateway, target, "secrets", f"secures listener {listener.name} with", world)
+            if target.key in (failure := listener.status.failure("ResolvedRefs")) and not branch.is_problem:
+                branch.state, branch.is_problem = failure, True
+            children.append(branch)
+    for route in routes.routes_of(gateway, world):
+        parents = [parent for parent in gatewayapi.parents_of(route) if gatewayapi.is_parent(gateway, parent)]
+        listeners = {
+            listener.name: None
+            for parent in parents
+            if parent.status.is_true("Accepted")
+            for listener in gatewayapi.candidate_listeners(route, parent, gateway)
+        }
+        text = f"on listener {', '.join(listeners)} has" if listeners else "is named by"
+        branch = _branch(route, text, world, _backends(route, world) if listeners else ())
+        branch.state, branch.is_problem = _route_state(parents)
+        children.append(_with_namespace(branch, gateway.metadata.namespace))
+    branch = _branch(gateway, relation, world, children)
+    return _with_namespace(branch, "") if relation == "has" else branch
+
+
+def _parents(route: Any, world: World) -> Iterator[pb.Branch]:
+    for parent in gatewayapi.parents_of(route):
+        relation = "is attached to" if parent.status.is_true("Accepted") else "refers to"
+        relation += f" listener {parent.section} of" if parent.section else ""
+        yield _referenced(route, parent.target, names.GATEWAYS, relation, world)
+
+
+def _backends(route: Any, world: World) -> Iterator[pb.Branch]:
+    for rule in gatewayapi.rules_of(route):
+        for backend in rule.backends:
+            relation = f"routes {gatewayapi.describe_requests(route, rule, backend)} to"
+            yield _referenced(route, backend.target, "services", relation, world)
+
+
+def _referenced(source: Any, target: Reference, plural: str, relation: str, world: World) -> pb.Branch:
+    """The branch of a reference. It is looked up in ``plural``, unless it names another kind."""
+    version = f"{target.group}/v1".removeprefix("/")
+    ref = pb.ObjectRef(api_version=version, kind=target.kind, namespace=target.namespace, name=target.name)
+    branch = pb.Branch(object=ref, relation=relation, state="not checked")
+    if REFERENCED.get(target.full_kind) == plural and world.visible(plural, target.namespace) is not None:
+        if (obj := world.peek(plural, target.key.removeprefix("/"))) is None:
+            branch.state, branch.is_problem = "does not exist", True
+        else:
+            branch = _branch(obj, relation, world, _reached(obj, world) if plural == "services" else ())
+    return _with_namespace(branch, source.metadata.namespace)
+
+
+def _with_namespace(branch: pb.Branch, above: str) -> pb.Branch:
+    """Name the namespace of a branch if it differs from the one above."""
+    if branch.object.namespace not in ("", above):
+        branch.state = f"{branch.state} (namespace {branch.object.namespace})".lstrip()
+    return branch
+
+
+def _route_state(parents: list[gatewayapi.Parent]) -> tuple[str, bool]:
+    for status in (parent.status for parent in parents):
+        if not status.is_reported or status.outdated:
+            return "has an outdated status" if status.outdated else "has no status", True
+        if not status.is_true("Accepted"):
+            return f"is not accepted: {status.reason('Accepted')}", True
+        if status.failure("ResolvedRefs"):
+            return f"has an invalid reference: {status.reason('ResolvedRefs')}", True
+    return ("accepted", False) if parents else ("has no parentRefs", True)
+
+
+def _gateway_api_state(obj: Any, world: World) -> tuple[str, bool]:
+    if gateway_kind(obj) in names.ROUTES:
+        return _route_state(gatewayapi.parents_of(obj))
+    if gateway_kind(obj) == "GatewayClass":
+        issue, state = next(iter(gateways.class_issues(obj)), None), "accepted"
+    else:
+        listeners = gatewayapi.listeners_of(obj)
+        issue = next(gateways.gateway_issues(obj, listeners, world), None)
+        ports = ",".join(dict.fromkeys(str(listener.port) for listener in listeners))
+        state = f"{next(iter(gatewayapi.addresses_of(obj)), '')}:{ports}"
+    return (state, False) if issue is None else (issue.text, True)
+
+
 def _reached(service: Any, world: World) -> Iterator[pb.Branch]:
     for pod in selected(service, world):
         why = obstacle(service, pod)
@@ -85,6 +192,8 @@ def state_of(obj: Any, world: World) -> tuple[str, bool]:
         return (word if is_good or word != "Running" else "Running, not ready"), not is_good
     if meta.is_deleting(obj):
         return "is being deleted", True
+    if gateway_kind(obj):
+        return _gateway_api_state(obj, world)
     if kind in COUNTED:
         good, all_ = ready(pods_of(obj, world)), wanted(obj)
         return f"{good}/{all_} ready" if all_ or good else "no pods", good < all_

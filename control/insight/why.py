@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from control.api import meta
-from control.api.kinds import by_kind
-from control.insight import others, serving, workloads
+from control.insight import gateways, others, routes, serving, workloads
+from control.insight.gatewayapi import gateway_kind
 from control.insight.placement import Placement
 from control.insight.pods import why_pod
 from control.insight.words import because, native
@@ -24,6 +24,11 @@ EXPLAINED: dict[str, Callable[[Any, World], pb.WhyResponse]] = {
     "PersistentVolumeClaim": others.why_claim,
     "Node": others.why_node,
 }
+GATEWAY_API: dict[str, Callable[[Any, World], pb.WhyResponse]] = {
+    "GatewayClass": gateways.why_class,
+    "Gateway": gateways.why_gateway,
+    **dict.fromkeys(("HTTPRoute", "GRPCRoute"), routes.why_route),
+}
 
 
 def why(obj: Any, world: World, then: World | None = None, namespaced: Iterable[str] = ()) -> pb.WhyResponse:
@@ -38,6 +43,8 @@ def why(obj: Any, world: World, then: World | None = None, namespaced: Iterable[
     whole = followed(obj, world, then, namespaced)
     if native(obj) == "Service":
         whole.reasons.extend(serving.calls(obj, world))
+    elif gateway_kind(obj) == "Gateway":
+        routes.add_routes(whole, obj, world)
     return whole
 
 
@@ -45,9 +52,7 @@ def followed(obj: Any, world: World, then: World | None = None, namespaced: Iter
     """The explanation of an object, continued by those of its causes. The steps of the last cause come first."""
     chain = [_own(obj, world, then, namespaced)]
     while chain[-1].HasField("cause") and all(each.object != chain[-1].cause for each in chain):
-        ref = chain[-1].cause
-        key = f"{ref.namespace}/{ref.name}".removeprefix("/")
-        chain.append(_own(world.get(by_kind(ref.api_version, ref.kind).plural, key), world, None, ()))
+        chain.append(_own(world.resolve(chain[-1].cause), world, None, ()))
     if len(chain) == 1:
         return chain[0]
     first, *between, last = chain
@@ -69,8 +74,9 @@ def _own(obj: Any, world: World, then: World | None, namespaced: Iterable[str]) 
         return why_pod(obj, world, _placement(obj, world, then))
     if kind == "Namespace":
         return others.why_namespace(obj, world, namespaced)
-    if kind in EXPLAINED and not meta.is_deleting(obj):
-        return EXPLAINED[kind](obj, world)
+    explain = EXPLAINED.get(kind) or GATEWAY_API.get(gateway_kind(obj))
+    if explain is not None and not meta.is_deleting(obj):
+        return explain(obj, world)
     return others.why_anything(obj, world)
 
 

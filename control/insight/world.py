@@ -1,11 +1,13 @@
 """The objects that an explanation may use: those that the caller may read, now or at a moment in the past. Pure."""
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from control.api import meta
+from control.api.gateway import names as gateway_api
 from control.api.kind import Kind
 from control.api.kinds import KNOWN, Kinds
+from protos.knarr.insight_pb2 import ObjectRef
 from protos.knarr.stream_pb2 import ContainerRef, LogRequest
 
 Read = Callable[[Kind, str], Sequence[Any] | None]
@@ -51,7 +53,7 @@ class World:
         self.questions: dict[Question, None] = {}
         self.answers: dict[Question, Any] = {}
         self._groups: dict[tuple[str, str], dict[str, Any]] = {}
-        self._known: dict[tuple[str, str], dict[str, Any]] = {}
+        self._known: dict[tuple[str, str], dict[str, Any] | None] = {}
         self.hidden: set[str] = set()
         """The plurals of kinds that an explanation needed and the caller may not read."""
 
@@ -62,6 +64,27 @@ class World:
     def get(self, plural: str, key: str) -> Any | None:
         """The object with a key: ``namespace/name``, or the name for kinds without namespaces."""
         return self._objects(plural, meta.split_key(key)[0]).get(key)
+
+    def visible(self, plural: str, namespace: str = "") -> Collection[Any] | None:
+        """The objects of a kind; None if the caller may not list them. Unlike ``list``, it leaves ``hidden`` alone.
+
+        Use this for other namespaces, because ``hidden`` does not distinguish them.
+        """
+        objects = self._load(plural, namespace)
+        return None if objects is None else objects.values()
+
+    def peek(self, plural: str, key: str) -> Any | None:
+        """Like ``get``, but leaves ``hidden`` alone."""
+        return (self._load(plural, meta.split_key(key)[0]) or {}).get(key)
+
+    def resolve(self, ref: ObjectRef) -> Any | None:
+        """The object that an explanation refers to."""
+        kind = self._kinds.by_kind(ref.api_version, ref.kind)
+        return self.get(kind.resource if kind.custom else kind.plural, f"{ref.namespace}/{ref.name}".removeprefix("/"))
+
+    def custom_kind(self, resource: str) -> Kind | None:
+        """The preferred version of a custom resource, given as ``plural.group``; None if its CRD is not installed."""
+        return next(iter(self._kinds.defined().get(resource, ())), None)
 
     def lacks(self, plural: str, key: str) -> bool:
         """Whether an object is known not to exist. A hidden object may exist."""
@@ -107,13 +130,17 @@ class World:
         return self.answers.get(question)
 
     def _objects(self, plural: str, namespace: str) -> Mapping[str, Any]:
-        known = self._known.get((plural, namespace))
-        if known is None:
-            objects = self._read(self._kinds.by_name(plural), namespace)
-            if objects is None:
-                self.hidden.add(plural)
-            known = self._known[plural, namespace] = {meta.key(obj): obj for obj in objects or ()}
-        return known
+        objects = self._load(plural, namespace)
+        if objects is None:
+            self.hidden.add(plural)
+        return objects or {}
+
+    def _load(self, plural: str, namespace: str) -> Mapping[str, Any] | None:
+        if (plural, namespace) not in self._known:
+            is_uninstalled = plural in gateway_api.RESOURCES and self.custom_kind(plural) is None
+            objects = () if is_uninstalled else self._read(self._kinds.by_name(plural), namespace)
+            self._known[plural, namespace] = None if objects is None else {meta.key(obj): obj for obj in objects}
+        return self._known[plural, namespace]
 
     def events(self, obj: Any) -> Sequence[Any]:
         """The events about an object, the oldest first."""

@@ -279,7 +279,7 @@ RUNNING, EVERY = node_containers(), node_containers("-a")
 
 ARGUMENTS: dict[str, Source] = {
     **dict.fromkeys(("get", "describe", "delete", "edit", "patch", "label", "annotate", "wait"), objects()),
-    **dict.fromkeys(("why", "history", "tree", "trace", "diff", "undo"), objects()),
+    **dict.fromkeys(("why", "url", "history", "tree", "trace", "diff", "undo"), objects()),
     "scale": objects(SCALABLE),
     "autoscale": objects(SCALABLE),
     "rollout": objects(ROLLED),

@@ -10,13 +10,17 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 
+from control.api.gateway.names import GROUP as GATEWAY_API
+from control.api.gateway.names import is_gateway_service
 from control.api.kind import Kind
 from control.api.kinds import KNOWN, by_kind
 from control.client import Client, errors
+from control.insight.gatewayapi import gateway_kind
 from control.insight.overview import overview
 from control.insight.tree import tree as grow
 from control.insight.why import why as explain
 from control.insight.world import World, log_lines, log_request
+from ctl.objects.learning import learn_gateway_api
 from knarr.rpc.calls import finish
 from protos.knarr import insight_pb2 as pb
 
@@ -55,6 +59,8 @@ async def why(client: Client, wanted: pb.ObjectRef) -> pb.WhyResponse:
     world = World(lambda kind, namespace: _read(client, kind, namespace), time.time())
     kind = by_kind(wanted.api_version, wanted.kind) if wanted.kind else None
     obj = await client.get(kind.message, wanted.name, wanted.namespace) if kind and wanted.name else None
+    if kind is None or kind.group == GATEWAY_API:
+        await learn_gateway_api(client)
 
     def explained() -> pb.WhyResponse:
         if obj is None:
@@ -72,7 +78,10 @@ async def why(client: Client, wanted: pb.ObjectRef) -> pb.WhyResponse:
 async def tree(client: Client, wanted: pb.ObjectRef) -> pb.TreeResponse:
     """The objects that an object owns or leads to. ``client`` blocks. Raises ApiError."""
     obj = await client.get(by_kind(wanted.api_version, wanted.kind).message, wanted.name, wanted.namespace)
-    kinds = [kind for kind in KNOWN.stored() if wanted.kind not in LEADING and _may_be_owned(kind, wanted.namespace)]
+    is_routing = wanted.kind in LEADING or bool(gateway_kind(obj))
+    if gateway_kind(obj) or (wanted.kind == "Service" and is_gateway_service(obj)):
+        await learn_gateway_api(client)
+    kinds = [kind for kind in KNOWN.stored() if not is_routing and _may_be_owned(kind, wanted.namespace)]
     with ThreadPoolExecutor(AT_ONCE) as pool:
         listings = pool.map(lambda kind: _read(client, kind, wanted.namespace), kinds)
         known = dict(zip(kinds, listings, strict=True))

@@ -48,6 +48,19 @@ class Learning:
                     self._context.go_over_http(login)
 
 
+async def learn_gateway_api(client: "Client") -> None:
+    """Define the Gateway API kinds that the server has, for reading. Discovery is much smaller than their CRDs."""
+    from control.api.custom.definitions import kinds_of
+    from control.api.gateway.names import GROUP
+    from control.client.http.resources import undefined
+
+    served = [resource for resource in await client.resources() if resource.type.api_version.startswith(f"{GROUP}/")]
+    for resource in served:
+        resource.message = ""
+    for definition in undefined(served, KNOWN.defined()):
+        KNOWN.define(definition.metadata.name, kinds_of(definition))
+
+
 async def _has_other_servers(client: "Client") -> bool:
     """Whether a cluster that we use over gRPC has API services, whose kinds only its HTTP API has."""
     from protos.k8s.apiregistration_v1_pb2 import APIService

@@ -6,6 +6,7 @@ from glob import glob
 from pathlib import Path
 from typing import Any
 
+from control.api.addons import INSTALL_HINT
 from control.api.codec import DecodeError, from_json, yaml_documents
 from control.api.documents import Manifest, parse_manifests
 from control.api.kinds import by_message, define
@@ -101,6 +102,8 @@ def _parse(name: str, text: str, validation: str) -> list[Manifest]:
         if KUSTOMIZE in text and any(path.endswith("kind") for path, _ in err.errors):
             raise CtlError(f"{name} is a kustomization: name its directory with -k") from err
         faults = "".join(f"\n  {path + ': ' if path else ''}{fault}" for path, fault in err.errors)
+        if INSTALL_HINT in faults:  # once is enough
+            faults = faults.replace(f": {INSTALL_HINT}", "") + f"\nnote: {INSTALL_HINT}"
         raise CtlError(f"error validating {name}:{faults}") from err
 
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from control.answers.wording import named
+from control.api.addons import missing_crd_hint
 from control.api.kinds import Kind, UnknownKind, by_name, in_category
 from ctl.errors import CtlError
 from ctl.parsing.words import FILES
@@ -33,7 +34,8 @@ def parse_requests(arguments: Sequence[str]) -> list[Request]:
     try:
         kinds = [kind for word in arguments[0].split(",") for kind in _kinds(word)]
     except CtlError as err:
-        hint = "" if arguments[1:] or "did you mean" in str(err) else _lone(arguments[0])
+        has_hint = "did you mean" in str(err) or any(map(missing_crd_hint, arguments[0].split(",")))
+        hint = "" if arguments[1:] or has_hint else _lone(arguments[0])
         raise CtlError(f"{err}{hint}") from err
     return [Request(kind, tuple(arguments[1:])) for kind in dict.fromkeys(kinds)]
 
@@ -71,6 +73,8 @@ def kind_named(word: str) -> Kind:
     except UnknownKind as err:
         hint = str(err).partition("did you mean ")[2].rstrip("?")
         text = f'the server doesn\'t have a resource type "{word}"'
+        if install := missing_crd_hint(word):
+            raise CtlError(f"{text}: {install}") from err
         raise CtlError(text + (f" (did you mean {hint}?)" if hint else "")) from err
 
 

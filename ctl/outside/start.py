@@ -53,6 +53,13 @@ def is_running(holder: int) -> bool:
         return not _lock(namespace.fileno())
 
 
+def forwarded_ports(directory: Path) -> list[dict[str, str]]:
+    """The ports in the forwarder's report, each with the keys ``machine``, ``cluster`` and ``problem``."""
+    with suppress(OSError, ValueError):
+        return list(json.loads((directory / REPORT).read_text())["ports"])
+    return []
+
+
 def is_forwarded(directory: Path, place: str) -> bool:
     """Whether the report in ``directory`` has the machine's ``HOST:PORT``. Wait for that, since the port may be new."""
     deadline = time.monotonic() + PATIENCE_S

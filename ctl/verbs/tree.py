@@ -1,4 +1,4 @@
-"""``ctl tree``: prints what an object owns, or the way of a request from a service or ingress to its pods."""
+"""``ctl tree``: prints what an object owns, or the path of a request from a Gateway, Ingress or Service to pods."""
 
 from collections.abc import Iterator, Sequence
 

@@ -2,13 +2,16 @@
 
 import textwrap
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from shutil import get_terminal_size
 
-from control.api.kinds import UnknownKind
+from control.api.addons import missing_crd_hint
+from control.api.kinds import KNOWN, UnknownKind
 from control.client import Client, errors
 from ctl.command import all_namespaces, cluster_command
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
+from ctl.objects.learning import learn_gateway_api
 from ctl.objects.pods import WORKLOADS, object_named
 from ctl.objects.resources import full_name, parse_requests
 from ctl.parsing import cli
@@ -80,10 +83,22 @@ async def _wanted(context: Context, client: Client, words: Sequence[str], verb: 
     try:
         kind = parse_requests(words)[0].kind
     except (CtlError, UnknownKind):
-        if verb:
+        if verb or missing_crd_hint(words[0]):
             raise
-        return reference(context, ["pod", words[0]])  # it may be gone
+        route = await _gateway_object_named(client, words[0], namespace)
+        return reference(context, [route] if route else ["pod", words[0]])  # the pod may be gone
     return pb.ObjectRef(api_version=kind.api_version, kind=kind.kind, namespace=namespace if kind.namespaced else "")
+
+
+async def _gateway_object_named(client: Client, name: str, namespace: str) -> str:
+    """``TYPE/NAME`` of the route or the Gateway with this name; "" if there is none."""
+    from control.api.gateway import names
+
+    await learn_gateway_api(client)
+    installed = [resource for resource in (*names.ROUTES.values(), names.GATEWAYS) if resource in KNOWN.defined()]
+    with suppress(errors.NotFound, errors.Forbidden):
+        return full_name(await object_named(client, name, namespace, installed)) if installed else ""
+    return ""
 
 
 def render(response: pb.WhyResponse, width: int, with_namespaces: bool = False) -> Iterator[str]:

@@ -7,7 +7,8 @@ The server sends lines, too:
 
 - ``first ADDRESS`` when a backend has got its first connection;
 - ``load 0.7`` for the share of a CPU that it used recently, unless it was idle before;
-- ``unavailable ROUTER ADDRESS:PORT CAUSE`` when it cannot listen on an address.
+- ``unavailable ROUTER ADDRESS:PORT CAUSE`` while it cannot listen on an address;
+- ``available ROUTER ADDRESS:PORT`` when it has opened such an address.
 
 End of file means that the control process is gone, or that there is nothing to serve. The server then finishes running
 requests and exits.
@@ -38,6 +39,8 @@ GRACE_S = 5.0
 """How long running requests may take before the process exits, seconds."""
 RETRY_S = 1.0
 """Pause before an address that is taken is tried again, seconds."""
+REPORT_S = 30.0
+"""How often an address that stays taken is reported, seconds. ``ctl why`` considers only recent reports."""
 
 IDLE = 0.05
 """A smaller share of a processor is none."""
@@ -56,7 +59,8 @@ class Listeners:
         self._desired: set[Address] = set()
         self._is_shared = False
         self._open: dict[Address, asyncio.Server] = {}
-        self._unavailable: set[Address] = set()
+        self._unavailable: dict[Address, float] = {}
+        """When each address that could not be opened was last reported."""
 
     def follow(self, plan: Mapping[str, Any]) -> None:
         """Take the addresses and the certificates of a plan. ``reconcile`` then opens and closes sockets."""
@@ -83,11 +87,15 @@ class Listeners:
             host, port, listener = address
             try:
                 self._open[address] = await self._listen(host, port, listener)
+                if address in self._unavailable:
+                    self._report(f"available {listener.router} {host}:{port}")
             except OSError as err:
                 if address not in self._unavailable:
                     log.warning("cannot listen on %s:%d, trying again: %s", host, port, err.strerror)
+                if address not in self._unavailable or time.monotonic() - self._unavailable[address] >= REPORT_S:
+                    self._unavailable[address] = time.monotonic()
                     self._report(f"unavailable {listener.router} {host}:{port} {err.strerror}")
-        self._unavailable = self._desired - self._open.keys()
+        self._unavailable = {address: self._unavailable[address] for address in self._desired - self._open.keys()}
         return not self._unavailable
 
     def close(self) -> None:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from control.api import meta
-from control.api.events import LISTEN_FAILED
+from control.api.events import LISTEN_FAILED, LISTENING
 from control.api.gateway import names
 from control.api.gateway.gateways import certificate_secrets, resolve_gateways, selects_namespaces
 from control.api.ingress import TLS_SECRET, is_served, secrets_of
@@ -130,10 +130,17 @@ class IngressWatch:
         self._wake.clear()
 
     def _report_unavailable(self, router: str, address: str, cause: str) -> None:
-        """Record an event for a port that cannot be opened. The host's own addresses are only used where free."""
+        """Record an event for a port that cannot be opened, or without a ``cause`` for one that now is open.
+
+        The host's own addresses are only used where they are free.
+        """
         service = self._directory.service(router.rpartition(":")[0])
-        if service is not None and address.rpartition(":")[0] not in self._directory.host_addresses:
+        if service is None or address.rpartition(":")[0] in self._directory.host_addresses:
+            return
+        if cause:
             self._events.warning(service, LISTEN_FAILED, f"Cannot listen on {address}: {cause}")
+        else:
+            self._events.normal(service, LISTENING, f"Listening on {address}")
 
     async def _serve(self, tasks: asyncio.TaskGroup) -> None:
         """Run server processes for as long as there is something to serve."""

@@ -70,7 +70,7 @@ class Workers:
         on_unavailable: Callable[[str, str, str], None] = lambda router, address, cause: None,
     ) -> None:
         """``on_first`` is called with the address of a backend that has got its first connection, and
-        ``on_unavailable`` for an address that cannot be opened."""
+        ``on_unavailable`` for an address that cannot be opened, and without a cause when it has been opened."""
         self._on_first, self._wake, self._on_unavailable = on_first, wake, on_unavailable
         self._most = most or len(os.sched_getaffinity(0))
         self._processors, self._idle = Processors(), 0.0
@@ -84,6 +84,9 @@ class Workers:
             return self._on_first(value)
         if kind == "unavailable":
             return self._on_unavailable(*value.split(" ", 2))
+        if kind == "available":
+            router, address = value.split()
+            return self._on_unavailable(router, address, "")
         worker.load, self._idle = float(value), self._processors.idle()
         if worker.load >= BUSY or len(self.all) > 1:
             self._wake()

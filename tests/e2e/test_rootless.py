@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import gatewayapi
 import pytest
 import surroundings
 from machines import wait_for
@@ -139,6 +140,19 @@ def test_the_readmes_service_answers_on_localhost(many: User, one: User) -> None
         assert "You've hit kubia" in user.sh(f"{CURL} localhost:8080")
 
 
+def test_the_url_of_a_route_has_the_forwarded_port(many: User) -> None:
+    rule = {"backendRefs": [gatewayapi.backend("kubia-http", 8080)]}
+    routes = [gatewayapi.route("shop", rule), gatewayapi.route("named", rule, hostnames=["shop.localhost"])]
+    manifests = "\n".join(map(json.dumps, [*gatewayapi.crds(), gatewayapi.gateway(), *routes]))
+    many.run("ctl", "apply", "--server-side", "-f", "-", input=manifests)
+    url = many.ctl("url", "httproute/shop", "--timeout=90s").strip()
+    assert re.fullmatch(r"http://127\.98\.\d+\.\d+:20080", url) and "You've hit kubia" in many.sh(f"curl -s {url}")
+    assert many.ctl("url", "httproute/named") == "http://shop.localhost:20080\n"
+    assert "is accepted by Gateway main" in many.ctl("why", "httproute/shop")
+    assert "ctl port-forward service/kubernetes" in many.run("ctl", "url", "service/kubernetes", check=False).stderr
+    many.ctl("delete", "gateway/main")
+
+
 def test_the_differences_are_told_once(many: User, one: User) -> None:
     assert "runs without root" in many.told and "Limits are best effort" in many.told
     assert "one user id" in one.told and "one user id" not in many.told
@@ -229,7 +243,7 @@ def test_a_build_removes_directories_of_lower_layers_and_gives_files_to_any_user
 
 def test_a_container_of_the_engine_publishes_a_port_and_pauses(many: User) -> None:
     many.sh("ctl container run -d --name web -p 8081:8080 kubia:v1")
-    assert "You've hit" in many.sh(f"{CURL} localhost:8081")
+    assert "You've hit" in many.sh('curl -s "$(ctl url container/web --timeout=90s)"')
     many.sh("ctl container pause web")
     assert many.run("curl", "-s", "--max-time", "1", "localhost:8081", check=False).returncode
     assert "You've hit" in many.sh(f"ctl container unpause web; {CURL} localhost:8081; ctl container rm -f web")

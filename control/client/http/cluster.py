@@ -262,7 +262,10 @@ class HttpCluster:
     ) -> pb.DefinitionsResponse:
         """List the definitions of custom kinds, and make some for the kinds of the servers behind API services."""
         call = Call("GET", collection(DEFINITIONS), accept=_accepted(DEFINITIONS), metadata=metadata)
-        listed = (await self._ask(call, timeout)).message(DEFINITIONS.list_message).items
+        try:
+            listed = (await self._ask(call, timeout)).message(DEFINITIONS.list_message).items
+        except errors.Forbidden:  # every user may read discovery
+            listed = []
         definitions = [each for each in listed if not request.name or is_named(each, request.name)]
         if not (request.name and definitions):
             served = (await self.Resources(pb.ResourcesRequest(), timeout, metadata)).resources

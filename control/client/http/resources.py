@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from control.api.codec import from_json
-from control.api.kinds import KNOWN, UnknownKind
+from control.api.kinds import KNOWN
 from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 from protos.knarr import cluster_pb2 as pb
 
@@ -21,10 +21,9 @@ def resources_in(document: dict[str, Any]) -> Iterator[pb.Resource]:
 
 def _resource(api_version: str, entry: dict[str, Any]) -> pb.Resource:
     kind = (entry.get("responseKind") or {}).get("kind") or ""
-    try:
-        message = KNOWN.message_type(api_version, kind).DESCRIPTOR.full_name
-    except UnknownKind:
-        message = ""
+    group, _, version = api_version.rpartition("/")
+    known = KNOWN.by_path(group, version, entry["resource"])  # unlike other lookups, it sends no request
+    message = known.message.DESCRIPTOR.full_name if known else ""
     return pb.Resource(
         type=pb.TypeRef(api_version=api_version, kind=kind),
         plural=entry["resource"],

@@ -134,16 +134,33 @@ def shifted(words: Sequence[str], offset: int) -> list[str]:
 def free_shift() -> int:
     """An offset that is free now, and stays free when all other clusters of this machine are up."""
     reserved = {port + offset for offset in offsets() for port in PORTS.values()}
-    return shift_of(reserved | {port for port, _ in _listeners()})
+    return shift_of(reserved | {port for _, port, _ in _listeners()})
 
 
 def holder_of(port: int) -> str:
     """The process that listens on TCP ``port``, as ``program (pid N)``; empty if it cannot be seen."""
-    inodes = {inode for theirs, inode in _listeners() if theirs == port}
+    inodes = {inode for _, theirs, inode in _listeners() if theirs == port}
     for pid in pids() if inodes else ():
         if inodes.intersection(_descriptors(pid)):
             return f"{Path(f'/proc/{pid}/comm').read_text().strip()} (pid {pid})"
     return ""
+
+
+def is_shadowed(address: str, port: int) -> bool:
+    """Whether connections to an IPv4 address and TCP port would go to a listener on all addresses."""
+    addresses = {theirs for theirs, number, _ in _listeners() if number == port}
+    return address not in addresses and not addresses.isdisjoint(("0.0.0.0", ""))
+
+
+def have_same_listener(*sockets: tuple[str, int]) -> bool:
+    """Whether one process listens on all of these IPv4 addresses and TCP ports. Only root sees every process."""
+    listeners = list(_listeners())
+    inodes = [{inode for *place, inode in listeners if tuple(place) == tuple(item)} for item in sockets]
+    for pid in pids() if all(inodes) else ():
+        descriptors = set(_descriptors(pid))
+        if all(descriptors & candidates for candidates in inodes):
+            return True
+    return False
 
 
 def _descriptors(pid: int) -> Iterable[str]:
@@ -157,8 +174,8 @@ def _descriptors(pid: int) -> Iterable[str]:
             yield str(link.readlink())
 
 
-def _listeners() -> Iterable[tuple[int, str]]:
-    """The port of every TCP listener, and its ``socket:[inode]``, as in the links of its owner's descriptors."""
+def _listeners() -> Iterable[tuple[str, int, str]]:
+    """Every TCP listener: its IPv4 address or "", its port, and its ``socket:[inode]`` as in /proc/PID/fd."""
     for table in ("/proc/net/tcp", "/proc/net/tcp6"):
         try:
             lines = Path(table).read_text().splitlines()[1:]
@@ -166,4 +183,6 @@ def _listeners() -> Iterable[tuple[int, str]]:
             continue
         for fields in map(str.split, lines):
             if fields[3] == "0A":
-                yield int(fields[1].rpartition(":")[2], 16), f"socket:[{fields[9]}]"
+                address, _, port = fields[1].partition(":")
+                ipv4 = socket.inet_ntoa(int(address, 16).to_bytes(4, sys.byteorder)) if len(address) == 8 else ""
+                yield ipv4, int(port, 16), f"socket:[{fields[9]}]"

@@ -1,5 +1,6 @@
 """The commands of ``docs/learn`` work, and print what the lessons show. KNARR_RECORD=1 writes their output anew."""
 
+import json
 import os
 import re
 import shutil
@@ -11,6 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+import gatewayapi
 import pytest
 
 from ctl.connecting.context import KUBECONFIG_VARIABLE
@@ -58,6 +60,7 @@ class Shell:
         self.directory, self.state_dir = directory, directory / "s"
         self.offset = free_offset(Layout(self.state_dir), range(3000, 20000, 100))
         (directory / "examples").symlink_to(LEARN.parents[1] / "examples")  # as in a checkout
+        (directory / "standard-install.yaml").write_text("\n".join(map(json.dumps, gatewayapi.crds())))  # a download
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"  # as after 'activate'
         self._environment = {
             **os.environ,

@@ -1,11 +1,15 @@
 """A cluster on two machines: a second one joins, runs pods, and leaves."""
 
+import json
+import shlex
 import sys
 from collections.abc import Iterator
 from ipaddress import IPv4Network
 
+import gatewayapi
 import pytest
 from machines import NETWORK, Machine, Machines, wait_for
+from routing import certificate
 from webpods import start_web
 
 from proxy.lan import machine_for
@@ -116,6 +120,28 @@ def test_a_machine_joins_and_its_pods_are_reached_from_everywhere(
     for pod in a.ctl("get", "pods", "-l", "app=web", "-o", "name").split():
         answers = {a.ctl("exec", pod, "--", *fetch("web")).strip() for _ in range(4)}
         assert answers <= {"a", "b"} and answers
+
+
+def test_each_host_serves_a_route_with_https(machines: list[Machine]) -> None:
+    a, b = machines
+    pem, manifests = a.state_dir / "shop.pem", a.state_dir / "gateway.json"
+    pem.write_text(certificate("shop.test"))
+    objects = [
+        gatewayapi.tls_secret("shop", pem=pem.read_text()),
+        gatewayapi.gateway(gatewayapi.listener("https", 443, secret="shop")),
+        gatewayapi.route("shop", hostnames=["shop.test"]),
+    ]
+    manifests.write_text("\n".join(map(json.dumps, [*gatewayapi.crds(), *objects])))
+    a.ctl("apply", "--server-side", "-f", str(manifests))
+    command = shlex.split(b.run("ctl", "url", "httproute/shop", "--timeout=60s").stderr.splitlines()[-1])
+    options = ("-sf", "--max-time", "10", "--cacert", str(pem))
+    assert b.run(*command, *options).stdout.strip() in ("a", "b")
+    port = a.ctl("get", "service", "main-knarr", "-o", "jsonpath={.spec.ports[0].nodePort}")
+    for host in machines:  # a node port is served by the proxy of its own host
+        curl = ("curl", *options, "--resolve", f"shop.test:{port}:{host.address}", f"https://shop.test:{port}")
+        wait_for(lambda curl=curl: a.run(*curl, check=False).stdout.strip() in ("a", "b"))
+    assert "Service web sends requests to 2 pods" in a.ctl("why", "httproute/shop")
+    a.ctl("delete", "--ignore-not-found", "gateway/main", "service/main-knarr")
 
 
 def test_the_clusters_own_routes_are_no_finding(machines: list[Machine]) -> None:

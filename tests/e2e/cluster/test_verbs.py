@@ -1,16 +1,20 @@
 """Verbs against a real cluster: what a user does after the demo."""
 
 import http.client
+import json
 import os
 import re
 import shutil
 import signal
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
+import gatewayapi
 import pytest
 
 from ctl.local.running import supervision
@@ -294,6 +298,34 @@ def test_an_ingress_leads_to_services(cluster: Any, web: str, eventually: Callab
     assert (ask("/proc"), ask("/etc/hostname", "other.test")) == (404, 404)
     cluster.ctl("delete", "ingress,service", "shop")
     eventually(lambda: ask("/") is None or None, "nobody answers any more")
+
+
+def test_a_route_divides_requests_by_weight(cluster: Any, web: str) -> None:
+    backends = [gatewayapi.backend(name, 8000, weight=weight) for name, weight in (("stable", 3), ("canary", 1))]
+    route = gatewayapi.route("shop", {"matches": [{"path": {"value": "/etc/hostname"}}], "backendRefs": backends})
+    objects = [gatewayapi.gateway(), route]
+    for words in (("apply", "-f", "-"), ("get", "httproutes")):  # the fast paths
+        assert "standard-install.yaml" in cluster.run(*words, stdin=json.dumps(route)).stderr
+    command = ["--command", "--", "python3", "-c", SERVER]
+    cluster.ctl("run", "canary", "--image=python:host", "--image-pull-policy=Never", "--restart=Never", *command)
+    for pod, name in ((web, "stable"), ("canary", "canary")):
+        cluster.ctl("expose", "pod", pod, f"--name={name}", "--port=8000")
+    manifests = "\n".join(map(json.dumps, [*gatewayapi.crds(), *objects]))
+    cluster.ctl("apply", "--server-side", "-f", "-", stdin=manifests)
+
+    url = cluster.ctl("url", "httproute/shop", "--timeout=60s").strip()
+    responses = Counter[str]()
+    for _ in range(20):
+        with urlopen(url, timeout=30) as response:
+            responses[response.read().decode().strip()] += 1
+    assert responses == {web: 15, "canary": 5}
+    assert "25% of */etc/hostname: Service canary sends requests to 1 pod." in cluster.ctl("why", "httproute/shop")
+
+    cluster.ctl("delete", "pod/canary", "service/canary", "service/stable", "gateway/main", "--now")
+    refused = cluster.run("url", "httproute/shop", "--timeout=0")
+    assert (refused.returncode, refused.stdout) == (1, "") and "ctl why httproute/shop" in refused.stderr
+    assert "refers to Gateway main, which does not exist" in cluster.ctl("why")
+    cluster.ctl("delete", "-f", "-", stdin="\n".join(map(json.dumps, gatewayapi.crds())))
 
 
 def test_names_of_existing_objects_are_completed(cluster: Any, web: str) -> None:

@@ -2,13 +2,13 @@
 // only while the user allows changes. The last change can be taken back.
 
 import { byId, el } from "./dom.js";
-import { pathOf, singularOf } from "./kinds.js";
+import { pathOf, resourceOf, singularOf } from "./kinds.js";
 import { moment } from "./past.js";
 import { ask, read } from "./session.js";
 
 const RESTARTING = ["deployments", "statefulsets", "daemonsets"];
 const SCALING = ["deployments", "statefulsets", "replicationcontrollers"];
-const DELETABLE = [...RESTARTING, ...SCALING, "cronjobs", "services", "ingresses", "pods"];
+const DELETABLE = [...RESTARTING, ...SCALING, "cronjobs", "services", "ingresses", "gateways", "httproutes", "grpcroutes", "pods"];
 
 /** A command, with a button that copies it. */
 export function command(text) {
@@ -27,12 +27,12 @@ export function actions({ plural, namespace, name, object }) {
   const list = pathOf(plural, namespace);
   const path = `${list}/${encodeURIComponent(name)}`;
   const scale = (replicas) => [`Scale to ${replicas}`, `ctl scale ${what} --replicas=${replicas}`, () => edit(path, (spec) => ({ ...spec, replicas }))];
-  const { replicas = 1 } = object.spec;
+  const { replicas = 1 } = object.spec ?? {};
   const rows = [
     RESTARTING.includes(plural) && ["Restart", `ctl rollout restart ${what}`, () => edit(path, restarted)],
     SCALING.includes(plural) && scale(replicas + 1),
     SCALING.includes(plural) && replicas > 0 && scale(replicas - 1),
-    plural !== "pods" && ["Undo", `ctl undo ${what}`, () => undo(path, { kind: plural, namespace, name })],
+    plural !== "pods" && ["Undo", `ctl undo ${what}`, () => undo(path, { kind: resourceOf(plural), namespace, name })],
     ["Delete", `ctl delete ${what}`, () => remove(list, path)],
   ].filter(Boolean);
   const isOn = byId("changing").checked;

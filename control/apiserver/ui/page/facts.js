@@ -3,6 +3,7 @@
 import { actions } from "./actions.js";
 import { chart } from "./charts.js";
 import { el, renew } from "./dom.js";
+import { addressesOf, backendsOf, conditionsOf, parentsOf } from "./gateways.js";
 import { VERSIONS, pluralOf } from "./kinds.js";
 import { appOf } from "./model.js";
 import { moment, now } from "./past.js";
@@ -39,7 +40,7 @@ const untilShown = (samples = []) => samples.filter(({ at }) => at <= now());
 /** The scale of a chart if the pod has neither request nor limit, and the user may not see its machine. */
 const SCALES = { cpu: [1, "for comparison"], memory: [2 ** 30, "for comparison"] };
 
-const TELLERS = { pods: ofPod, nodes: ofMachine, services: ofService, ingresses: ofIngress };
+const TELLERS = { pods: ofPod, nodes: ofMachine, services: ofService, ingresses: ofIngress, gateways: ofGateway, httproutes: ofRoute, grpcroutes: ofRoute };
 
 /** The state, why it is so, and what to do. What the cluster says itself (`answer`) is better than what we can say. */
 function sentence(state, answer) {
@@ -141,7 +142,7 @@ function ofService({ object: service, model, answer }) {
 }
 
 function ofIngress({ object: ingress, model, answer }) {
-  const routes = model.services.flatMap((way) => way.routes.filter((each) => each.ingress.metadata.uid === ingress.metadata.uid).map((each) => ({ ...each, way })));
+  const routes = model.services.flatMap((way) => way.routes.filter((each) => each.object.metadata.uid === ingress.metadata.uid).map((each) => ({ ...each, way })));
   const address = routes[0]?.address;
   return [
     sentence({ sentence: address ? `It answers at ${address}.` : "It has no address yet.", mood: address ? "ready" : "waiting" }, answer),
@@ -149,9 +150,37 @@ function ofIngress({ object: ingress, model, answer }) {
   ].flat();
 }
 
+/** The state of an object that only the cluster explains. */
+const explained = (answer) => (answer.why ? sentence({ sentence: answer.why.summary, mood: "ready" }, answer) : []);
+
+const lines = (items) => items.length > 0 && items.flatMap((item) => [item, el("br")]).flat();
+
+function ofGateway({ object: gateway, answer }) {
+  const { gatewayClassName: name, listeners = [] } = gateway.spec ?? {};
+  return [
+    explained(answer),
+    facts({
+      Class: name && el("a", { href: linkTo({ metadata: { name } }, "gatewayclasses") }, name),
+      Addresses: addressesOf(gateway).join(", "),
+      Listeners: lines(listeners.map((item) => `${item.name}: ${item.protocol}, port ${item.port}${item.hostname ? `, ${item.hostname}` : ""}`)),
+    }),
+  ].flat();
+}
+
+function ofRoute({ object: route, answer }) {
+  const link = (object, plural) => el("a", { href: linkTo(object, plural) }, object.metadata.name);
+  return [
+    explained(answer),
+    facts({
+      Gateways: lines(parentsOf(route).map((gateway) => link(gateway, "gateways"))),
+      Backends: lines(backendsOf(route).map(({ service, text }) => [`${text} → `, link(service, "services")])),
+    }),
+  ].flat();
+}
+
 function others({ object: { spec = {}, status = {} }, answer }) {
   const wanted = spec.replicas ?? status.desiredNumberScheduled ?? spec.completions;
-  if (wanted === undefined) return answer.why ? sentence({ sentence: answer.why.summary, mood: "ready" }, answer) : [];
+  if (wanted === undefined) return explained(answer);
   const ready = status.readyReplicas ?? status.numberReady ?? status.succeeded ?? 0;
   const mood = ready >= wanted ? "ready" : ready ? "waiting" : "failing";
   const word = spec.completions === undefined ? "ready" : "done";
@@ -178,8 +207,8 @@ function facts(rows) {
 }
 
 /** Conditions as Kubernetes has them, for those who look for them. */
-function conditions({ status }) {
-  const rows = (status?.conditions ?? []).map((each) =>
+function conditions(object) {
+  const rows = conditionsOf(object).map((each) =>
     el("tr", {}, el("th", { scope: "row" }, each.type), el("td", {}, each.status), el("td", {}, each.message || each.reason || "")),
   );
   return rows.length > 0 && el("details", {}, el("summary", {}, "Conditions"), el("table", {}, rows));

@@ -1,5 +1,7 @@
 // The kinds of objects that have a story, and where the API has them.
 
+export const GATEWAY_API = "gateway.networking.k8s.io";
+
 /** The API version of the kinds that have a story. */
 export const VERSIONS = {
   pods: "v1",
@@ -13,12 +15,27 @@ export const VERSIONS = {
   daemonsets: "apps/v1",
   jobs: "batch/v1",
   cronjobs: "batch/v1",
+  gatewayclasses: `${GATEWAY_API}/v1`,
+  gateways: `${GATEWAY_API}/v1`,
+  httproutes: `${GATEWAY_API}/v1`,
+  grpcroutes: `${GATEWAY_API}/v1`,
 };
 
 /** "ReplicaSet" is "replicasets" in addresses, and "Ingress" "ingresses". */
 export const pluralOf = (kind) => `${kind.toLowerCase()}${kind.endsWith("s") ? "es" : "s"}`;
 
-export const singularOf = (plural) => (plural === "ingresses" ? "ingress" : plural.slice(0, -1));
+export const singularOf = (plural) => plural.slice(0, plural.endsWith("sses") ? -2 : -1);
+
+const groupOf = (apiVersion) => apiVersion.replace(/\/?[^/]*$/, "");
+
+/** The plural of a reference's kind if it has a story, else null. Other API groups have a Gateway, too. */
+export function storyOf({ apiVersion, kind }) {
+  const plural = pluralOf(kind);
+  return plural in VERSIONS && groupOf(VERSIONS[plural]) === groupOf(apiVersion) ? plural : null;
+}
+
+/** The name of a kind that no other API group can claim. */
+export const resourceOf = (plural) => (groupOf(VERSIONS[plural]) === GATEWAY_API ? `${plural}.${GATEWAY_API}` : plural);
 
 /** The path of a kind in the API. */
 export function pathOf(plural, namespace) {

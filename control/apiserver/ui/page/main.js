@@ -3,12 +3,13 @@
 import { drawCards } from "./cards.js";
 import { byId, el, renew, say } from "./dom.js";
 import { Filter, linkToFilter } from "./filter.js";
+import { GATEWAY_API, VERSIONS } from "./kinds.js";
 import { Live } from "./live.js";
 import { picture, summary } from "./model.js";
 import { notice } from "./news.js";
 import { Past } from "./past.js";
 import { draw, linkTo } from "./picture.js";
-import { ask, hasSockets, session, signIn, signOut } from "./session.js";
+import { ask, hasSockets, read, session, signIn, signOut } from "./session.js";
 import { Story } from "./story.js";
 import { Usage } from "./usage.js";
 import { drawWays } from "./ways.js";
@@ -23,11 +24,14 @@ const SOURCES = {
   warnings: ["v1", "events", "fieldSelector=type%3DWarning"],
   namespaces: ["v1", "namespaces"],
 };
+/** These are followed while their CRDs are installed. */
+const OPTIONAL = ["gateways", "httproutes", "grpcroutes"];
 const CLUSTER_WIDE = ["nodes", "namespaces"];
 const REDRAW_MS = 5000; // sentences have durations
 const MANY = 300;
 
 const STORE_MS = 10000;
+const DISCOVERY_MS = 10000;
 
 const lists = {};
 let usage = null;
@@ -36,6 +40,7 @@ let story = null;
 let filter = null;
 let drawing = 0;
 let storeTrouble = "";
+let installed = []; // those of OPTIONAL that the cluster has
 
 async function start() {
   let signedIn;
@@ -50,7 +55,7 @@ async function start() {
   choose(signedIn.namespace);
   for (const name of Object.keys(SOURCES)) follow(name, "");
   usage = new Usage(redraw);
-  past = new Past((name) => lists[name].path, redraw);
+  past = new Past((name) => lists[name]?.path, redraw);
   filter = new Filter(redraw);
   story = new Story(byId("story"), { lists, past, usage, model });
   byId("changing").addEventListener("change", () => story.update());
@@ -60,6 +65,24 @@ async function start() {
   route();
   setInterval(redraw, REDRAW_MS);
   followStore();
+  discover();
+}
+
+/** Check periodically which optional kinds the cluster has, and follow the new ones. */
+async function discover() {
+  if (lists.pods.state === "closed") return;
+  try {
+    const isGatewayApi = ({ name, versions }) => name === GATEWAY_API && versions.some(({ version }) => version === "v1");
+    const { resources } = (await read("/apis")).groups.some(isGatewayApi) ? await read(`/apis/${GATEWAY_API}/v1`) : { resources: [] };
+    const before = installed;
+    installed = OPTIONAL.filter((plural) => resources.some(({ name }) => name === plural));
+    if (lists.pods.state === "closed") return;
+    for (const name of installed) if (!before.includes(name)) follow(name, "");
+    for (const name of before) if (!installed.includes(name)) lists[name].close();
+  } catch {
+    // the other lists report a lost connection
+  }
+  setTimeout(discover, DISCOVERY_MS);
 }
 
 function route() {
@@ -80,7 +103,7 @@ async function followStore() {
 }
 
 function follow(name, namespace) {
-  const [version, plural, query] = SOURCES[name];
+  const [version, plural, query] = SOURCES[name] ?? [VERSIONS[name], name];
   const below = namespace ? `namespaces/${encodeURIComponent(namespace)}/` : "";
   lists[name]?.close();
   const changed = (list) => {
@@ -98,6 +121,7 @@ const scope = () => byId("namespace").value;
 /** Users who may not see everything get the lists of the namespace that they choose. */
 function changeNamespace() {
   for (const [name, list] of Object.entries(lists)) {
+    if (list.state === "closed") continue;
     if (list.namespace || (list.state === "refused" && !CLUSTER_WIDE.includes(name))) follow(name, scope());
   }
   redraw();
@@ -110,7 +134,7 @@ function choose(namespace) {
 }
 
 function model() {
-  const live = Object.fromEntries(Object.entries(lists).map(([name, list]) => [name, list.items]));
+  const live = Object.fromEntries(Object.entries(lists).map(([name, list]) => [name, OPTIONAL.includes(name) && !installed.includes(name) ? [] : list.items]));
   return picture(past.objects ?? live, scope());
 }
 

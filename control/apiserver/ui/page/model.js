@@ -1,10 +1,12 @@
 // The model of the picture, computed from the cluster's objects. Pure.
 
+import { addressesOf as gatewayAddresses, backendsOf, isSame, parentsOf } from "./gateways.js";
 import { number, reserved } from "./quantities.js";
 import { MOODS, is, stateOf } from "./words.js";
 
 /** Everything that the picture needs: {machines, waiting, services, moods, namespaces}. */
-export function picture({ nodes, pods, services, slices, ingresses }, namespace) {
+export function picture({ nodes, pods, services, slices, ingresses, gateways = [], httproutes = [], grpcroutes = [] }, namespace) {
+  const backends = [...backendsByRoute(httproutes, "httproutes", gateways), ...backendsByRoute(grpcroutes, "grpcroutes", gateways)];
   const machines = new Map(nodes.map((node) => [node.metadata.name, machineOf(node)]));
   const shown = [];
   const waiting = [];
@@ -31,7 +33,7 @@ export function picture({ nodes, pods, services, slices, ingresses }, namespace)
     pods: shown,
     services: services
       .filter((each) => !namespace || each.metadata.namespace === namespace)
-      .map((service) => wayOf(service, slices, ingresses))
+      .map((service) => wayOf(service, slices, ingresses, backends))
       .sort((a, b) => isSystem(a) - isSystem(b) || compareNames(a.name, b.name)),
     moods: Object.keys(MOODS).map((mood) => [mood, shown.filter((each) => each.state.mood === mood)]),
   };
@@ -70,7 +72,7 @@ export function appOf(pod) {
 }
 
 /** A service: where it is reached, from outside too, and which pods answer. */
-function wayOf(service, slices, ingresses) {
+function wayOf(service, slices, ingresses, backends) {
   const { name, namespace } = service.metadata;
   const endpoints = slices
     .filter((each) => each.metadata.namespace === namespace)
@@ -86,8 +88,19 @@ function wayOf(service, slices, ingresses) {
     others: endpoints.filter((each) => isReady(each) && !named(each)).length,
     silent: new Set(endpoints.filter((each) => !isReady(each)).map(named).filter(Boolean)),
     addresses: addressesOf(service),
-    routes: ingresses.filter((each) => each.metadata.namespace === namespace).flatMap((each) => routesOf(each, name)),
+    routes: [
+      ...ingresses.filter((each) => each.metadata.namespace === namespace).flatMap((each) => routesOf(each, name)),
+      ...backends.filter((backend) => isSame(backend.service, service)),
+    ],
   };
+}
+
+/** The backends of HTTPRoutes or GRPCRoutes, each with its route and the address of the route's Gateway. */
+function backendsByRoute(routes, plural, gateways) {
+  return routes.flatMap((route) => {
+    const [address = ""] = parentsOf(route).flatMap((parent) => gatewayAddresses(gateways.find((gateway) => isSame(gateway, parent))));
+    return backendsOf(route).map((backend) => ({ ...backend, object: route, plural, address }));
+  });
 }
 
 function addressesOf({ spec, status }) {
@@ -101,12 +114,13 @@ function addressesOf({ spec, status }) {
 function routesOf(ingress, service) {
   const leads = (backend) => backend?.service?.name === service;
   const address = ingress.status?.loadBalancer?.ingress?.[0]?.ip ?? "";
+  const source = { object: ingress, plural: "ingresses" };
   const byRule = (ingress.spec.rules ?? []).flatMap((rule) =>
     (rule.http?.paths ?? [])
       .filter((path) => leads(path.backend))
-      .map((path) => ({ ingress, text: `${rule.host ?? "any host"}${path.path ?? "/"}`, address })),
+      .map((path) => ({ ...source, text: `${rule.host ?? "any host"}${path.path ?? "/"}`, address })),
   );
-  return leads(ingress.spec.defaultBackend) ? [...byRule, { ingress, text: "everything else", address }] : byRule;
+  return leads(ingress.spec.defaultBackend) ? [...byRule, { ...source, text: "everything else", address }] : byRule;
 }
 
 /** The sentence above the picture, in parts: texts, [text, mood] and [text, mood, machine]. */

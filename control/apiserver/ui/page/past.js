@@ -5,7 +5,7 @@ import { exactly } from "./live.js";
 import { duration } from "./quantities.js";
 import { Refused, read } from "./session.js";
 
-const LISTS = ["nodes", "pods", "services", "slices", "ingresses"];
+const LISTS = ["nodes", "pods", "services", "slices", "ingresses", "gateways", "httproutes", "grpcroutes"];
 const SETTLE_MS = 150;
 const REFRESH_MS = 20_000;
 
@@ -25,7 +25,7 @@ export class Past {
   #end = Date.now(); // the time at the slider's right end, which stands still while the slider is in the past
   #isAway = false;
 
-  /** `pathOf(name)` is the path of a list, and `changed` is called when there is something to draw. */
+  /** `pathOf(name)` is the path of a list, if the cluster has it, and `changed` is called when there is something to draw. */
   constructor(pathOf, changed) {
     Object.assign(this, { pathOf, changed, root: byId("time"), slider: byId("moment"), back: byId("back") });
     this.slider.addEventListener("input", () => {
@@ -130,7 +130,7 @@ export class Past {
   }
 
   async #lists(version) {
-    const answers = await Promise.allSettled(LISTS.map((name) => read(`${this.pathOf(name)}?${exactly(version)}`)));
+    const answers = await Promise.allSettled(LISTS.map((name) => this.pathOf(name) && read(`${this.pathOf(name)}?${exactly(version)}`)));
     if (answers[1].status === "rejected") throw answers[1].reason;
     return Object.fromEntries(LISTS.map((name, place) => [name, answers[place].value?.items ?? []]));
   }

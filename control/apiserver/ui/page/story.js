@@ -13,7 +13,7 @@ import { ask } from "./session.js";
 import { Terminal } from "./terminal.js";
 import { Reasons } from "./why.js";
 
-const WITHOUT_LOG = ["nodes", "ingresses", "cronjobs"];
+const WITHOUT_LOG = ["nodes", "ingresses", "cronjobs", "gatewayclasses", "gateways", "httproutes", "grpcroutes"];
 const PARTS = { "": "Story", log: "Log", terminal: "Terminal", yaml: "YAML" };
 
 export class Story {

@@ -28,7 +28,7 @@ function way(each) {
     items.set(uid, parts);
   }
   parts.answering = each.answering;
-  const key = JSON.stringify(each.routes.map(({ text, address }) => [text, address]));
+  const key = JSON.stringify(each.routes.map(({ object, text, address }) => [object.metadata.uid, text, address]));
   if (parts.key !== key) {
     parts.key = key;
     arrange(parts.routes, each.routes.map(routeLink));
@@ -39,11 +39,12 @@ function way(each) {
   return parts.root;
 }
 
-const routeLink = ({ ingress, text, address }) =>
-  el("span", {}, el("a", { href: linkTo(ingress, "ingresses"), title: address ? `at ${address}` : "has no address yet" }, text), " → ");
+const routeLink = ({ object, plural, text, address }, index, all) =>
+  el("span", {}, el("a", { href: linkTo(object, plural), title: address ? `at ${address}` : "has no address yet" }, text), index < all.length - 1 ? ", " : " → ");
 
-/** The cluster's DNS and ingresses have no pods: the proxy of each machine answers. */
-export const isBuiltIn = ({ metadata, spec }) => metadata.namespace === "kube-system" && !spec.selector;
+/** The cluster's DNS, its Ingresses and Gateways have no pods: the proxy of each machine answers. */
+export const isBuiltIn = ({ metadata, spec }) =>
+  !spec.selector && (metadata.namespace === "kube-system" || metadata.labels?.["app.kubernetes.io/managed-by"] === "knarr-gateway");
 
 /** Who answers at a service, in words. */
 export function answers({ answering, silent, others, service }) {

@@ -2,7 +2,7 @@
 
 import { command } from "./actions.js";
 import { el } from "./dom.js";
-import { VERSIONS, pluralOf } from "./kinds.js";
+import { VERSIONS, pluralOf, resourceOf, storyOf } from "./kinds.js";
 import { moment, now } from "./past.js";
 import { linkTo } from "./picture.js";
 import { duration } from "./quantities.js";
@@ -20,7 +20,7 @@ export class Reasons {
   #askedAt = 0;
 
   constructor({ plural, namespace, name }, changed) {
-    this.query = new URLSearchParams({ kind: plural, ...(namespace && { namespace }), name });
+    this.query = new URLSearchParams({ kind: resourceOf(plural), ...(namespace && { namespace }), name });
     this.names = moment() ? ["history"] : ["why", "history", plural === "pods" ? "trace" : "tree"];
     this.until = Number(moment()?.version ?? Infinity);
     this.changed = changed;
@@ -56,8 +56,8 @@ export class Reasons {
 export function reasons({ why }) {
   if (!why?.reasons.length) return null;
   const item = ({ text, because, object }) => {
-    const plural = object && pluralOf(object.kind);
-    const words = plural in VERSIONS ? el("a", { href: linkTo({ metadata: object }, plural) }, text) : text;
+    const plural = object && storyOf(object);
+    const words = plural ? el("a", { href: linkTo({ metadata: object }, plural) }, text) : text;
     if (!because.length) return el("li", {}, words);
     const below = el("ul", {}, because.map(item));
     return why.object.kind === "Service" ? el("li", {}, words, below) : el("li", {}, el("details", {}, el("summary", {}, text), below));
@@ -84,7 +84,7 @@ function shownHere(text) {
   const [, verb, kind = "pod", name, flags] = /^ctl (logs|get|why|describe) (?:(\w+)\/)?([-\w.]+)((?: [-\w.]+)*)$/.exec(text) ?? [];
   if (!verb || !(pluralOf(kind) in VERSIONS) || (verb === "get" && !(text.includes("/") && flags.endsWith("-o yaml")))) return null;
   const flag = (letter) => new RegExp(` -${letter} (\\S+)`).exec(flags)?.[1];
-  const object = { metadata: { name, namespace: kind === "node" ? "" : (flag("n") ?? "default") } };
+  const object = { metadata: { name, namespace: ["node", "gatewayclass"].includes(kind) ? "" : (flag("n") ?? "default") } };
   const link = (part) => linkTo(object, pluralOf(kind), part);
   if (verb === "logs") return ["Log", `${link("log")}/${flag("c") ?? ""}${flags.includes("--previous") ? "/previous" : ""}`];
   return verb === "get" ? ["YAML", link("yaml")] : verb === "describe" && kind === "pod" ? ["YAML", link("yaml")] : [`Open ${kind}`, link("")];
@@ -109,8 +109,8 @@ export function timeline({ trace }) {
 export function tree({ tree: found }) {
   if (!found?.root?.children.length) return null;
   const branch = ({ object, relation, state, isProblem, children }) => {
-    const plural = pluralOf(object.kind);
-    const link = plural in VERSIONS ? { href: linkTo({ metadata: object }, plural) } : {};
+    const plural = storyOf(object);
+    const link = plural ? { href: linkTo({ metadata: object }, plural) } : {};
     const text = [`${relation} ${object.kind.toLowerCase()} `, el("a", link, object.name), ` ${state}`];
     return el("li", { class: isProblem && "warning" }, el("span", {}, text), children.length > 0 && el("ul", {}, children.map(branch)));
   };

@@ -1,0 +1,47 @@
+// Gateways and their routes, as the picture and the stories show them. Pure.
+
+import { GATEWAY_API } from "./kinds.js";
+
+const list = (value) => (Array.isArray(value) ? value : []);
+
+/** A reference in the spec of `owner`, in the form that `linkTo` takes. */
+const target = (owner, { name, namespace = owner.metadata.namespace }) => ({ metadata: { name, namespace } });
+
+export const isSame = ({ metadata: a }, { metadata: b }) => a.name === b.name && a.namespace === b.namespace;
+
+export const addressesOf = (gateway) => list(gateway?.status?.addresses).map((address) => address.value);
+
+/** The Gateways that a route names. */
+export function parentsOf(route) {
+  const isGateway = ({ group = GATEWAY_API, kind = "Gateway" }) => group === GATEWAY_API && kind === "Gateway";
+  return list(route.spec?.parentRefs).filter(isGateway).map((ref) => target(route, ref));
+}
+
+/** The Services that a route names: [{service, text}], with a text such as "10% of shop.example/cart". */
+export function backendsOf(route) {
+  const host = list(route.spec?.hostnames).join(",") || "any host";
+  return list(route.spec?.rules).flatMap((rule) => {
+    const refs = list(rule.backendRefs);
+    const total = refs.reduce((sum, { weight = 1 }) => sum + weight, 0);
+    const requests = (list(rule.matches).length ? rule.matches : [{}]).map((match) => describeMatch(host, match)).join(" or ");
+    const share = ({ weight = 1 }) => (weight && weight === total ? "" : `${Number(((100 * weight) / (total || 1)).toFixed(2))}% of `);
+    return refs.filter(({ group, kind = "Service" }) => !group && kind === "Service").map((ref) => ({ service: target(route, ref), text: share(ref) + requests }));
+  });
+}
+
+function describeMatch(host, { path, method, headers, queryParams }) {
+  const isGrpc = typeof method === "object";
+  const start = isGrpc ? `${host}/${method?.service ?? "*"}/${method?.method ?? "*"}` : `${method ?? ""} ${host}${path?.value ?? "/"}`.trim();
+  const conditions = [...list(headers).map(({ name, value }) => `${name}: ${value}`), ...list(queryParams).map(({ name, value }) => `?${name}=${value}`)];
+  return conditions.length ? `${start} [${conditions.join(", ")}]` : start;
+}
+
+/** The conditions of an object, with those of its listeners or parents. */
+export function conditionsOf({ status }) {
+  const scoped = (scope, { conditions }) => list(conditions).map((condition) => ({ ...condition, type: `${scope}: ${condition.type}` }));
+  return [
+    ...list(status?.conditions),
+    ...list(status?.listeners).flatMap((listener) => scoped(listener.name, listener)),
+    ...list(status?.parents).flatMap((parent) => scoped(parent.parentRef?.name, parent)),
+  ];
+}

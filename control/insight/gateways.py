@@ -1,0 +1,212 @@
+"""Explain GatewayClasses and Gateways from their status conditions. Pure."""
+
+import json
+from collections.abc import Iterator, Sequence
+from difflib import get_close_matches
+from shlex import quote
+from typing import Any, NamedTuple
+
+from control.api import meta
+from control.api.gateway import names
+from control.api.gateway.references import Reference
+from control.api.ingress import certificate_problem
+from control.insight import serving
+from control.insight.gatewayapi import (
+    Listener,
+    Status,
+    addresses_of,
+    listeners_of,
+    name_from,
+    own_status,
+    service_key,
+    spec_of,
+)
+from control.insight.words import Step, ago, answer, because, count, kind_name, listed, named, sentence, within
+from control.insight.world import World
+from protos.knarr import insight_pb2 as pb
+
+
+class Issue(NamedTuple):
+    """A problem of an object. ``text`` follows the object's name; ``cause`` is the object that explains it further."""
+
+    text: str
+    steps: Sequence[Step] = ()
+    cause: Any | None = None
+
+
+def report(
+    obj: Any, issues: Sequence[Issue], reasons: Sequence[pb.Reason], healthy: str, steps: Sequence[Step] = ()
+) -> pb.WhyResponse:
+    """Summarize the first issue and list the others. Without issues, ``healthy`` and ``steps`` apply."""
+    name = f"{kind_name(obj)} {obj.metadata.name}"
+    if not issues:
+        return answer(obj, f"{name} {healthy}.", reasons, steps, is_problem=False)
+    first, *others = {issue.text: issue for issue in issues}.values()
+    more = [because(f"It also {issue.text}.", about=issue.cause) for issue in others]
+    steps = [step for issue in issues for step in issue.steps]
+    return answer(obj, f"{name} {first.text}.", [*more, *reasons], steps, cause=first.cause)
+
+
+def check_freshness(status: Status, controller: str, scope: str = "") -> Issue | None:
+    """The issue of a status that is missing or outdated. ``controller`` is "" if it is not known."""
+    if status.is_reported and not status.outdated:
+        return None
+    steps = [("ctl get pods -A", f"check that the controller {controller or 'of its GatewayClass'} is running")]
+    if controller == names.CONTROLLER:
+        steps = [("ctl status", "check that the controllers are running")]
+    who = f"the controller {controller}" if controller else "its controller"
+    if status.outdated:
+        return Issue(f"has a change that {who} has not processed: {status.outdated}", steps)
+    return Issue(f"has no status{scope}: {who} has not processed it", steps)
+
+
+def edit_step(obj: Any, purpose: str) -> Step:
+    """The step that opens an object in an editor."""
+    return f"ctl edit {named(obj)}{within(obj)}", purpose
+
+
+def grant_step(obj: Any, target: Reference, world: World) -> Step:
+    """The step that creates a ReferenceGrant for a reference of ``obj``."""
+    kind, namespace, grants = kind_name(obj), obj.metadata.namespace, world.custom_kind(names.GRANTS)
+    manifest = {
+        "apiVersion": grants.api_version if grants else f"{names.GROUP}/v1beta1",
+        "kind": "ReferenceGrant",
+        "metadata": {"name": f"{namespace}-{kind.lower()}s-to-{target.name}"},
+        "spec": {
+            "from": [{"group": names.GROUP, "kind": kind, "namespace": namespace}],
+            "to": [{"group": target.group, "kind": target.kind, "name": target.name}],
+        },
+    }
+    command = f"echo {quote(json.dumps(manifest))} | ctl apply -n {quote(target.namespace)} -f -"
+    return command, f"allow {kind}s in namespace {namespace} to refer to {target.kind} {target.key}"
+
+
+# -- GatewayClasses --------------------------------------------------------------------------------------------------
+
+
+def why_class(gateway_class: Any, world: World) -> pb.WhyResponse:
+    """Explain whether a GatewayClass is accepted, and list its Gateways."""
+    gateways = gateways_of(gateway_class, world)
+    reasons = [because(f"Gateway {meta.key(gateway)} uses it.", about=gateway) for gateway in gateways[:10]]
+    steps = [(f"ctl tree {named(gateway_class)}", "show its Gateways and their routes")] if gateways else []
+    healthy = f"is accepted by the controller {spec_of(gateway_class).get('controllerName')}"
+    return report(gateway_class, class_issues(gateway_class), reasons, healthy, steps)
+
+
+def class_issues(gateway_class: Any) -> list[Issue]:
+    """The problems of a GatewayClass."""
+    status = own_status(gateway_class)
+    if issue := check_freshness(status, spec_of(gateway_class).get("controllerName", "")):
+        return [issue]
+    if not status.is_true("Accepted"):
+        text = f"is not accepted: {status.failure('Accepted') or 'it has no Accepted condition'}"
+        return [Issue(text, [edit_step(gateway_class, "correct its spec")])]
+    return []
+
+
+def gateways_of(gateway_class: Any, world: World) -> list[Any]:
+    """The Gateways of a class; none if the caller may not list those of all namespaces."""
+    gateways = world.visible(names.GATEWAYS) or ()
+    return [gateway for gateway in gateways if spec_of(gateway).get("gatewayClassName") == gateway_class.metadata.name]
+
+
+def class_of(gateway: Any, world: World) -> Any | None:
+    """The GatewayClass of a Gateway, if it exists and the caller may see it."""
+    name = spec_of(gateway).get("gatewayClassName")
+    return next((obj for obj in world.visible(names.CLASSES) or () if obj.metadata.name == name), None)
+
+
+def controller_of(gateway: Any, world: World) -> str:
+    """The name of a Gateway's controller; "" if it is not known."""
+    gateway_class = class_of(gateway, world)
+    return str(spec_of(gateway_class).get("controllerName", "")) if gateway_class is not None else ""
+
+
+# -- Gateways --------------------------------------------------------------------------------------------------------
+
+
+def why_gateway(gateway: Any, world: World) -> pb.WhyResponse:
+    """Explain a Gateway: its class, listeners, certificates and addresses."""
+    reasons, listeners = [], listeners_of(gateway)
+    if controller := controller_of(gateway, world):
+        text = f"GatewayClass {spec_of(gateway)['gatewayClassName']} belongs to the controller {controller}."
+        reasons.append(because(text, about=class_of(gateway, world)))
+    for listener in listeners:
+        if listener.status.is_true("Programmed") and not (listener.failure or listener.status.outdated):
+            routes = listener.status.entry.get("attachedRoutes")
+            attached = f", with {count(routes, 'route')}" if isinstance(routes, int) else ""
+            reasons.append(because(f"Listener {listener} is programmed{attached}."))
+    issues, service = list(gateway_issues(gateway, listeners, world)), service_of(gateway, world)
+    if service is not None and not addresses_of(gateway) and world.visible("events", gateway.metadata.namespace):
+        for event in [event for event in world.events(service) if event.type == "Warning"][-2:]:
+            text = f"Service {service.metadata.name}, {ago(event.lastTimestamp, world.now)}: {sentence(event.message)}"
+            reasons.append(because(text, about=service))
+    steps = [(f"ctl url {named(gateway)}{within(gateway)}", "print its URL")]
+    return report(gateway, issues, reasons, f"is programmed at {listed(addresses_of(gateway))}", steps)
+
+
+def service_of(gateway: Any, world: World) -> Any | None:
+    """The Service that knarr has created for a Gateway."""
+    service = world.peek("services", service_key(gateway))
+    return service if service is not None and meta.is_controlled_by(service, gateway) else None
+
+
+def gateway_issues(gateway: Any, listeners: Sequence[Listener], world: World) -> Iterator[Issue]:
+    """The problems of a Gateway that affect some of its listeners, the root cause first."""
+    status = own_status(gateway)
+    if meta.is_deleting(gateway):
+        yield Issue("is being deleted")
+    elif issue := _check_class(gateway, status, world) or check_freshness(status, controller_of(gateway, world)):
+        yield issue
+    elif (failure := status.failure("Accepted")) and status.reason("Accepted") != "ListenersNotValid":
+        yield Issue(f"is not accepted: {failure}", [edit_step(gateway, "correct its spec")])
+    else:
+        yield from _serving_issues(gateway, status, listeners, world)
+
+
+def _check_class(gateway: Any, status: Status, world: World) -> Issue | None:
+    name, gateway_class = spec_of(gateway).get("gatewayClassName", ""), class_of(gateway, world)
+    if gateway_class is not None:
+        is_working = status.is_true("Programmed") and not status.outdated
+        if not is_working and class_issues(gateway_class):
+            return Issue(f"is not served, because its class {name} is not accepted", cause=gateway_class)
+        return None
+    classes = world.visible(names.CLASSES)
+    if classes is None:
+        return None
+    existing = sorted(obj.metadata.name for obj in classes)
+    choices = get_close_matches(name, existing, 1) or [other for other in existing if other == names.CLASS]
+    steps = [serving.set_field(gateway, "/spec/gatewayClassName", other, f"use the class {other}") for other in choices]
+    text = f"is not served: its class {name} does not exist" if name else "is not served: it has no gatewayClassName"
+    return Issue(text, [*steps, ("ctl get gatewayclasses", "list the classes")])
+
+
+def _serving_issues(gateway: Any, status: Status, listeners: Sequence[Listener], world: World) -> Iterator[Issue]:
+    is_programmed, service = status.is_true("Programmed"), service_of(gateway, world)
+    # While the Gateway is not programmed, its listeners only repeat that.
+    types = ("Conflicted", "Accepted", "ResolvedRefs", *(["Programmed"] if is_programmed else []))
+    failures = [(listener, failure) for listener in listeners if (failure := listener.status.failure(*types))]
+    for listener, failure in failures:
+        steps = [*_certificate_steps(gateway, listener, world), edit_step(gateway, "correct the listener")]
+        yield Issue(f"has a problem with listener {listener}: {failure}", steps)
+    steps = [(f"ctl describe {named(service or gateway)}{within(gateway)}", "show its events")]
+    if not is_programmed and not (failures and status.reason("Programmed") == "Invalid"):
+        failure = status.failure("Accepted", "Programmed") or "its controller has not reported the condition yet"
+        yield Issue(f"is not programmed: {failure}", steps)
+    elif is_programmed and not addresses_of(gateway):
+        yield Issue("has no address", steps)
+    if service is not None:
+        for text, steps in serving.listen_failures(service, world, [listener.port for listener in listeners]):
+            yield Issue(f"has a port that is not open: {text}", steps)
+
+
+def _certificate_steps(gateway: Any, listener: Listener, world: World) -> Iterator[Step]:
+    reason = listener.status.reason("ResolvedRefs") if listener.status.failure("ResolvedRefs") else ""
+    for ref in listener.certificates:
+        if reason == "RefNotPermitted" and ref.namespace != gateway.metadata.namespace:
+            yield grant_step(gateway, ref, world)
+        elif reason == "InvalidCertificateRef" and ref.full_kind == "Secret":
+            secret = world.peek("secrets", ref.key)
+            if secret is None or certificate_problem(secret):
+                command, _ = serving.store_certificate(ref.namespace, ref.name, replace=secret is not None)
+                yield command, f"store a certificate and its key in {name_from(gateway, ref)}"

@@ -1,0 +1,213 @@
+"""Explain HTTPRoutes and GRPCRoutes: their Gateways by the status conditions, and their backends down to pods. Pure."""
+
+from collections.abc import Iterator
+from difflib import get_close_matches
+from typing import Any
+
+from control.api.gateway import names
+from control.insight import serving
+from control.insight.gatewayapi import (
+    Backend,
+    Parent,
+    addresses_of,
+    candidate_listeners,
+    describe_requests,
+    is_parent,
+    listeners_of,
+    name_from,
+    parents_of,
+    rules_of,
+)
+from control.insight.gateways import (
+    Issue,
+    check_freshness,
+    controller_of,
+    edit_step,
+    gateway_issues,
+    grant_step,
+    report,
+)
+from control.insight.words import Step, because, listed, named, within
+from control.insight.world import World
+from protos.knarr import insight_pb2 as pb
+
+ROUTES_MAX = 10
+"""How many routes of a Gateway are examined."""
+
+Check = Issue | pb.Reason
+"""The result of a check: a problem, or a fact."""
+
+
+def why_route(route: Any, world: World) -> pb.WhyResponse:
+    """Explain whether a route is served, and where it sends requests."""
+    parents = parents_of(route)
+    checks = [check for parent in parents for check in _check_parent(route, parent, world)]
+    if not parents:
+        steps = [(f"ctl get {names.GATEWAYS} -A", "list the Gateways"), edit_step(route, "name one in spec.parentRefs")]
+        checks.append(Issue("is not attached to a Gateway: it has no parentRefs", steps))
+    checks += _check_rules(route, parents, world)
+    issues = [check for check in checks if isinstance(check, Issue)]
+    reasons = [check for check in checks if isinstance(check, pb.Reason)]
+    healthy = f"is accepted by {listed([*dict.fromkeys(name_from(route, parent.target) for parent in parents)])}"
+    return report(route, issues, reasons, healthy, [(f"ctl url {named(route)}{within(route)}", "print its URL")])
+
+
+def gateway_of(parent: Parent, world: World) -> Any | None:
+    """The Gateway that a parentRef names, if it exists and the caller may see it."""
+    return world.peek(names.GATEWAYS, parent.target.key) if parent.is_gateway else None
+
+
+def is_missing(parent: Parent, world: World) -> bool:
+    """Whether a parentRef names a Gateway that is known not to exist."""
+    is_visible = parent.is_gateway and world.visible(names.GATEWAYS, parent.target.namespace) is not None
+    return is_visible and gateway_of(parent, world) is None
+
+
+def routes_of(gateway: Any, world: World) -> list[Any]:
+    """The routes that name a Gateway: those of all namespaces if the caller may list them, else those of its own."""
+    routes = [
+        route
+        for resource in names.ROUTES.values()
+        for route in world.visible(resource) or world.visible(resource, gateway.metadata.namespace) or ()
+    ]
+    return [route for route in routes if any(is_parent(gateway, parent) for parent in parents_of(route))]
+
+
+def add_routes(response: pb.WhyResponse, gateway: Any, world: World) -> None:
+    """Extend the explanation of a Gateway with the state of its routes."""
+    routes = routes_of(gateway, world)
+    results = [(route, why_route(route, world)) for route in routes[:ROUTES_MAX]]
+    response.reasons.extend(because(result.summary, about=route) for route, result in results)
+    if len(routes) > ROUTES_MAX:
+        response.reasons.append(because(f"{ROUTES_MAX} of its {len(routes)} routes were checked."))
+    if any(world.visible(resource) is None for resource in names.ROUTES.values()):
+        response.reasons.append(because("You may not list the routes of all namespaces, so some may be missing."))
+    failing = [route for route, result in results if result.is_problem]
+    if failing and not response.is_problem:
+        response.summary += f" {len(failing)} of its routes {'needs' if len(failing) == 1 else 'need'} attention."
+        response.next.insert(
+            0, pb.Step(command=f"ctl why {named(failing[0])}{within(failing[0])}", purpose="explain it")
+        )
+
+
+# -- parents ---------------------------------------------------------------------------------------------------------
+
+
+def _check_parent(route: Any, parent: Parent, world: World) -> Iterator[Check]:
+    name, status, gateway = name_from(route, parent.target), parent.status, gateway_of(parent, world)
+    if is_missing(parent, world):
+        yield Issue(f"refers to {name}, which does not exist", _suggest_gateways(route, parent, world))
+        return
+    listeners, controller = [], str(status.entry.get("controllerName", ""))
+    if gateway is not None:
+        listeners, controller = candidate_listeners(route, parent, gateway), controller_of(gateway, world) or controller
+    is_accepted = status.is_true("Accepted") and not status.outdated
+    if gateway is not None and any(gateway_issues(gateway, listeners, world)):
+        yield Issue(f"is not {'fully ' if is_accepted else ''}served by {name}", cause=gateway)
+        if not status.is_reported:
+            return
+    if not parent.is_gateway and not status.is_reported:
+        yield Issue(f"has no status for {name}: knarr serves only routes whose parent is a Gateway")
+    elif issue := check_freshness(status, controller, f" for {name}"):
+        yield issue
+    elif not is_accepted:
+        failure = status.failure("Accepted") or "it has no Accepted condition"
+        yield Issue(f"is not accepted by {name}: {failure}", _suggest_acceptance(route, parent, gateway))
+    elif failure := status.failure("PartiallyInvalid"):
+        yield Issue(f"has rules that {name} does not serve: {failure}", [edit_step(route, "correct these rules")])
+    if gateway is None and parent.is_gateway:
+        yield because(f"{name} was not checked: you may not list the Gateways of its namespace.")
+    elif gateway is not None and is_accepted and addresses_of(gateway):
+        on = f", with listener {listed([str(listener) for listener in listeners])}" if listeners else ""
+        yield because(f"{name} has the address {listed(addresses_of(gateway))}{on}.", about=gateway)
+
+
+def _suggest_gateways(route: Any, parent: Parent, world: World) -> list[Step]:
+    target, steps = parent.target, []
+    for gateway in world.visible(names.GATEWAYS) or ():
+        if gateway.metadata.name == target.name:
+            namespace = gateway.metadata.namespace
+            purpose = f"use the Gateway of this name in namespace {namespace}"
+            steps.append(serving.set_field(route, f"{parent.pointer}/namespace", namespace, purpose))
+    existing = sorted(gateway.metadata.name for gateway in world.visible(names.GATEWAYS, target.namespace) or ())
+    for name in get_close_matches(target.name, existing, 1):
+        steps.append(serving.set_field(route, f"{parent.pointer}/name", name, "use the Gateway with a similar name"))
+    return [*steps[:2], (f"ctl get {names.GATEWAYS} -A", "list the Gateways")]
+
+
+def _suggest_acceptance(route: Any, parent: Parent, gateway: Any | None) -> list[Step]:
+    reason, steps = parent.status.reason("Accepted"), [edit_step(route, "correct its spec")]
+    if gateway is None:
+        return steps
+    if reason == "NotAllowedByListeners":
+        return [edit_step(gateway, "admit the route in allowedRoutes of a listener")]
+    if reason in ("NoMatchingParent", "NoMatchingListenerHostname"):
+        steps.append((f"ctl why {named(gateway)}{within(gateway)}", "list the listeners"))
+    existing = [listener.name for listener in listeners_of(gateway)]
+    if parent.section is not None and parent.section not in existing:
+        for name in get_close_matches(parent.section, existing, 1, cutoff=0):
+            steps.insert(0, serving.set_field(route, f"{parent.pointer}/sectionName", name, f"use the listener {name}"))
+    return steps
+
+
+# -- backends --------------------------------------------------------------------------------------------------------
+
+
+def _check_rules(route: Any, parents: list[Parent], world: World) -> Iterator[Check]:
+    rules = list(rules_of(route))
+    for status in (parent.status for parent in parents if not parent.status.outdated):
+        if failure := status.failure("ResolvedRefs"):
+            backends = (backend for rule in rules for backend in rule.backends)
+            reason = status.reason("ResolvedRefs")
+            steps = [step for backend in backends for step in _suggest_backend(route, backend, reason, world)]
+            yield Issue(f"has an invalid reference: {failure}", steps or [edit_step(route, "correct the reference")])
+    is_resolved = not any(parent.status.failure("ResolvedRefs") for parent in parents if not parent.status.outdated)
+    if not rules:
+        yield Issue("has no rules", [edit_step(route, "add a rule with backendRefs")])
+    for rule in rules:
+        requests = describe_requests(route, rule)
+        if rule.redirects:
+            yield because(f"{requests} is redirected.")
+        elif not any(backend.share for backend in rule.backends) and (rule.backends or not rule.has_filters):
+            text = f"has no backend{' with a weight above 0' if rule.backends else ''} for {requests}"
+            yield Issue(text, [edit_step(route, "correct the backendRefs of this rule")])
+        for backend in rule.backends:
+            yield from _check_backend(route, backend, describe_requests(route, rule, backend), is_resolved, world)
+
+
+def _check_backend(route: Any, backend: Backend, requests: str, is_resolved: bool, world: World) -> Iterator[Check]:
+    """``is_resolved``: no condition reports an invalid reference."""
+    target, name = backend.target, name_from(route, backend.target)
+    if target.full_kind != "Service":
+        yield because(f"{requests}: {name} was not checked, because it is not a Service.")
+    elif world.visible("services", target.namespace) is None:
+        yield because(f"{requests}: {name} was not checked, because you may not list the Services of its namespace.")
+    elif (service := world.peek("services", target.key)) is None:
+        issue = Issue(f"sends {requests} to {name}, which does not exist", _suggest_backend(route, backend, "", world))
+        yield issue if is_resolved else because(f"{requests}: {name} does not exist.")
+    elif serving.intended_port(service, backend.port) is not None:
+        steps = _suggest_backend(route, backend, "", world)
+        issue = Issue(f"sends {requests} to {name}, which has no port {backend.port}", steps)
+        yield issue if is_resolved else because(f"{requests}: {name} has no port {backend.port}.", about=service)
+    elif world.visible("pods", target.namespace) is None:
+        yield because(f"{requests}: {name} exists. You may not list its pods.", about=service)
+    else:
+        result = serving.why_service(service, world)
+        yield because(f"{requests}: {result.summary}", about=service)
+        if result.is_problem and backend.share:
+            yield Issue(f"sends {requests} to {name}, which needs attention", cause=service)
+
+
+def _suggest_backend(route: Any, backend: Backend, reason: str, world: World) -> list[Step]:
+    target = backend.target
+    if reason == "RefNotPermitted":
+        return [grant_step(route, target, world)] if target.namespace != route.metadata.namespace else []
+    services = world.visible("services", target.namespace)
+    if services is None or target.full_kind != "Service":
+        return []
+    by_name = {service.metadata.name: service for service in services}
+    if target.name not in by_name:
+        return serving.suggest_services(route, f"{backend.pointer}/name", target.key, by_name)
+    port = serving.intended_port(by_name[target.name], backend.port)
+    purpose = "use a port of the Service, not of its pods"
+    return [] if port is None else [serving.set_field(route, f"{backend.pointer}/port", port, purpose)]

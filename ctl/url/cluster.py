@@ -1,0 +1,109 @@
+"""Read the objects that lead to a URL from the API server. Only the object itself and its Gateways must be readable."""
+
+from contextlib import suppress
+from typing import Any
+
+from control.api import ingress, meta
+from control.api.gateway import names
+from control.api.kind import Kind
+from control.api.kinds import by_name
+from control.client import Client, errors
+from control.insight import gatewayapi
+from ctl.url import targets
+from ctl.url.urls import NotReady, Target
+from protos.k8s.core_v1_pb2 import Node, Service
+from protos.k8s.discovery_v1_pb2 import EndpointSlice
+
+NODES_PAGE = 20
+
+
+def has_url(kind: Kind) -> bool:
+    """Whether the objects of a kind have URLs."""
+    return kind.native in ("Service", "Ingress") or kind.resource in (names.GATEWAYS, *names.ROUTES.values())
+
+
+class ClusterObject:
+    """A Service, an Ingress, a Gateway or a route. ``server`` is the API server's host, which may be a node."""
+
+    def __init__(self, client: Client, kind: Kind, key: str, server: str) -> None:
+        self._client, self._kind, self._key, self._server = client, kind, key, server
+        self._invalid_reference = ""
+
+    async def targets(self) -> list[Target]:
+        """Where the object is served now. Raises NotReady, CtlError, ApiError."""
+        obj, nodes = await self._get(self._kind.message, self._key), await self._node_addresses()
+        if self._kind.native == "Service":
+            return targets.service_targets(obj, nodes)
+        if self._kind.native == "Ingress":
+            return targets.ingress_targets(obj, await self._find_service(f"{ingress.NAMESPACE}/{ingress.NAME}"), nodes)
+        if self._kind.resource == names.GATEWAYS:
+            return [target for _, target in await self._listeners(obj, gatewayapi.listeners_of(obj), nodes)]
+        return await self._route_targets(obj, nodes)
+
+    async def check_backends(self, target: Target) -> str:
+        """Why some requests for a target will fail, as in ``NotReady``; "" if no reason is known."""
+        for key in target.backends:
+            namespace, name = meta.split_key(key)
+            try:
+                if not (await self._get(Service, key)).spec.selector:
+                    continue
+                selector = f"kubernetes.io/service-name={name}"
+                slices = (await self._client.list(EndpointSlice, namespace, label_selector=selector)).items
+            except errors.NotFound:
+                return f"leads to Service {name}, which does not exist"
+            except errors.Forbidden:
+                continue
+            states = [endpoint.conditions for item in slices for endpoint in item.endpoints]
+            if not any(state.ready or not state.HasField("ready") for state in states):
+                is_own = self._kind.native == "Service"
+                return "has no ready pods" if is_own else f"leads to Service {name}, which has no ready pods"
+        return self._invalid_reference and f"has an invalid reference: {self._invalid_reference}"
+
+    async def _route_targets(self, route: Any, nodes: list[str]) -> list[Target]:
+        """The targets on all Gateways that are ready. Raises the first parent's NotReady if there is none."""
+        result, failures, self._invalid_reference = [], [], ""
+        for parent in (parent for parent in gatewayapi.parents_of(route) if parent.is_gateway):
+            try:
+                result += await self._parent_targets(route, parent, nodes)
+                self._invalid_reference = self._invalid_reference or parent.status.failure("ResolvedRefs")
+            except (NotReady, errors.Forbidden) as err:
+                failures.append(err)
+        if not result:
+            raise failures[0] if failures else NotReady("has no rules, or no Gateway in its parentRefs")
+        return result
+
+    async def _parent_targets(self, route: Any, parent: gatewayapi.Parent, nodes: list[str]) -> list[Target]:
+        name = gatewayapi.name_from(route, parent.target)
+        try:
+            gateway = await self._get(by_name(names.GATEWAYS).message, parent.target.key)
+        except errors.NotFound as err:
+            raise NotReady(f"refers to {name}, which does not exist") from err
+        targets.require_accepted(route, parent)
+        try:
+            listeners = await self._listeners(gateway, gatewayapi.candidate_listeners(route, parent, gateway), nodes)
+        except NotReady as err:
+            raise NotReady(f"is attached to {name}, which {err}") from err
+        return targets.route_targets(route, listeners)
+
+    async def _listeners(
+        self, gateway: Any, listeners: list[gatewayapi.Listener], nodes: list[str]
+    ) -> list[tuple[gatewayapi.Listener, Target]]:
+        service = await self._find_service(gatewayapi.service_key(gateway))
+        is_ours = service is not None and meta.is_controlled_by(service, gateway)
+        return targets.listener_targets(gateway, listeners, service if is_ours else None, nodes)
+
+    async def _get(self, message: type[Any], key: str) -> Any:
+        namespace, name = meta.split_key(key)
+        return await self._client.get(message, name, namespace=namespace)
+
+    async def _find_service(self, key: str) -> Service | None:
+        with suppress(errors.NotFound, errors.Forbidden):
+            service: Service = await self._get(Service, key)
+            return service
+        return None
+
+    async def _node_addresses(self) -> list[str]:
+        try:
+            return targets.node_addresses((await self._client.list(Node, limit=NODES_PAGE)).items)
+        except errors.Forbidden:
+            return [self._server]

@@ -1,0 +1,35 @@
+"""The published ports of a Docker container."""
+
+from typing import Any
+
+from ctl.container.engine import Client, path_of
+from ctl.errors import CtlError
+from ctl.outside.plan import ANY
+from ctl.url.urls import NotReady, Socket, Target, scheme_of
+
+
+class Container:
+    """A container of the Docker Engine API."""
+
+    def __init__(self, engine: Client, name: str) -> None:
+        self._engine, self._name = engine, name
+
+    async def targets(self) -> list[Target]:
+        """One target per published TCP port. Raises NotReady, CtlError."""
+        container = self._engine.get(f"{path_of(self._name)}/json")
+        if container["State"]["Status"] == "restarting":
+            raise NotReady("is restarting")
+        if container["State"]["Status"] != "running":
+            raise CtlError(f"container {self._name} is not running: its state is {container['State']['Status']}")
+        ports: dict[str, Any] = container["NetworkSettings"]["Ports"] or {}
+        published = {int(port[:-4]): bindings for port, bindings in ports.items() if port.endswith("/tcp") and bindings}
+        if not published:
+            raise CtlError(f"container {self._name} publishes no TCP port: create it with -p, such as -p 8080:80")
+        return [
+            Target(scheme_of(port), tuple(Socket(item["HostIp"] or ANY, int(item["HostPort"])) for item in bindings))
+            for port, bindings in sorted(published.items())
+        ]
+
+    async def check_backends(self, target: Target) -> str:
+        """A container has none."""
+        return ""

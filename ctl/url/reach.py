@@ -1,0 +1,150 @@
+"""Find the address at which the user's shell reaches a target, and check that it accepts a connection."""
+
+import ipaddress
+import socket
+from contextlib import suppress
+from pathlib import Path
+
+from ctl.local.running.ports import have_same_listener, is_shadowed
+from ctl.outside.plan import ANY, LOCALHOST, is_loopback
+from ctl.outside.start import forwarded_ports
+from ctl.url.urls import Socket, Target, Url
+
+CONNECT_S = 1.0
+RESET_S = 0.05
+"""How long to watch a new connection. A proxy or the port forwarder accepts it first, and resets it if nothing is
+behind the port."""
+HOSTS = Path("/etc/hosts")
+
+
+class Unreachable(Exception):
+    """A socket accepts no connection. ``is_refused``: the shell has a route to it, so it may accept one soon."""
+
+    def __init__(self, text: str, is_refused: bool = False) -> None:
+        super().__init__(text)
+        self.is_refused = is_refused
+
+
+class Shell:
+    """The network of the user's shell at one moment. It connects to each socket at most once."""
+
+    def __init__(self, report_dir: Path | None = None, is_member: bool = False, is_remote: bool = False) -> None:
+        """``report_dir`` has the port forwarder's report, if the shell is outside of a cluster without root.
+
+        ``is_member``: this host runs a proxy of the cluster. ``is_remote``: it is known not to be part of the cluster,
+        so an address that it has belongs to another cluster.
+        """
+        self._forwarded = forwarded_ports(report_dir) if report_dir else None
+        self._is_member, self._is_remote = is_member, is_remote
+        self._failures: dict[Socket, Unreachable | None] = {}
+
+    def reach(self, target: Target) -> Url:
+        """The URL at the first socket that accepts a connection. Raises the first socket's Unreachable."""
+        failures = []
+        for index, inside in enumerate(target.sockets):
+            try:
+                places = self._translate(inside)
+                if inside.port != target.node_port:
+                    self._check_owner(inside)
+                self._check(places[0])
+            except Unreachable as err:
+                failures.append(err)
+                continue
+            named = self._find_by_name(target, inside, places)
+            return Url(target, named or places[0], named is not None, index > 0 or target.is_provisional)
+        raise failures[0]
+
+    def _translate(self, inside: Socket) -> list[Socket]:
+        """The sockets of this host that lead to one of the cluster, the most stable first. Raises Unreachable."""
+        if self._forwarded is None:
+            if self._is_remote and is_local(inside.host):
+                raise Unreachable(f"{inside.host} is an address of this host, which is not part of the cluster")
+            return [Socket(LOCALHOST, inside.port) if inside.host == ANY else inside]
+        wildcard = f"{ANY}:{inside.port}" if is_local(inside.host) else ""
+        ports = [port for port in self._forwarded if port["cluster"] in (str(inside), wildcard)]
+        if not ports:
+            raise Unreachable(f"{inside} is not forwarded to this host")
+        places = []
+        for port in (port for port in ports if not port["problem"]):
+            host, _, number = port["machine"].rpartition(":")
+            places.append(Socket(LOCALHOST if host == ANY else host, int(number)))
+        if not places:
+            raise Unreachable(f"the port forwarder cannot listen on {ports[0]['machine']}: {ports[0]['problem']}")
+        return sorted(places, key=lambda place: place.host == LOCALHOST)  # load balancers compete for localhost
+
+    def _check_owner(self, inside: Socket) -> None:
+        """The proxy binds each address of a Service. It cannot if a program such as nginx has the port on all."""
+        is_proxied = self._is_member and self._forwarded is None and ":" not in inside.host and is_local(inside.host)
+        if is_proxied and is_shadowed(*inside):
+            raise Unreachable(f"another program listens on port {inside.port} of this host", is_refused=True)
+
+    def _find_by_name(self, target: Target, inside: Socket, places: list[Socket]) -> Socket | None:
+        """A socket of the target at an address that its hostname has on this host."""
+        addresses = local_addresses(target.hostname, _read_hosts()) if target.hostname else []
+        if target.hostname == inside.host:
+            addresses.append(inside.host)
+        if target.is_on_host and LOCALHOST in addresses:
+            places = [*places, *self._on_localhost(inside)]
+        for place in places:
+            with suppress(Unreachable):
+                if place.host in addresses:
+                    self._check(place)
+                    return place
+        return None
+
+    def _on_localhost(self, inside: Socket) -> list[Socket]:
+        """The proxy's socket for Ingresses on the loopback address, unless another program has that port."""
+        loopback = Socket(LOCALHOST, inside.port)
+        if self._forwarded is None:
+            return [loopback] if have_same_listener(inside, loopback) else []
+        if any(port["cluster"] == str(loopback) and not port["problem"] for port in self._forwarded):
+            return self._translate(loopback)
+        return []
+
+    def _check(self, place: Socket) -> None:
+        if place not in self._failures:
+            self._failures[place] = _connect(place)
+        if failure := self._failures[place]:
+            raise failure
+
+
+def _connect(place: Socket) -> Unreachable | None:
+    try:
+        with socket.create_connection(place, CONNECT_S) as connection:
+            connection.settimeout(RESET_S)
+            with suppress(TimeoutError):
+                if not connection.recv(1):
+                    raise ConnectionResetError
+    except ConnectionError:
+        return Unreachable(f"{place} refuses connections", is_refused=True)
+    except OSError as err:
+        return Unreachable(f"cannot connect to {place}: {err.strerror or err}")
+    return None
+
+
+def is_local(host: str) -> bool:
+    """Whether ``host`` is an address of this host. Names are not resolved."""
+    if host in ("localhost", ANY) or is_loopback(host):
+        return True
+    try:
+        family = socket.AF_INET6 if ipaddress.ip_address(host).version == 6 else socket.AF_INET
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect((host, 9))  # it only looks up the route; the source of a local route is its destination
+            return bool(probe.getsockname()[0] == host)
+    except (OSError, ValueError):
+        return False
+
+
+def local_addresses(hostname: str, hosts: str) -> list[str]:
+    """The addresses that clients find for a name without DNS. ``hosts`` is the text of /etc/hosts. Pure."""
+    if hostname.rpartition(".")[2] == "localhost":  # RFC 6761; curl and browsers do not look these up
+        return [LOCALHOST]
+    lines = (line.partition("#")[0].lower().split() for line in hosts.splitlines())
+    return [words[0] for words in lines if hostname in words[1:]]
+
+
+def _read_hosts() -> str:
+    try:
+        return HOSTS.read_text(errors="replace")
+    except OSError:
+        return ""

@@ -1,0 +1,202 @@
+"""Where an object is served, as the cluster sees it. Pure."""
+
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from control.api import meta
+from control.insight import gatewayapi
+from ctl.errors import CtlError
+from ctl.url.urls import DEFAULT_PORTS, NotReady, Socket, Target, scheme_of
+from protos.k8s.core_v1_pb2 import Node, Service
+from protos.k8s.networking_v1_pb2 import Ingress, IngressBackend
+
+NODES_MAX = 3
+"""How many nodes are tried for a node port."""
+SAFE_IN_PATH = "/%:@!$&'()*+,;=~"
+LITERAL_PREFIX = re.compile(r"\^?((?:[\w/~-](?![*?{]))*)")
+"""The part of a regular expression that every match begins with."""
+EXPRESSION = re.compile(r"[()\[\]*+?{}|^$\\]")
+
+
+def node_addresses(nodes: Iterable[Node]) -> list[str]:
+    """The addresses of some ready nodes."""
+    ready = [node for node in nodes if meta.condition_is(node.status.conditions, "Ready")][:NODES_MAX]
+    types = ("ExternalIP", "InternalIP")
+    return [item.address for type_ in types for node in ready for item in node.status.addresses if item.type == type_]
+
+
+def _external_addresses(obj: Service | Ingress) -> list[str]:
+    return [entry.ip or entry.hostname for entry in obj.status.loadBalancer.ingress if entry.ip or entry.hostname]
+
+
+def _target(scheme: str, addresses: Sequence[str], port: int, service: Service | None, nodes: Sequence[str]) -> Target:
+    """``port`` at each address, then its node port: not every host has a route to a load balancer."""
+    ports = service.spec.ports if service is not None else ()
+    node_port = next((item.nodePort for item in ports if item.port == port and item.protocol in ("", "TCP")), 0)
+    sockets = [Socket(address, port) for address in addresses] + [
+        Socket(node, node_port) for node in nodes if node_port
+    ]
+    return Target(scheme, tuple(sockets), node_port=node_port)
+
+
+def _example_hostname(hostname: str) -> str:
+    return hostname.replace("*", "www", 1)
+
+
+def _literal_path(pattern: str) -> str:
+    match = LITERAL_PREFIX.match(pattern)
+    return match[1] if match else ""
+
+
+def service_targets(service: Service, nodes: Sequence[str]) -> list[Target]:
+    """One target per TCP port. Raises CtlError for a Service that cannot have a URL, and NotReady."""
+    spec, name = service.spec, f"Service {service.metadata.name}"
+    ports = [port for port in spec.ports if port.protocol in ("", "TCP")]
+    if spec.type == "ExternalName":
+        raise CtlError(f"{name} has no address: it is a DNS alias for {spec.externalName}")
+    if not ports:
+        raise CtlError(f"{name} has no TCP port")
+    namespace = "" if service.metadata.namespace == "default" else f" -n {service.metadata.namespace}"
+    remedy = (
+        f"Run 'ctl port-forward service/{service.metadata.name}{namespace} 8080:{ports[0].port}' and use "
+        "http://127.0.0.1:8080"
+    )
+    if spec.clusterIP == "None":
+        raise CtlError(f"{name} is headless, so it has no address. {remedy}")
+    addresses = [*_external_addresses(service), *spec.externalIPs]
+    is_internal = not addresses and spec.type not in ("LoadBalancer", "NodePort")
+    targets = []
+    for port in ports:
+        target = _target(scheme_of(port.port, port.appProtocol or port.name), addresses, port.port, service, nodes)
+        if not target.sockets and not is_internal:
+            raise NotReady("has no external address")
+        targets.append(
+            replace(
+                target,
+                sockets=(*target.sockets, *(Socket(ip, port.port) for ip in spec.clusterIPs or [spec.clusterIP])),
+                backends=(meta.key(service),),
+                is_provisional=spec.type == "LoadBalancer" and not addresses,
+                internal_remedy=f"{remedy}, or change its type to LoadBalancer" if is_internal else "",
+            )
+        )
+    return targets
+
+
+def ingress_targets(ingress: Ingress, service: Service | None, nodes: Sequence[str]) -> list[Target]:
+    """One target per path and scheme. ``service`` is that of knarr's Ingresses. Raises NotReady."""
+    addresses = _external_addresses(ingress)
+    if not addresses:
+        raise NotReady("has no address")
+    if service is not None and _external_addresses(service) != addresses:
+        service = None  # another controller serves this Ingress
+    annotations = ingress.metadata.annotations
+    redirects = any(key.endswith("ssl-redirect") and value == "true" for key, value in annotations.items())
+    tls_hosts = [host for entry in ingress.spec.tls for host in entry.hosts or [""]]
+    targets = []
+    for host, path, backend in _ingress_paths(ingress):
+        has_tls = any(name in ("", host, f"*.{host.partition('.')[2]}") for name in tls_hosts)
+        schemes = ["http"] if not has_tls else ["https"] if redirects else ["http", "https"]
+        is_pattern = bool(EXPRESSION.search(path))
+        targets += [
+            replace(
+                _target(scheme, addresses, DEFAULT_PORTS[scheme], service, nodes),
+                hostname=_example_hostname(host),
+                path=quote(_literal_path(path) if is_pattern else path, safe=SAFE_IN_PATH),
+                pattern=path if is_pattern else "",
+                backends=(f"{ingress.metadata.namespace}/{backend.service.name}",) if backend.service.name else (),
+                is_on_host=service is not None,
+            )
+            for scheme in schemes
+        ]
+    if not targets:
+        raise NotReady("has no rules")
+    return targets
+
+
+def _ingress_paths(ingress: Ingress) -> Iterator[tuple[str, str, IngressBackend]]:
+    for rule in ingress.spec.rules:
+        for path in rule.ingressRuleValue.http.paths:
+            yield rule.host, path.path, path.backend
+    if ingress.spec.HasField("defaultBackend"):
+        yield "", "", ingress.spec.defaultBackend
+
+
+def _require_current(status: gatewayapi.Status, scope: str = "") -> None:
+    if not status.is_reported:
+        raise NotReady(f"has no status{scope}")
+    if status.outdated:
+        raise NotReady(f"has a change that is not processed yet: {status.outdated}")
+
+
+def listener_targets(
+    gateway: Any, listeners: Sequence[gatewayapi.Listener], service: Service | None, nodes: Sequence[str]
+) -> list[tuple[gatewayapi.Listener, Target]]:
+    """The programmed ones of ``listeners`` with their targets, HTTP first. Raises NotReady if there is none."""
+    status, addresses = gatewayapi.own_status(gateway), gatewayapi.addresses_of(gateway)
+    _require_current(status)
+    if not status.is_true("Programmed"):
+        raise NotReady(f"is not programmed: {status.failure('Programmed', 'Accepted') or 'no condition says so'}")
+    if not addresses:
+        raise NotReady("has no address")
+    web = sorted((item for item in listeners if item.protocol in ("HTTP", "HTTPS")), key=lambda item: item.protocol)
+    served = [listener for listener in web if not listener.status.failure("Programmed")]
+    if not served:
+        failures = "; ".join(f"listener {listener.name}: {listener.failure}" for listener in web)
+        raise NotReady(f"has no working listener: {failures}" if failures else "has no matching HTTP or HTTPS listener")
+    targets = [_target(item.protocol.lower(), addresses, item.port, service, nodes) for item in served]
+    return [
+        (item, replace(target, hostname=_example_hostname(item.hostname)))
+        for item, target in zip(served, targets, strict=True)
+    ]
+
+
+def require_accepted(route: Any, parent: gatewayapi.Parent) -> None:
+    """Raise NotReady unless the parent has accepted the route's current spec."""
+    name = gatewayapi.name_from(route, parent.target)
+    _require_current(parent.status, f" for {name}")
+    if not parent.status.is_true("Accepted"):
+        raise NotReady(f"is not accepted by {name}: {parent.status.failure('Accepted') or 'no condition says so'}")
+
+
+def route_targets(route: Any, listeners: Iterable[tuple[gatewayapi.Listener, Target]]) -> list[Target]:
+    """One target per listener, hostname and match of a route."""
+    targets = []
+    for listener, base in listeners:
+        for hostname in gatewayapi.hostnames_on(route, listener):
+            for rule in gatewayapi.rules_of(route):
+                services = (item.target for item in rule.backends if item.share and item.target.full_kind == "Service")
+                target = replace(
+                    base, hostname=_example_hostname(hostname), backends=tuple(ref.key for ref in services)
+                )
+                is_grpc = gatewayapi.gateway_kind(route) == "GRPCRoute"
+                targets += [_apply_match(replace(target, is_grpc=is_grpc), match) for match in rule.matches]
+    return targets
+
+
+def _apply_match(target: Target, match: Mapping[str, Any]) -> Target:
+    """Make the request of a target satisfy a match. A regular expression is only noted."""
+    conditions = [match.get("path", {}), *match.get("headers", ()), *match.get("queryParams", ())]
+    patterns = [item.get("value", "") for item in conditions if item.get("type") == "RegularExpression"]
+    headers, query = (
+        [
+            (item.get("name", ""), item.get("value", ""))
+            for item in match.get(field, ())
+            if item.get("type") != "RegularExpression"
+        ]
+        for field in ("headers", "queryParams")
+    )
+    method, path = match.get("method", ""), match.get("path", {}).get("value", "")
+    if match.get("path", {}).get("type") == "RegularExpression":
+        path = _literal_path(path)
+    if isinstance(method, dict):  # of a GRPCRoute
+        parts = [method.get("service", ""), method.get("method", "")]
+        if method.get("type") == "RegularExpression":
+            patterns.append("/".join(parts))
+        elif all(parts):
+            path = f"/{'/'.join(parts)}"
+        method = ""
+    path = quote(path, safe=SAFE_IN_PATH) + (f"?{urlencode(query)}" if query else "")
+    return replace(target, path=path, method=method, headers=tuple(headers), pattern=next(iter(patterns), ""))

@@ -1,0 +1,130 @@
+"""Targets, and their URLs and client commands. Pure."""
+
+import shlex
+from dataclasses import dataclass
+from typing import NamedTuple
+
+DEFAULT_PORTS = {"http": 80, "https": 443}
+
+
+class NotReady(Exception):
+    """The object has no URL yet. The message follows the object's name in a sentence."""
+
+
+class Socket(NamedTuple):
+    """A TCP port at an IP address or a DNS name."""
+
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        return f"{_bracket(self.host)}:{self.port}"
+
+
+@dataclass(frozen=True)
+class Target:
+    """A request that reaches an object.
+
+    Attributes:
+        sockets: where to send it, as the cluster sees it. All but the first are fallbacks.
+        node_port: the port of those sockets that are at the addresses of nodes.
+        hostname: the host that the request must name; "" for any.
+        path: with the query.
+        pattern: a regular expression that the request must match as well.
+        backends: the keys of the Services that get the request.
+        is_on_host: whether the proxy also listens on this port at the host's own addresses, where it is free.
+        is_provisional: whether a better socket is expected soon, such as the address of a load balancer.
+        internal_remedy: for a cluster IP, what to do if the shell has no route to it.
+    """
+
+    scheme: str
+    sockets: tuple[Socket, ...]
+    hostname: str = ""
+    path: str = ""
+    node_port: int = 0
+    method: str = ""
+    headers: tuple[tuple[str, str], ...] = ()
+    pattern: str = ""
+    is_grpc: bool = False
+    backends: tuple[str, ...] = ()
+    is_on_host: bool = False
+    is_provisional: bool = False
+    internal_remedy: str = ""
+
+
+@dataclass(frozen=True)
+class Url:
+    """A target as the user's shell reaches it. ``is_named``: its hostname resolves to ``socket`` on this host."""
+
+    target: Target
+    socket: Socket
+    is_named: bool = False
+    is_fallback: bool = False
+
+    def __str__(self) -> str:
+        return self._format(self.target.hostname if self.is_named else self.socket.host)
+
+    @property
+    def is_sufficient(self) -> bool:
+        """Whether a plain request for the URL matches the route."""
+        return not (self._needs_options or self.target.pattern)
+
+    def notes(self) -> list[str]:
+        """What a client needs besides the URL."""
+        target, notes = self.target, []
+        if self._needs_options:
+            needs = [f"the hostname {target.hostname}"] * self._needs_hostname
+            needs += [f"the method {target.method}"] * (target.method not in ("", "GET"))
+            needs += [f"the header {name}" for name, _ in target.headers]
+            command = self._grpcurl() if target.is_grpc else self._curl()
+            notes.append(f"note: requests need {' and '.join(needs)}:\n  {shlex.join(command)}")
+        if target.pattern:
+            notes.append(f"note: requests must also match the regular expression {target.pattern}")
+        return notes
+
+    @property
+    def _needs_hostname(self) -> bool:
+        return bool(self.target.hostname) and not self.is_named
+
+    @property
+    def _needs_options(self) -> bool:
+        return self._needs_hostname or bool(self.target.headers) or self.target.method not in ("", "GET")
+
+    def _format(self, host: str) -> str:
+        scheme, port, path = self.target.scheme, self.socket.port, self.target.path
+        is_implied = port == DEFAULT_PORTS[scheme] and not self.target.is_grpc  # gRPC clients have other defaults
+        if path.startswith("?"):
+            path = f"/{path}"
+        return f"{scheme}://{_bracket(host)}{'' if is_implied else f':{port}'}{'' if path == '/' else path}"
+
+    def _header_options(self) -> list[str]:
+        return [word for name, value in self.target.headers for word in ("-H", f"{name}: {value}")]
+
+    def _curl(self) -> list[str]:
+        target, (host, port) = self.target, self.socket
+        words = ["curl"]
+        if self._needs_hostname:
+            is_address = ":" in host or host.replace(".", "").isdecimal()
+            option, to = ("--resolve", _bracket(host)) if is_address else ("--connect-to", str(self.socket))
+            words += [option, f"{target.hostname}:{port}:{to}"]
+        if target.method not in ("", "GET"):
+            words += ["--head"] if target.method == "HEAD" else ["-X", target.method]
+        return [*words, *self._header_options(), self._format(target.hostname or host)]
+
+    def _grpcurl(self) -> list[str]:
+        target = self.target
+        words = ["grpcurl", *(["-plaintext"] if target.scheme == "http" else [])]
+        words += ["-authority", target.hostname] if target.hostname else []
+        return [*words, *self._header_options(), str(self.socket), target.path[1:] or "SERVICE/METHOD"]
+
+
+def scheme_of(port: int, protocol: str = "") -> str:
+    """The likely scheme of a port. ``protocol`` is its appProtocol or its name."""
+    word = protocol.lower().partition("-")[0]
+    if word in DEFAULT_PORTS:
+        return word
+    return "https" if port in (443, 8443) or word == "kubernetes.io/wss" else "http"
+
+
+def _bracket(host: str) -> str:
+    return f"[{host}]" if ":" in host else host

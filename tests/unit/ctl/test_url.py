@@ -1,0 +1,217 @@
+"""``ctl url``: the targets of objects, the shell's way to them, and the wait."""
+
+import json
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from gatewayapi import Objects, backend, gateway, listener, manifest, route, tls_secret
+
+from control.api.codec import from_json
+from control.api.custom.messages import content_of, set_content
+from control.api.gateway import status
+from control.api.gateway.gateways import resolve_gateways
+from control.api.gateway.routes import attach_routes
+from control.insight import gatewayapi
+from ctl.errors import CtlError
+from ctl.local.running.ports import have_same_listener
+from ctl.url import command, reach, targets
+from ctl.url.reach import Shell, Unreachable, local_addresses
+from ctl.url.urls import NotReady, Socket, Target, Url
+from knarr.rpc.calls import finish
+
+
+def route_urls(*manifests: Any) -> list[Url]:
+    cluster = Objects(tls_secret("cert"), *manifests)
+    [parent] = resolve_gateways(cluster)
+    [child] = attach_routes(cluster, [parent])
+    statuses = status.gateway_status(parent, [child], ["10.98.0.1"], "", ""), status.route_status(child, "")
+    for obj, value in zip((parent.obj, child.obj), statuses, strict=True):
+        set_content(obj, content_of(obj) | {"status": value})
+    [ref] = gatewayapi.parents_of(child.obj)
+    targets.require_accepted(child.obj, ref)
+    listeners = targets.listener_targets(
+        parent.obj, gatewayapi.candidate_listeners(child.obj, ref, parent.obj), None, ()
+    )
+    return [Url(target, target.sockets[0]) for target in targets.route_targets(child.obj, listeners)]
+
+
+def matching(*matches: Any, **more: Any) -> Any:
+    return route("shop", {"matches": list(matches), "backendRefs": [backend()]}, **more)
+
+
+def test_a_route_has_a_url_per_listener_and_path() -> None:
+    listeners = listener("https", 443, secret="cert"), listener("alt", 8080), listener("bad", 444, secret="none")
+    urls = route_urls(gateway(*listeners), matching({"path": {"value": "/cart"}}, {}))
+    expected = ["http://10.98.0.1:8080/cart", "http://10.98.0.1:8080", "https://10.98.0.1/cart", "https://10.98.0.1"]
+    assert list(map(str, urls)) == expected and not any(url.notes() for url in urls)
+
+
+@pytest.mark.parametrize(
+    ("hostname", "shop", "url", "note"),
+    [
+        ("*.a.test", route("shop"), "", "curl --resolve www.a.test:80:10.98.0.1 http://www.a.test"),
+        ("*.a.test", route("shop", hostnames=["b.test", "x.a.test"]), "", "x.a.test:80:10.98.0.1 http://x.a.test"),
+        ("x.a.test", route("shop", hostnames=["*.a.test"]), "", "http://x.a.test"),
+        ("", matching({"queryParams": [{"name": "q", "value": "a b"}]}), "/?q=a+b", ""),
+        (
+            "",
+            matching({"method": "PUT", "headers": [{"name": "v", "value": "2"}]}),
+            "",
+            "-X PUT -H 'v: 2' http://10.98.0.1",
+        ),
+        ("", matching({"path": {"type": "RegularExpression", "value": "/users?/.*"}}), "/user", "/users?/.*"),
+        (
+            "a.test",
+            matching({"method": {"service": "a.B", "method": "C"}}, kind="GRPCRoute"),
+            ":80/a.B/C",
+            "grpcurl -plaintext -authority a.test 10.98.0.1:80 a.B/C",
+        ),
+    ],
+)
+def test_what_a_match_requires(hostname: str, shop: Any, url: str, note: str) -> None:
+    [result] = route_urls(gateway(listener(hostname=hostname)), shop)
+    assert str(result) == f"http://10.98.0.1{url}"
+    assert "".join(result.notes()).endswith(note) and result.is_sufficient == (not note)
+
+
+def test_a_route_that_is_not_served_has_no_url() -> None:
+    with pytest.raises(NotReady, match=r"is not accepted by Gateway main: .*sectionName"):
+        route_urls(gateway(), route("shop", parent={"sectionName": "other"}))
+    with pytest.raises(NotReady, match="Secret default/none does not exist"):
+        route_urls(gateway(listener(), listener("b", 443, secret="none")), route("shop", parent={"sectionName": "b"}))
+
+
+def service(**spec: Any) -> Any:
+    return from_json(manifest("Service", "web", "v1", **{"clusterIP": "10.96.0.7", "ports": [{"port": 80}], **spec}))
+
+
+def test_the_sockets_of_a_service() -> None:
+    ports = [{"port": 53, "protocol": "UDP"}, {"port": 9000, "name": "https", "nodePort": 30001}]
+    balanced = service(type="LoadBalancer", ports=ports)
+    assert targets.service_targets(balanced, ["192.0.2.1"])[0].is_provisional
+    balanced.status.loadBalancer.ingress.add(ip="10.98.0.1")
+    [target] = targets.service_targets(balanced, ["192.0.2.1"])
+    assert list(map(str, target.sockets)) == ["10.98.0.1:9000", "192.0.2.1:30001", "10.96.0.7:9000"]
+    assert target.scheme == "https" and not target.is_provisional and not target.internal_remedy
+    for spec in ({"clusterIP": "None"}, {"type": "ExternalName"}, {"ports": ports[:1]}):
+        with pytest.raises(CtlError):
+            targets.service_targets(service(**spec), ())
+
+
+def test_an_ingress_that_redirects_has_only_https() -> None:
+    path = {"path": "/api(/|$)(.*)", "backend": {"service": {"name": "web"}}}
+    spec = {"rules": [{"host": "x.a.test", "http": {"paths": [path]}}], "tls": [{"hosts": ["*.a.test"]}]}
+    ingress = from_json(manifest("Ingress", "shop", "networking.k8s.io/v1", **spec))
+    with pytest.raises(NotReady, match="has no address"):
+        targets.ingress_targets(ingress, None, ())
+    ingress.status.loadBalancer.ingress.add(hostname="lb.test")
+    assert [target.scheme for target in targets.ingress_targets(ingress, None, ())] == ["http", "https"]
+    ingress.metadata.annotations["knarr.dev/ssl-redirect"] = "true"
+    [target] = targets.ingress_targets(ingress, None, ())
+    assert "--connect-to x.a.test:443:lb.test:443 https://x.a.test/api" in Url(target, target.sockets[0]).notes()[0]
+
+
+# -- the shell -------------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def ports() -> Iterator[tuple[int, int]]:
+    """A port of 127.0.0.1 that accepts connections, and one that refuses them."""
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        yield server.getsockname()[1], closed.getsockname()[1]
+
+
+def test_the_first_socket_that_accepts_a_connection_is_used(ports: tuple[int, int]) -> None:
+    opened, closed = (Socket("127.0.0.1", port) for port in ports)
+    url = Shell().reach(Target("http", (closed, opened), "shop.localhost"))
+    assert str(url) == f"http://shop.localhost:{opened.port}" and url.is_fallback and not url.notes()
+    with pytest.raises(Unreachable, match="refuses connections"):
+        Shell().reach(Target("http", (closed,)))
+    with pytest.raises(Unreachable, match="not part of the cluster"):
+        Shell(is_remote=True).reach(Target("http", (opened,)))
+    assert have_same_listener(opened, opened) and not have_same_listener(opened, closed)
+
+
+def test_a_program_on_all_addresses_is_not_taken_for_the_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reach, "_connect", lambda place: None)
+    listeners = [("0.0.0.0", 80, ""), ("0.0.0.0", 30080, "")]
+    monkeypatch.setattr("ctl.local.running.ports._listeners", lambda: listeners)
+    target = Target("http", (Socket("127.98.0.1", 80), Socket("127.0.0.1", 30080)), node_port=30080)
+    assert str(Shell(is_member=True).reach(target)) == "http://127.0.0.1:30080"
+    listeners[0] = ("127.98.0.1", 80, "")
+    assert str(Shell(is_member=True).reach(target)) == "http://127.98.0.1"
+
+
+def test_without_root_the_report_of_the_forwarder_decides(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reach, "_connect", lambda place: None)
+    forwarded = [
+        ("127.0.0.1:20080", "10.98.0.1:80", ""),
+        ("127.98.0.1:20080", "10.98.0.1:80", ""),
+        ("127.98.0.2:20080", "10.98.0.2:80", ""),
+        ("127.98.0.3:8080", "10.98.0.3:8080", "Address already in use"),
+        ("0.0.0.0:20081", "0.0.0.0:81", ""),
+    ]
+    report = {"ports": [dict(zip(("machine", "cluster", "problem"), row, strict=True)) for row in forwarded]}
+    (tmp_path / "outside.json").write_text(json.dumps(report))
+
+    def url(host: str, port: int, hostname: str = "") -> str:
+        return str(Shell(tmp_path).reach(Target("http", (Socket(host, port),), hostname)))
+
+    assert url("10.98.0.1", 80) == "http://127.98.0.1:20080"
+    assert url("10.98.0.1", 80, "a.localhost") == "http://a.localhost:20080"
+    assert url("10.98.0.2", 80, "a.localhost") == "http://127.98.0.2:20080", "localhost leads to the other Gateway"
+    assert url("0.0.0.0", 81) == "http://127.0.0.1:20081"
+    with pytest.raises(Unreachable, match="Address already in use"):
+        url("10.98.0.3", 8080)
+    with pytest.raises(Unreachable, match="not forwarded"):
+        url("10.96.0.7", 81)
+
+
+def test_names_in_the_hosts_file() -> None:
+    hosts = "10.98.0.1 Shop.test cart.test # old.test\n\n#10.0.0.1 shop.test\n"
+    assert [local_addresses(name, hosts) for name in ("shop.test", "old.test", "notlocalhost")] == [
+        ["10.98.0.1"],
+        [],
+        [],
+    ]
+
+
+# -- waiting ---------------------------------------------------------------------------------------------------------
+
+
+class Subject:
+    """Goes through ``states``, each a list of targets or the reason why there are none."""
+
+    def __init__(self, *states: Any, backends: str = "") -> None:
+        self._states, self._backends = list(states), backends
+
+    async def targets(self) -> list[Target]:
+        state = self._states.pop(0) if self._states[1:] else self._states[0]
+        if isinstance(state, str):
+            raise NotReady(state)
+        return list(state)
+
+    async def check_backends(self, target: Target) -> str:
+        return self._backends
+
+    def urls(self, timeout_s: float, every: bool = False) -> list[str]:
+        return list(map(str, finish(command.wait_for_urls(self, Shell, "It", "See why.", every, timeout_s))))
+
+
+def test_the_command_waits_and_prefers_a_url_that_needs_no_options(ports: tuple[int, int]) -> None:
+    opened, closed = ((Socket("127.0.0.1", port),) for port in ports)
+    ready = [Target("http", opened, path="/a", headers=(("v", "2"),)), Target("http", opened, path="/b")]
+    subject = Subject("has no status", [Target("http", closed)], ready)
+    assert subject.urls(60) == [f"http://127.0.0.1:{ports[0]}/b"]
+    assert len(subject.urls(60, every=True)) == 2
+
+
+def test_after_the_timeout(ports: tuple[int, int], capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(CtlError, match=r"It has no status\. See why\."):
+        Subject("has no status").urls(0)
+    assert Subject([Target("http", (Socket("127.0.0.1", ports[0]),))], backends="has no ready pods").urls(0)
+    assert "Warning: It has no ready pods" in capsys.readouterr().err
