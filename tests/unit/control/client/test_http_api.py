@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from control.api.kinds import KNOWN, Kinds
 from control.client import Client, errors
 from control.client.http.cluster import REPEATS, HttpCluster
 from control.client.http.messages import JSON, Call, Reply
@@ -93,3 +94,18 @@ async def test_a_watch_without_a_version_does_not_need_a_new_etcd() -> None:
         for options in ({}, {"resource_version": "7"}, {"send_initial_events": True}):
             assert [event.type async for event in client.watch(core.Node, **options)] == ["ADDED"]
     assert ["allowWatchBookmarks" in dict(call.query) for call in carrier.calls] == [False, True, True]
+
+
+async def test_a_user_who_may_not_list_crds_learns_custom_kinds_from_discovery(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in vars(Kinds()).items():
+        monkeypatch.setattr(KNOWN, name, value)
+    monkeypatch.setattr(KNOWN, "ask", pytest.fail)  # each lookup would list the CRDs again
+    forbidden = {"kind": "Status", "apiVersion": "v1", "reason": "Forbidden", "code": 403, "message": "no"}
+    resource = {"resource": "widgets", "responseKind": {"kind": "Widget"}, "scope": "Namespaced"}
+    groups = {"items": [{"metadata": {"name": "a.example"}, "versions": [{"version": "v1", "resources": [resource]}]}]}
+    replies = [
+        Reply(code, JSON, json.dumps(body).encode()) for code, body in ((403, forbidden), (200, {}), (200, groups))
+    ]
+    async with client_on(Carrier(replies)) as client:
+        assert await client.learn("widget")
+    assert KNOWN.by_kind("a.example/v1", "Widget").namespaced
