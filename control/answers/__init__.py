@@ -1,1 +1,1 @@
-"""Does the work of ctl's commands, in ctl with a client of any cluster, or in the apiserver with a client of itself."""
+"""Logic of ctl's commands. It runs in ctl against any cluster, or in the apiserver with a loopback client."""

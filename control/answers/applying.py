@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from control.client import Client
 
 LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
-"""The annotation with the manifest that was applied last. Fields that only it has are to be removed."""
+"""The annotation with the last applied manifest. Fields that it has and the new manifest lacks are removed."""
 CLIENT_SIDE_MANAGER = "kubectl-client-side-apply"
 """The field manager. It is kubectl's, because tools that migrate objects to server-side apply look for this name."""
 

@@ -1,4 +1,4 @@
-"""Describes an object for people, with the objects that belong to it and its events."""
+"""Builds the output of ``describe``: an object, its related objects and its events."""
 
 from __future__ import annotations
 
@@ -45,15 +45,15 @@ async def _of_service(client: Client, obj: Any) -> Sequence[Any]:
 
 async def _of_ingress(client: Client, obj: Any) -> Sequence[Any]:
     namespace = obj.metadata.namespace
-    behind: dict[str, tuple[Any, Sequence[Any]] | None] = {}
+    backends: dict[str, tuple[Any, Sequence[Any]] | None] = {}
     for name in {backend.service.name for backend in backends_of(obj) if backend.HasField("service")}:
-        service = await _maybe(client, core.Service, name, namespace)
-        behind[name] = (service, await _slices(client, name, namespace)) if service else None
-    return [behind]
+        service = await _get_or_none(client, core.Service, name, namespace)
+        backends[name] = (service, await _slices(client, name, namespace)) if service else None
+    return [backends]
 
 
 async def _of_node(client: Client, obj: Any) -> Sequence[Any]:
-    lease = await _maybe(client, coordination.Lease, obj.metadata.name, NODE_LEASES)
+    lease = await _get_or_none(client, coordination.Lease, obj.metadata.name, NODE_LEASES)
     pods = await list_all(client, by_name("pods"), "", field_selector=f"spec.nodeName={obj.metadata.name}")
     return [lease, [pod for pod in pods if pod.status.phase not in ("Succeeded", "Failed")]]
 
@@ -71,8 +71,8 @@ async def _owned_replica_sets(client: Client, obj: Any) -> Sequence[Any]:
 
 
 async def _owned(client: Client, obj: Any, plural: str) -> list[Any]:
-    listed = await list_all(client, by_name(plural), obj.metadata.namespace, selector_of(obj) or "")
-    return [each for each in listed if any(o.uid == obj.metadata.uid for o in each.metadata.ownerReferences)]
+    objects = await list_all(client, by_name(plural), obj.metadata.namespace, selector_of(obj) or "")
+    return [child for child in objects if any(o.uid == obj.metadata.uid for o in child.metadata.ownerReferences)]
 
 
 async def _of_claim(client: Client, obj: Any) -> Sequence[Any]:
@@ -80,7 +80,7 @@ async def _of_claim(client: Client, obj: Any) -> Sequence[Any]:
     return [[pod for pod in pods if obj.metadata.name in used_by(pod)]]
 
 
-async def _maybe(client: Client, message: type[Any], name: str, namespace: str) -> Any | None:
+async def _get_or_none(client: Client, message: type[Any], name: str, namespace: str) -> Any | None:
     try:
         return await client.get(message, name, namespace=namespace)
     except errors.NotFound:

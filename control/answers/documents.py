@@ -1,4 +1,4 @@
-"""Objects as documents, to the byte as kubectl prints them. Pure."""
+"""Formats objects as JSON or YAML, byte for byte as kubectl does. Pure."""
 
 import json
 from typing import Any
@@ -15,11 +15,11 @@ def json_text(document: Any, indent: int | None = None) -> str:
 
 def to_yaml(document: dict[str, Any]) -> str:
     """A document as kubectl prints it."""
-    from control.answers import yamltext  # only those who need it load the library
+    from control.answers import yamltext  # imported lazily: the YAML library is slow to load
 
     return yamltext.dump(document)
 
 
 def list_of(items: list[dict[str, Any]]) -> dict[str, Any]:
-    """Objects as one document."""
+    """Wrap objects in a List document."""
     return {"apiVersion": "v1", "items": items, "kind": "List", "metadata": {"resourceVersion": ""}}

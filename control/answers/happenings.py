@@ -1,4 +1,4 @@
-"""The events about an object."""
+"""Lists the events of an object."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-"""Prints KYAML, the dialect of YAML with braces that ``-o kyaml`` means: every text is quoted, and indentation has no
-meaning. Pure."""
+"""Prints KYAML (``-o kyaml``), a flow-style subset of YAML: all strings are quoted, and indentation is not
+significant. Pure."""
 
 import json
 import re
@@ -29,7 +29,7 @@ def _value(value: Any, indent: str) -> str:
 
 
 def _list(items: list[Any], indent: str) -> str:
-    """A list. Objects begin on the line where the one before ends."""
+    """Format a list. Each object starts on the line where the previous one ends."""
     if items and all(isinstance(item, dict | list) and item for item in items):
         return f"[{', '.join(_value(item, indent) for item in items)}]"
     lines = [f"{indent}{STEP}{_value(item, indent + STEP)},\n" for item in items]
@@ -37,17 +37,17 @@ def _list(items: list[Any], indent: str) -> str:
 
 
 def _key(key: str) -> str:
-    return key if KEY.fullmatch(key) and is_plain(key) else _quoted(key)
+    return key if KEY.fullmatch(key) and is_plain(key) else _quote(key)
 
 
 def _text(text: str, indent: str) -> str:
-    """A text in quotes. Each of several lines has its own, which a backslash joins to the next."""
+    """Quote a string. A multi-line string is folded, with a backslash at the end of each line."""
     if "\n" not in text:
-        return _quoted(text)
-    lines = [_quoted(line)[1:-1] for line in re.findall(r"[^\n]*\n|[^\n]+$", text)]
-    shown = [f"{indent}{STEP}\\{line}" if line[0].isspace() else f"{indent}{STEP} {line}" for line in lines]
-    return '"\\\n' + "".join(f"{line}\\\n" for line in shown) + f'{indent}{STEP}"'
+        return _quote(text)
+    lines = [_quote(line)[1:-1] for line in re.findall(r"[^\n]*\n|[^\n]+$", text)]
+    folded = [f"{indent}{STEP}\\{line}" if line[0].isspace() else f"{indent}{STEP} {line}" for line in lines]
+    return '"\\\n' + "".join(f"{line}\\\n" for line in folded) + f'{indent}{STEP}"'
 
 
-def _quoted(text: str) -> str:
+def _quote(text: str) -> str:
     return json.dumps(text, ensure_ascii=False).replace("\\t", "\t")

@@ -1,4 +1,4 @@
-"""Reads all objects of a kind."""
+"""Lists all objects of a kind, with pagination."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ page_size = ContextVar("page_size", default=500)
 
 
 async def directly(function: Callable[..., Any], *args: Any) -> Any:
-    """Call a function. The apiserver passes ``knarr.offload.compute`` instead, since others wait meanwhile."""
+    """Call a function inline. The apiserver passes ``knarr.offload.compute`` instead, to keep its event loop free."""
     return function(*args)
 
 

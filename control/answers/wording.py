@@ -1,4 +1,4 @@
-"""Sentences of commands, as kubectl has them. Pure."""
+"""Messages of commands, identical to kubectl's. Pure."""
 
 from control.api import errors
 from control.api.kind import Kind, label_of
@@ -22,7 +22,7 @@ def deleted(kind: Kind, name: str, is_forced: bool, name_only: bool, note: str =
 
 
 def refusal(err: errors.ApiError) -> str:
-    """An error of the server."""
+    """Format an API error."""
     if isinstance(err, errors.Unauthorized):
         return "error: You must be logged in to the server (Unauthorized)"
     if isinstance(err, errors.Invalid) and (text := _field_errors(err)):

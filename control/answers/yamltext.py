@@ -1,4 +1,4 @@
-"""Prints YAML like kubectl. A module of its own, so that only commands that print YAML load the library."""
+"""Prints YAML like kubectl. This is a separate module so that only commands that print YAML load the library."""
 
 import re
 from collections.abc import Iterable
@@ -9,15 +9,15 @@ from typing import Any
 import yaml
 
 BOOLEANS = ("y", "Y", "n", "N")
-"""These are booleans in YAML 1.1, too, but the library takes them for text."""
+"""These are also booleans in YAML 1.1, but the library treats them as strings."""
 
 
 class _Dumper(getattr(yaml, "CSafeDumper", yaml.SafeDumper)):  # type: ignore[misc]
-    """YAML as kubectl writes it: keys sorted, text of several lines as a block, doubtful text in double quotes."""
+    """YAML as kubectl writes it: sorted keys, multi-line strings as blocks, ambiguous strings in double quotes."""
 
 
 def is_plain(text: str) -> bool:
-    """Whether the text is text without quotes, too, and no number or the like."""
+    """Whether the text is still parsed as a string without quotes, and not as a number or another type."""
     kind = _Dumper(StringIO()).resolve(yaml.ScalarNode, text, (True, False))
     return kind == "tag:yaml.org,2002:str" and text not in BOOLEANS
 
@@ -48,9 +48,13 @@ def _compare(one: str, other: str) -> int:
         return ord(a) - ord(b)
     if a.isalpha() or b.isalpha():
         return -1 if b.isalpha() else 1
-    begins = _digits(one[:at][::-1])[::-1].lstrip("0") and "1" if "0" in (a, b) else ""
-    mine, theirs = _digits(one[at:]), _digits(other[at:])
-    return int(f"0{begins}{mine}") - int(f"0{begins}{theirs}") or len(mine) - len(theirs) or ord(a) - ord(b)
+    prefix = _digits(one[:at][::-1])[::-1].lstrip("0") and "1" if "0" in (a, b) else ""
+    one_digits, other_digits = _digits(one[at:]), _digits(other[at:])
+    return (
+        int(f"0{prefix}{one_digits}") - int(f"0{prefix}{other_digits}")
+        or len(one_digits) - len(other_digits)
+        or ord(a) - ord(b)
+    )
 
 
 def _digits(text: str) -> str:
@@ -59,10 +63,10 @@ def _digits(text: str) -> str:
 
 
 def _resolve_as_go() -> None:
-    """Decide which texts need quotes by the rules of kubectl's YAML library."""
-    ours = ("tag:yaml.org,2002:value", "tag:yaml.org,2002:merge")  # = and <<, which need no quotes
+    """Decide which strings need quotes by the rules of kubectl's YAML library."""
+    dropped_tags = ("tag:yaml.org,2002:value", "tag:yaml.org,2002:merge")  # = and <<, which need no quotes
     _Dumper.yaml_implicit_resolvers = {
-        first: [pair for pair in pairs if pair[0] not in ours]
+        first: [pair for pair in pairs if pair[0] not in dropped_tags]
         for first, pairs in _Dumper.yaml_implicit_resolvers.items()
     }
     number = r"(\.[0-9_]+|[0-9][0-9_]*(\.[0-9_]*)?)([eE][-+]?[0-9]+)?|0o[0-7_]+|[0-9][0-9_]*(:[0-5]?[0-9])+(\.[0-9_]*)?"

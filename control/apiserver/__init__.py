@@ -1,1 +1,1 @@
-"""The cluster API: objects on the etcd protocol, a watch cache, the rules of each kind, and the gRPC service."""
+"""The API server: storage on the etcd protocol, a watch cache, admission, and the gRPC and HTTP APIs."""

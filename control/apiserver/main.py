@@ -103,11 +103,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--store-cafile", type=Path, metavar="FILE", help="CA that signed the store's certificate")
     add("--store-certfile", type=Path, metavar="FILE", help="client certificate for the store")
     add("--store-keyfile", type=Path, metavar="FILE", help="key of --store-certfile")
-    add("--store-prefix", default="", metavar="PREFIX", help="what is before the names of all keys; default: nothing")
+    add("--store-prefix", default="", metavar="PREFIX", help="prefix of all keys in the store; default: none")
     add(
         "--store-apart",
         action="store_true",
-        help="the store is no member beside this server, but a cluster of its own: tell those who ask for its state",
+        help="the store is an external cluster, not a member on this host; status requests report that",
     )
     add(
         "--listen",
@@ -140,8 +140,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--ui-listen",
         default="127.0.0.1:0",
         metavar="ADDR",
-        help="loopback address for the page that 'ctl ui' opens; port 0 is any free one, and an empty address none "
-        "(default %(default)s)",
+        help="loopback address of the web UI that 'ctl ui' opens; port 0 picks a free port, and an empty address "
+        "disables it (default %(default)s)",
     )
     add("--kubelet-client-certificate", type=Path, metavar="FILE", help="client certificate for kubelets")
     add("--kubelet-client-key", type=Path, metavar="FILE", help="key of --kubelet-client-certificate")
@@ -156,7 +156,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--encryption-provider-config",
         type=Path,
         metavar="FILE",
-        help="an EncryptionConfiguration, which says how objects are encrypted in the store; default: not at all",
+        help="an EncryptionConfiguration that defines how objects are encrypted in the store; default: no encryption",
     )
     add(
         "--otlp-endpoint",
@@ -167,14 +167,20 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     add("--audit-log-path", type=Path, metavar="FILE", help="log every request in this file; default: none")
     add("--audit-policy-file", type=Path, metavar="FILE", help="which requests to log, and how much of each")
-    add("--audit-log-maxsize", type=float, default=100, metavar="MB", help="rotate the log there (default %(default)s)")
+    add(
+        "--audit-log-maxsize",
+        type=float,
+        default=100,
+        metavar="MB",
+        help="rotate the log at this size (default %(default)s)",
+    )
     add("--audit-log-maxbackup", type=int, default=10, metavar="N", help="rotated logs to keep (default %(default)s)")
     add(
         "--max-requests-inflight",
         type=int,
         default=SEATS,
         metavar="N",
-        help="requests to answer at once; the priority levels share them. 0 is no limit (default %(default)s)",
+        help="maximum concurrent requests, shared by the priority levels; 0 means no limit (default %(default)s)",
     )
     add(
         "--history",
@@ -188,7 +194,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=size,
         default=Retention.bytes_max,
         metavar="SIZE",
-        help="drop the older half of the history when the store has more data; default 256Mi",
+        help="drop the older half of the history when the store exceeds this size; default 256Mi",
     )
     add(
         "--service-cluster-ip-range",
@@ -211,21 +217,23 @@ def size(text: str) -> int:
     try:
         return int(quantity.parse(text))
     except ValueError as err:
-        raise argparse.ArgumentTypeError(f"{text!r} is no size, such as 256Mi") from err
+        raise argparse.ArgumentTypeError(f"{text!r} is not a valid size, such as 256Mi") from err
 
 
 def options_of(args: argparse.Namespace) -> Options:
-    """The options from the flags. Exits with an error message when they do not fit together."""
+    """Build the options from the flags. Exits with an error message if they conflict."""
     host, colon, port = args.listen.rpartition(":")
     if not colon or host.startswith("unix") or not port.isdecimal() or int(port) > 65535:
-        what = (
+        reason = (
             "pods connect to it through the service 'kubernetes', so it cannot be a Unix socket; --insecure-listen can"
         )
-        raise SystemExit(f"error: --listen is HOST:PORT, not {args.listen}: {what}")
+        raise SystemExit(f"error: --listen must be HOST:PORT, not {args.listen}: {reason}")
     if args.ui_listen and not re.fullmatch(r"127\.\d+\.\d+\.\d+:\d{1,5}", args.ui_listen):
-        raise SystemExit(f"error: --ui-listen is 127.0.0.1:PORT, not {args.ui_listen}: the page is not encrypted")
+        raise SystemExit(
+            f"error: --ui-listen must be 127.0.0.1:PORT, not {args.ui_listen}: the web UI is not encrypted"
+        )
     if args.service_account_signing_key_file and not args.tls_cert_file:
-        raise SystemExit("error: --service-account-signing-key-file needs the --tls-... flags: tokens travel encrypted")
+        raise SystemExit("error: --service-account-signing-key-file needs the --tls-... flags: tokens require TLS")
     return Options(
         store_endpoints=tuple(args.store_endpoints.split(",")),
         store_tls=_tls("--store", args.store_certfile, args.store_keyfile, args.store_cafile),
@@ -271,13 +279,13 @@ def _tls(flags: str, cert: Path | None, key: Path | None, ca: Path | None) -> TL
 
 
 async def serve(args: argparse.Namespace) -> None:
-    """Serve as the flags say until cancelled."""
-    gc.freeze()  # a full collection stops all requests, so it shall not look at the modules
+    """Serve with the options in the flags until cancelled."""
+    gc.freeze()  # a full collection pauses all requests, so exclude the modules from it
     await serve_options(options_of(args))
 
 
 async def serve_options(options: Options, ready: asyncio.Event | None = None) -> None:
-    """Serve until cancelled; ``ready`` is set when requests are answered. Raises OSError when it cannot listen."""
+    """Serve until cancelled; ``ready`` is set once requests are served. Raises OSError when it cannot listen."""
     async with apiserver(options) as registry:
         relay = NodeRelay(registry, options.kubelet_tls)
         registry.measure = Usage(registry.feed, relay).objects
@@ -290,7 +298,7 @@ async def serve_options(options: Options, ready: asyncio.Event | None = None) ->
             write_objects(text, registry.feed)
 
         registry.metrics = partial(page_of, describe)
-        server = measured_server(describe, partial(_objection_to_metrics, registry.feed))
+        server = measured_server(describe, partial(_metrics_denial, registry.feed))
         gateway, own_name = _gateway(options, registry, relay), f"{socket.gethostname()}/{options.listen}"
         page = Page(options.ui_listen, gateway, registry.store, own_name) if options.ui_listen else None
         add_ClusterServicer_to_server(Cluster(registry, relay, page), server)
@@ -308,15 +316,15 @@ async def serve_options(options: Options, ready: asyncio.Event | None = None) ->
                     await page.resume()
                 await asyncio.Event().wait()
             finally:
-                await registry.leave()  # before the connections end
+                await registry.leave()  # before the connections are closed
                 registry.feed.close()
                 if page is not None:
                     await page.aclose()
                 await relay.aclose()
 
 
-def _objection_to_metrics(feed: Feed, certificate: bytes) -> str:
-    """The metrics on the gRPC port need the same right as on the HTTP port."""
+def _metrics_denial(feed: Feed, certificate: bytes) -> str:
+    """The reason to deny access to the metrics on the gRPC port, which need the same permission as over HTTP."""
     try:
         authorize_path(admitted(user_of_der(certificate), feed), "get", "/metrics", feed)
     except errors.ApiError as err:
@@ -339,14 +347,14 @@ async def _rest(options: Options, registry: Registry, relay: NodeRelay) -> Async
 
 
 def _gateway(options: Options, registry: Registry, relay: NodeRelay) -> Callable[[Authenticate], "Gateway"]:
-    """Makes the HTTP API for the page, and imports aiohttp only then."""
+    """A factory for the web UI's HTTP API. It imports aiohttp only when called."""
 
-    def make(authenticate: Authenticate) -> "Gateway":
+    def create(authenticate: Authenticate) -> "Gateway":
         from control.apiserver.rest.gateway import Gateway
 
         return Gateway(registry, relay, options.kubelet_tls, authenticate)
 
-    return make
+    return create
 
 
 def _server_context(tls: TLS) -> ssl.SSLContext:
@@ -358,9 +366,9 @@ def _server_context(tls: TLS) -> ssl.SSLContext:
 
 @contextlib.asynccontextmanager
 async def apiserver(options: Options) -> AsyncIterator[Registry]:
-    """A registry on the store, with its background tasks running and the cluster's first objects created.
+    """A registry on the store, with its background tasks running and the cluster's initial objects created.
 
-    Waits for the store. Leaving the block ends the tasks and the connection.
+    Waits for the store. Leaving the block cancels the tasks and closes the connection.
     """
     allocator = Allocator(options.service_cidr)
     signer = read_issuer(options.signing_key) if options.signing_key else None
@@ -368,8 +376,8 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
     store = Client(options.store_endpoints, options.store_tls, namespace=options.store_prefix.encode())
     async with store as etcd, asyncio.TaskGroup() as tasks:
         feed = Feed(etcd, sealer)
-        line = Line(feed)
-        storage = ConvertingStorage(etcd, sealer, line)
+        webhook_client = Line(feed)
+        storage = ConvertingStorage(etcd, sealer, webhook_client)
         registry = VersionedRegistry(storage, feed, allocator, EventLeases(storage), signer)
         registry.store, registry.client_ca = etcd, options.tls.ca if options.tls else None
         registry.auditor, registry.kept_s = options.auditor, max(options.kept.history_s, INTERVAL_S)
@@ -395,18 +403,20 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
         background.append(tasks.create_task(run_ranges(registry), name="ranges"))
         if options.collector:
             background.append(tasks.create_task(run_export(registry, options.collector), name="traces"))
-        presence = Presence(etcd, registry, reachable(options.rest_listen))
-        registry.leave = presence.leave
-        await _until_done(registry, int(options.listen.rpartition(":")[2]), reachable(options.rest_listen), presence)
-        background.append(tasks.create_task(presence.run(), name="presence"))
+        reconciler = Presence(etcd, registry, reachable(options.rest_listen))
+        registry.leave = reconciler.leave
+        await _bootstrap_with_retry(
+            registry, int(options.listen.rpartition(":")[2]), reachable(options.rest_listen), reconciler
+        )
+        background.append(tasks.create_task(reconciler.run(), name="presence"))
         try:
             yield registry
         finally:
-            await presence.leave()
+            await reconciler.leave()
             for task in background:
                 task.cancel()
             await registry.webhooks.aclose()
-            await line.aclose()
+            await webhook_client.aclose()
 
 
 def reachable(listen: str) -> tuple[str, int] | None:
@@ -420,11 +430,13 @@ def reachable(listen: str) -> tuple[str, int] | None:
     return None
 
 
-async def _until_done(registry: Registry, port: int, for_pods: tuple[str, int] | None, presence: Presence) -> None:
+async def _bootstrap_with_retry(
+    registry: Registry, port: int, for_pods: tuple[str, int] | None, reconciler: Presence
+) -> None:
     while True:
         try:
             await bootstrap(registry, port, for_pods)
-            return await presence.enter()
+            return await reconciler.enter()
         except (errors.Unavailable, errors.Timeout, etcd_errors.EtcdError) as err:
-            log.warning("cannot create the cluster's first objects yet", extra={"cause": str(err)})
+            log.warning("cannot create the cluster's initial objects yet", extra={"cause": str(err)})
             await asyncio.sleep(RETRY_S)

@@ -1,1 +1,1 @@
-"""Admission: what changes or refuses a write before it is stored."""
+"""Admission control: mutates or rejects a write before it is stored."""

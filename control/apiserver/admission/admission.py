@@ -1,6 +1,7 @@
-"""Admission: hooks that change or refuse a write before validation, and the limits that are checked after it.
+"""Built-in admission hooks, which mutate or reject a write before validation, and the limits checked after it.
 
-The hooks run in order; a refusal is an ApiError. To add a hook, write a function and list it in ``HOOKS``.
+The hooks run in order, and reject a request by raising an ApiError. To add a hook, write a function and list it in
+``HOOKS``.
 """
 
 from collections.abc import Callable, Iterator
@@ -46,7 +47,7 @@ Hook = Callable[[Request, Feed], None]
 
 
 def admit(request: Request, feed: Feed) -> None:
-    """Run every hook. Raises the ApiError of the first that refuses."""
+    """Run every hook. Raises the ApiError of the first hook that rejects the request."""
     for hook in HOOKS:
         hook(request, feed)
     if request.verb == "create":
@@ -63,9 +64,11 @@ def _namespace_lifecycle(request: Request, feed: Feed) -> None:
     if namespace is None:
         raise not_found(NAMESPACES, request.namespace)
     if namespace.metadata.HasField("deletionTimestamp"):
-        why = f"unable to create new content in namespace {request.namespace} because it is being terminated"
+        message_text = f"unable to create new content in namespace {request.namespace} because it is being terminated"
         message = f"namespace {request.namespace} is being terminated"
-        raise forbidden(request.kind, request.name, why, [Cause(NAMESPACE_TERMINATING, message, "metadata.namespace")])
+        raise forbidden(
+            request.kind, request.name, message_text, [Cause(NAMESPACE_TERMINATING, message, "metadata.namespace")]
+        )
 
 
 def _definition_lifecycle(request: Request, feed: Feed) -> None:
@@ -74,8 +77,8 @@ def _definition_lifecycle(request: Request, feed: Feed) -> None:
         return
     definition = feed.cache(DEFINITIONS).get(DEFINITIONS.registry_prefix + request.kind.custom.definition)
     if definition is None or definition.metadata.HasField("deletionTimestamp"):
-        why = "create not allowed while custom resource definition is terminating"
-        raise MethodNotAllowed(why, about(request.kind, request.name))
+        message = "create not allowed while custom resource definition is terminating"
+        raise MethodNotAllowed(message, about(request.kind, request.name))
 
 
 def _namespace(cache: Cache, name: str) -> Any | None:
@@ -98,13 +101,13 @@ def _priority(request: Request, feed: Feed) -> None:
         return
     cache, name = feed.cache(PRIORITIES), request.obj.spec.priorityClassName
     if name:
-        chosen = cache.get(PRIORITIES.registry_prefix + name)
-        if chosen is None:
+        priority_class = cache.get(PRIORITIES.registry_prefix + name)
+        if priority_class is None:
             raise forbidden(request.kind, request.name, f"no PriorityClass with name {name} was found")
     else:
-        chosen = priorities.default_class(entry.obj for entry in cache.items(PRIORITIES.registry_prefix))
+        priority_class = priorities.default_class(entry.obj for entry in cache.items(PRIORITIES.registry_prefix))
     try:
-        priorities.assign(request.obj.spec, chosen)
+        priorities.assign(request.obj.spec, priority_class)
     except ValueError as err:
         raise forbidden(request.kind, request.name, str(err)) from err
 
@@ -120,18 +123,22 @@ def _runtime_class(request: Request, feed: Feed) -> None:
         raise forbidden(request.kind, request.name, f'pod rejected: RuntimeClass "{name}" not found')
     overhead = class_.overhead.podFixed if class_ is not None else {}
     if spec.overhead and amounts(spec.overhead) != amounts(overhead):
-        message = "must be that of its RuntimeClass" if class_ is not None else "needs a RuntimeClass"
-        raise forbidden(request.kind, request.name, f"pod rejected: Pod's Overhead {message}: leave it out")
+        message = "must match that of its RuntimeClass" if class_ is not None else "requires a RuntimeClass"
+        raise forbidden(request.kind, request.name, f"pod rejected: Pod's Overhead {message}: omit it")
     if class_ is None:
         return
     for resource, value in overhead.items():
         spec.overhead[resource].CopyFrom(value)
     for key, value in class_.scheduling.nodeSelector.items():
         if spec.nodeSelector.get(key, value) != value:
-            why = f"pod rejected: its RuntimeClass needs nodes with {key}={value}, its nodeSelector another {key}"
-            raise forbidden(request.kind, request.name, why)
+            reason = (
+                f"pod rejected: its RuntimeClass requires {key}={value}, but its nodeSelector has a different {key}"
+            )
+            raise forbidden(request.kind, request.name, reason)
         spec.nodeSelector[key] = value
-    spec.tolerations.extend(each for each in class_.scheduling.tolerations if each not in spec.tolerations)
+    spec.tolerations.extend(
+        toleration for toleration in class_.scheduling.tolerations if toleration not in spec.tolerations
+    )
 
 
 def _topology_labels(request: Request, feed: Feed) -> None:
@@ -156,9 +163,11 @@ def _default_resources(request: Request, feed: Feed) -> None:
 def check_limits(kind: Kind, obj: Any, feed: Feed) -> None:
     """Check a valid new pod or claim against the limit ranges of its namespace. Raises Forbidden."""
     if kind.native in ("Pod", "PersistentVolumeClaim"):
-        refusals = limits.refusals(obj, _in_namespace(RANGES, obj.metadata.namespace, feed))
-        if refusals:
-            raise forbidden(kind, obj.metadata.name, refusals[0] if len(refusals) == 1 else f"[{', '.join(refusals)}]")
+        violations = limits.refusals(obj, _in_namespace(RANGES, obj.metadata.namespace, feed))
+        if violations:
+            raise forbidden(
+                kind, obj.metadata.name, violations[0] if len(violations) == 1 else f"[{', '.join(violations)}]"
+            )
 
 
 def quotas_for(kind: Kind, namespace: str, feed: Feed) -> list[ResourceQuota]:
@@ -167,13 +176,13 @@ def quotas_for(kind: Kind, namespace: str, feed: Feed) -> list[ResourceQuota]:
 
 
 def check_quotas(kind: Kind, obj: Any, old: Any | None, feed: Feed) -> None:
-    """Check a new or changed object against the quotas of its namespace, with the usage that the caches show.
+    """Check a new or changed object against the quotas of its namespace, using the usage in the caches.
 
     Raises Forbidden.
     """
     for quota in quotas_for(kind, obj.metadata.namespace, feed):
-        if why := quotas.refusal(quota, obj, counted(quota, feed), feed.kinds, old):
-            raise forbidden(kind, obj.metadata.name, why)
+        if reason := quotas.refusal(quota, obj, counted(quota, feed), feed.kinds, old):
+            raise forbidden(kind, obj.metadata.name, reason)
 
 
 def counted(quota: ResourceQuota, feed: Feed) -> quotas.Usage:
@@ -195,16 +204,16 @@ def _default_class(request: Request, feed: Feed) -> None:
     """Give a claim or ingress without a class the default class: the newest if several are marked as default."""
     if request.verb != "create" or request.obj is None or request.kind.native not in DEFAULTED:
         return
-    classes, mark, field = DEFAULTED[request.kind.kind]
+    classes, annotation, field = DEFAULTED[request.kind.kind]
     if request.obj.spec.HasField(field) or ingress.LEGACY_CLASS in request.obj.metadata.annotations:
         return
     known = (entry.obj for entry in feed.cache(classes).items(classes.registry_prefix))
-    marked = [one for one in known if one.metadata.annotations.get(mark) == "true"]
-    if marked:
-        setattr(request.obj.spec, field, max(marked, key=_age).metadata.name)
+    defaults = [class_ for class_ in known if class_.metadata.annotations.get(annotation) == "true"]
+    if defaults:
+        setattr(request.obj.spec, field, max(defaults, key=_creation_time).metadata.name)
 
 
-def _age(obj: Any) -> int:
+def _creation_time(obj: Any) -> int:
     seconds: int = obj.metadata.creationTimestamp.seconds
     return seconds
 
@@ -218,7 +227,7 @@ def _storage_protection(request: Request, feed: Feed) -> None:
         request.obj.metadata.finalizers.append(finalizer)
 
 
-def _claim_growth(request: Request, feed: Feed) -> None:
+def _claim_resize(request: Request, feed: Feed) -> None:
     """Refuse to enlarge a claim whose storage class does not allow it."""
     old, new = request.old, request.obj
     if request.kind.native != "PersistentVolumeClaim" or request.verb != "update" or old is None or new is None:
@@ -229,32 +238,32 @@ def _claim_growth(request: Request, feed: Feed) -> None:
         return
     storage_class = feed.cache(CLASSES).get(CLASSES.registry_prefix + old.spec.storageClassName)
     if storage_class is None or not storage_class.allowVolumeExpansion:
-        why = (
+        reason = (
             "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support"
         )
-        raise forbidden(request.kind, request.name, f"{why} resize")
+        raise forbidden(request.kind, request.name, f"{reason} resize")
 
 
 def _admin_access(request: Request, feed: Feed) -> None:
-    """Refuse claims of devices in use, unless the namespace is labelled for them."""
+    """Reject claims that request admin access to devices, unless the namespace is labeled to allow it."""
     if request.kind.native not in ("ResourceClaim", "ResourceClaimTemplate") or request.verb != "create":
         return
     obj: Any = request.obj
     spec = obj.spec if request.kind.native == "ResourceClaim" else obj.spec.spec
-    if any(each.exactly.adminAccess for each in spec.devices.requests):
+    if any(device_request.exactly.adminAccess for device_request in spec.devices.requests):
         namespace = _namespace(feed.cache(NAMESPACES), request.namespace)
         if namespace is None or namespace.metadata.labels.get(devices.ADMIN_ACCESS) != "true":
-            why = (
+            reason = (
                 f"admin access to devices requires the `{devices.ADMIN_ACCESS}: true` label on the containing namespace"
             )
-            raise forbidden(request.kind, request.name, why)
+            raise forbidden(request.kind, request.name, reason)
 
 
 def _no_escalation(request: Request, feed: Feed) -> None:
     """Refuse to grant permissions that the user does not have.
 
-    A role takes all its rules or the verb "escalate". An ``aggregationRule`` can gather any rule, so it takes all
-    rights. A binding takes the verb "bind", or the rules of its role, which must exist.
+    Writing a role requires all its rules or the verb "escalate". An ``aggregationRule`` can select any rule, so it
+    requires all permissions. Writing a binding requires the verb "bind", or the rules of its role, which must exist.
     """
     new, old, user = request.obj, request.old, request.user
     if request.kind not in rbac.KINDS or new is None or MASTERS in user.groups or _grants_the_same(new, old):
@@ -263,21 +272,23 @@ def _no_escalation(request: Request, feed: Feed) -> None:
     if request.kind in (rbac.ROLES, rbac.CLUSTER_ROLES):
         if any(rbac.allows(rule, "escalate", request.kind.group, request.kind.plural, request.name) for rule in held):
             return
-        wanted = [*new.rules]
-        gathers = request.kind is rbac.CLUSTER_ROLES and any(r.HasField("aggregationRule") for r in (new, old or new))
-        if gathers and not all(rbac.covers(held, rule) for rule in ROLES["cluster-admin"]):
-            why = "must have cluster-admin privileges to use the aggregationRule"
-            raise forbidden(request.kind, request.name, why)
+        granted_rules = [*new.rules]
+        aggregates = request.kind is rbac.CLUSTER_ROLES and any(
+            r.HasField("aggregationRule") for r in (new, old or new)
+        )
+        if aggregates and not all(rbac.covers(held, rule) for rule in ROLES["cluster-admin"]):
+            reason = "must have cluster-admin privileges to use the aggregationRule"
+            raise forbidden(request.kind, request.name, reason)
     else:
         kind, role = rbac.role_of(new.roleRef, request.namespace, feed)
         if any(rbac.allows(rule, "bind", kind.group, kind.plural, new.roleRef.name) for rule in held):
             return
         if role is None:
             raise not_found(kind, new.roleRef.name)
-        wanted = [*rbac.rules_of(new.roleRef, request.namespace, feed)]
-    if not all(rbac.covers(held, rule) for rule in wanted):
-        why = f'user "{user.name}" is attempting to grant RBAC permissions not currently held'
-        raise forbidden(request.kind, request.name, why)
+        granted_rules = [*rbac.rules_of(new.roleRef, request.namespace, feed)]
+    if not all(rbac.covers(held, rule) for rule in granted_rules):
+        reason = f'user "{user.name}" is attempting to grant RBAC permissions not currently held'
+        raise forbidden(request.kind, request.name, reason)
 
 
 def _grants_the_same(new: Any, old: Any | None) -> bool:
@@ -285,9 +296,9 @@ def _grants_the_same(new: Any, old: Any | None) -> bool:
     if old is None:
         return False
     both = meta.copy_of(new), meta.copy_of(old)
-    for each in both:
+    for obj in both:
         for field in ("finalizers", "ownerReferences", "managedFields"):
-            each.metadata.ClearField(field)
+            obj.metadata.ClearField(field)
     return meta.equal(*both)
 
 
@@ -302,7 +313,7 @@ HOOKS: tuple[Hook, ...] = (
     _default_resources,
     _default_class,
     _storage_protection,
-    _claim_growth,
+    _claim_resize,
     _admin_access,
     _no_escalation,
     admit_certificate_request,

@@ -1,6 +1,6 @@
-"""Which requests webhooks and policies get, and what they are told: the ``request`` of an AdmissionReview.
+"""Matches requests to webhooks and policies, and builds the ``request`` of an AdmissionReview.
 
-Each sees the objects in the version that its rules name, which may differ from the request's.
+A webhook or policy receives objects in the version that its rules name, which may differ from the request's.
 """
 
 import uuid
@@ -21,17 +21,24 @@ from control.apiserver.store.webhookline import Line
 from knarr.offload import compute
 
 
-def matched_kind(wanted: Any, concerns: Callable[[Resource], bool], request: Request, feed: Feed) -> Kind | None:
-    """The version of the request's kind that a webhook or policy is for; None if the request does not concern it.
+def matched_kind(criteria: Any, concerns: Callable[[Resource], bool], request: Request, feed: Feed) -> Kind | None:
+    """The version of the request's kind that a webhook or policy matches, or None if it does not match.
 
-    ``wanted`` has its ``matchPolicy`` and selectors; ``concerns`` says whether its rules name a resource.
+    ``criteria`` has its ``matchPolicy`` and selectors; ``concerns`` returns whether its rules name a resource.
     """
-    own = request.kind
-    others = () if wanted.matchPolicy == "Exact" else feed.kinds.served()
-    for kind in (own, *(each for each in others if each.plural == own.plural and _are_equivalent(each, own))):
+    request_kind = request.kind
+    others = () if criteria.matchPolicy == "Exact" else feed.kinds.served()
+    for kind in (
+        request_kind,
+        *(
+            candidate
+            for candidate in others
+            if candidate.plural == request_kind.plural and _are_equivalent(candidate, request_kind)
+        ),
+    ):
         if concerns(Resource(kind.group, kind.version, kind.plural, request.subresource, kind.namespaced)):
             objects = [obj for obj in (request.obj, request.old) if obj is not None and hasattr(obj, "metadata")]
-            return kind if selects(wanted, objects, _namespace_labels(request, feed)) else None
+            return kind if selects(criteria, objects, _namespace_labels(request, feed)) else None
     return None
 
 
@@ -52,15 +59,23 @@ def _namespace_labels(request: Request, feed: Feed) -> Mapping[str, str] | None:
 
 async def review_of(request: Request, kind: Kind, line: Line) -> dict[str, JSON]:
     """The review of a request, with the objects in the version of ``kind``. Raises InternalError."""
-    own = request.kind
+    request_kind = request.kind
     options = {"CREATE": "CreateOptions", "UPDATE": "UpdateOptions", "DELETE": "DeleteOptions"}.get(request.operation)
     return {
         "uid": str(uuid.uuid4()),
         "kind": {"group": kind.group, "version": kind.version, "kind": request.body_kind or kind.kind},
         "resource": {"group": kind.group, "version": kind.version, "resource": kind.plural},
         **({"subResource": request.subresource} if request.subresource else {}),
-        "requestKind": {"group": own.group, "version": own.version, "kind": request.body_kind or own.kind},
-        "requestResource": {"group": own.group, "version": own.version, "resource": own.plural},
+        "requestKind": {
+            "group": request_kind.group,
+            "version": request_kind.version,
+            "kind": request.body_kind or request_kind.kind,
+        },
+        "requestResource": {
+            "group": request_kind.group,
+            "version": request_kind.version,
+            "resource": request_kind.plural,
+        },
         **({"requestSubResource": request.subresource} if request.subresource else {}),
         **({"name": request.name} if request.name else {}),
         **({"namespace": request.namespace} if request.namespace else {}),
@@ -83,16 +98,16 @@ async def _in_version(obj: Any, kind: Kind, line: Line) -> JSON:
 
 
 async def replace_object(request: Request, data: JSON, kind: Kind, line: Line, unknown: list[Any] | None) -> None:
-    """Make ``data``, which is in the version of ``kind``, the object of the request. Raises DecodeError.
+    """Replace the object of the request with ``data``, which is in the version of ``kind``. Raises DecodeError.
 
     Unknown fields are added to ``unknown``; without that list they are an error.
     """
-    own = request.kind
+    request_kind = request.kind
     assert request.obj is not None
     if not kind.stored_as and not has_webhook(kind):
         if isinstance(data, dict) and data.get("apiVersion") == kind.api_version:
-            data = {**data, "apiVersion": own.api_version}
-        kind = own
+            data = {**data, "apiVersion": request_kind.api_version}
+        kind = request_kind
 
     def read() -> Any:
         new = from_json(data, kind.message, unknown=unknown, kind=kind)
@@ -101,5 +116,5 @@ async def replace_object(request: Request, data: JSON, kind: Kind, line: Line, u
 
     new = await compute(read)
     if has_webhook(kind):
-        (new,) = await convert(line, own, [new])
+        (new,) = await convert(line, request_kind, [new])
     request.obj.CopyFrom(new)

@@ -13,7 +13,7 @@ DEFAULT, ROOT_CA, CA_KEY = "default", "kube-root-ca.crt", "ca.crt"
 MOUNT_PATH = "/var/run/secrets/kubernetes.io/serviceaccount"
 VOLUME_PREFIX = "kube-api-access-"
 LIFE_S = 3607
-"""Lifetime of a mounted token, seconds. The odd number tells these tokens from others."""
+"""Lifetime of a mounted token in seconds. The unusual value distinguishes these tokens from others."""
 
 
 def give_account(pod: core.Pod, account: core.ServiceAccount, volume: str) -> None:
@@ -21,24 +21,26 @@ def give_account(pod: core.Pod, account: core.ServiceAccount, volume: str) -> No
 
     ``volume`` names the token's volume, unless the pod has one from an earlier call.
 
-    Either can turn the mount off with ``automountServiceAccountToken``; the pod's setting wins.
+    The pod or the account can disable the mount with ``automountServiceAccountToken``; the pod takes precedence.
     """
     spec = pod.spec
     spec.serviceAccountName = spec.serviceAccount = account.metadata.name
     if not spec.imagePullSecrets:
         spec.imagePullSecrets.extend(account.imagePullSecrets)
-    decides = spec if spec.HasField("automountServiceAccountToken") else account
-    if decides.HasField("automountServiceAccountToken") and not decides.automountServiceAccountToken:
+    source = spec if spec.HasField("automountServiceAccountToken") else account
+    if source.HasField("automountServiceAccountToken") and not source.automountServiceAccountToken:
         return
-    containers = [each for each in (*spec.initContainers, *spec.containers) if not _has_own(each)]
-    known = next((each.name for each in spec.volumes if each.name.startswith(VOLUME_PREFIX)), "")
+    containers = [
+        container for container in (*spec.initContainers, *spec.containers) if not _has_token_mount(container)
+    ]
+    existing = next((pod_volume.name for pod_volume in spec.volumes if pod_volume.name.startswith(VOLUME_PREFIX)), "")
     for container in containers:
-        container.volumeMounts.add(name=known or volume, mountPath=MOUNT_PATH, readOnly=True)
-    if containers and not known:
+        container.volumeMounts.add(name=existing or volume, mountPath=MOUNT_PATH, readOnly=True)
+    if containers and not existing:
         spec.volumes.add(name=volume, volumeSource={"projected": _access()})
 
 
-def _has_own(container: core.Container) -> bool:
+def _has_token_mount(container: core.Container) -> bool:
     return any(mount.mountPath == MOUNT_PATH for mount in container.volumeMounts)
 
 

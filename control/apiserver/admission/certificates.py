@@ -1,4 +1,4 @@
-"""Admission of requests for certificates: who asks, who may approve, and who may sign.
+"""Admission of CertificateSigningRequests: records the requester, and checks who may approve and sign.
 
 Source: Kubernetes' reference "Certificates and Certificate Signing Requests".
 """
@@ -20,14 +20,14 @@ CLIENT = "kubernetes.io/kube-apiserver-client"
 
 
 def admit_certificate_request(request: Request, feed: Feed) -> None:
-    """Write into a new request who makes it. Refuse decisions by users who may not decide for the signer."""
+    """Record the requester in a new CSR. Reject approval and signing by users not authorized for the signer."""
     if request.kind.native != "CertificateSigningRequest" or request.obj is None:
         return
     if request.verb == "create":
-        _note_user(request.obj, request.user)
+        _record_user(request.obj, request.user)
         if request.obj.spec.signerName == CLIENT and MASTERS in _groups(request.obj):
-            why = f"use of {CLIENT} signer with {MASTERS} group is not allowed"
-            raise forbidden(request.kind, request.name, why)
+            message = f"use of {CLIENT} signer with {MASTERS} group is not allowed"
+            raise forbidden(request.kind, request.name, message)
     elif request.subresource and request.old is not None:
         _set_times(request.obj, request.old)
         verb = "approve" if request.subresource == "approval" else "sign"
@@ -40,8 +40,8 @@ def admit_certificate_request(request: Request, feed: Feed) -> None:
             )
 
 
-def _note_user(obj: CertificateSigningRequest, user: User) -> None:
-    """Write who makes a request into its spec."""
+def _record_user(obj: CertificateSigningRequest, user: User) -> None:
+    """Record the requesting user in the spec."""
     info = user.info()
     for name in ("username", "uid", "groups", "extra"):
         obj.spec.ClearField(name)
@@ -52,12 +52,12 @@ def _note_user(obj: CertificateSigningRequest, user: User) -> None:
 
 
 def _groups(obj: CertificateSigningRequest) -> set[str]:
-    """The groups that the certificate would name. None if the request cannot be read, which validation reports."""
+    """The groups in the requested subject. Empty if the request cannot be parsed, which validation reports."""
     try:
         subject = x509.load_pem_x509_csr(obj.spec.request).subject
     except (ValueError, TypeError):
         return set()
-    return {str(each.value) for each in subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)}
+    return {str(attribute.value) for attribute in subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)}
 
 
 def _decisions(obj: CertificateSigningRequest) -> set[str]:
@@ -71,13 +71,13 @@ def _set_times(new: CertificateSigningRequest, old: CertificateSigningRequest) -
         if not condition.lastUpdateTime.seconds:
             condition.lastUpdateTime.CopyFrom(times.now())
         if not condition.lastTransitionTime.seconds:
-            same = before.get(condition.type)
-            is_new = same is None or same.status != condition.status or not same.lastTransitionTime.seconds
+            previous = before.get(condition.type)
+            is_new = previous is None or previous.status != condition.status or not previous.lastTransitionTime.seconds
             condition.lastTransitionTime.CopyFrom(times.now() if is_new else before[condition.type].lastTransitionTime)
 
 
 def _may(verb: str, request: Request, feed: Feed) -> bool:
-    """Whether the user may decide for the signer, or for all signers of its domain."""
+    """Whether the user is authorized for the signer, or for all signers of its domain."""
     signer = request.old.spec.signerName if request.old is not None else ""
     names = (signer, f"{signer.partition('/')[0]}/*")
     group = request.kind.group

@@ -25,7 +25,7 @@ def prepare_create(kind: Kind, obj: Any) -> None:
 def prepare_update(kind: Kind, new: Any, old: Any) -> None:
     """Keep the old status if only the status subresource may write it. Any other change increments the generation."""
     if STATUS in kind.subresources:
-        _take_status(new, old)
+        _copy_status(new, old)
     settle(kind, new)
     new.metadata.generation = old.metadata.generation + (new.content.raw != old.content.raw)
 
@@ -35,12 +35,12 @@ def prepare_status_update(kind: Kind, new: Any, old: Any) -> None:
     changed = type(new)()
     changed.CopyFrom(old)
     changed.metadata.resourceVersion = new.metadata.resourceVersion
-    _take_status(changed, new)
+    _copy_status(changed, new)
     settle(kind, changed)
     new.CopyFrom(changed)
 
 
-def _take_status(obj: Any, source: Any) -> None:
+def _copy_status(obj: Any, source: Any) -> None:
     content, status = content_of(obj), content_of(source).get(STATUS)
     content.pop(STATUS, None)
     set_content(obj, content if status is None else {**content, STATUS: status})

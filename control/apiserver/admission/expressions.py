@@ -1,4 +1,4 @@
-"""Evaluate the expressions of a policy or webhook for one request, without keeping the event loop from the others."""
+"""Evaluates the CEL expressions of a policy or webhook for one request, without blocking the event loop."""
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeVar
@@ -18,8 +18,8 @@ T = TypeVar("T")
 Answers = dict[tuple[Question, str], Decision]
 
 
-class _Unanswered(Exception):
-    """An expression has a new question for the authorizer. The arguments are the question and its verb."""
+class _DecisionNeeded(Exception):
+    """An expression needs an authorization check that is not cached yet. The arguments are the check and its verb."""
 
 
 class Expressions:
@@ -47,7 +47,7 @@ class Expressions:
         return message_of(text, self._scope, self._budget)
 
     def match(self, conditions: Iterable[Any]) -> bool:
-        """Whether all ``matchConditions`` are true. Raises Failed if one has no value and none is false."""
+        """Whether all ``matchConditions`` are true. Raises Failed if one fails to evaluate and none is false."""
         failure = None
         for condition in conditions:
             try:
@@ -78,33 +78,35 @@ class Expressions:
 async def run(
     work: Callable[[Expressions], T], inputs: Mapping[str, Any], request: Request, feed: Feed, variables: Any = ()
 ) -> T:
-    """The result of ``work``, which must change nothing. ``inputs["request"]`` is the review. Raises Failed.
+    """Return the result of ``work``, which must be pure. ``inputs["request"]`` is the review. Raises Failed.
 
-    ``work`` may run in a thread, where it must not read the caches. So it ends at each new question for the
-    authorizer, and begins again with the answer.
+    ``work`` may run in a thread, where it must not read the caches. It is therefore aborted at each new authorization
+    check, and restarted once the decision is known.
     """
-    answers: Answers = {}
+    decisions: Answers = {}
 
-    def ask(question: Question, verb: str) -> Decision:
-        if (question, verb) not in answers:
-            raise _Unanswered(question, verb)
-        return answers[question, verb]
+    def authorize(question: Question, verb: str) -> Decision:
+        if (question, verb) not in decisions:
+            raise _DecisionNeeded(question, verb)
+        return decisions[question, verb]
 
     review, kind = inputs["request"], request.kind
-    about = ResourceCheck(ask, None, "", kind.group, kind.plural, request.subresource, request.namespace, request.name)
+    request_resource = ResourceCheck(
+        authorize, None, "", kind.group, kind.plural, request.subresource, request.namespace, request.name
+    )
     inputs = {
         **inputs,
         "object": review["object"],
         "oldObject": review["oldObject"],
-        "authorizer": Question(ask),
-        "authorizer.requestResource": about,
+        "authorizer": Question(authorize),
+        "authorizer.requestResource": request_resource,
     }
     while True:
         try:
             return await compute(lambda: work(Expressions(inputs, variables)))
-        except _Unanswered as err:
+        except _DecisionNeeded as err:
             question, verb = err.args
-            answers[question, verb] = _decision(question, verb, request.user, feed)
+            decisions[question, verb] = _decision(question, verb, request.user, feed)
         except TooLong as err:
             raise TooCostly(f"the server is too busy for the expressions: {err}") from err
 

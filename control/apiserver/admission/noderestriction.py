@@ -1,4 +1,4 @@
-"""NodeRestriction: a node writes only its own objects, and nothing that gets it other pods or more rights.
+"""NodeRestriction: a node may write only its own objects, and cannot attract other pods or gain permissions.
 
 Source: Kubernetes' reference "Admission Control in Kubernetes", NodeRestriction.
 """
@@ -30,26 +30,26 @@ OWN_LABELS = frozenset(
     }
 )
 OWN_DOMAINS = (".kubelet.kubernetes.io", ".node.kubernetes.io")
-"""The labels below kubernetes.io and k8s.io that a node may give itself."""
+"""The labels under kubernetes.io and k8s.io that a node may set on itself."""
 RESIZE_STATUS = ("capacity", "conditions", "allocatedResources", "allocatedResourceStatuses")
 """The fields of a claim's status that a node writes when it has enlarged the volume."""
 
 
 def restrict_node(request: Request, feed: Feed) -> None:
-    """Refuse a write that the user, if it is a node, may not make. Raises Forbidden."""
+    """If the user is a node, reject writes that it is not allowed to make. Raises Forbidden."""
     node, check = request.user.node, CHECKS.get(request.kind.native)
-    if node and check and (why := next(check(node, request, feed), "")):
-        raise forbidden(request.kind, request.name, f'node "{node}" {why}')
+    if node and check and (reason := next(check(node, request, feed), "")):
+        raise forbidden(request.kind, request.name, f'node "{node}" {reason}')
 
 
 def _own_name(node: str, request: Request, feed: Feed) -> Iterator[str]:
     if request.name != node:
-        yield f"may write only the {request.kind.kind} of its own name"
+        yield f"may write only the {request.kind.kind} with its own name"
 
 
 def _lease(node: str, request: Request, feed: Feed) -> Iterator[str]:
     if (request.namespace, request.name) not in ((nodes.LEASE_NAMESPACE, node), nodes.UPGRADE_LEASE):
-        yield "may write only the Lease of its own name, and that of upgrades"
+        yield "may write only the Lease with its own name, and the upgrade Lease"
 
 
 def _node(node: str, request: Request, feed: Feed) -> Iterator[str]:
@@ -57,7 +57,7 @@ def _node(node: str, request: Request, feed: Feed) -> Iterator[str]:
     new, old = request.obj, request.old or core.Node()
     if new is None:
         if not nodes.is_unrestricted(old):
-            yield "may not delete itself, since it would come back without its taints: an administrator deletes it"
+            yield "may not delete itself, since it would re-register without its taints: ask an administrator"
         return
     if request.old is not None and new.spec.taints != old.spec.taints:
         yield "is not allowed to modify taints"
@@ -66,10 +66,10 @@ def _node(node: str, request: Request, feed: Feed) -> Iterator[str]:
     changed = {key for key, _ in set(new.metadata.labels.items()) ^ set(old.metadata.labels.items())}
     if reserved := sorted(filter(is_reserved, changed)):
         yield f"is not allowed to modify labels: {', '.join(reserved)}; an administrator sets them"
-    is_back = request.old is None and revocations.has_returned(request.user.valid_from_s, time.time())
-    if is_back or revocations.RETURNED in old.metadata.annotations:
+    has_returned = request.old is None and revocations.has_returned(request.user.valid_from_s, time.time())
+    if has_returned or revocations.RETURNED in old.metadata.annotations:
         new.metadata.annotations[revocations.RETURNED] = "true"
-    if nodes.is_unrestricted(new) and not nodes.is_unrestricted(old):  # no node gets the wider rights back
+    if nodes.is_unrestricted(new) and not nodes.is_unrestricted(old):  # a node never regains the wider permissions
         new.metadata.annotations[nodes.RESTRICTED] = "true"
 
 
@@ -93,26 +93,26 @@ def _pod(node: str, request: Request, feed: Feed) -> Iterator[str]:
         if new.metadata.labels != old.metadata.labels:
             yield "cannot update labels through pod status"
         if is_mirror(new) != is_mirror(old) or references.of_pod(new) != references.of_pod(old):
-            yield "cannot update the claims of a pod, nor whether it is a mirror"
+            yield "cannot update the claims of a pod or its mirror annotation"
 
 
 def _mirror(node: str, pod: Any, feed: Feed) -> Iterator[str]:
     if not is_mirror(pod):
         yield f"can only create mirror pods, which have the annotation {MIRROR}"
-    known = feed.cache(NODES).get(key_of(NODES, "", node))
+    node_object = feed.cache(NODES).get(key_of(NODES, "", node))
     owners = [
-        (each.apiVersion, each.kind, each.name, each.uid, each.controller, each.blockOwnerDeletion)
-        for each in pod.metadata.ownerReferences
+        (owner.apiVersion, owner.kind, owner.name, owner.uid, owner.controller, owner.blockOwnerDeletion)
+        for owner in pod.metadata.ownerReferences
     ]
-    if known is None or owners != [("v1", "Node", node, known.metadata.uid, True, False)]:
+    if node_object is None or owners != [("v1", "Node", node, node_object.metadata.uid, True, False)]:
         yield "can only create pods whose one owner reference is the node itself, as their controller"
     sources = [volume.volumeSource for volume in pod.spec.volumes]
-    named = sorted({plural for plural, _ in references.of_pod(pod)})
-    named += ["tokens"] if audiences_in(pod) else []
-    named += ["resourceclaims"] if pod.spec.resourceClaims else []
-    named += ["csidrivers"] if any(each.HasField("csi") for each in sources) else []
-    if named:
-        yield f"can not create pods that reference {named[0]}"
+    referenced = sorted({plural for plural, _ in references.of_pod(pod)})
+    referenced += ["tokens"] if audiences_in(pod) else []
+    referenced += ["resourceclaims"] if pod.spec.resourceClaims else []
+    referenced += ["csidrivers"] if any(source.HasField("csi") for source in sources) else []
+    if referenced:
+        yield f"can not create pods that reference {referenced[0]}"
 
 
 def _claim(node: str, request: Request, feed: Feed) -> Iterator[str]:
@@ -136,26 +136,28 @@ def _volume(node: str, request: Request, feed: Feed) -> Iterator[str]:
         if request.obj is not None or volume.status.phase != "Released":
             yield "may only delete a volume, after it is released"
         return
-    wanted = volume.spec.claimRef
-    claim = feed.cache(CLAIMS).get(key_of(CLAIMS, wanted.namespace, wanted.name))
-    if claim is None or claim.metadata.uid != wanted.uid or claims.selected_node(claim) != node:
-        yield "may create volumes only for claims that the scheduler has given to it"
+    claim_ref = volume.spec.claimRef
+    claim = feed.cache(CLAIMS).get(key_of(CLAIMS, claim_ref.namespace, claim_ref.name))
+    if claim is None or claim.metadata.uid != claim_ref.uid or claims.selected_node(claim) != node:
+        yield "may create volumes only for claims that the scheduler has assigned to it"
 
 
 def _slice(node: str, request: Request, feed: Feed) -> Iterator[str]:
-    if any(each is not None and each.spec.nodeName != node for each in (request.obj, request.old)):
+    if any(obj is not None and obj.spec.nodeName != node for obj in (request.obj, request.old)):
         yield "may write only slices with its own spec.nodeName"
 
 
 def _certificate_request(node: str, request: Request, feed: Feed) -> Iterator[str]:
-    asked = request.obj
-    if asked is None or asked.spec.signerName not in (nodecertificates.CLIENT, nodecertificates.SERVING):
+    csr = request.obj
+    if csr is None or csr.spec.signerName not in (nodecertificates.CLIENT, nodecertificates.SERVING):
         return
     try:
-        subject = x509.load_pem_x509_csr(asked.spec.request).subject
+        subject = x509.load_pem_x509_csr(csr.spec.request).subject
     except (ValueError, TypeError):  # validation reports it
         return
-    if [each.value for each in subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)] != [request.user.name]:
+    if [attribute.value for attribute in subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)] != [
+        request.user.name
+    ]:
         yield f"can only create a node CSR with CN={request.user.name}"
 
 
@@ -169,7 +171,7 @@ CHECKS: dict[str, Callable[[str, Request, Feed], Iterator[str]]] = {
     "ResourceSlice": _slice,
     "CertificateSigningRequest": _certificate_request,
 }
-"""For each kind, a function that yields the reasons against a write. The first reason ends it."""
+"""For each kind, a function that yields reasons to reject a write. Only the first reason is used."""
 
 
 def audiences_in(pod: core.Pod) -> set[str]:
@@ -187,4 +189,6 @@ def audiences_for(pod: core.Pod, feed: Feed) -> set[str]:
         if volume.spec.claimRef.namespace == pod.metadata.namespace and volume.spec.claimRef.name in used
     }
     drivers = filter(None, (feed.cache(DRIVERS).get(key_of(DRIVERS, "", name)) for name in names))
-    return audiences_in(pod) | {wish.audience for driver in drivers for wish in driver.spec.tokenRequests}
+    return audiences_in(pod) | {
+        token_request.audience for driver in drivers for token_request in driver.spec.tokenRequests
+    }

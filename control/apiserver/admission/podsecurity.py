@@ -1,6 +1,6 @@
-"""Pod Security admission: a namespace's labels say which pods it takes.
+"""Pod Security admission: the labels of a namespace define which pods it admits.
 
-``pod-security.kubernetes.io/enforce`` refuses pods. ``warn`` only warns, also about the templates of workloads.
+``pod-security.kubernetes.io/enforce`` rejects pods. ``warn`` only warns, and also applies to workload templates.
 Source: Kubernetes' page "Pod Security Admission".
 """
 
@@ -19,11 +19,11 @@ from control.apiserver.store.storage import key_of, prefix_of
 
 PODS = by_name("pods")
 PODS_MAX = 100
-"""How many pods of a namespace are checked against its new level. More would hold up other requests."""
+"""How many pods of a namespace are checked against its new level. Checking more would delay other requests."""
 
 
 def check_security(request: Request, feed: Feed) -> None:
-    """Refuse a pod that breaks the enforced level, or warn. Raises Forbidden, and Invalid for a namespace's labels."""
+    """Reject or warn about a pod that violates a level. Raises Forbidden, or Invalid for a namespace's labels."""
     if request.kind is NAMESPACES:
         return _check_namespace(request, feed)
     if not request.namespace or request.obj is None or request.subresource not in ("", "ephemeralcontainers"):
@@ -42,12 +42,12 @@ def check_security(request: Request, feed: Feed) -> None:
 
 
 def _check_namespace(request: Request, feed: Feed) -> None:
-    """Refuse unknown levels. Warn of pods that break a new level, since they go on running."""
-    faults = Faults()
-    new, old = (dict(each.metadata.labels if each is not None else ()) for each in (request.obj, request.old))
-    validate_labels(new, old, faults)
-    if faults.causes:
-        raise invalid(NAMESPACES, request.name, faults.causes)
+    """Reject unknown levels. Warn about existing pods that violate a new level, since they keep running."""
+    field_errors = Faults()
+    new, old = (dict(obj.metadata.labels if obj is not None else ()) for obj in (request.obj, request.old))
+    validate_labels(new, old, field_errors)
+    if field_errors.causes:
+        raise invalid(NAMESPACES, request.name, field_errors.causes)
     if (enforced := standard_of(new, "enforce")) == standard_of(old, "enforce"):
         return
     pods = [item.obj for item in islice(feed.cache(PODS).items(prefix_of(PODS, request.name)), PODS_MAX + 1)]
@@ -57,9 +57,13 @@ def _check_namespace(request: Request, feed: Feed) -> None:
     for pod in pods[:PODS_MAX]:
         if violated := _violations(pod, enforced):
             offenders.setdefault(", ".join(text.partition(" (")[0] for text in violated), []).append(pod.metadata.name)
-    for why, (first, *others) in offenders.items():
+    for reason, (first, *others) in offenders.items():
         add(f'existing pods in namespace "{request.name}" violate the new PodSecurity enforce level "{enforced}"')
-        add(f"{first} (and {len(others)} other pod{'s' * (len(others) > 1)}): {why}" if others else f"{first}: {why}")
+        add(
+            f"{first} (and {len(others)} other pod{'s' * (len(others) > 1)}): {reason}"
+            if others
+            else f"{first}: {reason}"
+        )
 
 
 def _violations(pod: Any, standard: Standard) -> list[str]:
@@ -67,7 +71,7 @@ def _violations(pod: Any, standard: Standard) -> list[str]:
 
 
 def _judged(pod: Any) -> tuple[Any, dict[str, str]]:
-    """The parts of a pod that the standards look at."""
+    """The parts of a pod that the standards check."""
     return pod.spec, {key: value for key, value in pod.metadata.annotations.items() if key.startswith(APPARMOR)}
 
 

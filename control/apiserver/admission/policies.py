@@ -1,4 +1,4 @@
-"""Admission policies: expressions in CEL that must hold for a request, or that change its object.
+"""Admission policies: CEL expressions that validate a request or mutate its object.
 
 A policy is in force once a binding names it. Source: Kubernetes' pages "Validating Admission Policy" and "Mutating
 Admission Policy".
@@ -40,7 +40,7 @@ FAILURES, ANNOTATION_MAX = "validation.policy.admission.k8s.io/validation_failur
 
 @dataclass(frozen=True)
 class Bound:
-    """A policy in force for a request. It sees the version ``kind``, and the object ``params`` or None."""
+    """A policy and a binding that match a request, with the matched version ``kind`` and ``params`` (or None)."""
 
     policy: Any
     binding: Any
@@ -68,17 +68,17 @@ async def _run(work: Callable[["Expressions"], T], bound: Bound, request: Reques
 
 async def validate(request: Request, feed: Feed, line: Line) -> None:
     """Check a request against all validating policies. Raises ApiError."""
-    for bound in _in_force(VALIDATING, request, feed):
+    for bound in _matching_policies(VALIDATING, request, feed):
         spec = bound.policy.spec
         try:
             verdict = await _run(partial(_verdict, bound), bound, request, feed, line)
         except Failed as err:
             verdict = Verdict([] if spec.failurePolicy == "Ignore" else [(0, str(err), "")])
-        _act(bound, request, verdict)
+        _enforce(bound, request, verdict)
 
 
 def _verdict(bound: Bound, expressions: "Expressions") -> Verdict:
-    """Raises Failed if a match condition has no value."""
+    """Raises Failed if a match condition fails to evaluate."""
     spec, verdict = bound.policy.spec, Verdict()
     if not expressions.match(spec.matchConditions):
         return verdict
@@ -103,8 +103,8 @@ def _verdict(bound: Bound, expressions: "Expressions") -> Verdict:
     return verdict
 
 
-def _act(bound: Bound, request: Request, verdict: Verdict) -> None:
-    """Log, warn or deny, as the binding says. Raises ApiError."""
+def _enforce(bound: Bound, request: Request, verdict: Verdict) -> None:
+    """Audit, warn or deny, according to the binding's actions. Raises ApiError."""
     policy, binding, actions = (
         bound.policy.metadata.name,
         bound.binding.metadata.name,
@@ -114,8 +114,8 @@ def _act(bound: Bound, request: Request, verdict: Verdict) -> None:
     for key, value in verdict.annotations.items():
         audit.annotate(f"{policy}/{key}", value)
     if "Audit" in actions and verdict.failures:
-        about = {"policy": policy, "binding": binding, "validationActions": [*actions]}
-        failures = [{"message": message, "expressionIndex": index, **about} for index, message, _ in verdict.failures]
+        details = {"policy": policy, "binding": binding, "validationActions": [*actions]}
+        failures = [{"message": message, "expressionIndex": index, **details} for index, message, _ in verdict.failures]
         audit.annotate(FAILURES, json.dumps(failures))
     for _, message, reason in verdict.failures:
         if "Warn" in actions:
@@ -130,11 +130,11 @@ def _act(bound: Bound, request: Request, verdict: Verdict) -> None:
 async def mutate(request: Request, feed: Feed, line: Line, results: dict[str, Any], again: bool) -> bool:
     """Apply all mutating policies to ``request.obj``. Returns whether one changed it. Raises ApiError.
 
-    ``results`` collects the object as each binding has left it. In the second round, ``again``, only the policies run
-    that want to see what others did after them.
+    ``results`` collects the object after each binding. In the second pass (``again``), a policy runs only if it
+    requests reinvocation and the object has changed since it ran.
     """
     changed, earlier = False, {**results}
-    for bound in _in_force(MUTATING, request, feed):
+    for bound in _matching_policies(MUTATING, request, feed):
         spec, binding = bound.policy.spec, bound.binding.metadata.name
         if again and (spec.reinvocationPolicy != "IfNeeded" or earlier.get(binding, request.obj) == request.obj):
             continue
@@ -142,7 +142,7 @@ async def mutate(request: Request, feed: Feed, line: Line, results: dict[str, An
             if not await _run(methodcaller("match", spec.matchConditions), bound, request, feed, line):
                 continue
             for mutation in spec.mutations:
-                data = await _run(partial(_mutated, mutation, bound.kind), bound, request, feed, line)
+                data = await _run(partial(_apply_mutation, mutation, bound.kind), bound, request, feed, line)
                 if data is not None:
                     await replace_object(request, data, bound.kind, line, None)
                     changed = True
@@ -150,13 +150,13 @@ async def mutate(request: Request, feed: Feed, line: Line, results: dict[str, An
         except (Failed, DecodeError, patch.PatchError, structure.BadItem) as err:
             if spec.failurePolicy == "Ignore":
                 continue
-            why = f"MutatingAdmissionPolicy '{bound.policy.metadata.name}' failed: {err}"
-            raise errors.forbidden(request.kind, request.name, why) from err
+            message = f"MutatingAdmissionPolicy '{bound.policy.metadata.name}' failed: {err}"
+            raise errors.forbidden(request.kind, request.name, message) from err
     return changed
 
 
-def _mutated(mutation: Any, kind: Kind, expressions: "Expressions") -> JSON:
-    """The object after one change. None if the change makes no difference."""
+def _apply_mutation(mutation: Any, kind: Kind, expressions: "Expressions") -> JSON:
+    """Return the object after one mutation, or None if it is unchanged."""
     before = expressions.value("object")
     if mutation.patchType == "JSONPatch":
         data = patch.apply_operations(before, expressions.json(mutation.jsonPatch.expression))
@@ -167,58 +167,62 @@ def _mutated(mutation: Any, kind: Kind, expressions: "Expressions") -> JSON:
     return None if data == before else data
 
 
-# -- which policies ----------------------------------------------------------------------------------------------
+# -- matching ----------------------------------------------------------------------------------------------------
 
 
-def _in_force(kinds: tuple[Kind, Kind], request: Request, feed: Feed) -> list[Bound]:
-    """The policies with a binding for the request, once for each object with parameters. Raises ApiError."""
+def _matching_policies(kinds: tuple[Kind, Kind], request: Request, feed: Feed) -> list[Bound]:
+    """The policies with a binding that matches the request, once per parameter object. Raises ApiError."""
     policies, bindings = kinds
     bound = []
     for item in () if request.kind.group == EXEMPT else feed.cache(bindings).items(bindings.registry_prefix):
         binding = item.obj
         policy = feed.cache(policies).get(key_of(policies, "", binding.spec.policyName))
-        kind = None if policy is None else _matched(policy.spec.matchConstraints, request, feed)
-        if kind is not None and _matched(binding.spec.matchResources, request, feed):
+        kind = None if policy is None else _match_version(policy.spec.matchConstraints, request, feed)
+        if kind is not None and _match_version(binding.spec.matchResources, request, feed):
             bound += [Bound(policy, binding, kind, params) for params in _params(policy, binding, request, feed)]
     return bound
 
 
-def _matched(wanted: Any, request: Request, feed: Feed) -> Kind | None:
+def _match_version(criteria: Any, request: Request, feed: Feed) -> Kind | None:
     """The version that the rules of a policy or binding match. A binding without rules matches all."""
 
     def names(rules: Any, resource: Resource) -> bool:
-        known = (each.ruleWithOperations for each in rules if request.name in (each.resourceNames or (request.name,)))
+        known = (rule.ruleWithOperations for rule in rules if request.name in (rule.resourceNames or (request.name,)))
         return concerns(known, request.operation, resource)
 
-    if wanted.excludeResourceRules and matched_kind(wanted, partial(names, wanted.excludeResourceRules), request, feed):
+    if criteria.excludeResourceRules and matched_kind(
+        criteria, partial(names, criteria.excludeResourceRules), request, feed
+    ):
         return None
     return matched_kind(
-        wanted, lambda each: not wanted.resourceRules or names(wanted.resourceRules, each), request, feed
+        criteria, lambda resource: not criteria.resourceRules or names(criteria.resourceRules, resource), request, feed
     )
 
 
 def _params(policy: Any, binding: Any, request: Request, feed: Feed) -> list[Any]:
     """The objects with the parameters of a policy; ``[None]`` if it has no parameters. Raises ApiError."""
-    wanted, reference = policy.spec.paramKind, binding.spec.paramRef
-    if not wanted.kind or not binding.spec.HasField("paramRef"):
+    param_kind, reference = policy.spec.paramKind, binding.spec.paramRef
+    if not param_kind.kind or not binding.spec.HasField("paramRef"):
         return [None]
     try:
-        objects = [*_chosen(feed.kinds.by_kind(wanted.apiVersion, wanted.kind), reference, request, feed)]
+        objects = [
+            *_select_params(feed.kinds.by_kind(param_kind.apiVersion, param_kind.kind), reference, request, feed)
+        ]
         if objects or reference.parameterNotFoundAction == "Allow":
             return objects
-        why = f"no {wanted.kind} with its parameters was found"
+        message = f"no {param_kind.kind} with its parameters was found"
     except UnknownKind as err:
-        why = str(err)
+        message = str(err)
     if policy.spec.failurePolicy == "Ignore":
         return []
-    raise errors.forbidden(request.kind, request.name, f"policy '{policy.metadata.name}': {why}")
+    raise errors.forbidden(request.kind, request.name, f"policy '{policy.metadata.name}': {message}")
 
 
-def _chosen(kind: Kind, reference: Any, request: Request, feed: Feed) -> Iterator[Any]:
+def _select_params(kind: Kind, reference: Any, request: Request, feed: Feed) -> Iterator[Any]:
     namespace = reference.namespace or request.namespace if kind.namespaced else ""
     if not reference.name:
         selector = from_message(reference.selector)
-        every = (item.obj for item in feed.cache(kind).items(prefix_of(kind, namespace)))
-        yield from (obj for obj in every if selector.matches(obj.metadata.labels))
+        objects = (item.obj for item in feed.cache(kind).items(prefix_of(kind, namespace)))
+        yield from (obj for obj in objects if selector.matches(obj.metadata.labels))
     elif (obj := feed.cache(kind).get(key_of(kind, namespace, reference.name))) is not None:
         yield obj

@@ -1,4 +1,4 @@
-"""Collect the warnings about a kind and its written objects where they are found, for the answer over gRPC or HTTP."""
+"""Collects warnings during a request, to be returned with the gRPC or HTTP response."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -18,7 +18,7 @@ _collected: ContextVar[list[str] | None] = ContextVar("warnings", default=None)
 
 @contextmanager
 def collecting(kind: Kind) -> Iterator[list[str]]:
-    """A list with the warnings about ``kind``. It receives those of all writes within the block, each once."""
+    """Yield a list with the warnings about ``kind``. Writes within the block add theirs, without duplicates."""
     warnings = deprecations(kind)
     token = _collected.set(warnings)
     try:
@@ -45,10 +45,10 @@ def remark(kind: Kind, new: Any, old: Any | None = None) -> list[Finding]:
     before = set(find_unsupported(old)) if findings and old is not None else ()
     added = [finding for finding in findings if finding not in before]
     if refused := [finding for finding in added if finding.gap.is_refused]:
-        faults = Faults()
+        field_errors = Faults()
         for finding in refused:
-            faults.forbidden(finding.path, finding.detail)
-        raise errors.invalid(kind, new.metadata.name, faults.causes)
+            field_errors.forbidden(finding.path, finding.detail)
+        raise errors.invalid(kind, new.metadata.name, field_errors.causes)
     if _collected.get() is not None:
         for text in (*map(str, findings), *warnings_of(kind, new, old)):
             add(text)

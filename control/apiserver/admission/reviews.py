@@ -1,4 +1,4 @@
-"""Answer reviews: objects that ask about permissions or identity, as ``auth can-i`` and ``auth whoami`` create them."""
+"""Evaluates access and identity reviews, such as those that ``auth can-i`` and ``auth whoami`` create."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from protos.k8s.authentication_v1_pb2 import SelfSubjectReview
 
 
 def answer(review: Any, user: User, feed: Feed) -> Any:
-    """``review`` with its answer in the status. ``user`` has created it."""
+    """Return ``review`` with the result in its status. ``user`` is the user who created it."""
     review.ClearField("status")
     if isinstance(review, SelfSubjectReview):
         review.status.userInfo.CopyFrom(user.info())
@@ -28,10 +28,10 @@ def answer(review: Any, user: User, feed: Feed) -> Any:
 def _may(user: User, spec: Any, namespace: str, feed: Feed) -> bool:
     if spec.HasField("nonResourceAttributes"):
         return may_open(user, spec.nonResourceAttributes.verb, spec.nonResourceAttributes.path, feed)
-    asked = spec.resourceAttributes
-    resource = f"{asked.resource}/{asked.subresource}" if asked.subresource else asked.resource
-    where = (namespace or asked.namespace, asked.name, _field_selector(asked.fieldSelector))
-    return is_allowed(user, Attributes(asked.verb, resource, asked.group, *where), feed)
+    attributes = spec.resourceAttributes
+    resource = f"{attributes.resource}/{attributes.subresource}" if attributes.subresource else attributes.resource
+    where = (namespace or attributes.namespace, attributes.name, _field_selector(attributes.fieldSelector))
+    return is_allowed(user, Attributes(attributes.verb, resource, attributes.group, *where), feed)
 
 
 def _field_selector(selector: pb.FieldSelectorAttributes) -> str:
@@ -42,7 +42,7 @@ def _field_selector(selector: pb.FieldSelectorAttributes) -> str:
 
 
 def _list_rules(review: pb.SelfSubjectRulesReview, user: User, feed: Feed) -> None:
-    """List the rules of roles. The node authorizer allows nodes more."""
+    """List the RBAC rules. The node authorizer grants nodes additional permissions."""
     for rule in rbac.rules_for(user, review.spec.namespace, feed):
         if rule.nonResourceURLs:
             review.status.nonResourceRules.add(verbs=rule.verbs, nonResourceURLs=rule.nonResourceURLs)

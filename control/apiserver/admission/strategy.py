@@ -34,9 +34,9 @@ IDENTITY = (
 )
 """Metadata that only the server writes."""
 MARKS = ("annotations", "labels", "finalizers", "ownerReferences")
-"""Metadata that a write of the status changes, too, if the kind is built in."""
+"""Metadata that a status update also changes, for built-in kinds."""
 KEPT_MARKS = {"Deployment": "labels", "Pod": "ownerReferences"}
-"""Marks that writes of the status do not change."""
+"""Exceptions: metadata that status updates of these kinds do not change."""
 
 TEMPLATE_GENERATION = "deprecated.daemonset.template.generation"
 
@@ -78,7 +78,7 @@ OF_TYPES = {
 """Fields that only services of these types have."""
 
 DATA_SOURCES = (("", "PersistentVolumeClaim"), ("snapshot.storage.k8s.io", "VolumeSnapshot"))
-"""Group and kind of what the older of two fields for a claim's data can name."""
+"""The groups and kinds that the older field ``dataSource`` can refer to."""
 
 NAME_ALPHABET = "bcdfghjklmnpqrstvwxz2456789"
 SUFFIX_LENGTH, NAME_MAX = 5, 63
@@ -97,7 +97,7 @@ def prepare_create(kind: Kind, obj: Any, now: Time) -> None:
     if kind.custom:
         return customs.prepare_create(kind, obj)
     meta.ClearField("generation")
-    if _is_counted(kind, obj):
+    if _has_generation(kind, obj):
         meta.generation = 1
     if "status" in kind.subresources and kind.native != "Node":
         obj.ClearField("status")
@@ -105,7 +105,7 @@ def prepare_create(kind: Kind, obj: Any, now: Time) -> None:
 
 
 def restore(kind: Kind, new: Any, before: Any) -> None:
-    """Restore what belongs to the server in a new object that a webhook has changed."""
+    """Restore the server-owned fields of a new object that a webhook has changed."""
     _keep_identity(new.metadata, before.metadata)
     if not kind.custom and "status" in kind.subresources:
         new.status.CopyFrom(before.status)
@@ -129,7 +129,7 @@ def prepare(kind: Kind, new: Any, old: Any, subresource: str, now: Time) -> None
         prepare_resize_update(new, old)
         set_defaults(new, kind)
     elif subresource != "binding":
-        set_defaults(new, kind)  # first: what a manifest leaves out is no change
+        set_defaults(new, kind)  # first, so that a field omitted from a manifest does not count as a change
         prepare_update(kind, new, old)
 
 
@@ -143,28 +143,28 @@ def prepare_update(kind: Kind, new: Any, old: Any) -> None:
         if old.HasField("status"):
             new.status.CopyFrom(old.status)
     load(kind.on_update)(new, old)
-    if _has(new, "spec") and _is_counted(kind, new) and not equal(new.spec, old.spec):
+    if _has(new, "spec") and _has_generation(kind, new) and not equal(new.spec, old.spec):
         new.metadata.generation = old.metadata.generation + 1
 
 
 def prepare_status_update(kind: Kind, new: Any, old: Any) -> None:
-    """Keep everything but ``status`` and the MARKS; a Deployment keeps its labels, a pod its owners."""
+    """Keep everything but ``status`` and STATUS_METADATA; a Deployment keeps its labels, a pod its owners."""
     if kind.custom:
         return customs.prepare_status_update(kind, new, old)
     sent = copy_of(new)
     new.CopyFrom(old)
     new.metadata.resourceVersion = sent.metadata.resourceVersion
     new.status.CopyFrom(sent.status)
-    kept = KEPT_MARKS.get(kind.native)
-    set_marks(new.metadata, sent.metadata, [name for name in MARKS if name != kept])
+    preserved = KEPT_MARKS.get(kind.native)
+    set_marks(new.metadata, sent.metadata, [name for name in MARKS if name != preserved])
 
 
-def set_marks(new: ObjectMeta, given: ObjectMeta, fields: Iterable[str] = MARKS) -> None:
-    """Give ``new`` these marks of another object."""
+def set_marks(new: ObjectMeta, source: ObjectMeta, fields: Iterable[str] = MARKS) -> None:
+    """Copy these metadata fields from ``source`` to ``new``."""
     for name in fields:
         new.ClearField(name)
-        marks = getattr(given, name)
-        (getattr(new, name).update if isinstance(marks, Mapping) else getattr(new, name).extend)(marks)
+        values = getattr(source, name)
+        (getattr(new, name).update if isinstance(values, Mapping) else getattr(new, name).extend)(values)
 
 
 def prepare_finalize_update(new: Any, old: Any) -> None:
@@ -201,14 +201,14 @@ def prepare_resize_update(new: core.Pod, old: core.Pod) -> None:
     new.spec.ClearField("resources")
     if sent.spec.HasField("resources"):
         new.spec.resources.CopyFrom(sent.spec.resources)
-    for wanted, kept in (
+    for requested, existing in (
         (sent.spec.initContainers, new.spec.initContainers),
         (sent.spec.containers, new.spec.containers),
     ):
-        if [container.name for container in wanted] != [container.name for container in kept]:
+        if [container.name for container in requested] != [container.name for container in existing]:
             new.spec.CopyFrom(sent.spec)  # validation refuses it
             return
-        for container, result in zip(wanted, kept, strict=True):
+        for container, result in zip(requested, existing, strict=True):
             result.resources.CopyFrom(container.resources)
             del result.resizePolicy[:]
             result.resizePolicy.extend(container.resizePolicy)
@@ -216,17 +216,17 @@ def prepare_resize_update(new: core.Pod, old: core.Pod) -> None:
 
 
 def _keep_identity(new: ObjectMeta, old: ObjectMeta) -> None:
-    kept = ObjectMeta()
-    kept.CopyFrom(old)
+    identity = ObjectMeta()
+    identity.CopyFrom(old)
     for field in ObjectMeta.DESCRIPTOR.fields:
         if field.name not in IDENTITY:
-            kept.ClearField(field.name)
+            identity.ClearField(field.name)
     for name in IDENTITY:
         new.ClearField(name)
-    new.MergeFrom(kept)
+    new.MergeFrom(identity)
 
 
-def _is_counted(kind: Kind, obj: Any) -> bool:
+def _has_generation(kind: Kind, obj: Any) -> bool:
     return kind.native in ALSO_COUNTED or (_has(obj, "spec") and kind.native not in NOT_COUNTED)
 
 
@@ -266,7 +266,7 @@ def update_namespace(new: core.Namespace, old: core.Namespace) -> None:
 
 
 def update_pod(new: core.Pod, old: core.Pod) -> None:
-    """Complete an update of a pod. Its class gave it a priority once and for all."""
+    """Complete an update of a pod. Its priority is fixed at creation."""
     new.status.qosClass = old.status.qosClass
     for name in ("priority", "preemptionPolicy"):
         if old.spec.HasField(name) and not new.spec.HasField(name):
@@ -274,7 +274,7 @@ def update_pod(new: core.Pod, old: core.Pod) -> None:
 
 
 def update_pod_status(new: core.Pod, old: core.Pod, now: Time) -> None:
-    """Complete a pod's status: its class is that of its creation, and ``podIP`` is the first of its addresses."""
+    """Complete a pod's status: keep the QoS class, and keep ``podIP`` equal to the first of ``podIPs``."""
     status = new.status
     status.qosClass = status.qosClass or old.status.qosClass
     if status.podIP and (not status.podIPs or status.podIPs[0].ip != status.podIP):
@@ -285,14 +285,14 @@ def update_pod_status(new: core.Pod, old: core.Pod, now: Time) -> None:
 
 
 def update_node_status(new: core.Node, old: core.Node, now: Time) -> None:
-    """Pods can have all that a node has, unless its kubelet says less."""
+    """Default ``allocatable`` to ``capacity``."""
     if not new.status.allocatable:
         for name, amount in new.status.capacity.items():
             new.status.allocatable[name].CopyFrom(amount)
 
 
 def update_service_status(new: core.Service, old: core.Service, now: Time) -> None:
-    """Connections to an address of a load balancer keep it as their destination, unless the balancer says otherwise."""
+    """Default the ``ipMode`` of load balancer addresses to VIP: connections keep the address as their destination."""
     if new.spec.type == "LoadBalancer":
         for entry in new.status.loadBalancer.ingress:
             if entry.ip and not entry.HasField("ipMode"):
@@ -301,17 +301,17 @@ def update_service_status(new: core.Service, old: core.Service, now: Time) -> No
 
 def create_definition(definition: CustomResourceDefinition) -> None:
     """Complete a new definition."""
-    definition.status.storedVersions.extend(each.name for each in definition.spec.versions if each.storage)
+    definition.status.storedVersions.extend(version.name for version in definition.spec.versions if version.storage)
 
 
 def update_definition(new: CustomResourceDefinition, old: CustomResourceDefinition) -> None:
     """Complete an update of a definition."""
     stored = new.status.storedVersions
-    stored.extend(each.name for each in new.spec.versions if each.storage and each.name not in stored)
+    stored.extend(version.name for version in new.spec.versions if version.storage and version.name not in stored)
 
 
 def create_range(range_: ServiceCIDR) -> None:
-    """Services may have addresses of a new range at once."""
+    """Mark a new ServiceCIDR as ready immediately."""
     message = "services get addresses of this range"
     set_condition(range_.status.conditions, "Ready", "True", "InUse", message)
 
@@ -329,8 +329,8 @@ def create_job(job: batch.Job) -> None:
 
 def create_daemon_set(daemons: apps.DaemonSet) -> None:
     """Complete a new daemon set."""
-    given = daemons.metadata.annotations.get(TEMPLATE_GENERATION, "")
-    if not given.isdecimal() or not int(given):
+    generation = daemons.metadata.annotations.get(TEMPLATE_GENERATION, "")
+    if not generation.isdecimal() or not int(generation):
         daemons.metadata.annotations[TEMPLATE_GENERATION] = "1"
 
 
@@ -355,7 +355,7 @@ def update_service(new: core.Service, old: core.Service) -> None:
 
 
 def update_certificate_request(new: CertificateSigningRequest, old: CertificateSigningRequest) -> None:
-    """Complete an update of a request for a certificate."""
+    """Complete an update of a CertificateSigningRequest, whose spec is immutable."""
     new.spec.CopyFrom(old.spec)
 
 
@@ -378,7 +378,7 @@ def _has_other_time(new: core.PersistentVolumeStatus, old: core.PersistentVolume
 def create_claim(claim: core.PersistentVolumeClaim) -> None:
     """Complete a new claim."""
     claim.status.phase = "Pending"
-    _settle_data(claim.spec)
+    _sync_data_source(claim.spec)
 
 
 def update_claim(new: core.PersistentVolumeClaim, old: core.PersistentVolumeClaim) -> None:
@@ -389,10 +389,10 @@ def update_claim(new: core.PersistentVolumeClaim, old: core.PersistentVolumeClai
             spec.ClearField("dataSourceRef")
         if not spec.HasField("dataSourceRef") and (spec.dataSource.apiGroup, spec.dataSource.kind) not in DATA_SOURCES:
             spec.ClearField("dataSource")
-    _settle_data(spec)
+    _sync_data_source(spec)
 
 
-def _settle_data(spec: core.PersistentVolumeClaimSpec) -> None:
+def _sync_data_source(spec: core.PersistentVolumeClaimSpec) -> None:
     """Mirror ``dataSource`` and ``dataSourceRef``. No source is dropped, or the claim would get an empty volume."""
     if spec.dataSourceRef.namespace:
         return

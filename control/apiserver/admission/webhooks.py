@@ -1,6 +1,6 @@
-"""Admission webhooks: ask servers that the cluster's users registered whether a request may pass, or how to change it.
+"""Admission webhooks: calls the servers that users have registered to validate or mutate requests.
 
-Mutating webhooks are called one after the other, before the object is validated; validating ones all at once, after.
+Mutating webhooks are called in sequence before the object is validated; validating webhooks in parallel afterwards.
 Source: Kubernetes' pages "Dynamic Admission Control" and "Admission Webhook Good Practices".
 """
 
@@ -33,7 +33,7 @@ MUTATING, VALIDATING = by_name("mutatingwebhookconfigurations"), by_name("valida
 
 @dataclass(frozen=True)
 class Call:
-    """A webhook, and the review that it gets: ``kind`` is the version of the object that the webhook is written for."""
+    """A webhook and the review to send to it. ``kind`` is the version of the object that the webhook expects."""
 
     hook: Any
     kind: Kind
@@ -41,7 +41,7 @@ class Call:
 
 
 class Webhooks:
-    """Calls the webhooks that are registered in a cluster. ``aclose`` ends the connections."""
+    """Calls the webhooks that are registered in a cluster. ``aclose`` closes the connections."""
 
     def __init__(self, feed: Feed) -> None:
         self._feed = feed
@@ -52,22 +52,24 @@ class Webhooks:
         await self._line.aclose()
 
     async def mutate(self, request: Request, readmit: Callable[[], Awaitable[None]] | None = None) -> None:
-        """Let policies and then webhooks change ``request.obj`` in place. Raises ApiError.
+        """Apply mutating policies and then webhooks to ``request.obj`` in place. Raises ApiError.
 
-        ``readmit`` is called after each of the two rounds in which the object has changed. The second round is for the
-        policies and webhooks that want to see what others did after them.
+        ``readmit`` is called after each of the two passes in which the object has changed. The second pass is for the
+        policies and webhooks with ``reinvocationPolicy: IfNeeded``.
         """
         hooks = list(self._hooks(MUTATING, request.kind))
-        asked: dict[int, Any] = {}
+        last_seen: dict[int, Any] = {}
         results: dict[str, Any] = {}
         for again in (False, True):
             changed = request.obj is not None and await policies.mutate(request, self._feed, self._line, results, again)
             for index, hook in enumerate(hooks):
-                if again and (hook.reinvocationPolicy != "IfNeeded" or asked.get(index) in (None, _content(request))):
+                if again and (
+                    hook.reinvocationPolicy != "IfNeeded" or last_seen.get(index) in (None, _content(request))
+                ):
                     continue
                 if await self._mutate(hook, request):
                     changed = True
-                asked[index] = _content(request)
+                last_seen[index] = _content(request)
             if not changed:
                 break
             if readmit is not None:
@@ -75,7 +77,7 @@ class Webhooks:
 
     async def _mutate(self, hook: Any, request: Request) -> bool:
         call = await self._call(hook, request)
-        response = None if call is None else await self._ask(call, request)
+        response = None if call is None else await self._invoke(call, request)
         if call is None or response is None or not response.get("patch") or request.obj is None:
             return False
         before = _content(request)
@@ -83,15 +85,15 @@ class Webhooks:
         return _content(request) != before
 
     async def validate(self, request: Request) -> None:
-        """Ask all policies, then all webhooks. Raises the ApiError of the first that refuses."""
+        """Run all validating policies, then all webhooks. Raises the ApiError of the first that denies the request."""
         await policies.validate(request, self._feed, self._line)
         hooks = list(self._hooks(VALIDATING, request.kind))
         calls = [call for hook in hooks if (call := await self._call(hook, request))]
         if calls:
-            answers = await asyncio.gather(*(self._ask(call, request) for call in calls), return_exceptions=True)
-            for answer in answers:
-                if isinstance(answer, BaseException):
-                    raise answer
+            responses = await asyncio.gather(*(self._invoke(call, request) for call in calls), return_exceptions=True)
+            for response in responses:
+                if isinstance(response, BaseException):
+                    raise response
 
     def _hooks(self, configurations: Kind, kind: Kind) -> Iterator[Any]:
         """The webhooks in the order of their configurations' names."""
@@ -100,7 +102,7 @@ class Webhooks:
                 yield from item.obj.Webhooks
 
     async def _call(self, hook: Any, request: Request) -> Call | None:
-        """The review for a webhook, or None if the request does not concern it."""
+        """The review for a webhook, or None if the request does not match it."""
         kind = await compute(matched_kind, hook, partial(concerns, hook.rules, request.operation), request, self._feed)
         if kind is None:
             return None
@@ -111,18 +113,20 @@ class Webhooks:
 
         try:
             inputs = {"request": call.review, "namespaceObject": None}
-            is_matched = await run(lambda each: each.match(hook.matchConditions), inputs, request, self._feed)
+            is_matched = await run(
+                lambda expressions: expressions.match(hook.matchConditions), inputs, request, self._feed
+            )
             return call if is_matched else None
         except Failed as err:
             if hook.failurePolicy == "Ignore":
                 return None
-            why = f'failed to evaluate the match conditions of webhook "{hook.name}": {err}'
-            raise errors.forbidden(request.kind, request.name, why) from err
+            message = f'failed to evaluate the match conditions of webhook "{hook.name}": {err}'
+            raise errors.forbidden(request.kind, request.name, message) from err
 
     # -- calling -------------------------------------------------------------------------------------------------
 
-    async def _ask(self, call: Call, request: Request) -> dict[str, Any] | None:
-        """The webhook's response if it lets the request pass. None if it did not answer and may be ignored."""
+    async def _invoke(self, call: Call, request: Request) -> dict[str, Any] | None:
+        """The webhook's response if it allows the request. None if the call failed and its policy is Ignore."""
         hook = call.hook
         if request.dry_run and hook.sideEffects not in ("None", "NoneOnDryRun"):
             raise errors.BadRequest(f'admission webhook "{hook.name}" does not support dry run')
@@ -131,13 +135,13 @@ class Webhooks:
         except (OSError, ValueError, errors.ApiError) as err:
             if hook.failurePolicy == "Ignore":
                 return None
-            why = err.message if isinstance(err, errors.ApiError) else str(err) or type(err).__name__
-            text = f'Internal error occurred: failed calling webhook "{hook.name}": failed to call webhook: {why}'
+            cause = err.message if isinstance(err, errors.ApiError) else str(err) or type(err).__name__
+            text = f'Internal error occurred: failed calling webhook "{hook.name}": failed to call webhook: {cause}'
             raise errors.InternalError(text) from err
         for warning in response.get("warnings") or ():
             add(str(warning))
         if response.get("allowed") is not True:
-            raise _denied(hook.name, response.get("status") or {})
+            raise _denial_error(hook.name, response.get("status") or {})
         return response
 
 
@@ -152,12 +156,12 @@ async def _apply(call: Call, request: Request, response: Mapping[str, Any], line
         data = await compute(patch.apply_operations, call.review["object"], operations)
         await replace_object(request, data, call.kind, line, [])
     except (binascii.Error, ValueError, DecodeError, patch.PatchError) as err:
-        why = f'Internal error occurred: the patch of admission webhook "{call.hook.name}" cannot be applied: {err}'
-        raise errors.InternalError(why) from err
+        message = f'Internal error occurred: the patch of admission webhook "{call.hook.name}" cannot be applied: {err}'
+        raise errors.InternalError(message) from err
 
 
-def _denied(name: str, status: Mapping[str, Any]) -> errors.ApiError:
-    """The error for a refused request. It has the code and the reason that the webhook gives."""
+def _denial_error(name: str, status: Mapping[str, Any]) -> errors.ApiError:
+    """The error for a denied request, with the code and reason from the webhook's response."""
     message = status.get("message") or status.get("reason")
     denied = f'admission webhook "{name}" denied the request'
     code = status.get("code")
@@ -168,8 +172,8 @@ def _denied(name: str, status: Mapping[str, Any]) -> errors.ApiError:
 
 
 def connection(kind: Kind, namespace: str, name: str, subresource: str, user: Any, options: dict[str, JSON]) -> Request:
-    """The request to open a stream, such as an exec. ``options`` are what the client asked for."""
+    """The admission request for opening a stream, such as an exec, with the client's ``options``."""
     request = Request("connect", kind, namespace, name, user, subresource=subresource)
     body_kind = {"exec": "PodExecOptions", "attach": "PodAttachOptions", "portforward": "PodPortForwardOptions"}
-    named = body_kind.get(subresource, f"{kind.kind}ProxyOptions")
-    return replace(request, body={"kind": named, "apiVersion": "v1", **options}, body_kind=named)
+    options_kind = body_kind.get(subresource, f"{kind.kind}ProxyOptions")
+    return replace(request, body={"kind": options_kind, "apiVersion": "v1", **options}, body_kind=options_kind)

@@ -1,4 +1,4 @@
-"""Why a user may or may not make a request: the role that allows it, or those that would."""
+"""Explains why a user may or may not make a request: the role that allows it, or the roles that would."""
 
 from collections.abc import Iterator
 
@@ -18,74 +18,75 @@ OF_COMPONENTS = ("system:kube-", "system:volume-", "knarr:")
 
 
 def why_access(user: User, request: Attributes, feed: Feed, sees_roles: bool) -> pb.WhyResponse:
-    """Explain whether ``user`` may make ``request``. ``sees_roles``: whether the one who asks may read roles."""
-    what = f"{request.verb} {request.resource}" + (f" {request.name!r}" if request.name else "")
-    where = f"in namespace {request.namespace}" if request.namespace else "in the whole cluster"
+    """Explain whether ``user`` may make ``request``. ``sees_roles`` is whether the caller may read roles."""
+    action = f"{request.verb} {request.resource}" + (f" {request.name!r}" if request.name else "")
+    scope = f"in namespace {request.namespace}" if request.namespace else "at the cluster scope"
     if is_allowed(user, request, feed):
         return pb.WhyResponse(
-            summary=f"{user.name} may {what} {where}.", reasons=_allowing(user, request, feed) if sees_roles else ()
+            summary=f"{user.name} may {action} {scope}.",
+            reasons=_allow_reasons(user, request, feed) if sees_roles else (),
         )
-    response = pb.WhyResponse(summary=f"{user.name} may not {what} {where}: no role allows it.", is_problem=True)
+    response = pb.WhyResponse(summary=f"{user.name} may not {action} {scope}: no role allows it.", is_problem=True)
     if not sees_roles:
         response.reasons.append(because("Ask an administrator: you may not read the roles."))
         return response
     roles = (binding.roleRef for binding, _ in _bindings(user, request, feed))
     held = [f"{role.kind} {role.name}" for role in roles if AUTHENTICATED not in GROUPS.get(role.name, ())]
-    response.reasons.append(because(f"The roles of {user.name} there: {listed(sorted(set(held)))}."))
-    missing = list(dict.fromkeys(_missing(request, feed)))
+    response.reasons.append(because(f"Roles of {user.name} in that scope: {listed(sorted(set(held)))}."))
+    missing = list(dict.fromkeys(_candidate_roles(request, feed)))
     if missing:
         response.reasons.append(because(f"These roles allow it: {listed([name for _, name in missing])}."))
     for flag, name in missing[:1] or [("clusterrole", "ROLE")]:
         if not missing:
             verb, resource = request.verb, request.resource
             command = f"ctl create clusterrole ROLE --verb={verb} --resource={resource}"
-            response.next.add(command=command, purpose="make a role for it, since there is none")
-        response.next.add(command=_binding(user, request, flag, name), purpose=f"give {user.name} this role")
+            response.next.add(command=command, purpose="create a role, since none allows this")
+        response.next.add(command=_binding(user, request, flag, name), purpose=f"grant this role to {user.name}")
     return response
 
 
 def _binding(user: User, request: Attributes, flag: str, role: str) -> str:
-    """The command that gives the user a role where the request needs it."""
+    """The command that grants the user a role in the scope of the request."""
     name = user.name.rpartition(":")[2]
-    who = f"--user={user.name}"
+    subject = f"--user={user.name}"
     if user.name.startswith(ACCOUNT):
-        who = f"--serviceaccount={user.name.removeprefix(ACCOUNT)}"
+        subject = f"--serviceaccount={user.name.removeprefix(ACCOUNT)}"
     kind, where = ("rolebinding", f" -n {request.namespace}") if request.namespace else ("clusterrolebinding", "")
-    return f"ctl create {kind} {name}-{role} --{flag}={role} {who}{where}"
+    return f"ctl create {kind} {name}-{role} --{flag}={role} {subject}{where}"
 
 
 def _bindings(user: User, request: Attributes, feed: Feed) -> Iterator[tuple[rbac.Binding, str]]:
     return rbac.bindings_of(user, request.namespace, feed)
 
 
-def _allowing(user: User, request: Attributes, feed: Feed) -> Iterator[pb.Reason]:
+def _allow_reasons(user: User, request: Attributes, feed: Feed) -> Iterator[pb.Reason]:
     if MASTERS in user.groups:
         yield because(f"Members of the group {MASTERS} may do everything.")
         return
     if is_needed(user, request, feed):
-        yield because(f"{user.name} is a part of the cluster, and needs it for the objects that it serves.")
-    asked = (request.verb, request.group, request.resource, request.name)
+        yield because(f"{user.name} is a cluster component, and needs this access for the objects that it serves.")
+    attributes = (request.verb, request.group, request.resource, request.name)
     for binding, namespace in _bindings(user, request, feed):
-        if any(rbac.allows(rule, *asked) for rule in rbac.rules_of(binding.roleRef, namespace, feed)):
+        if any(rbac.allows(rule, *attributes) for rule in rbac.rules_of(binding.roleRef, namespace, feed)):
             kind = "RoleBinding" if namespace else "ClusterRoleBinding"
             role = f"{binding.roleRef.kind} {binding.roleRef.name}"
-            yield because(f"{role} allows it, which {kind} {binding.metadata.name} gives to the user.")
+            yield because(f"{role} allows it, and {kind} {binding.metadata.name} grants that role to the user.")
 
 
-def _missing(request: Attributes, feed: Feed) -> Iterator[tuple[str, str]]:
+def _candidate_roles(request: Attributes, feed: Feed) -> Iterator[tuple[str, str]]:
     """The roles that allow a request, as flag and name. Those with the fewest rules come first."""
-    asked = (request.verb, request.group, request.resource, request.name)
+    attributes = (request.verb, request.group, request.resource, request.name)
     for kind, flag in ((rbac.ROLES, "role"), (rbac.CLUSTER_ROLES, "clusterrole")):
         if kind is rbac.ROLES and not request.namespace:
             continue
         entries = feed.cache(kind).items(prefix_of(kind, request.namespace if kind is rbac.ROLES else ""))
-        sized = []
+        candidates = []
         for entry in entries:
             if entry.obj.metadata.name.startswith(OF_COMPONENTS):
                 continue
             ref = rbac_v1_pb2.RoleRef(kind=kind.kind, name=entry.obj.metadata.name)
             rules = list(rbac.rules_of(ref, request.namespace if kind is rbac.ROLES else "", feed))
-            if any(rbac.allows(rule, *asked) for rule in rules):
-                everything = any("*" in rule.verbs for rule in rules)
-                sized.append((everything, len(rules), flag, entry.obj.metadata.name))
-        yield from ((flag, name) for _, _, flag, name in sorted(sized))
+            if any(rbac.allows(rule, *attributes) for rule in rules):
+                has_wildcard = any("*" in rule.verbs for rule in rules)
+                candidates.append((has_wildcard, len(rules), flag, entry.obj.metadata.name))
+        yield from ((flag, name) for _, _, flag, name in sorted(candidates))

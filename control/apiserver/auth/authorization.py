@@ -1,7 +1,7 @@
 """Authorization: which user may make which request.
 
-Members of system:masters may do everything. Nodes have the rights of ``noderights.py``. Roles grant the rest, also to
-the cluster's own components (``roles.py``).
+Members of system:masters may do everything. Nodes have the permissions in ``noderights.py``. RBAC grants all other
+permissions, including those of the cluster's own components (``roles.py``).
 """
 
 from collections.abc import Iterable
@@ -25,7 +25,7 @@ from control.apiserver.store.identity import (
 )
 
 IMPERSONATE = "impersonate-"
-"""Prefix of the headers with which a user acts as another, over HTTP and gRPC."""
+"""Prefix of the impersonation headers, over HTTP and gRPC."""
 AUTHENTICATION = "authentication.k8s.io"
 
 _authorized: ContextVar[tuple[User, Attributes] | None] = ContextVar("authorized", default=None)
@@ -50,8 +50,8 @@ def is_allowed(user: User, request: Attributes, feed: Feed) -> bool:
     """Whether ``user`` may make ``request``."""
     if MASTERS in user.groups or is_needed(user, request, feed):
         return True
-    asked = (request.verb, request.group, request.resource, request.name)
-    return any(rbac.allows(rule, *asked) for rule in rbac.rules_for(user, request.namespace, feed))
+    attributes = (request.verb, request.group, request.resource, request.name)
+    return any(rbac.allows(rule, *attributes) for rule in rbac.rules_for(user, request.namespace, feed))
 
 
 def is_needed(user: User, request: Attributes, feed: Feed) -> bool:
@@ -62,28 +62,30 @@ def is_needed(user: User, request: Attributes, feed: Feed) -> bool:
 
 
 def authorize_path(user: User, verb: str, path: str, feed: Feed) -> None:
-    """Raise Forbidden unless ``user`` may open a path that leads to no object, such as /metrics."""
+    """Raise Forbidden unless ``user`` may access a non-resource URL, such as /metrics."""
     if not may_open(user, verb, path, feed):
         raise Forbidden(f'forbidden: User "{user.name}" cannot {verb} path "{path}"')
 
 
 def may_open(user: User, verb: str, path: str, feed: Feed) -> bool:
-    """Whether a role allows a path that leads to no object."""
+    """Whether a role allows access to a non-resource URL."""
     return MASTERS in user.groups or any(rbac.allows_path(rule, verb, path) for rule in rbac.rules_for(user, "", feed))
 
 
 def impersonated(user: User, headers: Iterable[tuple[str, str]], feed: Feed) -> User:
-    """The user whom the headers of a request name, or else ``user``.
+    """Return the user named by the impersonation headers, or ``user`` if there are none.
 
     Raises Forbidden unless ``user`` may "impersonate" the name, the uid, each group and each extra value.
     Source: Kubernetes' reference "Authenticating", user impersonation.
     """
-    wanted: dict[str, list[str]] = {}
+    requested: dict[str, list[str]] = {}
     for header, value in headers:
         if header.lower().startswith(IMPERSONATE):
-            wanted.setdefault(header.lower().removeprefix(IMPERSONATE), []).append(value)
-    name, uid, groups = wanted.get("user", [""])[0], wanted.get("uid", [""])[0], wanted.get("group", [])
-    extra = {unquote(key.removeprefix("extra-")): values for key, values in wanted.items() if key.startswith("extra-")}
+            requested.setdefault(header.lower().removeprefix(IMPERSONATE), []).append(value)
+    name, uid, groups = requested.get("user", [""])[0], requested.get("uid", [""])[0], requested.get("group", [])
+    extra = {
+        unquote(key.removeprefix("extra-")): values for key, values in requested.items() if key.startswith("extra-")
+    }
     if not (name or uid or groups or extra):
         return user
     audit.impersonates(user)
@@ -105,11 +107,11 @@ def impersonated(user: User, headers: Iterable[tuple[str, str]], feed: Feed) -> 
 def denial(user: User, request: Attributes) -> str:
     """Kubernetes' error message for a request that is not allowed."""
     name = f' "{request.name}"' if request.name else ""
-    where = f' in the namespace "{request.namespace}"' if request.namespace else " at the cluster scope"
+    scope = f' in the namespace "{request.namespace}"' if request.namespace else " at the cluster scope"
     plural, slash, subresource = request.resource.partition("/")
     full = (f"{plural}.{request.group}" if request.group else plural) + slash + subresource
     return (
         f'{full}{name} is forbidden: User "{user.name}" cannot {request.verb} resource "{request.resource}" '
-        f'in API group "{request.group}"{where}'
-        + (": a node has rights only on its own objects, and on those that its pods use" if user.node else "")
+        f'in API group "{request.group}"{scope}'
+        + (": a node may access only its own objects, and those that its pods use" if user.node else "")
     )

@@ -1,4 +1,4 @@
-"""The issuer of service account tokens: its key, and the documents by which others verify tokens.
+"""The issuer of service account tokens: its key, and the OIDC discovery documents for verifying tokens.
 
 Source: OpenID Connect Discovery 1.0; RFC 7517; Kubernetes' reference "Service account issuer discovery".
 """
@@ -48,7 +48,7 @@ def read_issuer(file: Path) -> Issuer:
 
 
 def configuration() -> dict[str, Any]:
-    """The document that leads from the issuer's name to its keys."""
+    """The OIDC discovery document, which points to the issuer's keys."""
     return {
         "issuer": ISSUER,
         "jwks_uri": ISSUER + KEYS,

@@ -1,7 +1,7 @@
-"""The node authorizer: a node reads what its own pods need, and nothing of the others.
+"""The node authorizer: a node may read what its own pods need, and nothing that belongs to other pods.
 
-It allows verbs. ``noderestriction.py`` then looks at the objects that a node writes. docs/security.md gives the reason
-for each right that Kubernetes' nodes do not have.
+It authorizes verbs; ``noderestriction.py`` then checks the objects that a node writes. docs/security.md gives the
+reason for each permission that Kubernetes' nodes do not have.
 Source: Kubernetes' reference "Using Node Authorization".
 """
 
@@ -35,18 +35,18 @@ EVERY_NODE = (
     rule("create", "resource.k8s.io", "resourceslices"),
     rule("create", "storage.k8s.io", "csinodes"),
 )
-"""The rights that do not depend on the node. Nodes read nodes and services by the role ``knarr:proxy``."""
+"""The permissions of every node. Nodes read nodes and services through the role ``knarr:proxy``."""
 
 LISTS = ("list", "watch")
 CHANGES = ("get", "update", "patch", "delete")
 
 
 def node_may(node: str, request: Attributes, feed: Feed) -> bool:
-    """Whether the node authorizer allows ``request`` to a node."""
+    """Whether the node authorizer allows a node to make ``request``."""
     check = CHECKS.get((request.group, request.resource))
     if check is not None and check(node, request, feed):
         return True
-    if any(rbac.allows(each, request.verb, request.group, request.resource) for each in EVERY_NODE):
+    if any(rbac.allows(node_rule, request.verb, request.group, request.resource) for node_rule in EVERY_NODE):
         return True
     return proxy_may(request, feed) or (_is_needed_before_upgrade(request) and is_old(node, feed))
 
@@ -66,9 +66,9 @@ def proxy_may(request: Attributes, feed: Feed) -> bool:
         certificates = certificate_secrets(resolve_gateways(_GatewayObjects(feed)))
         if f"{request.namespace}/{request.name}" in certificates:
             return True
-    classes = {each.metadata.name: each for each in _all("ingressclasses", "", feed)}
-    served = (each for each in _all("ingresses", request.namespace, feed) if ingress.is_served(each, classes))
-    return any(secret in ingress.secrets_of(each) for each in served)
+    classes = {ingress_class.metadata.name: ingress_class for ingress_class in _all("ingressclasses", "", feed)}
+    served = (obj for obj in _all("ingresses", request.namespace, feed) if ingress.is_served(obj, classes))
+    return any(secret in ingress.secrets_of(obj) for obj in served)
 
 
 class _GatewayObjects:
@@ -86,9 +86,9 @@ class _GatewayObjects:
 
 
 def is_old(node: str, feed: Feed) -> bool:
-    """Whether the node still runs a version of knarr that was written for wider rights."""
-    known = _get("nodes", "", node, feed)
-    return known is not None and is_unrestricted(known)
+    """Whether the node still runs a version of knarr that needs the wider permissions."""
+    obj = _get("nodes", "", node, feed)
+    return obj is not None and is_unrestricted(obj)
 
 
 def _is_needed_before_upgrade(request: Attributes) -> bool:
@@ -110,27 +110,27 @@ def _all(plural: str, namespace: str, feed: Feed) -> Iterator[Any]:
     return (item.obj for item in feed.cache(kind).items(prefix_of(kind, namespace)))
 
 
-def _is_named(node: str, request: Attributes, feed: Feed) -> bool:
-    """Whether a pod of the node names the one object that the request is about."""
-    wanted = (request.resource.partition("/")[0], request.name)
-    return wanted in feed.nodes.references(node).get(request.namespace, ())
+def _is_referenced(node: str, request: Attributes, feed: Feed) -> bool:
+    """Whether a pod on the node references the requested object."""
+    reference = (request.resource.partition("/")[0], request.name)
+    return reference in feed.nodes.references(node).get(request.namespace, ())
 
 
-def _is_on(node: str, request: Attributes, feed: Feed) -> bool:
-    """Whether ``spec.nodeName`` of the one object that the request is about is the node."""
-    known = _get(request.resource, request.namespace, request.name, feed)
-    return known is not None and known.spec.nodeName == node
+def _is_on_node(node: str, request: Attributes, feed: Feed) -> bool:
+    """Whether ``spec.nodeName`` of the requested object is the node."""
+    obj = _get(request.resource, request.namespace, request.name, feed)
+    return obj is not None and obj.spec.nodeName == node
 
 
 def _selects(node: str, request: Attributes, field: str = "spec.nodeName") -> bool:
-    """Whether the request's field selector chooses only objects of the node."""
+    """Whether the request's field selector matches only objects of the node."""
     return required_value(request.field_selector, field) == node
 
 
 def volumes_of(node: str, feed: Feed) -> Iterator[Any]:
     """The volumes that are bound to claims of the node's pods. ``spec.claimRef`` decides, since users write claims."""
-    for namespace, named in feed.nodes.references(node).items():
-        for name in (name for plural, name in named if plural == "persistentvolumeclaims"):
+    for namespace, referenced in feed.nodes.references(node).items():
+        for name in (name for plural, name in referenced if plural == "persistentvolumeclaims"):
             claim = _get("persistentvolumeclaims", namespace, name, feed)
             volume = _get("persistentvolumes", "", claim.spec.volumeName, feed) if claim is not None else None
             if volume is not None and claims.belongs_to(volume, claim):
@@ -140,29 +140,31 @@ def volumes_of(node: str, feed: Feed) -> Iterator[Any]:
 def _secret(node: str, request: Attributes, feed: Feed) -> bool:
     if request.verb not in READ.split():
         return False
-    wanted = (request.namespace, request.name)
-    return _is_named(node, request, feed) or any(wanted in references.secrets_of(v) for v in volumes_of(node, feed))
+    reference = (request.namespace, request.name)
+    return _is_referenced(node, request, feed) or any(
+        reference in references.secrets_of(v) for v in volumes_of(node, feed)
+    )
 
 
 def _config_map(node: str, request: Attributes, feed: Feed) -> bool:
     lists_servers = (request.namespace, request.name) == (apiservers.NAMESPACE, apiservers.NAME)
-    return request.verb in READ.split() and (lists_servers or _is_named(node, request, feed))
+    return request.verb in READ.split() and (lists_servers or _is_referenced(node, request, feed))
 
 
 def _pod(node: str, request: Attributes, feed: Feed) -> bool:
-    return request.verb in READ.split() and (_selects(node, request) or _is_on(node, request, feed))
+    return request.verb in READ.split() and (_selects(node, request) or _is_on_node(node, request, feed))
 
 
 def _claim(node: str, request: Attributes, feed: Feed) -> bool:
     if request.verb in LISTS:
         return _selects(node, request, claims.NODE_FIELD)
-    return request.verb == "get" and _is_named(node, request, feed)
+    return request.verb == "get" and _is_referenced(node, request, feed)
 
 
 def _volume(node: str, request: Attributes, feed: Feed) -> bool:
     if request.verb in LISTS:
         return _selects(node, request, claims.NODE_FIELD)
-    return request.verb == "get" and any(each.metadata.name == request.name for each in volumes_of(node, feed))
+    return request.verb == "get" and any(volume.metadata.name == request.name for volume in volumes_of(node, feed))
 
 
 def _lease(node: str, request: Attributes, feed: Feed) -> bool:
@@ -175,7 +177,7 @@ def _lease(node: str, request: Attributes, feed: Feed) -> bool:
 def _slice(node: str, request: Attributes, feed: Feed) -> bool:
     if request.verb in (*LISTS, "deletecollection"):
         return _selects(node, request)
-    return request.verb in CHANGES and _is_on(node, request, feed)
+    return request.verb in CHANGES and _is_on_node(node, request, feed)
 
 
 Check = Callable[[str, Attributes, Feed], bool]
@@ -189,15 +191,15 @@ CHECKS: dict[tuple[str, str], Check] = {
     ("", "pods"): _pod,
     ("", "secrets"): _secret,
     ("", "configmaps"): _config_map,
-    ("", "serviceaccounts"): _for("get", _is_named),
-    ("", "serviceaccounts/token"): _for("create", _is_named),
+    ("", "serviceaccounts"): _for("get", _is_referenced),
+    ("", "serviceaccounts/token"): _for("create", _is_referenced),
     ("", "persistentvolumeclaims"): _claim,
-    ("", "persistentvolumeclaims/status"): _for("update patch", _is_named),
+    ("", "persistentvolumeclaims/status"): _for("update patch", _is_referenced),
     ("", "persistentvolumes"): _volume,
     ("coordination.k8s.io", "leases"): _lease,
-    ("resource.k8s.io", "resourceclaims"): _for("get", _is_named),
+    ("resource.k8s.io", "resourceclaims"): _for("get", _is_referenced),
     ("resource.k8s.io", "resourceslices"): _slice,
     ("storage.k8s.io", "csinodes"): _for(" ".join(CHANGES), lambda node, request, feed: request.name == node),
-    ("storage.k8s.io", "volumeattachments"): _for("get", _is_on),
+    ("storage.k8s.io", "volumeattachments"): _for("get", _is_on_node),
 }
 """The check for each API group and resource whose objects belong to nodes."""

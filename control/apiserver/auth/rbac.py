@@ -24,23 +24,23 @@ ACCOUNT = "system:serviceaccount:{0.namespace}:{0.name}"
 
 def rules_for(user: User, namespace: str, feed: Feed) -> Iterator[rbac.PolicyRule]:
     """The rules of ``user`` in a namespace; "" is for cluster-scoped objects and for all namespaces together."""
-    for binding, where in bindings_of(user, namespace, feed):
-        yield from rules_of(binding.roleRef, where, feed)
+    for binding, scope in bindings_of(user, namespace, feed):
+        yield from rules_of(binding.roleRef, scope, feed)
 
 
 def bindings_of(user: User, namespace: str, feed: Feed) -> Iterator[tuple[Binding, str]]:
     """The bindings that give ``user`` a role in a namespace, each with its own namespace, or "" for the cluster."""
     subjects = [("User", user.name), *(("Group", group) for group in user.groups)]
-    for kind, where in ((CLUSTER_BINDINGS, ""), (BINDINGS, namespace))[: 2 if namespace else 1]:
+    for kind, scope in ((CLUSTER_BINDINGS, ""), (BINDINGS, namespace))[: 2 if namespace else 1]:
         cache = feed.cache(kind)
-        index = _by_subject(cache, prefix_of(kind, where), cache.changes)
+        index = _by_subject(cache, prefix_of(kind, scope), cache.changes)
         bindings = {binding.metadata.name: binding for subject in subjects for binding in index.get(subject, ())}
-        yield from ((binding, where) for binding in bindings.values())
+        yield from ((binding, scope) for binding in bindings.values())
 
 
 @lru_cache(maxsize=128)
 def _by_subject(cache: Cache, prefix: str, changes: int) -> dict[tuple[str, str], list[Binding]]:
-    """The bindings of each user and group after so many changes. With 1,000 bindings it saves 1 ms per request."""
+    """Index bindings by user and group; ``changes`` invalidates it. Saves 1 ms per request with 1,000 bindings."""
     index: dict[tuple[str, str], list[Binding]] = {}
     for binding in (entry.obj for entry in cache.items(prefix)):
         for subject in binding.subjects:
@@ -70,7 +70,7 @@ def rules_of(reference: rbac.RoleRef, namespace: str, feed: Feed) -> Iterator[rb
 
 def _aggregated(role: rbac.ClusterRole, feed: Feed) -> Iterator[rbac.PolicyRule]:
     """The rules of the roles whose labels ``role`` selects."""
-    selectors = [from_message(each) for each in role.aggregationRule.clusterRoleSelectors]
+    selectors = [from_message(selector) for selector in role.aggregationRule.clusterRoleSelectors]
     for entry in feed.cache(CLUSTER_ROLES).items(CLUSTER_ROLES.registry_prefix):
         if entry.obj.metadata.name != role.metadata.name and any(
             s.matches(entry.obj.metadata.labels) for s in selectors
@@ -89,7 +89,7 @@ def allows(rule: rbac.PolicyRule, verb: str, group: str, resource: str, name: st
 
 
 def allows_path(rule: rbac.PolicyRule, verb: str, path: str) -> bool:
-    """Whether a rule covers a path that leads to no object. Its URLs may end in ``*``. Pure."""
+    """Whether a rule covers a non-resource URL. Its URLs may end in ``*``. Pure."""
     return _has(rule.verbs, verb) and _has_path(rule, path)
 
 
@@ -110,24 +110,24 @@ def _has_path(rule: rbac.PolicyRule, path: str) -> bool:
     return any(path.startswith(url[:-1]) if url.endswith("*") else url == path for url in rule.nonResourceURLs)
 
 
-def covers(held: Sequence[rbac.PolicyRule], wanted: rbac.PolicyRule) -> bool:
-    """Whether the rules ``held`` allow everything that ``wanted`` allows. Pure.
+def covers(held: Sequence[rbac.PolicyRule], requested: rbac.PolicyRule) -> bool:
+    """Whether the rules ``held`` allow everything that ``requested`` allows. Pure.
 
-    A rule with a hundred verbs, groups, resources and names allows 10^8 requests. So each value becomes the set of held
-    rules that have it, and only the few different sets are combined.
+    A rule with a hundred verbs, groups, resources and names allows 10^8 requests. Each value is therefore mapped to the
+    set of held rules that contain it, and only the few distinct sets are combined.
     """
 
     def holders(values: Iterable[str], has: Callable[[rbac.PolicyRule, str], bool]) -> set[frozenset[int]]:
         return {frozenset(at for at, rule in enumerate(held) if has(rule, value)) for value in set(values)}
 
-    verbs = holders(wanted.verbs, lambda rule, verb: _has(rule.verbs, verb))
-    groups = holders(wanted.apiGroups, lambda rule, group: _has(rule.apiGroups, group))
-    names = holders(wanted.resourceNames, _has_name) or holders([""], lambda rule, _: not rule.resourceNames)
-    objects = reduce(_combined, (verbs, groups, holders(wanted.resources, _has_resource), names))
-    return all(objects) and all(_combined(verbs, holders(wanted.nonResourceURLs, _has_path)))
+    verbs = holders(requested.verbs, lambda rule, verb: _has(rule.verbs, verb))
+    groups = holders(requested.apiGroups, lambda rule, group: _has(rule.apiGroups, group))
+    names = holders(requested.resourceNames, _has_name) or holders([""], lambda rule, _: not rule.resourceNames)
+    objects = reduce(_intersect, (verbs, groups, holders(requested.resources, _has_resource), names))
+    return all(objects) and all(_intersect(verbs, holders(requested.nonResourceURLs, _has_path)))
 
 
-def _combined(some: set[frozenset[int]], others: set[frozenset[int]]) -> set[frozenset[int]]:
+def _intersect(some: set[frozenset[int]], others: set[frozenset[int]]) -> set[frozenset[int]]:
     return {one & other for one in some for other in others}
 
 

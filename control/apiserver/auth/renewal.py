@@ -33,7 +33,7 @@ def user_of_renewal_token(token: str, ca: Path | None, feed: Feed) -> User:
     if node is None or CONTROL_PLANE in node.metadata.labels:
         raise errors.Unauthorized(f"the cluster has no worker node {user.node}")
     if certificate.not_valid_before_utc.timestamp() > now:
-        user = replace(user, valid_from_s=0.0)  # issued by another clock: any revocation may be the later event
+        user = replace(user, valid_from_s=0.0)  # the issuer's clock differs, so any revocation may be more recent
     admitted(user, feed)
     lease = feed.cache(LEASES).get(key_of(LEASES, LEASE_NAMESPACE, user.node))
     if lease is not None and abs(times.seconds_since(lease.spec.renewTime, now)) < SILENT_S:

@@ -1,4 +1,4 @@
-"""Refuses users whose certificate is revoked (``ctl certificate revoke``), also in the middle of a watch."""
+"""Rejects users whose certificate is revoked (``ctl certificate revoke``), even during a watch."""
 
 from contextvars import ContextVar
 
@@ -17,19 +17,21 @@ _caller: ContextVar[User | None] = ContextVar("caller", default=None)
 
 def admitted(user: User, feed: Feed) -> User:
     """Return the authenticated user of the current request. Raises Unauthorized if the certificate is revoked."""
-    _caller.set(user.asker or user)  # a session of the page may be that of an impersonated user
+    _caller.set(user.asker or user)  # a web UI session may belong to an impersonated user
     check_caller(feed)
     return user
 
 
 def check_caller(feed: Feed) -> None:
-    """Raise Unauthorized if the certificate of the current request is revoked by now.
+    """Raise Unauthorized if the certificate of the current request has been revoked.
 
     The list does not apply to ``system:masters``, so that it cannot lock the administrator out.
     """
-    user, listed = _caller.get(), feed.cache(CONFIG_MAPS).get(LIST)
-    if user is None or listed is None or user.valid_from_s is None or MASTERS in user.groups:
+    user, config_map = _caller.get(), feed.cache(CONFIG_MAPS).get(LIST)
+    if user is None or config_map is None or user.valid_from_s is None or MASTERS in user.groups:
         return
-    if revocations.is_revoked(revocations.parse(listed.data.get(revocations.KEY, "")), user.name, user.valid_from_s):
+    if revocations.is_revoked(
+        revocations.parse(config_map.data.get(revocations.KEY, "")), user.name, user.valid_from_s
+    ):
         remedy = "run 'ctl join --again' with a new token" if user.node else "ask an administrator for a new one"
         raise Unauthorized(f"this certificate of {user.name} is revoked: {remedy}")

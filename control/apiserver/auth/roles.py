@@ -1,4 +1,4 @@
-"""The roles and bindings that every cluster has, and how a server brings stored ones up to date. Pure.
+"""The default roles and bindings, and the reconciliation of stored copies at startup. Pure.
 
 Source: Kubernetes' reference "Using RBAC Authorization", default roles and role bindings.
 """
@@ -19,7 +19,7 @@ READ, WRITE = "get list watch", "create delete deletecollection patch update"
 
 
 def rule(verbs: str, group: str, resources: str, names: str = "") -> rbac.PolicyRule:
-    """A rule from words that spaces separate."""
+    """Build a rule from space-separated lists."""
     return rbac.PolicyRule(
         verbs=verbs.split(), apiGroups=[group], resources=resources.split(), resourceNames=names.split()
     )
@@ -80,7 +80,7 @@ ADMIN = (
     rule(f"{READ} {WRITE}", GROUP, "roles rolebindings"),
 )
 LEVELS = ("view", "edit", "admin")
-"""Roles with the label ``aggregate-to-view`` and the like add their rules to these, such as rules for custom kinds."""
+"""Roles with a label such as ``aggregate-to-view`` add their rules to these, for example for custom kinds."""
 
 ROLES: dict[str, tuple[rbac.PolicyRule, ...]] = {
     "cluster-admin": (rule("*", "*", "*"), rbac.PolicyRule(verbs=["*"], nonResourceURLs=["*"])),
@@ -174,7 +174,7 @@ GROUPS = {
     "system:service-account-issuer-discovery": ("system:serviceaccounts",),
     "knarr:proxy": (NODES,),
 }
-"""The user and the groups that a binding of the same name gives each role to."""
+"""The user and the groups that each role is bound to, by a binding of the same name."""
 
 TOO_WIDE = {
     READ: {"csistoragecapacities", "leases", "localsubjectaccessreviews", "podtemplates"},
@@ -183,7 +183,7 @@ TOO_WIDE = {
         *("poddisruptionbudgets/status", "resourceclaims/status", "localsubjectaccessreviews"),
     },
 }
-"""Before they had ``AUTOUPDATE``, view, edit and admin had rules that give more than Kubernetes does. Each such rule
+"""Before they had ``AUTOUPDATE``, view, edit and admin had rules that grant more than Kubernetes does. Each such rule
 has these verbs and one of these resources."""
 
 
@@ -202,17 +202,19 @@ def built_in() -> Iterator[rbac.ClusterRole | rbac.ClusterRoleBinding]:
 
 
 def restored(stored: rbac.ClusterRole) -> rbac.ClusterRole:
-    """A stored built-in role with all built-in rules. It keeps the rules that an administrator has added."""
+    """Return a stored built-in role with all built-in rules, and those that an administrator has added."""
     role: rbac.ClusterRole = meta.copy_of(stored)
-    role.metadata.resourceVersion = ""  # another server may do the same now
+    role.metadata.resourceVersion = ""  # another server may be doing the same concurrently
     name, annotations = role.metadata.name, role.metadata.annotations
     if annotations.get(AUTOUPDATE) == "false":
         return role
     if AUTOUPDATE not in annotations and name in LEVELS:
         del role.rules[:]
         role.rules.extend(
-            each for each in stored.rules if TOO_WIDE.get(" ".join(each.verbs), set()).isdisjoint(each.resources)
+            stored_rule
+            for stored_rule in stored.rules
+            if TOO_WIDE.get(" ".join(stored_rule.verbs), set()).isdisjoint(stored_rule.resources)
         )
     annotations[AUTOUPDATE] = "true"
-    role.rules.extend([each for each in ROLES[name] if each not in role.rules])
+    role.rules.extend([default_rule for default_rule in ROLES[name] if default_rule not in role.rules])
     return role

@@ -1,1 +1,1 @@
-"""The answers for ``ctl why``, ``history``, ``tree`` and ``trace``."""
+"""The server side of ``ctl why``, ``history``, ``tree`` and ``trace``."""

@@ -1,7 +1,7 @@
-"""Answers the questions of people who want to understand a cluster: the rpcs of protos/knarr/insight.proto.
+"""Implements the diagnostic RPCs of protos/knarr/insight.proto.
 
-Both transports call these functions. Each checks what the caller may read, and shows no more. The explanations are
-imported when somebody asks for the first time, since they bring much of the scheduler and the controllers.
+Both transports call these functions. Each checks what the caller may read, and returns nothing else. The explanations
+are imported on first use, because they import much of the scheduler and the controllers.
 """
 
 from typing import TYPE_CHECKING, Any
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 async def moment(registry: Registry, user: User, request: pb.MomentRequest) -> pb.Moment:
-    """The version that the store had at a moment."""
+    """The store's revision at a point in time."""
     return await history.moment(registry, request)
 
 
@@ -33,16 +33,16 @@ async def versions(registry: Registry, user: User, request: pb.HistoryRequest) -
 
 
 async def writes(registry: Registry, user: User, request: pb.ChangesRequest) -> pb.ChangesResponse:
-    """The last writes of all objects."""
+    """The most recent writes of all objects."""
 
-    def sees(kind: Kind, namespace: str) -> bool:
+    def can_read(kind: Kind, namespace: str) -> bool:
         return is_allowed(user, Attributes.of("list", kind, namespace), registry.feed)
 
-    return await history.writes(registry, request, sees)
+    return await history.writes(registry, request, can_read)
 
 
 async def why(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyResponse:
-    """Why an object is as it is, or why a user may not do something."""
+    """Explain the state of an object, or why a user may not do something."""
     if request.verb:
         return _access(registry, user, request)
     from control.apiserver.explaining import view
@@ -61,19 +61,21 @@ async def why(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyR
         past = await history.history(registry, kind, pb.HistoryRequest(object=request.object, with_objects=True))
         last = kind.message.FromString(past.versions[0].content.value)
         return await compute(lambda: why_gone(last, past.versions, view.present(registry, user)))
-    then = await _when_placed(registry, user, obj) if kind.native == "Pod" and obj.spec.nodeName else None
-    namespaced = [each.resource for each in registry.feed.kinds.stored() if each.namespaced]
-    return await observed(registry, user, lambda world: explain(obj, world, then, namespaced))
+    at_scheduling = (
+        await _state_at_scheduling(registry, user, obj) if kind.native == "Pod" and obj.spec.nodeName else None
+    )
+    namespaced = [stored.resource for stored in registry.feed.kinds.stored() if stored.namespaced]
+    return await observed(registry, user, lambda world: explain(obj, world, at_scheduling, namespaced))
 
 
-async def _problems(registry: Registry, user: User, wanted: pb.ObjectRef) -> pb.WhyResponse:
-    """All problems of a namespace, for those who may list its pods; or all of one kind."""
+async def _problems(registry: Registry, user: User, ref: pb.ObjectRef) -> pb.WhyResponse:
+    """All problems in a namespace, which requires permission to list its pods; or all problems of one kind."""
     from control.apiserver.explaining.observing import observed
     from control.apiserver.objects.pods import PODS
     from control.insight.overview import overview
 
-    kind = _kind(registry, wanted) if wanted.kind else PODS
-    namespace, plural = wanted.namespace if kind.namespaced else "", kind.resource if wanted.kind else ""
+    kind = _kind(registry, ref) if ref.kind else PODS
+    namespace, plural = ref.namespace if kind.namespaced else "", kind.resource if ref.kind else ""
     authorize(user, Attributes.of("list", kind, namespace), registry.feed)
     if stored_kind(kind) not in registry.feed.kinds.stored():
         raise errors.BadRequest(f"{kind.resource} are not stored, so they have no problems to list")
@@ -81,13 +83,13 @@ async def _problems(registry: Registry, user: User, wanted: pb.ObjectRef) -> pb.
     return await observed(registry, user, lambda world: overview(world, namespace, plural))
 
 
-async def _when_placed(registry: Registry, user: User, pod: Any) -> "World | None":
-    """The world in which the scheduler chose the pod's node."""
+async def _state_at_scheduling(registry: Registry, user: User, pod: Any) -> "World | None":
+    """The cluster state at the time when the scheduler chose the pod's node."""
     from control.apiserver.explaining import view
     from control.apiserver.objects.pods import PODS
 
     past, oldest = await registry.past(PODS, pod.metadata.namespace, pod.metadata.name)
-    placed = next((at for at, each in enumerate(past) if each.stored and each.stored.obj.spec.nodeName), 0)
+    placed = next((at for at, entry in enumerate(past) if entry.stored and entry.stored.obj.spec.nodeName), 0)
     if placed == 0 or past[placed].revision <= oldest:
         return None
     return await view.past(registry, user, past[placed].revision - 1, pod.metadata.creationTimestamp.seconds)
@@ -96,14 +98,14 @@ async def _when_placed(registry: Registry, user: User, pod: Any) -> "World | Non
 def _access(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyResponse:
     from control.apiserver.auth.access import why_access
 
-    feed, wanted, asker = registry.feed, request.object, user.asker or user
+    feed, ref, caller = registry.feed, request.object, user.asker or user
     if request.user:
         authorize(user, Attributes("create", "subjectaccessreviews", "authorization.k8s.io", "", ""), feed)
         user = User(request.user, (*request.groups, AUTHENTICATED))
-    kind = _kind(registry, wanted)
-    asked = Attributes.of(request.verb, kind, wanted.namespace, wanted.name, request.subresource)
-    sees = is_allowed(asker, Attributes("list", "clusterroles", "rbac.authorization.k8s.io", ""), feed)
-    return why_access(user, asked, feed, sees)
+    kind = _kind(registry, ref)
+    attributes = Attributes.of(request.verb, kind, ref.namespace, ref.name, request.subresource)
+    can_read_roles = is_allowed(caller, Attributes("list", "clusterroles", "rbac.authorization.k8s.io", ""), feed)
+    return why_access(user, attributes, feed, can_read_roles)
 
 
 async def tree(registry: Registry, user: User, request: pb.TreeRequest) -> pb.TreeResponse:
@@ -114,7 +116,7 @@ async def tree(registry: Registry, user: User, request: pb.TreeRequest) -> pb.Tr
     kind = _readable(registry, user, request.object)
     await registry.feed.reach(await registry.revision(), FRESH_S)
     obj = await registry.get(kind, request.object.namespace, request.object.name)
-    kinds = [each.resource for each in registry.feed.kinds.stored() if each.native not in ("Event", "Lease")]
+    kinds = [stored.resource for stored in registry.feed.kinds.stored() if stored.native not in ("Event", "Lease")]
     return await compute(lambda: pb.TreeResponse(root=grow(obj, view.present(registry, user), kinds)))
 
 
@@ -122,24 +124,24 @@ async def trace(registry: Registry, user: User, request: pb.TraceRequest) -> pb.
     """The spans of all services for a pod, or for the newest pod of a workload."""
     from control.apiserver.explaining.trace import pod_of, trace_pod
 
-    kind, wanted = _readable(registry, user, request.object), request.object
+    kind, ref = _readable(registry, user, request.object), request.object
     if kind.native != "Pod":
-        wanted = pod_of(registry, user, await registry.get(kind, wanted.namespace, wanted.name))
-        _readable(registry, user, wanted)
-    return await trace_pod(registry, user, wanted)
+        ref = pod_of(registry, user, await registry.get(kind, ref.namespace, ref.name))
+        _readable(registry, user, ref)
+    return await trace_pod(registry, user, ref)
 
 
-def _kind(registry: Registry, wanted: pb.ObjectRef) -> Kind:
-    """The kind of an object. Without an api_version, any name of the kind will do."""
+def _kind(registry: Registry, ref: pb.ObjectRef) -> Kind:
+    """The kind of an object. Without an api_version, any name of the kind is accepted."""
     kinds = registry.feed.kinds
     try:
-        return kinds.by_kind(wanted.api_version, wanted.kind) if wanted.api_version else kinds.by_name(wanted.kind)
+        return kinds.by_kind(ref.api_version, ref.kind) if ref.api_version else kinds.by_name(ref.kind)
     except UnknownKind as err:
         raise errors.NotFound(str(err)) from err
 
 
-def _readable(registry: Registry, user: User, wanted: pb.ObjectRef) -> Kind:
-    """The kind of an object that the caller may read."""
-    kind = _kind(registry, wanted)
-    authorize(user, Attributes.of("get", kind, wanted.namespace, wanted.name), registry.feed)
+def _readable(registry: Registry, user: User, ref: pb.ObjectRef) -> Kind:
+    """Return the kind of an object, after checking that the caller may read it."""
+    kind = _kind(registry, ref)
+    authorize(user, Attributes.of("get", kind, ref.namespace, ref.name), registry.feed)
     return kind

@@ -1,7 +1,7 @@
-"""Asks the kubelets what explanations want to know besides objects: logs, listening sockets, callers of a service.
+"""Queries kubelets for the runtime data that explanations need: logs, listening sockets and the callers of a service.
 
-All of it needs the right to read the log of the pod, or for callers the logs of the service's namespace. A node that is
-not ready, does not answer in time or is not ours leaves its questions open, and the explanation does without.
+Each query requires permission to read the pod's log, or for callers the logs in the service's namespace. If a node is
+not ready, times out or does not run knarr's kubelet, the explanation is built without its data.
 """
 
 import asyncio
@@ -24,45 +24,45 @@ from protos.knarr import node_pb2, stream_pb2
 T = TypeVar("T")
 
 ANSWER_S = 3.0
-"""How long the nodes may take for one round of questions, seconds."""
+"""Timeout for one round of queries, in seconds."""
 ROUNDS = 2
-"""An answer may lead to another question."""
+"""A result may lead to another query."""
 QUESTIONS_MAX = 400
 MACHINES_MAX = 50
 
 
 async def observed(registry: Registry, user: User, explain: Callable[[World], T]) -> T:
-    """The result of ``explain`` for the objects that ``user`` may read, and for what the nodes answer to it."""
-    answers, everything = dict[Question, Any](), present(registry, None)
+    """Run ``explain`` on the objects that ``user`` may read, with the results of its queries to the nodes."""
+    results, cluster = dict[Question, Any](), present(registry, None)
 
-    def explained() -> tuple[T, list[Question]]:
-        world = present(registry, user)  # a new one: an interrupted explanation leaves its world half read
-        world.answers.update(answers)
+    def run_explanation() -> tuple[T, list[Question]]:
+        world = present(registry, user)  # a new snapshot: an interrupted explanation leaves the old one half read
+        world.answers.update(results)
         return explain(world), list(world.questions)
 
-    async def ask(question: Question) -> None:
+    async def fetch(question: Question) -> None:
         name = "" if question.topic == "callers" else question.name
         if is_allowed(user, Attributes.of("get", PODS, question.namespace, name, "log"), registry.feed):
             with suppress(errors.ApiError, TimeoutError):
                 async with asyncio.timeout(ANSWER_S):
-                    answers[question] = await _answer(registry, everything, question)
+                    results[question] = await _answer(registry, cluster, question)
 
     for _ in range(ROUNDS):
-        result, questions = await compute(explained)
-        questions = questions[: QUESTIONS_MAX - len(answers)]
+        result, questions = await compute(run_explanation)
+        questions = questions[: QUESTIONS_MAX - len(results)]
         if not questions:
             return result
-        answers.update(dict.fromkeys(questions))
-        await asyncio.gather(*map(ask, questions))
-    return (await compute(explained))[0]
+        results.update(dict.fromkeys(questions))
+        await asyncio.gather(*map(fetch, questions))
+    return (await compute(run_explanation))[0]
 
 
-async def _answer(registry: Registry, everything: World, question: Question) -> Any:
+async def _answer(registry: Registry, cluster: World, question: Question) -> Any:
     key = f"{question.namespace}/{question.name}"
     if question.topic == "callers":
-        return await _callers(registry, everything, everything.get("services", key))
-    pod = everything.get("pods", key)
-    kubelet = _kubelet(registry, everything.get("nodes", pod.spec.nodeName) if pod is not None else None)
+        return await _callers(registry, cluster, cluster.get("services", key))
+    pod = cluster.get("pods", key)
+    kubelet = _kubelet(registry, cluster.get("nodes", pod.spec.nodeName) if pod is not None else None)
     if question.topic != "sockets":
         return log_lines(b"".join([chunk.data async for chunk in kubelet.log(log_request(question))]))
     if not isinstance(kubelet, GrpcKubelet):
@@ -74,22 +74,24 @@ async def _answer(registry: Registry, everything: World, question: Question) -> 
         return ABSENT
 
 
-async def _callers(registry: Registry, everything: World, service: Any) -> list[node_pb2.Caller]:
-    """The callers that each machine knows. A connection to a service is tracked on the machine where it arrives."""
+async def _callers(registry: Registry, cluster: World, service: Any) -> list[node_pb2.Caller]:
+    """The callers that each host has seen. A connection to a service is tracked on the host where it arrives."""
     if service is None:
         return []
-    outside = [each.ip for each in service.status.loadBalancer.ingress]
-    addresses = [each for each in (*service.spec.clusterIPs, *service.spec.externalIPs, *outside) if "." in each]
-    machines = {machine_of(node): node for node in everything.list("nodes") if _is_ready(node)}
+    balancer_ips = [entry.ip for entry in service.status.loadBalancer.ingress]
+    addresses = [
+        address for address in (*service.spec.clusterIPs, *service.spec.externalIPs, *balancer_ips) if "." in address
+    ]
+    hosts = {machine_of(node): node for node in cluster.list("nodes") if _is_ready(node)}
     callers: list[node_pb2.Caller] = []
 
-    async def ask(node: Any) -> None:
+    async def fetch(node: Any) -> None:
         with suppress(errors.ApiError):
             if isinstance(kubelet := _kubelet(registry, node), GrpcKubelet):
                 request = node_pb2.CallersRequest(addresses=addresses)
                 callers.extend((await kubelet.call("Callers", request, ANSWER_S - 1)).callers)
 
-    await asyncio.gather(*map(ask, list(machines.values())[:MACHINES_MAX]))
+    await asyncio.gather(*map(fetch, list(hosts.values())[:MACHINES_MAX]))
     return callers
 
 
@@ -104,4 +106,4 @@ def _kubelet(registry: Registry, node: Any | None) -> Kubelet:
             return registry.kubelet_of(node)
     except errors.BadRequest:  # the node is hollow
         pass
-    raise errors.Unavailable("the node has no kubelet that could answer")
+    raise errors.Unavailable("the node has no reachable kubelet")

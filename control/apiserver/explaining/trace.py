@@ -1,4 +1,4 @@
-"""Collects what all services did for a pod: the journal of writes, and the kubelet's calls to the runtime."""
+"""Builds the trace of a pod from the journal of writes and the kubelet's calls to the runtime."""
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
@@ -22,7 +22,7 @@ from protos.knarr import insight_pb2 as pb
 ENDPOINTS, NODES = by_name("endpoints"), by_name("nodes")
 PULLED = re.compile(r'Successfully pulled image "([^"]+)".* Image size: (\d+) bytes')
 CAUSE_S = 60.0
-"""How long before a pod its cause may be: an older write of its owner did not lead to it, seconds."""
+"""An owner's write counts as the cause of a pod only if it is at most this many seconds older."""
 SERVICES = 5
 
 
@@ -31,14 +31,14 @@ def pod_of(registry: Registry, user: User, obj: Any) -> pb.ObjectRef:
     world = view.present(registry, user)
     pods = pods_of(obj, world)
     if not pods:
-        raise errors.BadRequest(f"{obj.metadata.name} has no pod whose way could be shown: name a pod")
+        raise errors.BadRequest(f"{obj.metadata.name} has no pod to trace: specify a pod")
     newest = max(pods, key=lambda pod: pod.metadata.creationTimestamp.seconds)
     return pb.ObjectRef(api_version="v1", kind="Pod", namespace=newest.metadata.namespace, name=newest.metadata.name)
 
 
-async def trace_pod(registry: Registry, user: User, wanted: pb.ObjectRef) -> pb.TraceResponse:
-    """The time line of a pod, also of one that is gone. Raises NotFound."""
-    past = await history(registry, PODS, pb.HistoryRequest(object=wanted, with_objects=True))
+async def trace_pod(registry: Registry, user: User, ref: pb.ObjectRef) -> pb.TraceResponse:
+    """The timeline of a pod, even of a deleted one. Raises NotFound."""
+    past = await history(registry, PODS, pb.HistoryRequest(object=ref, with_objects=True))
     versions = past.versions[::-1]
     first = next((at for at in reversed(range(len(versions))) if versions[at].verb == "create"), 0)
     versions = versions[first:]  # not those of former pods of this name
@@ -48,8 +48,8 @@ async def trace_pod(registry: Registry, user: User, wanted: pb.ObjectRef) -> pb.
     events = view.present(registry, user).events(pod)
     _measure_pulls(calls, events)
     causes = await _causes(registry, user, pod, seconds(versions[0].time)) if versions[0].time else []
-    served = [each async for each in _served(registry, user, pod, int(versions[0].resource_version))]
-    response.spans.extend(timeline(causes, versions, calls, served, _connected(events)))
+    served = [version async for version in _served(registry, user, pod, int(versions[0].resource_version))]
+    response.spans.extend(timeline(causes, versions, calls, served, _first_connection(events)))
     if causes and causes[0].trace_id:
         response.trace_id = causes[0].trace_id
     return response
@@ -75,7 +75,7 @@ def _measure_pulls(calls: Sequence[pb.Span], events: Iterable[Any]) -> None:
                 call.detail = f"{name}, {int(size) / 1e6:.1f} MB"
 
 
-def _connected(events: Iterable[Any]) -> Iterator[pb.Span]:
+def _first_connection(events: Iterable[Any]) -> Iterator[pb.Span]:
     """The first connection that a proxy has made to the pod."""
     for event in events:
         if event.reason == FIRST_CONNECTION:
@@ -97,25 +97,27 @@ async def _causes(registry: Registry, user: User, obj: Any, time_s: float) -> li
         past = await history(registry, kind, pb.HistoryRequest(object=ref, with_objects=True))
     except errors.NotFound:
         return []
-    before = [each for each in past.versions if each.time and seconds(each.time) <= time_s]
-    cause = next((each for each in before if any(not change.startswith("status") for change in each.changes)), None)
+    before = [version for version in past.versions if version.time and seconds(version.time) <= time_s]
+    cause = next(
+        (version for version in before if any(not change.startswith("status") for change in version.changes)), None
+    )
     if cause is None or time_s - seconds(cause.time) > CAUSE_S:
         return []
-    above = kind.message.FromString(cause.content.value)
-    return [*await _causes(registry, user, above, seconds(cause.time)), cause]
+    owner_object = kind.message.FromString(cause.content.value)
+    return [*await _causes(registry, user, owner_object, seconds(cause.time)), cause]
 
 
 async def _served(registry: Registry, user: User, pod: Any, since: int) -> Any:
-    """For each service of a pod the write of its Endpoints that first had the pod's address."""
+    """For each service of a pod, the first write of its Endpoints that contained the pod's address."""
     world = view.present(registry, user)
     services = [s for s in world.list("services", pod.metadata.namespace) if pod.metadata.name in _names(s, world)]
     for service in services[:SERVICES]:
         past, _ = await registry.past(ENDPOINTS, service.metadata.namespace, service.metadata.name)
-        later = (each for each in past if each.revision > since and each.stored is not None)
-        hit = next((each.revision for each in later if _has(each.stored.obj, pod.metadata.uid)), 0)  # type: ignore[union-attr]
-        if note := (await registry.journal.of([hit])).get(hit):
+        later = (entry for entry in past if entry.revision > since and entry.stored is not None)
+        hit = next((entry.revision for entry in later if _has(entry.stored.obj, pod.metadata.uid)), 0)  # type: ignore[union-attr]
+        if journal_entry := (await registry.journal.of([hit])).get(hit):
             ref = pb.ObjectRef(api_version="v1", kind="Service", name=service.metadata.name)
-            yield pb.Version(object=ref, time=text(note.time_s))
+            yield pb.Version(object=ref, time=text(journal_entry.time_s))
 
 
 def _names(service: Any, world: Any) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""The objects that a user may read, as explanations see them: now from the caches, or at a revision from the store."""
+"""Snapshots of the objects that a user may read: the current state from the caches, or a past one from the store."""
 
 import time
 from collections.abc import Sequence
@@ -18,21 +18,21 @@ PLACING = ("nodes", "pods", "namespaces", "persistentvolumeclaims", "persistentv
 """The kinds that decide where a pod runs."""
 
 
-def _sees(registry: Registry, user: User, kind: Kind, namespace: str) -> bool:
-    """Nodes see nothing. Explanations may run in a thread, and only the event loop may ask the graph of nodes."""
+def _can_list(registry: Registry, user: User, kind: Kind, namespace: str) -> bool:
+    """Nodes may read nothing here: explanations may run in a thread, and only the event loop may use the node graph."""
     return not user.node and is_allowed(user, Attributes.of("list", kind, namespace), registry.feed)
 
 
 def present(registry: Registry, user: User | None) -> World:
-    """The cluster as it is. Without a user it has every object, which no answer may show."""
+    """The current cluster state. Without a user it has every object, and must not be exposed in a response."""
 
     def read(kind: Kind, namespace: str) -> Sequence[Any] | None:
-        if user is not None and not _sees(registry, user, kind, namespace):
+        if user is not None and not _can_list(registry, user, kind, namespace):
             return None
         return [entry.obj for entry in registry.feed.cache(kind).items(prefix_of(kind, namespace))]
 
     def allows(account: str, verb: str, group: str, resource: str, namespace: str) -> bool:
-        """Only those who may ask for the rights of others learn that a service account has one."""
+        """Reveal a service account's permissions only to users who may create SubjectAccessReviews."""
         review = Attributes("create", "subjectaccessreviews", "authorization.k8s.io", "")
         groups = (AUTHENTICATED, "system:serviceaccounts", f"system:serviceaccounts:{account.split(':')[2]}")
         if user is not None and not is_allowed(user, review, registry.feed):
@@ -44,19 +44,21 @@ def present(registry: Registry, user: User | None) -> World:
 
 async def past(registry: Registry, user: User, revision: int, then: float) -> World | None:
     """The objects that decided where pods run, at a revision; None if the store no longer has it."""
-    known: dict[Kind, Sequence[Any] | None] = {}
+    by_kind: dict[Kind, Sequence[Any] | None] = {}
     try:
         for plural in PLACING:
             kind = by_name(plural)
-            sees = _sees(registry, user, kind, "")
-            known[kind] = (
-                (await registry.list(select(kind, "", "", ""), 0, "", str(revision), "Exact")).items if sees else None
+            can_list = _can_list(registry, user, kind, "")
+            by_kind[kind] = (
+                (await registry.list(select(kind, "", "", ""), 0, "", str(revision), "Exact")).items
+                if can_list
+                else None
             )
     except errors.Expired:
         return None
 
     def read(kind: Kind, namespace: str) -> Sequence[Any] | None:
-        objects = known.get(kind)
+        objects = by_kind.get(kind)
         return (
             objects if objects is None or not namespace else [o for o in objects if o.metadata.namespace == namespace]
         )

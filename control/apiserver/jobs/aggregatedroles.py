@@ -46,7 +46,7 @@ def aggregate(role: ClusterRole, roles: Iterable[ClusterRole]) -> ClusterRole:
     if name in LEVELS and (added := sorted(selected.keys() - own.keys())):
         annotations[AGGREGATED] = " ".join(added)
     rules = own | selected
-    if rules.keys() != set(map(_digest, role.rules)):  # not for the order, on which a cycle of roles may never agree
+    if rules.keys() != set(map(_digest, role.rules)):  # ignore the order, which may never converge in a cycle of roles
         del result.rules[:]
         result.rules.extend(rules.values())
     return result

@@ -1,4 +1,4 @@
-"""Create a cluster's first objects: namespaces, roles, classes, and the services of the API and of DNS."""
+"""Create a cluster's initial objects: namespaces, roles, classes, and the services of the API and of DNS."""
 
 import asyncio
 import logging
@@ -28,7 +28,7 @@ DNS_NUMBER = 10
 
 
 async def bootstrap(registry: Registry, port: int, for_pods: tuple[str, int] | None = None) -> None:
-    """Create the first objects that are missing. Idempotent; raises ApiErrors.
+    """Create the initial objects that are missing. Idempotent; raises ApiErrors.
 
     ``port`` is the port of this server's gRPC API. ``for_pods`` is host and port of its HTTP API, if pods can reach it.
     """
@@ -36,12 +36,12 @@ async def bootstrap(registry: Registry, port: int, for_pods: tuple[str, int] | N
         namespace = Namespace()
         namespace.metadata.name = name
         await _ensure(registry, namespace)
-    await _ensure(registry, _standard())
+    await _ensure(registry, _storage_class())
     await _ensure(registry, _ingress_class())
     await asyncio.gather(*(_ensure(registry, role) for role in roles.built_in()))
     for name in roles.ROLES:
         await registry.change(CLUSTER_ROLES, "", name, roles.restored, WriteOptions())
-    for kind in (PriorityLevelConfiguration, FlowSchema):  # the status of a schema says whether its level exists
+    for kind in (PriorityLevelConfiguration, FlowSchema):  # a schema's status reports whether its level exists
         await asyncio.gather(*(_ensure(registry, flow) for flow in flows.built_in() if isinstance(flow, kind)))
     for name, value in priorities.SYSTEM.items():
         await _ensure(registry, PriorityClass(metadata=ObjectMeta(name=name), value=value))
@@ -76,7 +76,7 @@ def _kubernetes(ip: str, port: int) -> Service:
 
 
 def _dns(ip: str) -> Service:
-    """The service of the cluster DNS. It has no selector, because the proxy of every node answers at its address."""
+    """The service of the cluster DNS. It has no selector, because every node's proxy serves DNS at its address."""
     service = Service()
     service.metadata.name, service.metadata.namespace = "kube-dns", "kube-system"
     service.metadata.labels.update({"k8s-app": "kube-dns", "kubernetes.io/name": "CoreDNS"})
@@ -86,7 +86,7 @@ def _dns(ip: str) -> Service:
     return service
 
 
-def _standard() -> StorageClass:
+def _storage_class() -> StorageClass:
     """The default storage class: volumes on the disk of the node where the claim's first pod runs."""
     standard = StorageClass(provisioner=NODE_DISK, reclaimPolicy="Delete", volumeBindingMode="WaitForFirstConsumer")
     standard.metadata.name = "standard"

@@ -1,7 +1,7 @@
-"""Delete custom kinds: when a definition is marked for deletion, delete its objects first.
+"""The CustomResourceDefinition finalizer: when a definition is marked for deletion, delete its objects first.
 
-Level-triggered: read the caches, delete what is there, and repeat after the next change. Definitions whose names were
-taken are also tried again, because the names may be free by now. So are those that name rules as not evaluated.
+Level-triggered: read the caches, delete what exists, and repeat after the next change. It also retries definitions
+whose names were taken, because the names may now be free, and those whose status lists rules as not evaluated.
 """
 
 import logging
@@ -26,23 +26,23 @@ async def run_definition_lifecycle(registry: Registry) -> None:
     feed, cache = registry.feed, registry.feed.cache(DEFINITIONS)
     await feed.ready.wait()
     while True:
-        seen, changes, going = feed.revision, cache.changes, False
+        seen, changes, is_deleting = feed.revision, cache.changes, False
         for item in list(cache.items(DEFINITIONS.registry_prefix)):
             try:
                 if meta.is_deleting(item.obj):
-                    going = True
+                    is_deleting = True
                     await _empty(registry, item.obj)
                 elif not meta.condition_is(item.obj.status.conditions, "NamesAccepted") or warnings_of(item.obj):
-                    await registry.update(_unpinned(item.obj), "status")
+                    await registry.update(_copy_without_version(item.obj), "status")
             except errors.NotFound:
                 continue
             except errors.ApiError as err:
-                facts = {"definition": item.obj.metadata.name, "cause": err.message}
-                log.warning("cannot process a custom resource definition yet", extra=facts)
-        if going:
+                extra = {"definition": item.obj.metadata.name, "cause": err.message}
+                log.warning("cannot process a custom resource definition yet", extra=extra)
+        if is_deleting:
             await feed.reach(seen + 1, RESYNC_S)
         else:
-            await cache.changed(changes)  # some may have come during this round
+            await cache.changed(changes)  # there may have been changes during this round
 
 
 async def _empty(registry: Registry, definition: CustomResourceDefinition) -> None:
@@ -51,18 +51,18 @@ async def _empty(registry: Registry, definition: CustomResourceDefinition) -> No
         return
     if definition.status.acceptedNames.kind:
         storage = next(version for version in definition.spec.versions if version.storage)
-        everything = select(kind_of(definition, storage), "", "", "")
-        for obj in (await registry.scan(everything)).items:
-            await registry.delete(everything.kind, obj.metadata.namespace, obj.metadata.name)
-        if (await registry.scan(everything)).items:
+        selection = select(kind_of(definition, storage), "", "", "")
+        for obj in (await registry.scan(selection)).items:
+            await registry.delete(selection.kind, obj.metadata.namespace, obj.metadata.name)
+        if (await registry.scan(selection)).items:
             return
-    done = _unpinned(definition)
-    done.metadata.finalizers.remove(CLEANUP)
-    await registry.update(done)
+    updated = _copy_without_version(definition)
+    updated.metadata.finalizers.remove(CLEANUP)
+    await registry.update(updated)
     log.info("custom kind deleted", extra={"definition": definition.metadata.name})
 
 
-def _unpinned(definition: CustomResourceDefinition) -> CustomResourceDefinition:
+def _copy_without_version(definition: CustomResourceDefinition) -> CustomResourceDefinition:
     """A copy without a resourceVersion, which replaces whatever version is stored."""
     changed: CustomResourceDefinition = meta.copy_of(definition)
     changed.metadata.resourceVersion = ""

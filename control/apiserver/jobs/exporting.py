@@ -14,15 +14,15 @@ from protos.knarr import insight_pb2 as pb
 log = logging.getLogger(__name__)
 
 SETTLE_S = 3.0
-"""How long after its readiness a pod is traced: its last writes are to be in the journal, seconds."""
+"""Delay between a pod's readiness and its trace, in seconds, so that its last writes are in the journal."""
 
 POST_S = 5.0
 WAITING_MAX = 200
-"""Pods that wait to be traced. More are left out, so that a slow collector costs nothing."""
+"""Maximum number of queued pods. Further pods are dropped, so that a slow collector has no effect on the server."""
 
 
 async def run_export(registry: Registry, endpoint: str) -> None:
-    """Trace pods until cancelled. A collector that does not answer is told once per pod, and costs nothing else."""
+    """Trace pods until cancelled. Each trace is sent once, and not retried if the collector does not respond."""
     waiting: asyncio.Queue[tuple[float, pb.ObjectRef]] = asyncio.Queue(WAITING_MAX)
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(_send(registry, endpoint, waiting), name="export-traces")
@@ -61,8 +61,8 @@ async def _send(registry: Registry, endpoint: str, waiting: asyncio.Queue[tuple[
             await asyncio.sleep(due - asyncio.get_running_loop().time())
             try:
                 body = request_of(await trace_pod(registry, LOCAL, ref))
-                async with session.post(f"{endpoint.rstrip('/')}{PATH}", json=body) as answer:
-                    if answer.status >= 400:
-                        log.warning("the collector refuses a trace", extra={"status": answer.status})
+                async with session.post(f"{endpoint.rstrip('/')}{PATH}", json=body) as response:
+                    if response.status >= 400:
+                        log.warning("the collector rejected a trace", extra={"status": response.status})
             except (errors.ApiError, aiohttp.ClientError, TimeoutError) as err:
                 log.warning("cannot send a trace", extra={"pod": ref.name, "cause": str(err)})

@@ -1,4 +1,4 @@
-"""Write into the status of each FlowSchema whether its priority level exists (the condition ``Dangling``)."""
+"""Maintain the ``Dangling`` condition of each FlowSchema, which reports whether its priority level exists."""
 
 import logging
 
@@ -19,7 +19,7 @@ async def run_flow_status(registry: Registry, fairness: Fairness) -> None:
         fairness.changed.clear()
         for item in list(schemas.items(SCHEMAS.registry_prefix)):
             name = item.obj.spec.priorityLevelConfiguration.name
-            await _tell(registry, item.obj, name, levels.get(LEVELS.registry_prefix + name) is not None)
+            await _update_status(registry, item.obj, name, levels.get(LEVELS.registry_prefix + name) is not None)
 
 
 async def complete_schema(server: Registry, schema: FlowSchema) -> Basis:
@@ -36,14 +36,14 @@ async def complete_schema(server: Registry, schema: FlowSchema) -> Basis:
 
 
 def _set_condition(schema: FlowSchema, level: str, exists: bool) -> None:
-    about = f'This FlowSchema references the PriorityLevelConfiguration object named "{level}"'
+    prefix = f'This FlowSchema references the PriorityLevelConfiguration object named "{level}"'
     condition = (
-        ("False", "Found", f"{about} and it exists") if exists else ("True", "NotFound", f"{about} but there is none")
+        ("False", "Found", f"{prefix} and it exists") if exists else ("True", "NotFound", f"{prefix} but there is none")
     )
     meta.set_condition(schema.status.conditions, "Dangling", *condition)
 
 
-async def _tell(registry: Registry, schema: FlowSchema, level: str, exists: bool) -> None:
+async def _update_status(registry: Registry, schema: FlowSchema, level: str, exists: bool) -> None:
     changed: FlowSchema = meta.copy_of(schema)
     _set_condition(changed, level, exists)
     if changed == schema:

@@ -1,4 +1,4 @@
-"""Create what every namespace needs for its pods to call the API: the account ``default``, and the CA to trust.
+"""Create the objects that pods need in every namespace to call the API: the ServiceAccount ``default`` and the root CA.
 
 Level-triggered: read the caches, write what is missing, and repeat after the next change.
 """
@@ -23,7 +23,7 @@ from protos.k8s.rbac_v1_pb2 import Role
 log = logging.getLogger(__name__)
 
 CONCERNED = (NAMESPACES, *map(by_name, ("serviceaccounts", "configmaps", "roles")))
-"""The kinds whose changes can make an object missing."""
+"""The kinds whose changes can leave a namespace without a default object."""
 
 CONFIG_MAPS = by_name("configmaps")
 
@@ -51,7 +51,7 @@ async def run_givens(registry: Registry, read_ca: Callable[[], str]) -> None:
             waiting.update(entry.obj.metadata.name for entry in feed.cache(NAMESPACES).items(""))
         for name in sorted(waiting):
             namespace = feed.cache(NAMESPACES).get(key_of(NAMESPACES, "", name))
-            if namespace is None or meta.is_deleting(namespace) or await _give(registry, name, ca):
+            if namespace is None or meta.is_deleting(namespace) or await _ensure_defaults(registry, name, ca):
                 waiting.remove(name)
             await asyncio.sleep(0)
         if not await feed.reach(seen + 1, RESYNC_S):
@@ -63,25 +63,25 @@ def _namespace_of(change: Change) -> str:
     return str(obj.metadata.namespace or obj.metadata.name)
 
 
-async def _give(registry: Registry, namespace: str, ca: str) -> bool:
+async def _ensure_defaults(registry: Registry, namespace: str, ca: str) -> bool:
     """Create what is missing in a namespace. False if that failed and should be tried again."""
     is_done = True
     published = registry.feed.cache(CONFIG_MAPS).get(key_of(CONFIG_MAPS, namespace, ROOT_CA))
     if published is not None and covers(published.data.get(CA_KEY, ""), ca):
         ca = published.data[CA_KEY]  # each control plane extends the CA on its own: do not undo another's write
-    for wanted in _givens(namespace, ca):
-        kind, name = by_message(wanted), wanted.metadata.name
+    for desired in _givens(namespace, ca):
+        kind, name = by_message(desired), desired.metadata.name
         current = registry.feed.cache(kind).get(key_of(kind, namespace, name))
         try:
             if current is None:
-                await registry.create(wanted)
-            elif isinstance(wanted, ConfigMap) and current.data != wanted.data:
-                await registry.update(wanted)
+                await registry.create(desired)
+            elif isinstance(desired, ConfigMap) and current.data != desired.data:
+                await registry.update(desired)
         except (errors.AlreadyExists, errors.NotFound):
             continue  # the caches will show it
         except errors.ApiError as err:
-            facts = {"namespace": namespace, "object": name, "cause": err.message}
-            log.info("cannot create a namespace's default objects", extra=facts)
+            extra = {"namespace": namespace, "object": name, "cause": err.message}
+            log.info("cannot create a namespace's default objects", extra=extra)
             is_done = False
     return is_done
 
@@ -90,11 +90,11 @@ def _givens(namespace: str, ca: str) -> Iterator[ServiceAccount | ConfigMap | Ro
     yield ServiceAccount(metadata=ObjectMeta(name=DEFAULT, namespace=namespace))
     yield ConfigMap(metadata=ObjectMeta(name=ROOT_CA, namespace=namespace), data={CA_KEY: ca})
     if namespace == "kube-system":
-        yield from _for_other_servers(ca)
+        yield from _extension_auth_objects(ca)
 
 
-def _for_other_servers(ca: str) -> Iterator[ConfigMap | Role]:
-    """How the servers behind API services recognize us and our users, and the role that lets them read it."""
+def _extension_auth_objects(ca: str) -> Iterator[ConfigMap | Role]:
+    """The settings with which extension API servers authenticate us and our users, and the role for reading them."""
     name, namespace = "extension-apiserver-authentication", "kube-system"
     headers = {
         "username-headers": "X-Remote-User",

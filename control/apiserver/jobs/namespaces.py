@@ -1,7 +1,7 @@
 """Delete namespaces: when one is marked for deletion, delete everything in it, then the namespace itself.
 
-Level-triggered: read the caches, delete what is there, and repeat after the next change. Pods are deleted first, since
-they may need the other objects until they have ended. The conditions of the namespace say what is left.
+Level-triggered: read the caches, delete what exists, and repeat after the next change. Pods are deleted first, since
+they may need the other objects until they have terminated. The namespace's conditions report what remains.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ RESYNC_S = 5.0
 """Longest time between two rounds while a namespace is terminating, seconds."""
 
 AT_ONCE = 10
-"""How many namespaces are worked on at the same time. As in Kubernetes."""
+"""How many namespaces are processed concurrently, as in Kubernetes."""
 
 DISCOVERED, PARSED = "All resources successfully discovered", "All legacy kube types successfully parsed"
 DELETED = "All content successfully deleted, may be waiting on finalization"
@@ -34,13 +34,13 @@ FINALIZERS, FINISHED = "Some content in the namespace has finalizers", "All cont
 
 @dataclass
 class Left:
-    """The remains of a round in a namespace: objects by resource and by finalizer, and errors of deletions."""
+    """The content of a namespace after a round: objects by resource and by finalizer, and deletion errors."""
 
     objects: Counter[str] = field(default_factory=Counter)
     finalizers: Counter[str] = field(default_factory=Counter)
     failures: list[str] = field(default_factory=list)
     unknown: str = ""
-    """Why another API server could not be asked what it has in the namespace."""
+    """The error if an extension API server could not be queried for its objects in the namespace."""
 
     def add(self, kind: Kind, obj: Any) -> None:
         """Count one object."""
@@ -75,45 +75,45 @@ class Left:
 
 
 async def run_namespace_lifecycle(registry: Registry) -> None:
-    """Empty and remove terminating namespaces until cancelled. None waits for another one, which may take long."""
-    cache, turns = registry.feed.cache(NAMESPACES), asyncio.Semaphore(AT_ONCE)
-    known: set[str] = set()
+    """Empty and remove terminating namespaces until cancelled. A slow namespace does not block the others."""
+    cache, semaphore = registry.feed.cache(NAMESPACES), asyncio.Semaphore(AT_ONCE)
+    active: set[str] = set()
 
     async def follow(key: str, uid: str) -> None:
         while (namespace := cache.get(key)) is not None and namespace.metadata.uid == uid:
             seen = registry.feed.revision
-            async with turns:
+            async with semaphore:
                 await _empty(registry, namespace)
             await registry.feed.reach(seen + 1, RESYNC_S)
-        known.discard(uid)
+        active.discard(uid)
 
     await registry.feed.ready.wait()
     async with asyncio.TaskGroup() as tasks:
         while True:
-            for name, uid in cache.tally(_ending):
-                if uid not in known:
-                    known.add(uid)
+            for name, uid in cache.tally(_terminating):
+                if uid not in active:
+                    active.add(uid)
                     tasks.create_task(follow(NAMESPACES.registry_prefix + name, uid))
             await cache.changed()
 
 
-def _ending(namespace: Namespace) -> Iterator[tuple[tuple[str, str], int]]:
+def _terminating(namespace: Namespace) -> Iterator[tuple[tuple[str, str], int]]:
     if meta.is_deleting(namespace):
         yield (namespace.metadata.name, namespace.metadata.uid), 1
 
 
 async def _empty(registry: Registry, namespace: Namespace) -> None:
-    name, left = namespace.metadata.name, Left()
+    name, remaining = namespace.metadata.name, Left()
     try:
         kinds = [kind for kind in registry.feed.kinds.stored() if kind.namespaced]
         for kind in sorted(kinds, key=lambda kind: kind.native != "Pod"):
-            await _delete(registry, select(kind, name, "", ""), left)
-            if kind.native == "Pod" and left.objects:
+            await _delete(registry, select(kind, name, "", ""), remaining)
+            if kind.native == "Pod" and remaining.objects:
                 break
         else:
-            await _delete_elsewhere(registry, name, left)
-        if left.objects or left.failures or left.unknown:
-            await _tell(registry, namespace, left)
+            await _delete_aggregated(registry, name, remaining)
+        if remaining.objects or remaining.failures or remaining.unknown:
+            await _update_conditions(registry, namespace, remaining)
         else:
             await _finalize(registry, namespace)
     except errors.NotFound:
@@ -122,46 +122,46 @@ async def _empty(registry: Registry, namespace: Namespace) -> None:
         log.warning("cannot empty a namespace yet", extra={"namespace": name, "cause": err.message})
 
 
-async def _delete(registry: Registry, chosen: Selection, left: Left) -> None:
+async def _delete(registry: Registry, selection: Selection, remaining: Left) -> None:
     """Delete the objects of one kind, and add to ``left`` those that are still there."""
-    if not registry.feed.cache(chosen.kind).count(chosen.prefix):
+    if not registry.feed.cache(selection.kind).count(selection.prefix):
         return
     try:
-        await registry.delete_collection(chosen)
-        for obj in (await registry.list(chosen)).items:
-            left.add(chosen.kind, obj)
+        await registry.delete_collection(selection)
+        for obj in (await registry.list(selection)).items:
+            remaining.add(selection.kind, obj)
     except errors.ApiError as err:
-        left.failures.append(err.message)
-        log.warning("cannot empty a namespace yet", extra={"namespace": chosen.namespace, "cause": err.message})
+        remaining.failures.append(err.message)
+        log.warning("cannot empty a namespace yet", extra={"namespace": selection.namespace, "cause": err.message})
 
 
-async def _delete_elsewhere(registry: Registry, namespace: str, left: Left) -> None:
-    """Delete what other API servers have in the namespace."""
+async def _delete_aggregated(registry: Registry, namespace: str, remaining: Left) -> None:
+    """Delete the objects that extension API servers have in the namespace."""
     if registry.elsewhere is None:
         return
     try:
         async for resource, objects in registry.elsewhere.empty(namespace):
             for obj in objects:
-                left.objects[resource] += 1
-                left.finalizers.update(set(obj.get("metadata", {}).get("finalizers") or ()))
+                remaining.objects[resource] += 1
+                remaining.finalizers.update(set(obj.get("metadata", {}).get("finalizers") or ()))
     except errors.Unavailable as err:
-        left.unknown = err.message
+        remaining.unknown = err.message
 
 
-async def _tell(registry: Registry, namespace: Namespace, left: Left) -> None:
+async def _update_conditions(registry: Registry, namespace: Namespace, remaining: Left) -> None:
     """Write the conditions if they differ."""
     changed: Namespace = meta.copy_of(namespace)
     changed.metadata.resourceVersion = ""
-    differs = [meta.set_condition(changed.status.conditions, *condition) for condition in left.conditions()]
+    differs = [meta.set_condition(changed.status.conditions, *condition) for condition in remaining.conditions()]
     if any(differs):
         await registry.update(changed, "status")
 
 
 async def _finalize(registry: Registry, namespace: Namespace) -> None:
     """Remove our finalizer. The namespace is deleted with its last one."""
-    done: Namespace = meta.copy_of(namespace)
-    done.metadata.resourceVersion = ""
-    if NAMESPACE_FINALIZER in done.spec.finalizers:
-        done.spec.finalizers.remove(NAMESPACE_FINALIZER)
-        await registry.update(done, "finalize")
+    updated: Namespace = meta.copy_of(namespace)
+    updated.metadata.resourceVersion = ""
+    if NAMESPACE_FINALIZER in updated.spec.finalizers:
+        updated.spec.finalizers.remove(NAMESPACE_FINALIZER)
+        await registry.update(updated, "finalize")
         log.info("namespace deleted", extra={"namespace": namespace.metadata.name})

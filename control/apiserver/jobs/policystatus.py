@@ -48,7 +48,7 @@ async def _update(registry: Registry, policy: ValidatingAdmissionPolicy) -> None
 async def complete_policy(server: Registry, policy: ValidatingAdmissionPolicy) -> Basis:
     """Set the status. For a new policy, that saves a second write."""
     spec, table = policy.spec, server.feed.kinds
-    rules = [each.ruleWithOperations.rule for each in spec.matchConstraints.resourceRules]
+    rules = [resource_rule.ruleWithOperations.rule for resource_rule in spec.matchConstraints.resourceRules]
     kinds = [
         kind
         for kind in table.served()
@@ -77,12 +77,12 @@ def _warnings(spec: Any, kinds: list[Kind], params: Kind | None) -> Iterator[Exp
     from control.api.schemas import name_of, schemas_of
     from control.api.validation.faults import Faults
 
-    def typed(kind: Kind | None) -> Type:
+    def cel_type(kind: Kind | None) -> Type:
         schemas = schemas_of([kind] if kind else [])
         return (kind and type_of(schemas[name_of(kind)], name_of(kind), schemas)) or DYN
 
     scopes = [
-        with_variables(policy_scope(spec, typed(kind), typed(params)), spec.variables, Faults()) for kind in kinds
+        with_variables(policy_scope(spec, cel_type(kind), cel_type(params)), spec.variables, Faults()) for kind in kinds
     ]
     for index, validation in enumerate(spec.validations):
         for field, text in (("expression", validation.Expression), ("messageExpression", validation.messageExpression)):

@@ -1,8 +1,8 @@
-"""Keep every living apiserver, and no dead one, behind the service ``kubernetes``, through which pods find the API.
+"""The endpoint reconciler: keeps exactly the live apiservers in the endpoints of the service ``kubernetes``.
 
-Each apiserver has a key in the store that ends with a lease, and writes the endpoints from all keys. So a server that
-dies is gone from them when its lease ends, and one that stops leaves at once. Keys and values are those of Kubernetes,
-whose apiservers can run beside ours. Source: its lease endpoint reconciler.
+Each apiserver has a key in the store that is attached to a lease, and writes the endpoints from all keys. A server
+that crashes is removed when its lease expires, and one that shuts down removes itself immediately. Keys and values
+are those of Kubernetes, whose apiservers can run beside ours. Source: its lease endpoint reconciler.
 """
 
 import asyncio
@@ -29,13 +29,13 @@ log = logging.getLogger(__name__)
 
 PREFIX = b"/registry/masterleases/"
 TTL_S, ROUND_S = 15, 5.0
-"""How long a dead server's key stays, and how often each server looks for others, seconds."""
+"""How long a dead server's key remains, and how often each server checks for others, in seconds."""
 SILENCE_S = 10.0
-"""After this time without an answer of the store, watches end: they would show an old state, and nobody could tell. On
-a slow machine, one answer takes seconds."""
+"""After this time without a response from the store, watches are closed, because clients could not detect that they
+are stale. On a slow host, one response can take seconds."""
 WRITE_TRIES = 5
 LEAVE_S = 2.0
-"""How long a server that stops tries to leave, seconds."""
+"""How long a stopping server tries to remove itself, in seconds."""
 ENDPOINTS, SLICES = by_name("endpoints"), by_name("endpointslices")
 NAME, NAMESPACE = "kubernetes", "default"
 SERVICE_NAME, SKIP_MIRROR = "kubernetes.io/service-name", "endpointslice.kubernetes.io/skip-mirror"
@@ -65,42 +65,42 @@ def endpoints_of(servers: Iterable[Address]) -> tuple[Endpoints, dict[str, Endpo
 
 
 class Presence:
-    """One apiserver among the others. ``address`` is None if pods cannot reach it."""
+    """Registers this apiserver in the endpoints. ``address`` is None if pods cannot reach it."""
 
     def __init__(self, etcd: Client, registry: Registry, address: Address | None) -> None:
         self._etcd, self._registry, self._address = etcd, registry, address
         self._lease, self._is_leaving = 0, False
-        self._heard_at = time.monotonic()
-        """When the store last answered."""
+        self._last_response_at = time.monotonic()
+        """When the store last responded."""
 
     async def run(self) -> None:
-        """Stay until cancelled. While the store cannot be used, clients have to watch at another server."""
+        """Reconcile until cancelled. While the store is unavailable, clients have to watch at another server."""
         feed = self._registry.feed
         while not self._is_leaving:
             await asyncio.sleep(ROUND_S)
             try:
                 async with asyncio.timeout(SILENCE_S):
-                    await self._stay()
+                    await self._reconcile()
                 feed.resume()
             except (errors.ApiError, etcd_errors.EtcdError, TimeoutError) as err:
                 log.info("cannot update the endpoints of the apiservers yet", extra={"cause": str(err)})
-                if time.monotonic() - self._heard_at > SILENCE_S:
+                if time.monotonic() - self._last_response_at > SILENCE_S:
                     feed.suspend()
 
     async def enter(self) -> None:
-        """Begin with right endpoints. Raises ApiError, EtcdError."""
+        """Reconcile the endpoints for the first time. Raises ApiError, EtcdError."""
         if self._address is None and not await self._servers():
             await self._empty()
-        await self._stay()
+        await self._reconcile()
 
-    async def _stay(self) -> None:
-        """Renew this server's key, and write the endpoints if they are not right."""
+    async def _reconcile(self) -> None:
+        """Renew this server's key, and write the endpoints if they are out of date."""
         if self._address is not None and not self._is_leaving:
             await self._renew(self._address)
         await self._write()
 
     async def leave(self) -> None:
-        """Remove this server from the endpoints. After a failure its lease ends."""
+        """Remove this server from the endpoints. If that fails, it is removed when its lease expires."""
         if self._is_leaving:
             return
         self._is_leaving = True
@@ -110,77 +110,77 @@ class Presence:
                     await self._etcd.lease_revoke(self._lease)
                     await self._write()
         except (errors.ApiError, etcd_errors.EtcdError, TimeoutError) as err:
-            log.info("could not leave the endpoints of the apiservers", extra={"cause": str(err)})
+            log.info("cannot remove this server from the apiserver endpoints", extra={"cause": str(err)})
 
     async def _renew(self, address: Address) -> None:
         if self._lease:
             try:
                 await self._etcd.lease_keep_alive_once(self._lease)
-                self._heard_at = time.monotonic()
+                self._last_response_at = time.monotonic()
                 return
             except etcd_errors.LeaseNotFound:
-                log.info("was away for longer than the lease")
+                log.info("the lease of this apiserver has expired")
         ip, port = address
-        itself = Endpoints(subsets=[{"addresses": [{"ip": ip}], "ports": [{"port": port}]}])
+        own_endpoints = Endpoints(subsets=[{"addresses": [{"ip": ip}], "ports": [{"port": port}]}])
         lease = (await self._etcd.lease_grant(TTL_S)).ID
-        await self._etcd.put(PREFIX + f"{ip}:{port}".encode(), to_envelope(itself), lease)
+        await self._etcd.put(PREFIX + f"{ip}:{port}".encode(), to_envelope(own_endpoints), lease)
         self._lease = lease
 
     async def _servers(self) -> list[Address]:
         response = await self._etcd.range(PREFIX, prefix_end(PREFIX))
-        self._heard_at = time.monotonic()
+        self._last_response_at = time.monotonic()
         return [address for kv in response.kvs for address in _addresses(kv.value)]
 
     async def _empty(self) -> None:
         """Remove the endpoints that earlier servers have left."""
         for kind, part in ((ENDPOINTS, "subsets"), (SLICES, "endpoints")):
-            known = self._registry.feed.cache(kind).get(key_of(kind, NAMESPACE, NAME))
-            if known is not None and getattr(known, part):
-                emptied = meta.copy_of(known)
+            current = self._registry.feed.cache(kind).get(key_of(kind, NAMESPACE, NAME))
+            if current is not None and getattr(current, part):
+                emptied = meta.copy_of(current)
                 emptied.ClearField(part)
                 await self._registry.update(emptied)
 
     async def _write(self) -> None:
-        """Write what differs. If no server is left, the endpoints of the last one stay: it may start again."""
+        """Write the objects that differ. The last server stays in the endpoints, because it may restart."""
         feed = self._registry.feed
         for _ in range(WRITE_TRIES):
-            known = {
+            current = {
                 (kind, entry.obj.metadata.name): entry.obj
                 for kind in (ENDPOINTS, SLICES)
                 for entry in feed.cache(kind).items(key_of(kind, NAMESPACE, NAME))
             }
             servers = await self._servers()  # after the versions that are overwritten, so that no newer list is lost
             try:
-                return await self._replace(known, servers) if servers else None
+                return await self._replace(current, servers) if servers else None
             except (errors.AlreadyExists, errors.Conflict, errors.NotFound):
                 await feed.reach(await self._registry.revision(), ROUND_S)
 
-    async def _replace(self, known: dict[tuple[Kind, str], Any], servers: list[Address]) -> None:
-        """Write the endpoints over the ``known`` ones. Raises AlreadyExists, Conflict, NotFound if there are others."""
+    async def _replace(self, current: dict[tuple[Kind, str], Any], servers: list[Address]) -> None:
+        """Replace the ``current`` endpoints. Raises AlreadyExists, Conflict or NotFound if they have changed."""
         endpoints, slices = endpoints_of(servers)
-        await self._put(ENDPOINTS, known.get((ENDPOINTS, NAME)), endpoints, "subsets")
-        for name, each in slices.items():
-            await self._put(SLICES, known.get((SLICES, name)), each, "endpoints", "ports", "addressType")
-        for kind, name in known:
+        await self._put(ENDPOINTS, current.get((ENDPOINTS, NAME)), endpoints, "subsets")
+        for name, endpoint_slice in slices.items():
+            await self._put(SLICES, current.get((SLICES, name)), endpoint_slice, "endpoints", "ports", "addressType")
+        for kind, name in current:
             if kind is SLICES and name.startswith(f"{NAME}-ipv") and name not in slices:
                 await self._registry.delete(SLICES, NAMESPACE, name)
 
-    async def _put(self, kind: Kind, known: Any | None, wanted: Any, *parts: str) -> None:
-        if known is None:
-            await self._registry.create(wanted)
-        elif any(getattr(known, part) != getattr(wanted, part) for part in parts) or any(
-            known.metadata.labels.get(key) != value for key, value in wanted.metadata.labels.items()
+    async def _put(self, kind: Kind, current: Any | None, desired: Any, *parts: str) -> None:
+        if current is None:
+            await self._registry.create(desired)
+        elif any(getattr(current, part) != getattr(desired, part) for part in parts) or any(
+            current.metadata.labels.get(key) != value for key, value in desired.metadata.labels.items()
         ):  # without SKIP_MIRROR, which early releases did not write, a controller keeps a second slice
-            wanted.metadata.resourceVersion = known.metadata.resourceVersion
+            desired.metadata.resourceVersion = current.metadata.resourceVersion
             try:
-                await self._registry.update(wanted)
+                await self._registry.update(desired)
             except errors.Invalid:  # a slice cannot change from IPv4 to IPv6 or back
-                await self._registry.delete(kind, NAMESPACE, wanted.metadata.name)
-                await self._registry.create(wanted)
+                await self._registry.delete(kind, NAMESPACE, desired.metadata.name)
+                await self._registry.create(desired)
 
 
 def _addresses(value: bytes) -> Iterator[Address]:
-    """The address in the value of a key. Kubernetes' apiservers say no port: theirs is the usual one."""
+    """The address in the value of a key. Kubernetes' apiservers omit the port, so the default port is assumed."""
     try:
         endpoints = from_envelope(value, Endpoints) if value.startswith(MAGIC) else Endpoints()
     except DecodeError:

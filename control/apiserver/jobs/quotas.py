@@ -1,4 +1,4 @@
-"""Write the usage of each resource quota to its status, as objects come and go."""
+"""Keep the usage in the status of each ResourceQuota up to date."""
 
 import asyncio
 import logging
@@ -13,7 +13,7 @@ log = logging.getLogger(__name__)
 RESYNC_S = 300.0
 """Longest time between two rounds while there are quotas, seconds."""
 PAUSE_S = 0.005
-"""The pause after a round, for each quota. Without it, every write in the cluster would cost a look at all quotas."""
+"""The pause after a round, per quota. Without it, every write in the cluster would cause a recount of all quotas."""
 
 
 async def run_quota_counting(registry: Registry) -> None:

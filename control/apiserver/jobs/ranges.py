@@ -1,8 +1,8 @@
-"""Keep the ranges of cluster IPs, and repair what earlier releases and accidents have left.
+"""Maintain the ServiceCIDRs, and repair the IPAddresses that earlier releases or failures have left inconsistent.
 
-The range of this server's flag is the ServiceCIDR ``kubernetes``. Users add others, which stay until nobody has an
-address of theirs. Each round of repairs creates missing IPAddresses, deletes those without a service, and reports
-addresses and ports that several services have.
+The range in this server's flag is the ServiceCIDR ``kubernetes``. Users can add others, which remain until none of
+their addresses is in use. Each repair round creates missing IPAddresses, deletes those without a service, and reports
+addresses and ports that are allocated to several services.
 """
 
 import asyncio
@@ -35,58 +35,60 @@ EVENTS = by_name("events")
 REPAIR_S = 60.0
 """Time between two rounds of repairs, seconds."""
 ENDING_S = 2.0
-"""The same while a deleted range waits for the last services with its addresses."""
+"""The interval while a deleted range waits for the last services that use its addresses."""
 
 
 async def run_ranges(registry: Registry) -> None:
     """Keep the objects up to date until cancelled."""
     ranges = registry.feed.cache(RANGES)
     await registry.feed.ready.wait()
-    await _unless_refused(_replace_range(registry))
+    await _log_api_errors(_replace_range(registry))
     while True:
         changes = ranges.changes
-        await _unless_refused(_keep_ranges(registry))
-        await _unless_refused(repair(registry))
-        is_ending = any(meta.is_deleting(entry.obj) for entry in ranges.items(RANGES.registry_prefix))
+        await _log_api_errors(_sync_ranges(registry))
+        await _log_api_errors(repair(registry))
+        is_terminating = any(meta.is_deleting(entry.obj) for entry in ranges.items(RANGES.registry_prefix))
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(ENDING_S if is_ending else REPAIR_S):
+            async with asyncio.timeout(ENDING_S if is_terminating else REPAIR_S):
                 await ranges.changed(changes)
 
 
-async def _unless_refused(work: Any) -> None:
+async def _log_api_errors(work: Any) -> None:
     try:
         await work
     except (errors.AlreadyExists, errors.Conflict, errors.NotFound):
-        log.debug("another apiserver was faster")
+        log.debug("another apiserver has already made the change")
     except errors.ApiError as err:
         log.warning("cannot update the objects of cluster IPs yet", extra={"cause": err.message})
 
 
 async def _replace_range(registry: Registry) -> None:
-    """Delete the range ``kubernetes`` if it is not that of the flag. Only a start does so: the last one counts."""
-    known = registry.feed.cache(RANGES).get(RANGES.registry_prefix + NAME)
-    if known is not None and [*known.spec.cidrs] != [str(registry.allocator.network)]:
+    """Delete the range ``kubernetes`` if it differs from the flag. Runs only at startup, so the latest start wins."""
+    current = registry.feed.cache(RANGES).get(RANGES.registry_prefix + NAME)
+    if current is not None and [*current.spec.cidrs] != [str(registry.allocator.network)]:
         await registry.delete(RANGES, "", NAME)
         await registry.feed.reach(await registry.revision(), 5.0)
 
 
-async def _keep_ranges(registry: Registry) -> None:
-    known = [entry.obj for entry in registry.feed.cache(RANGES).items(RANGES.registry_prefix)]
-    if all(each.metadata.name != NAME for each in known):
+async def _sync_ranges(registry: Registry) -> None:
+    ranges = [entry.obj for entry in registry.feed.cache(RANGES).items(RANGES.registry_prefix)]
+    if all(range_.metadata.name != NAME for range_ in ranges):
         cidr = str(registry.allocator.network)
-        known.append(await registry.create(ServiceCIDR(metadata={"name": NAME}, spec={"cidrs": [cidr]})))
-    for each in known:
-        if meta.is_deleting(each):
-            await _end(registry, each)
-        elif meta.find_condition(each.status.conditions, "Ready") is None:  # stored by an earlier release
-            await _tell(registry, each, "True", "InUse", "services get addresses of this range")
+        ranges.append(await registry.create(ServiceCIDR(metadata={"name": NAME}, spec={"cidrs": [cidr]})))
+    for range_ in ranges:
+        if meta.is_deleting(range_):
+            await _end(registry, range_)
+        elif meta.find_condition(range_.status.conditions, "Ready") is None:  # stored by an earlier release
+            await _set_ready(registry, range_, "True", "InUse", "services get addresses of this range")
 
 
 async def _end(registry: Registry, deleted: ServiceCIDR) -> None:
-    """Let a deleted range go once no address depends on it."""
-    if left := in_use(deleted, registry.feed):
-        message = f"still has the addresses of services: {', '.join(left[:3])}{' ...' if len(left) > 3 else ''}"
-        await _tell(registry, deleted, "False", "Terminating", message)
+    """Remove the finalizer of a deleted range once no address depends on it."""
+    if remaining := in_use(deleted, registry.feed):
+        message = (
+            f"still has the addresses of services: {', '.join(remaining[:3])}{' ...' if len(remaining) > 3 else ''}"
+        )
+        await _set_ready(registry, deleted, "False", "Terminating", message)
         return
     released = meta.copy_of(deleted)
     if FINALIZER in released.metadata.finalizers:
@@ -94,7 +96,7 @@ async def _end(registry: Registry, deleted: ServiceCIDR) -> None:
         await registry.update(released)
 
 
-async def _tell(registry: Registry, range_: ServiceCIDR, status: str, reason: str, message: str) -> None:
+async def _set_ready(registry: Registry, range_: ServiceCIDR, status: str, reason: str, message: str) -> None:
     changed = meta.copy_of(range_)
     if meta.set_condition(changed.status.conditions, "Ready", status, reason, message):
         await registry.update(changed, "status")
@@ -103,27 +105,29 @@ async def _tell(registry: Registry, range_: ServiceCIDR, status: str, reason: st
 async def repair(registry: Registry) -> None:
     """One round of repairs."""
     services = [entry.obj for entry in registry.feed.cache(SERVICES).items(SERVICES.registry_prefix)]
-    known = {entry.obj.metadata.name: entry.obj for entry in registry.feed.cache(ADDRESSES).items("")}
-    wanted = await compute(lambda: {each.metadata.name: each for service in services for each in addresses_of(service)})
+    existing = {entry.obj.metadata.name: entry.obj for entry in registry.feed.cache(ADDRESSES).items("")}
+    desired = await compute(
+        lambda: {address.metadata.name: address for service in services for address in addresses_of(service)}
+    )
     duplicates = await compute(lambda: list(doubles(services)))
-    for name, old in known.items():
-        if name not in wanted and old.metadata.labels.get(MANAGER) == OURS:
-            await _unless_refused(registry.delete(ADDRESSES, "", name, DeleteOptions(uid=old.metadata.uid)))
-    for name, new in wanted.items():
-        if name not in known:
-            await _unless_refused(registry.create(new))
+    for name, old in existing.items():
+        if name not in desired and old.metadata.labels.get(MANAGER) == OURS:
+            await _log_api_errors(registry.delete(ADDRESSES, "", name, DeleteOptions(uid=old.metadata.uid)))
+    for name, new in desired.items():
+        if name not in existing:
+            await _log_api_errors(registry.create(new))
     for service, reason, message in duplicates:
-        await _unless_refused(registry.create(_event(service, reason, message)))
+        await _log_api_errors(registry.create(_event(service, reason, message)))
 
 
 def _event(service: core.Service, reason: str, message: str) -> core.Event:
-    """An event whose name follows from its text, so that there is one, whatever server finds the fault how often."""
-    about = {name: getattr(service.metadata, name) for name in ("namespace", "name", "uid")}
+    """An event whose name is derived from its text, so that repeated reports by any server create only one."""
+    reference = {name: getattr(service.metadata, name) for name in ("namespace", "name", "uid")}
     name = f"{service.metadata.name}.{hashlib.sha256((service.metadata.uid + message).encode()).hexdigest()[:16]}"
     now = times.now()
     return core.Event(
         metadata={"name": name, "namespace": service.metadata.namespace},
-        involvedObject={"kind": "Service", "apiVersion": "v1", **about},
+        involvedObject={"kind": "Service", "apiVersion": "v1", **reference},
         reason=reason,
         message=message,
         type="Warning",

@@ -1,6 +1,7 @@
-"""The two kinds of kubelets that the apiserver calls: ours over gRPC, all others over Kubernetes' HTTP API.
+"""Kubelet clients: gRPC for knarr's kubelet, and Kubernetes' HTTP API for all others.
 
-Ours have the HTTP API too. gRPC spares them loading an HTTP server, which takes 14 MB and a third of a second.
+knarr's kubelet also has the HTTP API, but gRPC saves it from loading an HTTP server, which takes 14 MB and a third of
+a second.
 """
 
 import asyncio
@@ -32,7 +33,7 @@ EXEC_NAMES = {"stdin": "input", "stdout": "output", "stderr": "error", "tty": "t
 """The names of the streams in a kubelet's query."""
 
 FIXED_WINDOW = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 256 << 10))
-"""How much of a stream this process buffers for a client that does not read. gRPC's own choice is 4 MiB or more."""
+"""How much of a stream this process buffers for a client that does not read. gRPC's default is 4 MiB or more."""
 
 
 class Kubelet(Protocol):
@@ -46,13 +47,13 @@ class Kubelet(Protocol):
         """The chunks of a container's log."""
 
     def exec(self, first: Any, rest: AsyncIterator[Any]) -> AsyncIterator[Any]:
-        """Both directions of a command."""
+        """The bidirectional stream of a command."""
 
     def attach(self, first: Any, rest: AsyncIterator[Any]) -> AsyncIterator[Any]:
-        """Both directions of a container's first process."""
+        """The bidirectional stream of a container's main process."""
 
     def port_forward(self, first: Any, rest: AsyncIterator[Any]) -> AsyncIterator[Any]:
-        """Both directions of one TCP connection."""
+        """The bidirectional stream of one TCP connection."""
 
     async def stats(self, timeout_s: float) -> pb.StatsResponse:
         """The usage of the node and its pods."""
@@ -65,7 +66,7 @@ class Kubelet(Protocol):
 
 
 class GrpcKubelet:
-    """A kubelet of ours."""
+    """A client of knarr's kubelet."""
 
     def __init__(self, address: str, tls: TLS | None) -> None:
         self._channel = open_channel(address, tls, FIXED_WINDOW)
@@ -81,36 +82,36 @@ class GrpcKubelet:
 
     def exec(self, first: Any, rest: AsyncIterator[Any]) -> AsyncIterator[Any]:
         """See Kubelet."""
-        return _both(self.stub.Exec(), first, rest)
+        return _bidirectional(self.stub.Exec(), first, rest)
 
     def attach(self, first: Any, rest: AsyncIterator[Any]) -> AsyncIterator[Any]:
         """See Kubelet."""
-        return _both(self.stub.Attach(), first, rest)
+        return _bidirectional(self.stub.Attach(), first, rest)
 
     def port_forward(self, first: Any, rest: AsyncIterator[Any]) -> AsyncIterator[Any]:
         """See Kubelet."""
-        return _both(self.stub.PortForward(), first, rest)
+        return _bidirectional(self.stub.PortForward(), first, rest)
 
     async def stats(self, timeout_s: float) -> pb.StatsResponse:
         """See Kubelet."""
-        answer: pb.StatsResponse = await self.call("Stats", pb.StatsRequest(), timeout_s)
-        return answer
+        response: pb.StatsResponse = await self.call("Stats", pb.StatsRequest(), timeout_s)
+        return response
 
     async def spans(self, uid: str, timeout_s: float) -> Sequence[Span]:
         """See Kubelet."""
-        answer: pb.SpansResponse = await self.call("Spans", pb.SpansRequest(uid=uid), timeout_s)
-        return answer.spans
+        response: pb.SpansResponse = await self.call("Spans", pb.SpansRequest(uid=uid), timeout_s)
+        return response.spans
 
     async def call(self, rpc: str, request: Any, timeout_s: float | None = None) -> Any:
-        """The answer of an rpc of node.proto that has no streams. Raises ApiError."""
+        """Call a unary RPC of node.proto. Raises ApiError."""
         try:
             return await getattr(self.stub, rpc)(request, timeout=timeout_s)
         except grpc.aio.AioRpcError as err:
             raise _failure(err) from err
 
 
-async def _both(call: Any, first: Any, rest: AsyncIterator[Any]) -> AsyncIterator[Any]:
-    """Send ``first`` and ``rest`` while yielding the answers; the node ends the stream."""
+async def _bidirectional(call: Any, first: Any, rest: AsyncIterator[Any]) -> AsyncIterator[Any]:
+    """Send ``first`` and ``rest`` while yielding the responses; the node closes the stream."""
     sending = asyncio.create_task(_send(call, first, rest), name="relay-input")
     try:
         async for message in _responses(call):
@@ -131,7 +132,7 @@ async def _send(call: Any, first: Any, rest: AsyncIterator[Any]) -> None:
 
 
 async def _responses(call: Any) -> AsyncIterator[Any]:
-    """The answers of a kubelet."""
+    """The responses of a kubelet."""
     try:
         async for message in call:
             yield message
@@ -157,13 +158,13 @@ def _failure(err: grpc.aio.AioRpcError) -> errors.ApiError:
 
 def _silent(cause: object) -> errors.ApiError:
     if "CERTIFICATE_VERIFY_FAILED" in str(cause):
-        remedy = "set serverTLSBootstrap: true in its configuration and start it again"
-        return errors.Unavailable(f"the kubelet's certificate is not the cluster's: {remedy} ({cause})")
-    return errors.Unavailable(f"the kubelet does not answer: {cause}")
+        remedy = "set serverTLSBootstrap: true in its configuration and restart it"
+        return errors.Unavailable(f"the kubelet's certificate is not signed by the cluster's CA: {remedy} ({cause})")
+    return errors.Unavailable(f"the kubelet is not responding: {cause}")
 
 
 class HttpKubelet:
-    """A kubelet of Kubernetes."""
+    """A client of Kubernetes' kubelet."""
 
     def __init__(self, address: str, tls: TLS | None) -> None:
         self._url = f"{'https' if tls else 'http'}://{address}"
@@ -183,21 +184,21 @@ class HttpKubelet:
         """See Kubelet."""
         target = request.target
         url = f"{self._url}/{_path('containerLogs', target.namespace, target.pod, target.container)}"
-        async with aclosing(self._get(url, log_query(request))) as pieces:
-            async for data in pieces:
+        async with aclosing(self._get(url, log_query(request))) as chunks:
+            async for data in chunks:
                 yield stream.LogChunk(data=data)
 
     async def stats(self, timeout_s: float) -> pb.StatsResponse:
         """See Kubelet."""
         try:
-            async with asyncio.timeout(timeout_s), aclosing(self._get(f"{self._url}/stats/summary", {})) as pieces:
-                return stats_of(json.loads(b"".join([data async for data in pieces])))
+            async with asyncio.timeout(timeout_s), aclosing(self._get(f"{self._url}/stats/summary", {})) as chunks:
+                return stats_of(json.loads(b"".join([data async for data in chunks])))
         except (TimeoutError, ValueError) as err:
             raise _silent(err or "timeout") from err
 
     async def spans(self, uid: str, timeout_s: float) -> Sequence[Span]:
         """See Kubelet."""
-        raise errors.NotImplementedYet("the kubelet of this node does not remember its calls: only knarr's own does")
+        raise errors.NotImplementedYet("the kubelet of this node does not record its calls: only knarr's kubelet does")
 
     async def exec(self, first: Any, rest: AsyncIterator[Any]) -> AsyncGenerator[stream.StreamResponse, None]:
         """See Kubelet."""
@@ -217,7 +218,7 @@ class HttpKubelet:
         query = [("command", word) for word in getattr(start, "command", ())]
         query += [(name, "1") for field, name in EXEC_NAMES.items() if getattr(start, field)]
         path = f"{_path(verb, target.namespace, target.pod, target.container)}?{urlencode(query)}"
-        with _translated():
+        with _translate_errors():
             async with connect(f"{self._url}/{path}", [spdystreams.COMMAND], self._tls) as link:
                 async for message in spdystreams.command(link, start, rest):
                     yield message
@@ -226,14 +227,14 @@ class HttpKubelet:
         """See Kubelet."""
         start = first.start
         url = f"{self._url}/{_path('portForward', start.namespace, start.pod)}"
-        with _translated():
+        with _translate_errors():
             async with connect(url, [spdystreams.FORWARD], self._tls) as link:
                 async for message in spdystreams.connection(link, start.port, rest):
                     yield message
 
     async def _get(self, url: str, query: dict[str, str]) -> AsyncGenerator[bytes, None]:
-        """The body of an answer, in pieces."""
-        import aiohttp  # here: an apiserver whose kubelets are all ours may run without it
+        """Yield the body of a response in chunks."""
+        import aiohttp  # imported lazily: an apiserver with only knarr's kubelets may never need it
 
         if self._session is None:
             timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S)
@@ -268,11 +269,11 @@ def log_query(request: stream.LogRequest) -> dict[str, str]:
 
 
 def stats_of(summary: dict[str, Any]) -> pb.StatsResponse:
-    """The usage in the answer of ``/stats/summary``. Pure. Raises ValueError."""
+    """The usage in the response of ``/stats/summary``. Pure. Raises ValueError."""
     response = pb.StatsResponse(node=_usage(summary["node"]))
     for pod in summary.get("pods") or ():
-        known = pod["podRef"]
-        stats = response.pods.add(namespace=known["namespace"], name=known["name"], uid=known["uid"], usage=_usage(pod))
+        ref = pod["podRef"]
+        stats = response.pods.add(namespace=ref["namespace"], name=ref["name"], uid=ref["uid"], usage=_usage(pod))
         for container in pod.get("containers") or ():
             stats.containers.add(name=container["name"], usage=_usage(container))
     return response
@@ -292,12 +293,12 @@ def _usage(stats: dict[str, Any]) -> pb.Usage:
 def refusal(code: int, text: str) -> errors.ApiError:
     """The error for a kubelet's HTTP status."""
     if code in (401, 403):
-        return errors.InternalError(f"the kubelet refuses the apiserver's client certificate: {text}")
+        return errors.InternalError(f"the kubelet rejected the apiserver's client certificate: {text}")
     return {400: errors.BadRequest, 404: errors.NotFound}.get(code, errors.InternalError)(text or f"HTTP status {code}")
 
 
 @contextmanager
-def _translated() -> Iterator[None]:
+def _translate_errors() -> Iterator[None]:
     """Within the block, the failures of a stream become ApiErrors."""
     try:
         yield

@@ -20,14 +20,14 @@ from protos.knarr.insight_pb2 import Span
 
 PODS, NODES = by_name("pods"), by_name("nodes")
 SPANS_S = 0.5
-"""How long a kubelet may take to tell its last calls, seconds."""
-ENDED = "the API server that passed this stream on is stopping: run the command again, which uses the next one"
-"""Why a stream ends with its API server. What has gone to a container cannot be repeated through another."""
+"""Timeout for fetching a kubelet's recent calls, in seconds."""
+ENDED = "the API server that relayed this stream is stopping: run the command again to use another one"
+"""The error for streams at shutdown. Input that a container has received cannot be replayed through another server."""
 ADDRESS_TYPES = ("InternalIP", "Hostname", "ExternalIP")
 
 
 class NodeRelay:
-    """Connections to kubelets, one per address, kept open. ``aclose`` ends them."""
+    """Persistent connections to kubelets, one per address. ``aclose`` closes them."""
 
     def __init__(self, registry: Registry, tls: TLS | None) -> None:
         self._registry, self._tls = registry, tls
@@ -44,16 +44,16 @@ class NodeRelay:
     async def log(self, request: stream.LogRequest) -> AsyncGenerator[stream.LogChunk, None]:
         """The chunks of a container's log."""
         target = request.target
-        pod, kubelet = await self._reach(target.namespace, target.pod)
+        pod, kubelet = await self._resolve(target.namespace, target.pod)
         target.container = container_of(pod, target.container)
-        async with aclosing(self._named(pod, kubelet.log(request))) as chunks:
+        async with aclosing(self._with_context(pod, kubelet.log(request))) as chunks:
             async for chunk in chunks:
                 yield chunk
 
     async def exec(
         self, first: stream.ExecRequest, rest: AsyncIterator[stream.ExecRequest]
     ) -> AsyncGenerator[stream.StreamResponse, None]:
-        """Both directions of a command."""
+        """The bidirectional stream of a command."""
         async with aclosing(self._interactive(lambda kubelet: kubelet.exec, first, rest)) as messages:
             async for message in messages:
                 yield message
@@ -61,7 +61,7 @@ class NodeRelay:
     async def attach(
         self, first: stream.AttachRequest, rest: AsyncIterator[stream.AttachRequest]
     ) -> AsyncGenerator[stream.StreamResponse, None]:
-        """Both directions of a container's first process."""
+        """The bidirectional stream of a container's main process."""
         async with aclosing(self._interactive(lambda kubelet: kubelet.attach, first, rest)) as messages:
             async for message in messages:
                 yield message
@@ -69,9 +69,9 @@ class NodeRelay:
     async def port_forward(
         self, first: stream.PortForwardRequest, rest: AsyncIterator[stream.PortForwardRequest]
     ) -> AsyncGenerator[stream.PortForwardResponse, None]:
-        """Both directions of one TCP connection."""
-        pod, kubelet = await self._reach(first.start.namespace, first.start.pod)
-        async with aclosing(self._named(pod, kubelet.port_forward(first, rest))) as messages:
+        """The bidirectional stream of one TCP connection."""
+        pod, kubelet = await self._resolve(first.start.namespace, first.start.pod)
+        async with aclosing(self._with_context(pod, kubelet.port_forward(first, rest))) as messages:
             async for message in messages:
                 yield message
 
@@ -80,8 +80,8 @@ class NodeRelay:
         return await self.kubelet_of(node).spans(uid, SPANS_S)
 
     async def check(self, namespace: str, name: str, container: str) -> None:
-        """Raise the error that a stream to this container would end with at once: no such pod, container or node."""
-        pod, _ = await self._reach(namespace, name)
+        """Raise the error that a stream to this container would fail with: no such pod, container or node."""
+        pod, _ = await self._resolve(namespace, name)
         container_of(pod, container)
 
     async def _interactive(
@@ -89,9 +89,9 @@ class NodeRelay:
     ) -> AsyncGenerator[Any, None]:
         async def relay(requests: AsyncIterator[Any]) -> AsyncGenerator[Any, None]:
             target = first.start.target
-            pod, kubelet = await self._reach(target.namespace, target.pod)
+            pod, kubelet = await self._resolve(target.namespace, target.pod)
             target.container = container_of(pod, target.container)
-            async with aclosing(self._named(pod, method(kubelet)(first, requests))) as messages:
+            async with aclosing(self._with_context(pod, method(kubelet)(first, requests))) as messages:
                 async for message in messages:
                     yield message
 
@@ -99,7 +99,7 @@ class NodeRelay:
             async for message in messages:
                 yield message
 
-    async def _reach(self, namespace: str, name: str) -> tuple[Pod, Kubelet]:
+    async def _resolve(self, namespace: str, name: str) -> tuple[Pod, Kubelet]:
         """The pod and its kubelet. Raises NotFound, BadRequest, Unavailable."""
         pod, node = await self.place_of(namespace, name)
         return pod, self.kubelet_of(node)
@@ -111,11 +111,11 @@ class NodeRelay:
             raise errors.BadRequest(f"pod {namespace}/{name} is not on a node yet: wait until it is scheduled")
         return pod, await self._registry.get(NODES, "", pod.spec.nodeName)
 
-    async def _named(self, pod: Pod, messages: Any) -> AsyncGenerator[Any, None]:
-        """The answers of a kubelet. Its errors name pod and node."""
+    async def _with_context(self, pod: Pod, messages: Any) -> AsyncGenerator[Any, None]:
+        """Yield the responses of a kubelet, and add the pod and the node to its errors."""
         try:
             async with aclosing(messages):
-                with _naming(pod):
+                with _error_context(pod):
                     async for message in messages:
                         yield message
         except (errors.ApiError, asyncio.CancelledError) as err:  # the second if grpc has cancelled its call, not us
@@ -125,7 +125,7 @@ class NodeRelay:
             raise
 
     def kubelet_of(self, node: Node) -> Kubelet:
-        """The kubelet of a node. Raises Unavailable when the node's status has no address for it, or after the end."""
+        """The kubelet of a node. Raises Unavailable if the node has no address for it, or after ``aclose``."""
         if self._is_closed:
             raise errors.Unavailable(ENDED)
         key = kubelet_address(node), is_ours(node)
@@ -151,23 +151,23 @@ def kubelet_address(node: Node) -> str:
             if address.type == type_ and port:
                 host = f"[{address.address}]" if ":" in address.address else address.address
                 return f"{host}:{port}"
-    raise errors.Unavailable(f"node {node.metadata.name} has not told the address of its kubelet: is it running?")
+    raise errors.Unavailable(f"node {node.metadata.name} has not reported the address of its kubelet: is it running?")
 
 
 def container_of(pod: Pod, name: str) -> str:
     """The container to use: the named one, the default one, or the first. Raises BadRequest."""
     names = [container.name for container in [*pod.spec.containers, *pod.spec.initContainers]]
     names += [added.ephemeralContainerCommon.name for added in pod.spec.ephemeralContainers]
-    wanted = name or pod.metadata.annotations.get("kubectl.kubernetes.io/default-container") or names[0]
-    if wanted not in names:
+    selected = name or pod.metadata.annotations.get("kubectl.kubernetes.io/default-container") or names[0]
+    if selected not in names:
         raise errors.BadRequest(
-            f"container {wanted} is not valid for pod {pod.metadata.name}: choose one of {', '.join(names)}"
+            f"container {selected} is not valid for pod {pod.metadata.name}: choose one of {', '.join(names)}"
         )
-    return wanted
+    return selected
 
 
 @contextmanager
-def _naming(pod: Pod) -> Iterator[None]:
+def _error_context(pod: Pod) -> Iterator[None]:
     try:
         yield
     except errors.ApiError as err:

@@ -1,4 +1,4 @@
-"""The resource usage of nodes and pods as objects of metrics.k8s.io, asked of the nodes' kubelets."""
+"""Collects the resource usage of nodes and pods from the kubelets, as objects of metrics.k8s.io."""
 
 import asyncio
 import logging
@@ -21,35 +21,35 @@ from protos.knarr import node_pb2 as pb
 log = logging.getLogger(__name__)
 
 INTERVAL_S = 5.0
-"""How long an answer is reused, seconds. A node measures processor time between two requests, so frequent requests
-would make that interval too short to mean anything."""
+"""How long a response is cached, in seconds. A node measures CPU time between two requests, so frequent requests
+would make that interval too short to be meaningful."""
 TIMEOUT_S = 5.0
 
 
 class Usage:
-    """Asks all nodes at once and reuses their answers for ``INTERVAL_S``."""
+    """Queries all nodes concurrently and caches their responses for ``INTERVAL_S``."""
 
     def __init__(self, feed: Feed, relay: NodeRelay) -> None:
         self._feed, self._relay = feed, relay
         self._answers: dict[str, pb.StatsResponse] = {}
-        self._asked_at = -INTERVAL_S
-        self._asking = asyncio.Lock()
+        self._fetched_at = -INTERVAL_S
+        self._fetch_lock = asyncio.Lock()
 
     async def objects(self, kind: Kind) -> list[Any]:
-        """All NodeMetrics or PodMetrics. A node that does not answer is missing, with its pods."""
-        async with self._asking:
-            if time.monotonic() - self._asked_at >= INTERVAL_S:
-                every = (item.obj for item in self._feed.cache(NODES).items(NODES.registry_prefix))
-                nodes = [node for node in every if HOLLOW not in node.metadata.labels]
-                answers = await asyncio.gather(*(self._ask(node) for node in nodes))
+        """All NodeMetrics or PodMetrics. A node that does not respond is omitted, with its pods."""
+        async with self._fetch_lock:
+            if time.monotonic() - self._fetched_at >= INTERVAL_S:
+                all_nodes = (item.obj for item in self._feed.cache(NODES).items(NODES.registry_prefix))
+                nodes = [node for node in all_nodes if HOLLOW not in node.metadata.labels]
+                responses = await asyncio.gather(*(self._fetch(node) for node in nodes))
                 names = (node.metadata.name for node in nodes)
-                self._answers = {name: answer for name, answer in zip(names, answers, strict=True) if answer}
-                self._asked_at = time.monotonic()
+                self._answers = {name: response for name, response in zip(names, responses, strict=True) if response}
+                self._fetched_at = time.monotonic()
         if kind.kind == "NodeMetrics":
-            return [node_metrics(name, answer.node) for name, answer in self._answers.items()]
-        return [self._pod_metrics(pod) for answer in self._answers.values() for pod in answer.pods]
+            return [node_metrics(name, response.node) for name, response in self._answers.items()]
+        return [self._pod_metrics(pod) for response in self._answers.values() for pod in response.pods]
 
-    async def _ask(self, node: Node) -> pb.StatsResponse | None:
+    async def _fetch(self, node: Node) -> pb.StatsResponse | None:
         try:
             return await self._relay.kubelet_of(node).stats(TIMEOUT_S)
         except errors.ApiError as err:

@@ -1,1 +1,1 @@
-"""The verbs for objects of every kind. They know no gRPC and no HTTP."""
+"""The API verbs for objects of every kind, independent of gRPC and HTTP."""

@@ -28,23 +28,25 @@ from protos.k8s.authentication_v1_pb2 import TokenRequest, TokenReview
 SECRETS = by_name("secrets")
 ACCOUNTS, PODS, NODES = by_name("serviceaccounts"), by_name("pods"), by_name("nodes")
 EXTRA = "authentication.kubernetes.io/"
-"""Prefix of the names of what is told of a user besides name and groups."""
+"""Prefix of the keys in a user's ``extra`` attributes."""
 LIFE_S, LIFE_S_MIN, LIFE_S_MAX = 3600, 600, 1 << 32
 EXTENDED_LIFE_S = 365 * 86400
 """The real lifetime of a pod's default token, for programs that read it only once."""
 
 
-async def create_token(registry: Registry, namespace: str, name: str, asked: TokenRequest, user: User) -> TokenRequest:
-    """``asked`` with a token for service account ``name``. Raises NotFound, Invalid, Conflict, Forbidden."""
+async def create_token(
+    registry: Registry, namespace: str, name: str, request: TokenRequest, user: User
+) -> TokenRequest:
+    """Return ``request`` with a token for service account ``name``. Raises NotFound, Invalid, Conflict, Forbidden."""
     if registry.signer is None:
-        raise errors.NotImplementedYet("this apiserver signs no tokens: give it --service-account-signing-key-file")
-    answer: TokenRequest = meta.copy_of(asked)
-    spec = answer.spec
+        raise errors.NotImplementedYet("this apiserver cannot sign tokens: set --service-account-signing-key-file")
+    response: TokenRequest = meta.copy_of(request)
+    spec = response.spec
     if not spec.HasField("expirationSeconds"):
         spec.expirationSeconds = LIFE_S
     if not LIFE_S_MIN <= spec.expirationSeconds <= LIFE_S_MAX:
-        why = f"Invalid value: {spec.expirationSeconds}: must be between {LIFE_S_MIN} and {LIFE_S_MAX}"
-        raise errors.invalid(ACCOUNTS, name, [errors.Cause("FieldValueInvalid", why, "spec.expirationSeconds")])
+        message = f"Invalid value: {spec.expirationSeconds}: must be between {LIFE_S_MIN} and {LIFE_S_MAX}"
+        raise errors.invalid(ACCOUNTS, name, [errors.Cause("FieldValueInvalid", message, "spec.expirationSeconds")])
     if not spec.audiences:
         spec.audiences.append(ISSUER)
     account = await registry.get(ACCOUNTS, namespace, name)
@@ -56,24 +58,27 @@ async def create_token(registry: Registry, namespace: str, name: str, asked: Tok
         if node is not None:
             bound["node"] = _reference(node)
     if user.node:
-        _check_node(registry, user, account, pod, asked)
-    now, life_s = int(time.time()), spec.expirationSeconds
-    if pod is not None and life_s == automount.LIFE_S and set(spec.audiences) == {ISSUER}:
-        bound["warnafter"], life_s = now + life_s, EXTENDED_LIFE_S  # the response still names the requested lifetime
+        _check_node(registry, user, account, pod, request)
+    now, lifetime_s = int(time.time()), spec.expirationSeconds
+    if pod is not None and lifetime_s == automount.LIFE_S and set(spec.audiences) == {ISSUER}:
+        bound["warnafter"], lifetime_s = (
+            now + lifetime_s,
+            EXTENDED_LIFE_S,
+        )  # the response still names the requested lifetime
     claims = {
         "aud": list(spec.audiences),
-        "exp": now + life_s,
+        "exp": now + lifetime_s,
         "iat": now,
         "iss": ISSUER,
         "jti": str(uuid.uuid4()),
         "kubernetes.io": bound,
         "sub": ACCOUNT.format(account.metadata),
     }
-    answer.metadata.name, answer.metadata.namespace = name, namespace
-    answer.metadata.creationTimestamp.seconds = now
-    answer.status.token = jwt.encode(claims, registry.signer)
-    answer.status.expirationTimestamp.seconds = now + spec.expirationSeconds
-    return answer
+    response.metadata.name, response.metadata.namespace = name, namespace
+    response.metadata.creationTimestamp.seconds = now
+    response.status.token = jwt.encode(claims, registry.signer)
+    response.status.expirationTimestamp.seconds = now + spec.expirationSeconds
+    return response
 
 
 def token_for_secret(registry: Registry, account: core.ServiceAccount, secret: core.Secret) -> str:
@@ -94,16 +99,18 @@ def token_for_secret(registry: Registry, account: core.ServiceAccount, secret: c
 
 
 def _check_node(
-    registry: Registry, user: User, account: core.ServiceAccount, pod: core.Pod | None, asked: TokenRequest
+    registry: Registry, user: User, account: core.ServiceAccount, pod: core.Pod | None, request: TokenRequest
 ) -> None:
     """Raise Forbidden unless a pod of the node needs the token, or a role lets the node request the audience."""
-    about = account.metadata
+    metadata = account.metadata
     if pod is None or pod.spec.nodeName != user.node or is_mirror(pod):
-        raise errors.forbidden(ACCOUNTS, about.name, "a node may only ask for tokens of pods that run on it")
-    for audience in set(asked.spec.audiences or [""]) - audiences_for(pod, registry.feed):
-        wish = Attributes("request-serviceaccounts-token-audience", audience, "", about.namespace, about.name)
-        if not is_allowed(user, wish, registry.feed):
-            raise errors.forbidden(ACCOUNTS, about.name, f'the pod mounts no token for the audience "{audience}"')
+        raise errors.forbidden(ACCOUNTS, metadata.name, "a node may only request tokens for pods that run on it")
+    for audience in set(request.spec.audiences or [""]) - audiences_for(pod, registry.feed):
+        attributes = Attributes(
+            "request-serviceaccounts-token-audience", audience, "", metadata.namespace, metadata.name
+        )
+        if not is_allowed(user, attributes, registry.feed):
+            raise errors.forbidden(ACCOUNTS, metadata.name, f'the pod mounts no token for the audience "{audience}"')
 
 
 def _reference(obj: Any) -> dict[str, str]:
@@ -114,8 +121,8 @@ async def _bound_pod(registry: Registry, account: core.ServiceAccount, reference
     """The pod that a token is to be bound to. It must run as the account."""
     name = account.metadata.name
     if (reference.apiVersion, reference.kind) != ("v1", "Pod"):
-        why = f'Unsupported value: "{reference.kind}": supported values: "Pod"'
-        cause = errors.Cause("FieldValueNotSupported", why, "spec.boundObjectRef.kind")
+        message = f'Unsupported value: "{reference.kind}": supported values: "Pod"'
+        cause = errors.Cause("FieldValueNotSupported", message, "spec.boundObjectRef.kind")
         raise errors.invalid(ACCOUNTS, name, [cause])
     pod: core.Pod = await registry.get(PODS, account.metadata.namespace, reference.name)
     if reference.uid and reference.uid != pod.metadata.uid:
@@ -127,36 +134,36 @@ async def _bound_pod(registry: Registry, account: core.ServiceAccount, reference
 
 async def user_of_token(registry: Registry, token: str) -> User:
     """The service account of ``token``, or the node that joins or renews with it. Raises Unauthorized."""
-    if (joining := jointokens.parse(token)) is not None:
-        return _joining(registry, joining)
+    if (bootstrap_token := jointokens.parse(token)) is not None:
+        return _bootstrap_user(registry, bootstrap_token)
     if token.startswith(renewaltokens.PREFIX):
         return user_of_renewal_token(token, registry.client_ca, registry.feed)
     return _user(await _claims(registry, token, (ISSUER,)))
 
 
-def _joining(registry: Registry, token: jointokens.Token) -> User:
+def _bootstrap_user(registry: Registry, token: jointokens.Token) -> User:
     """The user of a bootstrap token. Raises Unauthorized."""
     secret = registry.feed.cache(SECRETS).get(key_of(SECRETS, jointokens.NAMESPACE, jointokens.PREFIX + token.id))
-    known = jointokens.token_of(secret, "authentication", time.time()) if secret is not None else None
-    if secret is None or known is None or not hmac.compare_digest(known.secret, token.secret):
+    stored = jointokens.token_of(secret, "authentication", time.time()) if secret is not None else None
+    if secret is None or stored is None or not hmac.compare_digest(stored.secret, token.secret):
         raise errors.Unauthorized("Unauthorized")
     return User(f"system:bootstrap:{token.id}", (*jointokens.groups_of(secret), AUTHENTICATED))
 
 
 async def review_token(registry: Registry, review: TokenReview) -> None:
-    """Write to the status of ``review`` whose token it has. Raises BadRequest without a token."""
+    """Authenticate the token of ``review``, and write the result to its status. Raises BadRequest without a token."""
     if not review.spec.token:
         raise errors.BadRequest("token is required for TokenReview in authentication")
-    wanted = review.spec.audiences or (ISSUER,)
+    audiences = review.spec.audiences or (ISSUER,)
     review.ClearField("status")
     try:
-        claims = await _claims(registry, review.spec.token, wanted)
+        claims = await _claims(registry, review.spec.token, audiences)
     except errors.Unauthorized:
         review.status.error = "the token is invalid, has expired, is for another audience, or its account is gone"
         return
     review.status.authenticated = True
     review.status.user.CopyFrom(_user(claims).info())
-    review.status.audiences.extend(each for each in wanted if each in claims["aud"])
+    review.status.audiences.extend(audience for audience in audiences if audience in claims["aud"])
 
 
 async def _claims(registry: Registry, token: str, audiences: Collection[str]) -> dict[str, Any]:

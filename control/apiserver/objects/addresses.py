@@ -1,6 +1,6 @@
 """Allocate cluster IPs and node ports for services. Pure: the caller passes in those that are taken.
 
-Automatic choices start at a random place, so that a deleted service's address is not handed out again at once.
+The search starts at a random offset, so that a deleted service's address is not reused immediately.
 """
 
 import ipaddress
@@ -18,7 +18,7 @@ FAMILIES = {"IPv4": 4, "IPv6": 6}
 FAMILY_FIELDS = ("ipFamilyPolicy", "ipFamilies", "clusterIPs")
 NO_DUAL_STACK = "this cluster is not configured for dual-stack services"
 MANAGER, OURS = "ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io"
-"""The label of the IPAddress objects that stand for the addresses of services."""
+"""The label of the IPAddress objects that represent the addresses of services."""
 
 
 class NotAvailable(Exception):
@@ -43,8 +43,10 @@ def claims_of(service: Service | None) -> set[Claim]:
 
 
 class _Taken:
-    """The values that a service cannot get: those of ``others``, and those it got a moment ago. It had ``own``
-    before."""
+    """The values that a service cannot get: those of ``others``, and those already allocated in this request.
+
+    ``own`` holds the values that it had before the request.
+    """
 
     def __init__(self, others: Container[Claim], own: set[Claim]) -> None:
         self._others, self.own, self.given = others, own, set[Claim]()
@@ -56,7 +58,7 @@ class _Taken:
 class Allocator:
     """Allocates from a service CIDR and the node port range. ``choose(n)`` gives the start of a search, in [0, n).
 
-    ``more``: other ranges of cluster IPs, which are used when this one is full, or by services that ask for an address.
+    ``more`` holds other ranges of cluster IPs, used when this one is full or when a service requests an address.
     """
 
     def __init__(self, cidr: str, choose: Callable[[int], int] = random.randrange) -> None:
@@ -64,7 +66,7 @@ class Allocator:
         self._choose = choose
         self.more: Sequence[Network] = ()
         if _size(self.network) < 1:
-            raise ValueError(f"the service range {cidr} has no address to give: use a larger one, such as 10.96.0.0/16")
+            raise ValueError(f"the service range {cidr} has no usable address: use a larger one, such as 10.96.0.0/16")
 
     @property
     def first(self) -> str:
@@ -97,9 +99,9 @@ class Allocator:
         if not spec.clusterIP and spec.clusterIPs:
             spec.clusterIP = spec.clusterIPs[0]
         is_free_form = spec.clusterIP == HEADLESS and not spec.selector  # its endpoints are the user's, of any family
-        usual = "RequireDualStack" if is_free_form else "SingleStack"
+        default_policy = "RequireDualStack" if is_free_form else "SingleStack"
         is_inherited = is_free_form or before.ipFamilyPolicy != "RequireDualStack"
-        spec.ipFamilyPolicy = spec.ipFamilyPolicy or (is_inherited and before.ipFamilyPolicy) or usual
+        spec.ipFamilyPolicy = spec.ipFamilyPolicy or (is_inherited and before.ipFamilyPolicy) or default_policy
         if not is_free_form and any(getattr(spec, name) != getattr(before, name) for name in FAMILY_FIELDS):
             self._check_families(spec)
         if not spec.ipFamilies:
@@ -114,17 +116,17 @@ class Allocator:
             spec.clusterIPs.append(spec.clusterIP)
 
     def _check_families(self, spec: ServiceSpec) -> None:
-        """A service has addresses of one family, of which the cluster has a range. Validation checks their form."""
+        """Require a single IP family for which the cluster has a range. Validation checks the syntax."""
         if spec.ipFamilyPolicy == "RequireDualStack":
             raise _refused("spec.ipFamilyPolicy", spec.ipFamilyPolicy, NO_DUAL_STACK)
-        for what, values in (("IP families", spec.ipFamilies), ("cluster IPs", spec.clusterIPs)):
+        for label, values in (("IP families", spec.ipFamilies), ("cluster IPs", spec.clusterIPs)):
             if spec.ipFamilyPolicy == "SingleStack" and len({*values}) == 2:
-                message = f"must be 'RequireDualStack' or 'PreferDualStack' when multiple {what} are specified"
+                message = f"must be 'RequireDualStack' or 'PreferDualStack' when multiple {label} are specified"
                 raise _refused("spec.ipFamilyPolicy", spec.ipFamilyPolicy, message)
         versions = {network.version for network in (self.network, *self.more)}
         for index, family in enumerate(spec.ipFamilies):
-            is_given = index == 0 and spec.clusterIP not in ("", HEADLESS)
-            if family in FAMILIES and FAMILIES[family] not in versions and not is_given:
+            is_explicit = index == 0 and spec.clusterIP not in ("", HEADLESS)
+            if family in FAMILIES and FAMILIES[family] not in versions and not is_explicit:
                 raise _refused(f"spec.ipFamilies[{index}]", family, "not configured on this cluster")
         for name, values in (("ipFamilies", spec.ipFamilies), ("clusterIPs", spec.clusterIPs)):
             if len({*values}) == 2 and HEADLESS not in values:
@@ -137,14 +139,14 @@ class Allocator:
             return  # validation reports it with a better message
         ranges = (self.network, *self.more)
         if not any(ip in network for network in ranges):
-            named = f"range {self.network}" if len(ranges) == 1 else f"ranges {', '.join(map(str, ranges))}"
-            raise _refused("spec.clusterIP", text, f"the provided IP is not in the service {named}")
+            description = f"range {self.network}" if len(ranges) == 1 else f"ranges {', '.join(map(str, ranges))}"
+            raise _refused("spec.clusterIP", text, f"the provided IP is not in the service {description}")
         if text in taken:
             raise _refused("spec.clusterIP", text, "provided IP is already allocated")
 
     def _free_ip(self, taken: _Taken, version: int) -> str:
-        for network in (each for each in (self.network, *self.more) if each.version == version):
-            for offset in _around(self._choose(_size(network)), _size(network)):
+        for network in (candidate for candidate in (self.network, *self.more) if candidate.version == version):
+            for offset in _wrap_around(self._choose(_size(network)), _size(network)):
                 ip = str(network[1 + offset])
                 if ip not in taken and ip != self.first:
                     return ip
@@ -153,14 +155,14 @@ class Allocator:
         )
 
     def _allocate_node_ports(self, service: Service, taken: _Taken) -> None:
-        wanted = _wants_node_ports(service)
+        needs_ports = _wants_node_ports(service)
         for index, port in enumerate(service.spec.ports):
             claim = (port.protocol, port.nodePort)
             if port.nodePort and service.spec.type not in NODE_PORTS:
                 continue  # validation refuses it
             if port.nodePort and claim not in taken.own:
                 self._check_node_port(f"spec.ports[{index}].nodePort", claim, taken)
-            elif not port.nodePort and wanted:
+            elif not port.nodePort and needs_ports:
                 port.nodePort = self._free_node_port(port.protocol, taken)
             if port.nodePort:
                 taken.given.add((port.protocol, port.nodePort))
@@ -173,18 +175,18 @@ class Allocator:
             raise _refused(path, claim[1], "provided port is already allocated")
 
     def _allocate_health_port(self, service: Service, taken: _Taken) -> None:
-        """The port at which load balancers ask each node whether it has a pod of the service."""
+        """Allocate the port at which load balancers check whether a node has a pod of the service."""
         spec = service.spec
         claim = ("TCP", spec.healthCheckNodePort)
         if not wants_health_port(service):
-            return  # validation refuses a port that was asked for
+            return  # validation rejects a requested port
         if not spec.healthCheckNodePort:
             spec.healthCheckNodePort = self._free_node_port("TCP", taken)
         elif claim not in taken.own:
             self._check_node_port("spec.healthCheckNodePort", claim, taken)
 
     def _free_node_port(self, protocol: str, taken: _Taken) -> int:
-        for offset in _around(self._choose(len(NODE_PORT_RANGE)), len(NODE_PORT_RANGE)):
+        for offset in _wrap_around(self._choose(len(NODE_PORT_RANGE)), len(NODE_PORT_RANGE)):
             claim = (protocol, NODE_PORT_RANGE[offset])
             if claim not in taken and claim not in taken.own:
                 return claim[1]
@@ -192,7 +194,7 @@ class Allocator:
 
 
 def _size(network: Network) -> int:
-    """How many addresses a range gives: all but the network's own and, in IPv4, the broadcast address."""
+    """The number of usable addresses: all but the network address and, in IPv4, the broadcast address."""
     return network.num_addresses - (2 if network.version == 4 else 1)
 
 
@@ -230,12 +232,12 @@ def _inherit(new: Service, old: Service) -> None:
         new.spec.ClearField("healthCheckNodePort")
 
 
-def _around(start: int, count: int) -> Iterator[int]:
-    """0..count-1, once each, from ``start`` on and around the end."""
+def _wrap_around(start: int, count: int) -> Iterator[int]:
+    """Yield 0..count-1 once each, starting at ``start`` and wrapping around."""
     yield from range(start, count)
     yield from range(start)
 
 
 def _refused(path: str, value: str | int, text: str) -> NotAvailable:
-    shown = f'"{value}"' if isinstance(value, str) else str(value)
-    return NotAvailable(Cause("FieldValueInvalid", f"Invalid value: {shown}: {text}", path))
+    formatted = f'"{value}"' if isinstance(value, str) else str(value)
+    return NotAvailable(Cause("FieldValueInvalid", f"Invalid value: {formatted}: {text}", path))

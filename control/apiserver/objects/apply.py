@@ -27,7 +27,7 @@ LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 
 
 def require_manager(manager: str) -> None:
-    """An apply must name its field manager: the user agent is no substitute. Raises Invalid."""
+    """An apply must name its field manager: the user agent is not a substitute. Raises Invalid."""
     if not manager:
         cause = errors.Cause("FieldValueRequired", "Required value: is required for apply patch", "fieldManager")
         text = f'PatchOptions.meta.k8s.io "" is invalid: {cause.field}: {cause.message}'
@@ -38,14 +38,14 @@ def check_config(kind: Kind, name: str, config: JSON) -> None:
     """Check that ``config`` can be applied to the object ``name``. Raises BadRequest."""
     if not isinstance(config, dict):
         raise errors.BadRequest("invalid object type: /, Kind=")
-    named = config.get("apiVersion"), config.get("kind")
-    if named != (kind.api_version, kind.kind):
-        group, _, version = str(named[0] or "").rpartition("/")
-        raise errors.BadRequest(f"invalid object type: {group}/{version}, Kind={named[1] or ''}")
+    type_meta = config.get("apiVersion"), config.get("kind")
+    if type_meta != (kind.api_version, kind.kind):
+        group, _, version = str(type_meta[0] or "").rpartition("/")
+        raise errors.BadRequest(f"invalid object type: {group}/{version}, Kind={type_meta[1] or ''}")
     metadata = config.get("metadata") or {}
     if not isinstance(metadata, dict) or metadata.get("name", name) != name:
-        given = metadata.get("name") if isinstance(metadata, dict) else metadata
-        raise errors.BadRequest(f"the name of the object ({given}) does not match the name on the URL ({name})")
+        config_name = metadata.get("name") if isinstance(metadata, dict) else metadata
+        raise errors.BadRequest(f"the name of the object ({config_name}) does not match the name on the URL ({name})")
     if metadata.get("managedFields"):
         raise errors.BadRequest("metadata.managedFields must be nil")
 
@@ -117,22 +117,22 @@ def _without_nulls(value: JSON) -> JSON:
 
 def _normalize(kind: Kind, config: JSON) -> JSON:
     """The configuration with its values in the form that objects have: ``1000m`` is ``1``. Raises BadRequest."""
-    given = _without_nulls(config)
+    submitted = _without_nulls(config)
     unknown: list[tuple[str, str]] = []
-    decoded = to_json(_decode(kind, given, unknown))
+    decoded = to_json(_decode(kind, submitted, unknown))
     if unknown:
         metadata = decoded["metadata"]
         name = "/".join(filter(None, (metadata.get("namespace"), metadata.get("name"))))
         raise undeclared(kind, name, unknown)
-    return _with_values_of(given, decoded)
+    return _with_values_of(submitted, decoded)
 
 
-def _with_values_of(given: JSON, normal: JSON) -> JSON:
-    if isinstance(given, dict) and isinstance(normal, dict):
-        return {key: _with_values_of(item, normal.get(key, item)) for key, item in given.items()}
-    if isinstance(given, list) and isinstance(normal, list) and len(given) == len(normal):
-        return [_with_values_of(*pair) for pair in zip(given, normal, strict=True)]
-    return given if normal is None else normal
+def _with_values_of(submitted: JSON, normal: JSON) -> JSON:
+    if isinstance(submitted, dict) and isinstance(normal, dict):
+        return {key: _with_values_of(item, normal.get(key, item)) for key, item in submitted.items()}
+    if isinstance(submitted, list) and isinstance(normal, list) and len(submitted) == len(normal):
+        return [_with_values_of(*pair) for pair in zip(submitted, normal, strict=True)]
+    return submitted if normal is None else normal
 
 
 def _decode(kind: Kind, data: JSON, unknown: list[tuple[str, str]] | None = None) -> Any:

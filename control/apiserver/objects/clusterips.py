@@ -1,4 +1,4 @@
-"""The objects that stand for cluster IPs: an IPAddress for each, and the ServiceCIDRs that they come from.
+"""The objects that represent cluster IPs: an IPAddress for each, and the ServiceCIDRs that they come from.
 
 A service and its IPAddresses are written in the same transaction, so the store never has one without the other. Pure.
 """
@@ -25,7 +25,7 @@ SERVICES, ADDRESSES, RANGES = by_name("services"), by_name("ipaddresses"), by_na
 NAME = "kubernetes"
 """The range that the flag of the apiserver sets."""
 FINALIZER = "networking.k8s.io/service-cidr-finalizer"
-"""Keeps other ranges while services have addresses of theirs."""
+"""Keeps an additional range while services use its addresses."""
 FAMILY = "ipaddress.kubernetes.io/ip-family"
 
 
@@ -45,7 +45,7 @@ def addresses_of(service: Service | None) -> Iterator[IPAddress]:
             yield _address(service, text)
 
 
-def _balanced(service: Service | None) -> Iterator[IPAddress]:
+def _load_balancer_addresses(service: Service | None) -> Iterator[IPAddress]:
     """The objects by which load balancer controllers claim addresses."""
     for entry in service.status.loadBalancer.ingress if service is not None else ():
         if service is not None and entry.ip:
@@ -59,24 +59,24 @@ def _address(service: Service, text: str) -> IPAddress:
 
 
 def companions(new: Service | None, old: Service | None, feed: Feed) -> tuple[Companion, ...]:
-    """The objects to write and to delete together with a service, where ``feed`` has others than there should be."""
-    known = feed.cache(ADDRESSES)
-    wanted = {each.metadata.name: each for each in addresses_of(new)}
-    companions, held = [], {each.metadata.name for each in addresses_of(old)}
-    for name, address in wanted.items():
+    """The objects to write and delete together with a service, so that its IPAddresses match its cluster IPs."""
+    cache = feed.cache(ADDRESSES)
+    desired = {obj.metadata.name: obj for obj in addresses_of(new)}
+    companions, held = [], {obj.metadata.name for obj in addresses_of(old)}
+    for name, address in desired.items():
         key = ADDRESSES.registry_prefix + name
-        current = known.get(key)
-        # An object that only looks right belongs to a former service of this name, and goes when that goes.
+        current = cache.get(key)
+        # A matching object that ``old`` did not hold belongs to a former service of this name, and is deleted with it.
         if current is None or name not in held or not meta.equal(current.spec, address.spec):
             now = times.now()
             ownership.record_create(ADDRESSES, address, SERVER_MANAGER, now.seconds)
             strategy.prepare_create(ADDRESSES, address, now)
             companions.append(Companion(ADDRESSES, key, address, _revision(current)))
-            companions += _protected(name, feed.cache(RANGES))
-    for address in (*addresses_of(old), *(_balanced(old) if new is None else ())):
+            companions += _protect_range(name, feed.cache(RANGES))
+    for address in (*addresses_of(old), *(_load_balancer_addresses(old) if new is None else ())):
         key = ADDRESSES.registry_prefix + address.metadata.name
-        current = known.get(key)
-        if address.metadata.name not in wanted and current is not None and meta.equal(current.spec, address.spec):
+        current = cache.get(key)
+        if address.metadata.name not in desired and current is not None and meta.equal(current.spec, address.spec):
             companions.append(Companion(ADDRESSES, key, None, _revision(current)))
     return tuple(companions)
 
@@ -89,41 +89,41 @@ def in_use(range_: ServiceCIDR, feed: Feed) -> list[str]:
         if not meta.is_deleting(entry.obj)
         for cidr in entry.obj.spec.cidrs
     ]
-    mine = [ip_network(cidr) for cidr in range_.spec.cidrs]
+    networks = [ip_network(cidr) for cidr in range_.spec.cidrs]
     used = []
     for entry in feed.cache(ADDRESSES).items(ADDRESSES.registry_prefix):
         ip = ip_address(entry.obj.metadata.name)
-        if any(ip in network for network in mine) and not any(ip in network for network in others):
+        if any(ip in network for network in networks) and not any(ip in network for network in others):
             used.append(entry.obj.metadata.name)
     return used
 
 
 def doubles(services: Iterable[Service]) -> Iterator[tuple[Service, str, str]]:
-    """Services whose cluster IP or node port an older one has, too: the service, a reason, and what to do."""
+    """Services that share a cluster IP or node port with an older one: the service, a reason, and a message."""
     holders: dict[Any, str] = {}
-    for service in sorted(services, key=lambda each: (each.metadata.creationTimestamp.seconds, meta.key(each))):
+    for service in sorted(services, key=lambda obj: (obj.metadata.creationTimestamp.seconds, meta.key(obj))):
         for address in addresses_of(service):
             name = address.metadata.name
             if (first := holders.setdefault(name, meta.key(service))) != meta.key(service):
-                message = f"cluster IP {name} belongs to the service {first} too: delete and create one of them"
+                message = f"cluster IP {name} is also allocated to service {first}: recreate one of them"
                 yield service, "ClusterIPAlreadyAllocated", message
         for port in service.spec.ports:
             claim = (port.protocol, port.nodePort)
             if port.nodePort and (first := holders.setdefault(claim, meta.key(service))) != meta.key(service):
-                message = f"node port {port.nodePort} belongs to the service {first} too: delete and create one of them"
+                message = f"node port {port.nodePort} is also allocated to service {first}: recreate one of them"
                 yield service, "PortAlreadyAllocated", message
 
 
-def _protected(ip: str, ranges: Cache) -> Iterator[Companion]:
-    """The range of an address that is given out, with the finalizer that keeps it, unless it has that already."""
+def _protect_range(ip: str, ranges: Cache) -> Iterator[Companion]:
+    """Add the finalizer to the range of an allocated address, unless it already has it."""
     for entry in ranges.items(RANGES.registry_prefix):
         range_ = entry.obj
-        is_kept = range_.metadata.name == NAME or FINALIZER in range_.metadata.finalizers
-        if not is_kept and any(ip_address(ip) in ip_network(cidr) for cidr in range_.spec.cidrs):
-            kept = meta.copy_of(range_)
-            kept.metadata.finalizers.append(FINALIZER)
-            yield Companion(RANGES, entry.key, kept, entry.revision)
+        is_protected = range_.metadata.name == NAME or FINALIZER in range_.metadata.finalizers
+        if not is_protected and any(ip_address(ip) in ip_network(cidr) for cidr in range_.spec.cidrs):
+            updated = meta.copy_of(range_)
+            updated.metadata.finalizers.append(FINALIZER)
+            yield Companion(RANGES, entry.key, updated, entry.revision)
 
 
-def _revision(known: IPAddress | None) -> int:
-    return int(known.metadata.resourceVersion) if known is not None else 0
+def _revision(address: IPAddress | None) -> int:
+    return int(address.metadata.resourceVersion) if address is not None else 0

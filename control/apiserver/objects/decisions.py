@@ -1,7 +1,7 @@
-"""Decide what depends on other objects: free addresses and ports, names, the room in a quota.
+"""Serializes decisions that depend on other objects: free addresses and ports, names, and quota.
 
-Each decision comes with its :class:`Basis`. Within one apiserver a lock keeps the others waiting until the object is
-stored; between apiservers the transaction fails, and the registry decides again.
+Each decision returns the :class:`Basis` that it depends on. Within one apiserver, a lock blocks other writers until
+the object is stored; between apiservers, the transaction fails and the registry retries.
 """
 
 import asyncio
@@ -21,18 +21,18 @@ from control.apiserver.store.feed import Feed
 from control.apiserver.store.storage import Storage, Stored
 
 JUDGES = (MUTATING, VALIDATING, *policies.MUTATING, *policies.VALIDATING)
-"""Kinds whose objects name the requests that they judge."""
+"""Kinds that configure admission webhooks and policies."""
 RULES = frozenset({*JUDGES, *admission.DECIDING} - {admission.NAMESPACES})
-"""Kinds whose objects decide on writes of others. A write is decided again if one has changed at another server."""
+"""Kinds whose objects govern other writes. A write is retried if one of them has changed at another server."""
 RULES_TABLE = "rules"
 
 
 class Decisions:
-    """The decisions of one apiserver. ``server`` is what the settlements of kinds get as their first argument."""
+    """The decisions of one apiserver. ``server`` is the first argument of each kind's ``settlement`` function."""
 
     def __init__(self, server: Any, storage: Storage, feed: Feed) -> None:
         self._server, self._storage, self._feed = server, storage, feed
-        self._settling = defaultdict[Kind, asyncio.Lock](asyncio.Lock)
+        self._allocation_locks = defaultdict[Kind, asyncio.Lock](asyncio.Lock)
         self._quotas = asyncio.Lock()
 
     def admitted(self, kind: Kind, subresource: str = "") -> Basis:
@@ -42,13 +42,13 @@ class Decisions:
         return Basis(written=(RULES_TABLE,))
 
     def placed(self, kind: Kind, namespace: str) -> Basis:
-        """The further basis of a new object: its namespace, which must not have ended."""
+        """The additional basis of a new object: its namespace, which must not have been deleted."""
         key = admission.NAMESPACES.registry_prefix + namespace
-        known = self._feed.cache(admission.NAMESPACES).get(key) if kind.namespaced else None
-        return NOTHING if known is None else Basis(unchanged={key: int(known.metadata.resourceVersion)})
+        cached = self._feed.cache(admission.NAMESPACES).get(key) if kind.namespaced else None
+        return NOTHING if cached is None else Basis(unchanged={key: int(cached.metadata.resourceVersion)})
 
     async def again(self, err: Outdated) -> None:
-        """Prepare to decide a write again. Raises Forbidden if its user has lost the right to it meanwhile."""
+        """Prepare to retry a write. Raises Forbidden if its user has lost the permission in the meantime."""
         await self._feed.reach(err.revision, FRESH_S)
         authorize_again(self._feed)
 
@@ -58,21 +58,21 @@ class Decisions:
         if not kind.settlement or not _is_contested(kind, new, old):
             yield NOTHING
             return
-        async with self._settling[kind]:
-            seen = await self._caught_up()
+        async with self._allocation_locks[kind]:
+            seen = await self._wait_for_caches()
             companions = await load(kind.settlement)(self._server, new, old)
             yield Basis({kind.plural: seen}, (kind.plural,), companions=companions)
 
     @asynccontextmanager
     async def within_quotas(self, kind: Kind, new: Any, old: Any | None) -> AsyncIterator[Basis]:
         """Check the quotas of the namespace. No other object grows until the caller has stored ``new``."""
-        is_as_big = old is not None and (kind.native not in MEASURED or new.spec == old.spec)
+        has_same_usage = old is not None and (kind.native not in MEASURED or new.spec == old.spec)
         namespace = new.metadata.namespace
-        if is_as_big or not admission.quotas_for(kind, namespace, self._feed):
+        if has_same_usage or not admission.quotas_for(kind, namespace, self._feed):
             yield NOTHING
             return
         async with self._quotas:
-            seen = await self._caught_up()
+            seen = await self._wait_for_caches()
             admission.check_quotas(kind, new, old, self._feed)
             table = f"{admission.QUOTAS.plural}/{namespace}"
             yield Basis({table: seen}, (table,))
@@ -86,19 +86,21 @@ class Decisions:
         await self._feed.reach(old.revision, FRESH_S)
         return Basis(companions=await load(kind.settlement)(self._server, None, old.obj))
 
-    async def _caught_up(self) -> int:
-        """Wait until the caches show every write that was answered. Returns the revision that they show."""
+    async def _wait_for_caches(self) -> int:
+        """Wait until the caches show every acknowledged write. Returns their revision."""
         await self._feed.reach(await self._storage.revision(), FRESH_S)
         return self._feed.revision
 
 
 def is_judged(kind: Kind, namespace: str, feed: Feed) -> bool:
-    """Whether a webhook, a policy or a quota may have a say in new objects of a kind."""
-    return any(len(feed.cache(each)) for each in JUDGES) or bool(admission.quotas_for(kind, namespace, feed))
+    """Whether a webhook, a policy or a quota may apply to new objects of a kind."""
+    return any(len(feed.cache(configuration)) for configuration in JUDGES) or bool(
+        admission.quotas_for(kind, namespace, feed)
+    )
 
 
 def _is_contested(kind: Kind, new: Any, old: Any | None) -> bool:
-    """Whether a write asks for something that others may want."""
+    """Whether a write requests something that other objects may compete for."""
     if not kind.contested:
         return True
     part = load(kind.contested)

@@ -16,7 +16,7 @@ FOREGROUND, ORPHAN = "foregroundDeletion", "orphan"
 CLEANUP = "customresourcecleanup.apiextensions.k8s.io"
 """Finalizer that keeps a definition until the objects of its kind are gone."""
 LEFT_BY_DEFAULT = ("Job", "ReplicationController")
-"""Kinds whose pods stay when a request of Kubernetes' API names no propagation policy, for the sake of old clients."""
+"""Kinds whose pods are orphaned when an HTTP request has no propagation policy, for compatibility with old clients."""
 ORPHAN_BY_DEFAULT = "OrphanByDefault"
 """The policy of such a request. It is Orphan, unless a deletion has begun or a finalizer asks for another."""
 GRACE_S = 30
@@ -57,20 +57,20 @@ def _propagate(obj: Any, propagation: str) -> None:
     finalizers = obj.metadata.finalizers
     if propagation == ORPHAN_BY_DEFAULT:
         propagation = "" if FOREGROUND in finalizers or obj.metadata.HasField("deletionTimestamp") else "Orphan"
-    wanted = {"Foreground": FOREGROUND, "Orphan": ORPHAN}.get(propagation)
+    finalizer = {"Foreground": FOREGROUND, "Orphan": ORPHAN}.get(propagation)
     for other in (FOREGROUND, ORPHAN):
-        if propagation and other in finalizers and other != wanted:
+        if propagation and other in finalizers and other != finalizer:
             finalizers.remove(other)
-    if wanted and wanted not in finalizers:
-        finalizers.append(wanted)
+    if finalizer and finalizer not in finalizers:
+        finalizers.append(finalizer)
 
 
 def _grace(kind: Kind, obj: Any, grace_s: int | None) -> int:
     if kind.native != "Pod" or not obj.spec.nodeName or pod_is_finished(obj):
         return 0
     if grace_s is None:
-        own = obj.spec.HasField("terminationGracePeriodSeconds")
-        grace_s = obj.spec.terminationGracePeriodSeconds if own else GRACE_S
+        has_period = obj.spec.HasField("terminationGracePeriodSeconds")
+        grace_s = obj.spec.terminationGracePeriodSeconds if has_period else GRACE_S
     return min(grace_s, GRACE_S_MAX) if grace_s >= 0 else 1
 
 

@@ -1,6 +1,6 @@
 """Kubernetes' messages for JSON that does not fit the types of an object. Clients show the text, and some match on it.
 
-Kubernetes tells the first misfit only, by the names of its Go types, which are those of the protobuf messages.
+Kubernetes reports only the first mismatch, with the names of its Go types, which are those of the protobuf messages.
 """
 
 import json
@@ -32,7 +32,7 @@ QUANTITY = "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinu
 
 
 class Place(NamedTuple):
-    """Where a path leads: the struct that has the member, the path without items, the Go type, the field's encoding."""
+    """The target of a path: the struct with the member, the path without items, the Go type, the field's encoding."""
 
     struct: str
     members: tuple[str, ...]
@@ -56,7 +56,7 @@ def syntax(data: bytes) -> str:
 
 
 def check_json(data: JSON) -> None:
-    """Raise BadRequest for data that JSON cannot express. One such object would spoil every list of its kind."""
+    """Raise BadRequest for data that JSON cannot express. One such object would break every list of its kind."""
     try:
         json.dumps(data, allow_nan=False, ensure_ascii=False).encode()
     except (ValueError, TypeError) as err:
@@ -64,7 +64,7 @@ def check_json(data: JSON) -> None:
 
 
 def check_message(message: Any) -> None:
-    """The same for a protobuf message, which takes any bytes for a quantity, a time or embedded JSON."""
+    """Like ``check_json``, for a protobuf message, which accepts any bytes as a quantity, a time or embedded JSON."""
     try:
         check_json(encode(message))
     except (ValueError, TypeError, OverflowError) as err:
@@ -72,7 +72,7 @@ def check_message(message: Any) -> None:
 
 
 def check_written(obj: Any, subresource: str) -> None:
-    """The same for the parts of an object that a write through the subresource takes from the client unchecked."""
+    """Like ``check_message``, for the parts that a write through the subresource takes from the client unchecked."""
     rest = copy_of(obj)
     del rest.metadata.managedFields[:]
     if subresource == "status" and "spec" in rest.DESCRIPTOR.fields_by_name:
@@ -84,26 +84,26 @@ def misfit(data: JSON, message: type[Any], path: str) -> str:
     """``json: cannot unmarshal string into Go struct field DeploymentSpec.spec.replicas of type int32``."""
     inner: Any = message.DESCRIPTOR
     field: Field | None = None
-    place, value = Place(inner.name, (), _go_type(inner)), data
+    location, value = Place(inner.name, (), _go_type(inner)), data
     for item, member in STEP.findall(path):
         if member:
-            facts = fields_of(inner)
-            if member not in facts.members:
+            message_fields = fields_of(inner)
+            if member not in message_fields.members:
                 break
-            chain, field = facts.members[member]
+            chain, field = message_fields.members[member]
             struct, embedded = inner.name, []
             for name in chain:
                 inner = inner.fields_by_name[name].message_type
                 embedded.append(inner.name)
             value = value.get(member) if isinstance(value, dict) else None
-            place = Place(struct, (*place.members, *embedded, member), _type_of(inner, field, whole=True))
+            location = Place(struct, (*location.members, *embedded, member), _type_of(inner, field, whole=True))
         else:
             assert field is not None
             value = _item(value, item)
-            place = place._replace(type=_type_of(inner, field, whole=False))
+            location = location._replace(type=_type_of(inner, field, whole=False))
         inner = _message_of(inner, field) or inner
     special = fields_of(inner).special if field is not None and field.message else ""
-    return _value_message(place._replace(special=special), value)
+    return _value_message(location._replace(special=special), value)
 
 
 def _item(value: JSON, key: str) -> JSON:
@@ -132,16 +132,16 @@ def _go_type(descriptor: Descriptor) -> str:
     return f"{descriptor.full_name.split('.')[-2]}.{descriptor.name}"
 
 
-def _value_message(place: Place, value: JSON) -> str:
-    if place.special == "quantity" and isinstance(value, str | int | float) and not isinstance(value, bool):
+def _value_message(location: Place, value: JSON) -> str:
+    if location.special == "quantity" and isinstance(value, str | int | float) and not isinstance(value, bool):
         return QUANTITY
-    if place.special in ("time", "microtime") and isinstance(value, str):
+    if location.special in ("time", "microtime") and isinstance(value, str):
         return f'parsing time "{value}" as "{TIME}": cannot parse "{value}" as "2006"'
-    if place.type == "[]uint8" and isinstance(value, str):
-        good = re.match("(?:[A-Za-z0-9+/]{4})*[A-Za-z0-9+/]{0,3}", value)
-        return f"illegal base64 data at input byte {good.end() if good else 0}"
-    into = f"struct field {place.struct}.{'.'.join(place.members)}" if place.members else "value"
-    return f"json: cannot unmarshal {kind_of(value)} into Go {into} of type {place.type}"
+    if location.type == "[]uint8" and isinstance(value, str):
+        valid_prefix = re.match("(?:[A-Za-z0-9+/]{4})*[A-Za-z0-9+/]{0,3}", value)
+        return f"illegal base64 data at input byte {valid_prefix.end() if valid_prefix else 0}"
+    into = f"struct field {location.struct}.{'.'.join(location.members)}" if location.members else "value"
+    return f"json: cannot unmarshal {kind_of(value)} into Go {into} of type {location.type}"
 
 
 def kind_of(value: JSON) -> str:

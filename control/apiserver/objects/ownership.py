@@ -1,4 +1,4 @@
-"""Field ownership: how a create, update or patch changes ``metadata.managedFields``. Pure; ``apply.py`` is the rest.
+"""Field ownership: how a create, update or patch changes ``metadata.managedFields``. Pure. See also ``apply.py``.
 
 The writer's manager gets the fields that the request adds or modifies, including their defaults. Other managers lose
 these fields, and all managers lose the removed ones. What admission or the server sets afterwards has no owner.
@@ -183,16 +183,16 @@ def _requested_entries(kind: Kind, obj: Any) -> list[Entry] | None:
     check_message(obj.metadata)
     if managedfields.find_error(obj):
         return None
-    faults = Faults()
-    validate_managed_fields(obj.metadata, faults)
-    if faults.causes:
-        raise errors.invalid(kind, obj.metadata.name, faults.causes)
+    field_errors = Faults()
+    validate_managed_fields(obj.metadata, field_errors)
+    if field_errors.causes:
+        raise errors.invalid(kind, obj.metadata.name, field_errors.causes)
     unique = {entry.manager.identity: entry for entry in managedfields.read(obj)}
     return [entry._replace(raw=managedfields.serialize(entry.fields)) for entry in unique.values()]
 
 
 def is_unchanged(new: Any, old: Any) -> bool:
-    """Whether a write changes nothing but the times of entries, which is no reason to store it."""
+    """Whether a write changes nothing but the times of entries, in which case it need not be stored."""
     after, before = ({(entry.manager, entry.raw) for entry in managedfields.read(obj)} for obj in (new, old))
     if after != before:
         return False

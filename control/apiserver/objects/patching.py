@@ -25,8 +25,8 @@ def apply_patch(kind: Kind, obj: Any, type_: str, body: JSON, unknown: Unknown |
     ``unknown`` receives the unknown fields; without it, they are refused.
 
     Raises BadRequest for a patch that cannot be read or names another object, Invalid when it cannot be applied (a
-    missing path, a failed test) or leaves no object of the kind, UnsupportedMediaType for a strategic patch of a custom
-    kind, which does not say how to merge its lists.
+    missing path, a failed test) or the result is not a valid object of the kind, UnsupportedMediaType for a strategic
+    patch of a custom kind, which has no merge keys for its lists.
     """
     name = obj.metadata.name
     content: JSON = None
@@ -34,7 +34,7 @@ def apply_patch(kind: Kind, obj: Any, type_: str, body: JSON, unknown: Unknown |
         raise unknown_format(CUSTOM_PATCHES)
     try:
         unknown_fields: Unknown = []
-        content = _patched(obj, type_, body)
+        content = _patch_json(obj, type_, body)
         new = from_json(content, type(obj), unknown=unknown_fields, kind=kind)
     except patch.PatchError as err:
         if isinstance(err, patch.MalformedPatch) and (type_ != "json" or not err.path):
@@ -43,14 +43,14 @@ def apply_patch(kind: Kind, obj: Any, type_: str, body: JSON, unknown: Unknown |
     except DecodeError as err:
         path, text = err.errors[0]
         message = misfit(content, type(obj), path) if path else text
-        raise _unfit(kind, name, message, err.errors) from err
+        raise _invalid_result(kind, name, message, err.errors) from err
     if unknown is not None:
         unknown[:] = unknown_fields
     elif unknown_fields:
         message = strict_message(unknown_fields)
-        raise _unfit(kind, name, message, [("patch", f"Invalid value: {message}")])
+        raise _invalid_result(kind, name, message, [("patch", f"Invalid value: {message}")])
     _check_identity(kind, obj.metadata, new.metadata)
-    if content["metadata"].get("managedFields") == []:  # protobuf cannot tell this from an omitted list
+    if content["metadata"].get("managedFields") == []:  # protobuf cannot distinguish this from an omitted list
         new.metadata.managedFields.add()
     if new.metadata.uid not in ("", obj.metadata.uid):
         message = f"Invalid value: {quoted(new.metadata.uid)}: {IMMUTABLE}"
@@ -58,16 +58,16 @@ def apply_patch(kind: Kind, obj: Any, type_: str, body: JSON, unknown: Unknown |
     return new
 
 
-def _unfit(kind: Kind, name: str, cause: str, faults: Unknown) -> Invalid:
-    """The error of a patch after which the object is none of its kind."""
-    causes = tuple(Cause("FieldValueInvalid", text, path) for path, text in faults)
-    named = f"{kind.kind}.{kind.group}" if kind.group else kind.kind
+def _invalid_result(kind: Kind, name: str, cause: str, field_errors: Unknown) -> Invalid:
+    """The error for a patch whose result is not an object of its kind."""
+    causes = tuple(Cause("FieldValueInvalid", text, path) for path, text in field_errors)
+    qualified_kind = f"{kind.kind}.{kind.group}" if kind.group else kind.kind
     details = Details(name=name, group=kind.group, kind=kind.kind, causes=causes)
-    return Invalid(f'{named} "{name}" is invalid: patch: Invalid value: {cause}', details)
+    return Invalid(f'{qualified_kind} "{name}" is invalid: patch: Invalid value: {cause}', details)
 
 
 def _check_identity(kind: Kind, old: ObjectMeta, new: ObjectMeta) -> None:
-    """A patch does not name another object. Raises BadRequest."""
+    """Reject a patch that changes the name or namespace. Raises BadRequest."""
     if not new.name:
         message = "was undeterminable: name must be provided"
         raise BadRequest(f"the name of the object ({old.name} based on URL) {message}")
@@ -81,7 +81,7 @@ def _check_identity(kind: Kind, old: ObjectMeta, new: ObjectMeta) -> None:
 def strict_error(kind: Kind, unknown: Unknown, duplicates: Sequence[str] = ()) -> BadRequest:
     """``... strict decoding error: unknown field "spec.replicsa", duplicate field "spec.paused"``. Clients match on it.
 
-    ``duplicates`` are the sentences about duplicate keys. Only the causes suggest the right names.
+    ``duplicates`` are the messages about duplicate keys. Only the causes suggest the correct names.
     """
     causes = [*(Cause("FieldValueInvalid", text, path) for path, text in unknown)]
     causes += [Cause("FieldValueInvalid", text) for text in duplicates]
@@ -94,14 +94,14 @@ def strict_error(kind: Kind, unknown: Unknown, duplicates: Sequence[str] = ()) -
 
 def strict_message(unknown: Unknown, duplicates: Sequence[str] = ()) -> str:
     """``strict decoding error: unknown field "spec.replicsa"``."""
-    faults = [f'unknown field "{path}"' for path, _ in unknown]
-    return f"strict decoding error: {', '.join([*faults, *duplicates])}"
+    messages = [f'unknown field "{path}"' for path, _ in unknown]
+    return f"strict decoding error: {', '.join([*messages, *duplicates])}"
 
 
 def undeclared(kind: Kind, name: str, unknown: Unknown) -> BadRequest:
-    """The error of a configuration with unknown fields, which nobody can own. Clients match on its text, too."""
-    faults = [f".{path}: field not declared in schema{text.removeprefix(UNKNOWN)}" for path, text in unknown]
-    message = faults[0] if len(faults) == 1 else "errors:" + "".join(f"\n  {fault}" for fault in faults)
+    """The error for a configuration with unknown fields, which cannot have an owner. Clients match on its text."""
+    messages = [f".{path}: field not declared in schema{text.removeprefix(UNKNOWN)}" for path, text in unknown]
+    message = messages[0] if len(messages) == 1 else "errors:" + "".join(f"\n  {line}" for line in messages)
     causes = tuple(Cause("FieldValueInvalid", text, path) for path, text in unknown)
     return BadRequest(
         f"failed to create typed patch object ({name}; {kind.api_version}, Kind={kind.kind}): {message}",
@@ -110,12 +110,12 @@ def undeclared(kind: Kind, name: str, unknown: Unknown) -> BadRequest:
 
 
 def undecodable(kind: Kind, err: DecodeError) -> BadRequest:
-    """The error of JSON that is not an object of ``kind``, naming every fault with its path."""
+    """The error for JSON that is not an object of ``kind``. It lists every error with its path."""
     causes = tuple(Cause("FieldValueInvalid", text, path) for path, text in err.errors)
     return BadRequest(f"this is not a {kind.kind} of {kind.api_version}: {err}", about(kind, causes=causes))
 
 
-def _patched(obj: Any, type_: str, body: JSON) -> JSON:
+def _patch_json(obj: Any, type_: str, body: JSON) -> JSON:
     target = to_json(obj)
     if type_ == "json":
         wrong = next((item for item in body if not isinstance(item, dict)), None) if isinstance(body, list) else body

@@ -1,4 +1,4 @@
-"""Which node has which range of pod addresses, without a look at all nodes for each new one."""
+"""An index of the nodes' pod CIDRs, so that a new node can be checked without scanning all nodes."""
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator
@@ -24,7 +24,7 @@ class Range(NamedTuple):
 
 
 class PodRanges:
-    """The ranges of the nodes in a watch cache. It follows the cache by its changes."""
+    """The ranges of the nodes in a watch cache, updated incrementally from its changes."""
 
     def __init__(self, nodes: Cache) -> None:
         self._nodes = nodes
@@ -34,10 +34,10 @@ class PodRanges:
     def owner(self, cidr: str, but: str) -> str:
         """A node that has pod addresses in ``cidr``, other than the node ``but``; "" if there is none."""
         self._follow()
-        for wanted in _range(cidr):
-            at = bisect_left(self._taken, (wanted.version, wanted.last + 1))
+        for requested in _range(cidr):
+            at = bisect_left(self._taken, (requested.version, requested.last + 1))
             for taken in self._taken[max(at - 2, 0) : at]:  # one of them may be that of the node itself
-                if taken.version == wanted.version and taken.last >= wanted.first and taken.node != but:
+                if taken.version == requested.version and taken.last >= requested.first and taken.node != but:
                     return taken.node
         return ""
 
@@ -48,21 +48,21 @@ class PodRanges:
             changes = None
         if changes is None:
             self._changes = self._nodes.cursor(self._nodes.revision)
-            every = self._nodes.items(NODES.registry_prefix)
-            self._taken = sorted(each for item in every for each in _ranges(item.obj))
+            items = self._nodes.items(NODES.registry_prefix)
+            self._taken = sorted(range_ for item in items for range_ in _ranges(item.obj))
             return
         for change in changes:
             before, now = ({*_ranges(node)} if node is not None else set() for node in (change.before, change.now))
-            for gone in before - now:
-                self._taken.remove(gone)
+            for removed in before - now:
+                self._taken.remove(removed)
             for new in now - before:
                 insort(self._taken, new)
 
 
 def _ranges(node: Node) -> Iterator[Range]:
     for cidr in node.spec.podCIDRs or [node.spec.podCIDR]:
-        for each in _range(cidr):
-            yield each._replace(node=node.metadata.name)
+        for range_ in _range(cidr):
+            yield range_._replace(node=node.metadata.name)
 
 
 @lru_cache(maxsize=8192)

@@ -39,13 +39,13 @@ async def bind(
 ) -> bool:
     """Assign a pod to a node. Raises Conflict when it has one already or is being deleted.
 
-    ``with_event``: store the event Scheduled in the same transaction. Returns whether that was done. It is not if a
-    webhook, a policy or a quota may refuse events.
+    With ``with_event``, the event Scheduled is stored in the same transaction. Returns whether it was stored, which
+    is not the case if a webhook, a policy or a quota may reject events.
     """
     with_event = with_event and not is_judged(EVENTS, namespace, registry.feed)
     lease = await registry.events.lease() if with_event else 0
 
-    def bound(old: core.Pod) -> core.Pod:
+    def assign_node(old: core.Pod) -> core.Pod:
         if old.metadata.HasField("deletionTimestamp"):
             raise errors.conflict(PODS, pod, f"pod {pod} is being deleted, cannot be assigned to a host")
         if old.spec.nodeName:
@@ -74,7 +74,7 @@ async def bind(
         return Basis(companions=(Companion(EVENTS, key, event, revision=0, lease=lease),))
 
     await registry.change(
-        PODS, namespace, pod, bound, WriteOptions("binding", user, dry_run, owned=True, beside=scheduled_event)
+        PODS, namespace, pod, assign_node, WriteOptions("binding", user, dry_run, owned=True, beside=scheduled_event)
     )
     return with_event
 
@@ -94,12 +94,12 @@ async def evict(registry: Registry, namespace: str, pod: str, options: DeleteOpt
     if obj.status.phase not in SERVES_NOBODY and not meta.is_deleting(obj):
         await _spend_budget(registry, obj, options.dry_run)
     if not options.dry_run:
-        await registry.change(PODS, namespace, pod, _evicted, WriteOptions("status", user, owned=True))
+        await registry.change(PODS, namespace, pod, _with_disruption_target, WriteOptions("status", user, owned=True))
     await registry.delete(PODS, namespace, pod, replace(options, uid=options.uid or obj.metadata.uid), user)
 
 
-def _evicted(old: core.Pod) -> core.Pod:
-    """The pod with the condition DisruptionTarget, by which a Job tells evictions from failures."""
+def _with_disruption_target(old: core.Pod) -> core.Pod:
+    """The pod with the condition DisruptionTarget, by which a Job distinguishes evictions from failures."""
     new: core.Pod = meta.copy_of(old)
     new.metadata.resourceVersion = ""
     reason, message = "EvictionByEvictionAPI", "Eviction API: evicting"
@@ -109,19 +109,19 @@ def _evicted(old: core.Pod) -> core.Pod:
 
 async def _spend_budget(registry: Registry, pod: core.Pod, dry_run: bool) -> None:
     """Take one disruption from the budget that covers ``pod``, if there is one."""
-    every = (await registry.list(select(BUDGETS, pod.metadata.namespace, "", ""))).items
-    covering = [budget for budget in every if selectors.covers(budget, pod.metadata.labels)]
+    budgets = (await registry.list(select(BUDGETS, pod.metadata.namespace, "", ""))).items
+    covering = [budget for budget in budgets if selectors.covers(budget, pod.metadata.labels)]
     if len(covering) > 1:
         raise errors.InternalError(f"pod {meta.key(pod)} is covered by more than one disruption budget")
-    if not covering or _costs_nothing(pod, covering[0]):
+    if not covering or _is_free_to_evict(pod, covering[0]):
         return
 
-    def spent(old: policy.PodDisruptionBudget) -> policy.PodDisruptionBudget:
+    def decrement(old: policy.PodDisruptionBudget) -> policy.PodDisruptionBudget:
         if old.status.observedGeneration < old.metadata.generation:
             message = f"The disruption budget {old.metadata.name} is still being processed by the server."
-            raise _not_now(pod, message, retry_after_seconds=10)
+            raise _eviction_denied(pod, message, retry_after_seconds=10)
         if old.status.disruptionsAllowed <= 0:
-            raise _not_now(pod, f"The disruption budget {old.metadata.name} {_lack(old.status)}")
+            raise _eviction_denied(pod, f"The disruption budget {old.metadata.name} {_shortfall_message(old.status)}")
         new: policy.PodDisruptionBudget = meta.copy_of(old)
         new.metadata.resourceVersion = ""
         new.status.disruptionsAllowed -= 1
@@ -131,16 +131,18 @@ async def _spend_budget(registry: Registry, pod: core.Pod, dry_run: bool) -> Non
     name = covering[0].metadata.name
     try:
         options = WriteOptions("status", dry_run=dry_run, owned=True)
-        await registry.change(BUDGETS, pod.metadata.namespace, name, spent, options)
+        await registry.change(BUDGETS, pod.metadata.namespace, name, decrement, options)
     except errors.Conflict as err:
-        raise _not_now(pod, "Other evictions came first: try again", retry_after_seconds=1) from err
+        raise _eviction_denied(
+            pod, "The disruption budget was changed by other evictions: try again", retry_after_seconds=1
+        ) from err
 
 
-def _costs_nothing(pod: core.Pod, budget: policy.PodDisruptionBudget) -> bool:
+def _is_free_to_evict(pod: core.Pod, budget: policy.PodDisruptionBudget) -> bool:
     """Whether evicting ``pod`` does not reduce the number of healthy pods that ``budget`` protects.
 
-    A pod that is not ready does not count as healthy. It may go if enough others are healthy, or if the budget always
-    allows it.
+    A pod that is not ready does not count as healthy. It may be evicted if enough others are healthy, or if the budget
+    always allows it.
     """
     if meta.pod_is_ready(pod):
         return False
@@ -148,15 +150,15 @@ def _costs_nothing(pod: core.Pod, budget: policy.PodDisruptionBudget) -> bool:
     return always or budget.status.currentHealthy >= budget.status.desiredHealthy > 0
 
 
-def _lack(status: policy.PodDisruptionBudgetStatus) -> str:
+def _shortfall_message(status: policy.PodDisruptionBudgetStatus) -> str:
     if status.currentHealthy <= status.desiredHealthy:
         return f"needs {status.desiredHealthy} healthy pods and has {status.currentHealthy} currently"
     return "does not allow evicting pods currently"
 
 
-def _not_now(pod: core.Pod, why: str, retry_after_seconds: int = 0) -> errors.TooManyRequests:
-    """The refusal of an eviction. It names a time only where waiting helps, since clients in Go then repeat the request
-    by themselves, without a word to the user."""
-    cause = errors.Cause("DisruptionBudget", why)
+def _eviction_denied(pod: core.Pod, message: str, retry_after_seconds: int = 0) -> errors.TooManyRequests:
+    """The error for a denied eviction. It has a retry delay only where waiting helps, because Go clients then retry
+    silently."""
+    cause = errors.Cause("DisruptionBudget", message)
     details = replace(errors.about(PODS, pod.metadata.name, [cause]), retry_after_seconds=retry_after_seconds)
     return errors.TooManyRequests("Cannot evict pod as it would violate the pod's disruption budget.", details)

@@ -1,8 +1,8 @@
-"""Refuse a request only for reasons that still hold, let it wait for its turn, and end one that costs too much.
+"""Runs a request handler: retries rejections from stale caches, waits for a flow control seat, and limits the cost.
 
-An apiserver reads roles, accounts, namespaces and the definitions of kinds in its caches. Another server may have
-written them a moment ago, and its client may ask this one already. So a request that is refused while the caches are
-behind the store is handled once more when they have caught up.
+An apiserver reads roles, accounts, namespaces and CustomResourceDefinitions from its caches. A client may have just
+written them through another server. A request that is rejected while the caches are behind the store is therefore
+handled once more after they have caught up.
 """
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
@@ -23,15 +23,15 @@ from knarr.offload import TooLong, limit
 T = TypeVar("T")
 
 FROM_CACHES = (errors.Unauthorized, errors.Forbidden, errors.NotFound, errors.BadRequest, errors.MethodNotAllowed)
-"""Errors that caches can cause."""
+"""Errors that stale caches can cause."""
 
 
 async def considered(
     registry: Registry, handle: Callable[[], Awaitable[T]], has_begun: Callable[[], bool] = lambda: False
 ) -> T:
-    """The result of ``handle``. Raises what it raises, if necessary at the second time.
+    """Return the result of ``handle``, retrying once if stale caches may have caused its error.
 
-    ``has_begun``: whether the client has a part of the answer already.
+    ``has_begun`` returns whether the client has already received part of the response.
     """
     seen = registry.feed.revision
     with _limits():
@@ -45,7 +45,7 @@ async def considered(
 
 @contextmanager
 def _limits() -> Iterator[None]:
-    """Raise an ApiError for what the content of a request can cause anywhere in its handling."""
+    """Convert the exceptions that a request's content can cause anywhere in its handling to ApiErrors."""
     limit()
     try:
         yield
@@ -54,13 +54,13 @@ def _limits() -> Iterator[None]:
     except (DecodeError, ProtobufError, OverflowError) as err:
         raise errors.BadRequest(f"the object cannot be read: {err}") from err
     except (TooLong, HeldLoop) as err:
-        raise errors.Timeout(f"the request is too costly: {err}; send or ask for less at once") from err
+        raise errors.Timeout(f"the request is too costly: {err}; send or request less data at once") from err
 
 
 async def considered_stream(
     registry: Registry, handle: Callable[[], AsyncGenerator[Any, None]]
 ) -> AsyncGenerator[Any, None]:
-    """The same for a stream, until it has its first message."""
+    """Like ``run_handler``, for a stream. It is retried only before its first message."""
     seen, is_open = registry.feed.revision, False
     with _limits():
         try:

@@ -1,4 +1,4 @@
-"""All verbs for every kind: besides those of Reader and Writer, updates, patches and whole collections."""
+"""The registry: all verbs for every kind. It adds updates, patches and collection deletes to Reader and Writer."""
 
 import asyncio
 from contextlib import suppress
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from raftstore.client import Client
 
 DELETIONS_AT_ONCE = 16
-"""How many objects of a collection are deleted at once: the store writes them to its disk together."""
+"""How many objects of a collection are deleted concurrently, so that the store can batch the disk writes."""
 _SCALE = replace(by_kind("apps/v1", "Deployment"), group="autoscaling", version="v1", kind="Scale", plural="scales")
 
 
@@ -40,7 +40,7 @@ class Registry(Writer):
     client_ca: Path | None = None
     """The CA of client certificates. ``main.py`` sets it."""
     store: "Client"
-    """The store, for keys that are no objects. ``main.py`` sets it."""
+    """The store, for keys that are not objects. ``main.py`` sets it."""
 
     async def update(
         self,
@@ -53,37 +53,37 @@ class Registry(Writer):
     ) -> Any:
         """Replace an object, or its status. Raises NotFound, Conflict, Invalid.
 
-        Like Kubernetes, a write of the status also replaces labels and the like, unless ``only_status``.
+        As in Kubernetes, a status update also replaces labels and similar metadata, unless ``only_status``.
         """
         audit.carried(obj)
-        kind, wanted = self._kind_of(obj), meta.copy_of(obj)
-        settle_namespace(kind, wanted, namespace)
+        kind, desired = self._kind_of(obj), meta.copy_of(obj)
+        settle_namespace(kind, desired, namespace)
 
-        def replaced(old: Any) -> Any:
-            new = meta.copy_of(wanted)
-            keeps_marks = only_status or not wanted.metadata.resourceVersion
-            if subresource == "status" and not kind.custom and keeps_marks:
-                # Without a resourceVersion, the labels and the like may be out of date: keep the stored ones.
+        def replace_object(old: Any) -> Any:
+            new = meta.copy_of(desired)
+            keeps_metadata = only_status or not desired.metadata.resourceVersion
+            if subresource == "status" and not kind.custom and keeps_metadata:
+                # Without a resourceVersion, that metadata may be out of date: keep the stored values.
                 strategy.set_marks(new.metadata, old.metadata)
             return new
 
-        name, namespace = wanted.metadata.name, wanted.metadata.namespace
-        return await self.change(kind, namespace, name, replaced, WriteOptions(subresource, user, dry_run))
+        name, namespace = desired.metadata.name, desired.metadata.namespace
+        return await self.change(kind, namespace, name, replace_object, WriteOptions(subresource, user, dry_run))
 
-    async def update_scale(self, kind: Kind, wanted: Scale, user: User = LOCAL, dry_run: bool = False) -> Scale:
+    async def update_scale(self, kind: Kind, desired: Scale, user: User = LOCAL, dry_run: bool = False) -> Scale:
         """Set the replicas of a workload. Raises NotFound, Conflict, Invalid."""
         require_scale(kind)
 
-        def scaled(old: Any) -> Any:
+        def set_replicas(old: Any) -> Any:
             new = meta.copy_of(old)
-            scale.set_replicas(kind, new, wanted.spec.replicas)
-            new.metadata.resourceVersion = wanted.metadata.resourceVersion
-            new.metadata.uid = wanted.metadata.uid or new.metadata.uid
-            ownership.record_scale(kind, old, new, user.manager, wanted.spec.replicas)
+            scale.set_replicas(kind, new, desired.spec.replicas)
+            new.metadata.resourceVersion = desired.metadata.resourceVersion
+            new.metadata.uid = desired.metadata.uid or new.metadata.uid
+            ownership.record_scale(kind, old, new, user.manager, desired.spec.replicas)
             return new
 
-        named = wanted.metadata.namespace, wanted.metadata.name
-        obj = await self.change(kind, *named, scaled, WriteOptions("", user, dry_run, owned=True))
+        identity = desired.metadata.namespace, desired.metadata.name
+        obj = await self.change(kind, *identity, set_replicas, WriteOptions("", user, dry_run, owned=True))
         return scale.to_scale(kind, obj)
 
     async def patch(
@@ -106,13 +106,13 @@ class Registry(Writer):
         if subresource == "scale":
             return await self._patch_scale(kind, namespace, name, patch_type, body, user, dry_run)
 
-        def patched(old: Any) -> Any:
+        def apply_patch(old: Any) -> Any:
             new = patching.apply_patch(kind, old, patch_type, body, unknown)
             if new.metadata.resourceVersion == old.metadata.resourceVersion and not patching.names_version(body):
                 new.metadata.resourceVersion = ""
             return new
 
-        return await self.change(kind, namespace, name, patched, WriteOptions(subresource, user, dry_run))
+        return await self.change(kind, namespace, name, apply_patch, WriteOptions(subresource, user, dry_run))
 
     async def apply(
         self,
@@ -137,7 +137,7 @@ class Registry(Writer):
             require_scale(kind)
             config = scale.config_of(kind, config)
 
-        def applied(old: Any) -> Any:
+        def apply_config(old: Any) -> Any:
             new = apply.apply(kind, old, config, user.manager, force, subresource, times.now().seconds)
             new.metadata.name = name
             if not patching.names_version(config):
@@ -146,16 +146,16 @@ class Registry(Writer):
 
         options = WriteOptions("" if is_scale else subresource, user, dry_run, owned=True)
         if is_scale:
-            return scale.to_scale(kind, await self.change(kind, namespace, name, applied, options)), False
+            return scale.to_scale(kind, await self.change(kind, namespace, name, apply_config, options)), False
         for _ in range(WRITE_TRIES):
             try:
-                return await self.change(kind, namespace, name, applied, options), False
+                return await self.change(kind, namespace, name, apply_config, options), False
             except errors.NotFound:
                 if subresource:
                     raise
             authorize(user, Attributes.of("create", kind, namespace, name), self.feed)
             try:
-                return await self._create_with(await compute(applied, None), namespace, options), True
+                return await self._create_with(await compute(apply_config, None), namespace, options), True
             except errors.AlreadyExists:
                 continue
         raise errors.conflict(kind, name, errors.MODIFIED)
@@ -167,9 +167,9 @@ class Registry(Writer):
             body = {key: value for key, value in body.items() if key not in ("apiVersion", "kind")}
         for _ in range(WRITE_TRIES):
             before = await self.get_scale(kind, namespace, name)
-            wanted = await compute(patching.apply_patch, _SCALE, before, patch_type, body)
+            desired = await compute(patching.apply_patch, _SCALE, before, patch_type, body)
             try:
-                return await self.update_scale(kind, wanted, user, dry_run)
+                return await self.update_scale(kind, desired, user, dry_run)
             except errors.Conflict:
                 if patching.names_version(body):
                     raise
@@ -178,35 +178,37 @@ class Registry(Writer):
     async def connect(
         self, kind: Kind, namespace: str, name: str, subresource: str, user: User, options: dict[str, JSON]
     ) -> None:
-        """Ask the webhooks whether a stream may be opened, such as an exec. Raises the ApiError of one that refuses."""
+        """Run the webhooks for opening a stream, such as an exec. Raises the ApiError of one that denies it."""
         request = connection(kind, namespace, name, subresource, user, options)
         await self.webhooks.mutate(request)
         await self.webhooks.validate(request)
 
     # -- deleting ------------------------------------------------------------------------------------------------
 
-    async def delete_collection(self, chosen: Selection, options: DeleteOptions = NOW, user: User = LOCAL) -> Listing:
-        """Delete the chosen objects. Returns those deleted, not those that vanished or were replaced meanwhile."""
-        listing = await self.list(chosen)
+    async def delete_collection(
+        self, selection: Selection, options: DeleteOptions = NOW, user: User = LOCAL
+    ) -> Listing:
+        """Delete the selected objects. Returns those deleted, without those removed or replaced in the meantime."""
+        listing = await self.list(selection)
         waiting, deleted = iter([*listing.items]), dict[str, Any]()
 
         async def work() -> None:
             for obj in waiting:
-                named = (obj.metadata.namespace, obj.metadata.name)
+                identity = (obj.metadata.namespace, obj.metadata.name)
                 with suppress(
                     errors.NotFound, *(() if options.uid or options.resource_version else (errors.Conflict,))
                 ):
-                    one = replace(options, uid=options.uid or obj.metadata.uid)
-                    deleted[obj.metadata.uid] = (await self.delete(chosen.kind, *named, one, user))[0]
+                    object_options = replace(options, uid=options.uid or obj.metadata.uid)
+                    deleted[obj.metadata.uid] = (await self.delete(selection.kind, *identity, object_options, user))[0]
 
         try:
             async with asyncio.TaskGroup() as tasks:
                 for _ in range(min(DELETIONS_AT_ONCE, len(listing.items))):
                     tasks.create_task(work())
-        except* errors.ApiError as refused:
-            raise refused.exceptions[0] from None
-        every = (obj.metadata.uid for obj in listing.items)
-        return Listing([deleted[uid] for uid in every if uid in deleted], listing.revision)
+        except* errors.ApiError as group:
+            raise group.exceptions[0] from None
+        uids = (obj.metadata.uid for obj in listing.items)
+        return Listing([deleted[uid] for uid in uids if uid in deleted], listing.revision)
 
 
 __all__ = ["NOW", "DeleteOptions", "Registry"]

@@ -35,20 +35,20 @@ def set_replicas(kind: Kind, obj: Any, replicas: int) -> None:
         obj.spec.replicas = replicas
         return
     content = content_of(obj)
-    *above, last = _steps(kind.custom.version.subresources.scale.specReplicasPath)
-    place = content
-    for name in above:
-        place = place.setdefault(name, {})
-    place[last] = replicas
+    *parents, last = _steps(kind.custom.version.subresources.scale.specReplicasPath)
+    parent = content
+    for name in parents:
+        parent = parent.setdefault(name, {})
+    parent[last] = replicas
     set_content(obj, content)
 
 
-def config_of(kind: Kind, wanted: JSON) -> JSON:
-    """The configuration of a workload that sets what the configuration of its Scale does: the replicas, or nothing."""
-    config = _find(wanted, REPLICAS)
+def config_of(kind: Kind, scale_config: JSON) -> JSON:
+    """Convert the apply configuration of a Scale to that of its workload, which sets the replicas or nothing."""
+    config = _find(scale_config, REPLICAS)
     for name in reversed(_steps(kind.custom.version.subresources.scale.specReplicasPath if kind.custom else REPLICAS)):
         config = None if config is None else {name: config}
-    metadata = {name: _find(wanted, f".metadata.{name}") for name in ("name", "resourceVersion")}
+    metadata = {name: _find(scale_config, f".metadata.{name}") for name in ("name", "resourceVersion")}
     return {**(config or {}), "apiVersion": kind.api_version, "kind": kind.kind, "metadata": metadata}
 
 

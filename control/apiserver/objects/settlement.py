@@ -1,4 +1,4 @@
-"""The values that an object takes from others while it is stored: an address, names, a service account.
+"""Assigns the values that depend on other objects when an object is stored: addresses, names, a service account.
 
 Kinds name these functions as their ``completion`` and ``settlement``; the registry calls them.
 """
@@ -43,14 +43,14 @@ class Server(Protocol):
 async def complete_pod(server: Server, pod: core.Pod) -> Basis:
     """Run a new pod as its service account, with a token if the server signs any. Raises Forbidden without account.
 
-    The account is that of the watch cache if it has one. The transaction fails if that is outdated.
+    The account comes from the watch cache if possible. The transaction fails if that copy is outdated.
     """
     if server.signer is None or is_mirror(pod):
         return NOTHING
     namespace, name = pod.metadata.namespace, pod.spec.serviceAccountName or automount.DEFAULT
     basis, key = NOTHING, key_of(ACCOUNTS, namespace, name)
-    if (known := server.feed.cache(ACCOUNTS).stored(key)) is not None:
-        account, basis = known.obj, Basis(unchanged={key: known.revision})
+    if (cached := server.feed.cache(ACCOUNTS).stored(key)) is not None:
+        account, basis = cached.obj, Basis(unchanged={key: cached.revision})
     else:
         account = await _account(server, pod, namespace, name)
     volume = strategy.generated_name(automount.VOLUME_PREFIX, random.choice)
@@ -64,8 +64,8 @@ async def _account(server: Server, pod: core.Pod, namespace: str, name: str) -> 
         return account
     except errors.NotFound as err:
         if name != automount.DEFAULT:  # the default account is created soon after its namespace
-            why = f"error looking up service account {namespace}/{name}: {err.message}"
-            raise errors.forbidden(PODS, pod.metadata.name, why) from err
+            message = f"error looking up service account {namespace}/{name}: {err.message}"
+            raise errors.forbidden(PODS, pod.metadata.name, message) from err
         return core.ServiceAccount(metadata={"name": name})
 
 
@@ -93,16 +93,16 @@ class _InUse:
 
     def __init__(self, feed: Feed, but: core.Service) -> None:
         services, self._addresses = feed.cache(SERVICES), feed.cache(IP_ADDRESSES)
-        self._holders = services.tally(_held)
+        self._holders = services.tally(_count_claims)
         self._own = claims_of(services.get(key_of(SERVICES, but.metadata.namespace, but.metadata.name)))
 
     def __contains__(self, claim: object) -> bool:
-        known = self._addresses.get(key_of(IP_ADDRESSES, "", claim)) if isinstance(claim, str) else None
-        is_reserved = known is not None and known.metadata.labels.get(MANAGER) != OURS
+        address = self._addresses.get(key_of(IP_ADDRESSES, "", claim)) if isinstance(claim, str) else None
+        is_reserved = address is not None and address.metadata.labels.get(MANAGER) != OURS
         return is_reserved or self._holders[claim] > (claim in self._own)
 
 
-def _held(service: core.Service) -> Iterator[tuple[Claim, int]]:
+def _count_claims(service: core.Service) -> Iterator[tuple[Claim, int]]:
     return ((claim, 1) for claim in claims_of(service))
 
 
@@ -112,16 +112,16 @@ def contested_by_node(node: core.Node) -> str:
 
 
 async def settle_node(server: Server, new: core.Node | None, old: core.Node | None) -> tuple[Companion, ...]:
-    """Refuse a node with a range of pod addresses in which another has its own. Raises Conflict."""
+    """Reject a node whose pod CIDR overlaps with that of another node. Raises Conflict."""
     if new is None:
         return ()
     name = new.metadata.name
     if old is None and server.feed.cache(NODES).get(key_of(NODES, "", name)) is not None:
-        return ()  # a node of this name exists: that is the reason to refuse another
+        return ()  # the name is taken, so report AlreadyExists instead
     for cidr in new.spec.podCIDRs or [new.spec.podCIDR]:
         if other := server.pod_ranges.owner(cidr, but=name):
-            why = f"{cidr} overlaps with the pod addresses of node {other}: choose another range"
-            raise errors.conflict(NODES, name, why)
+            message = f"{cidr} overlaps with the pod addresses of node {other}: choose another range"
+            raise errors.conflict(NODES, name, message)
     return ()
 
 

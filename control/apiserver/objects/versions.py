@@ -1,4 +1,4 @@
-"""Serve kinds in versions in which they are not stored: convert what clients send first, and what they get last.
+"""Serve kinds in versions other than the storage version: convert requests on the way in, and responses on the way out.
 
 Everything between, such as defaults, admission and validation, sees the stored version only. Custom kinds with a
 conversion webhook are the exception: the storage converts their objects, and this module those of the watch caches.
@@ -34,64 +34,64 @@ class VersionedRegistry(Registry):
         return shown(kind, await super().get(stored_kind(kind), namespace, name))
 
     async def list(
-        self, chosen: Selection, limit: int = 0, token: str = "", resource_version: str = "", match: str = ""
+        self, selection: Selection, limit: int = 0, token: str = "", resource_version: str = "", match: str = ""
     ) -> Listing:
-        """The chosen objects in key order, at one revision. Raises Expired for a token or version that is too old."""
-        if has_webhook(chosen.kind) and not chosen.everything:  # the selectors look at objects in the chosen version
+        """The selected objects in key order, at one revision. Raises Expired for a token or version that is too old."""
+        if has_webhook(selection.kind) and not selection.everything:  # the selectors apply to the requested version
             await self._fresh(resource_version)
-            await self._convert_cached(chosen)
-        page = await super().list(_stored(chosen), limit, token, resource_version, match)
-        if has_webhook(chosen.kind):
-            return replace(page, items=await self._from_cache(chosen.kind, page.items))
-        if not chosen.kind.stored_as:
+            await self._convert_cached(selection)
+        page = await super().list(_stored(selection), limit, token, resource_version, match)
+        if has_webhook(selection.kind):
+            return replace(page, items=await self._from_cache(selection.kind, page.items))
+        if not selection.kind.stored_as:
             return page
-        return replace(page, items=[shown(chosen.kind, each) for each in page.items])
+        return replace(page, items=[shown(selection.kind, obj) for obj in page.items])
 
     def watch(
-        self, chosen: Selection, resource_version: str, bookmarks: bool, send_initial: bool
+        self, selection: Selection, resource_version: str, bookmarks: bool, send_initial: bool
     ) -> AsyncGenerator[Event, None]:
         """Changes after ``resource_version``; without one ("" or "0") the existing objects first."""
-        if has_webhook(chosen.kind):
-            every = select(chosen.kind, chosen.namespace, "", "")
-            events = super().watch(every, resource_version, bookmarks, send_initial)
-            return self._by_webhook(chosen, events, send_initial or resource_version in ("", "0"))
-        events = super().watch(_stored(chosen), resource_version, bookmarks, send_initial)
-        return _converted(chosen.kind, events) if chosen.kind.stored_as else events
+        if has_webhook(selection.kind):
+            unfiltered = select(selection.kind, selection.namespace, "", "")
+            events = super().watch(unfiltered, resource_version, bookmarks, send_initial)
+            return self._by_webhook(selection, events, send_initial or resource_version in ("", "0"))
+        events = super().watch(_stored(selection), resource_version, bookmarks, send_initial)
+        return _convert_events(selection.kind, events) if selection.kind.stored_as else events
 
     async def _from_cache(self, kind: Kind, objs: Sequence[Any]) -> builtins.list[Any]:
         """Objects of the cache in the version of ``kind``. The cache keeps them: a webhook converts each only once."""
         converted, cache = await self._storage.convert(kind, objs), self.feed.cache(kind)
-        for obj, same in zip(objs, converted, strict=True):
-            if same is not obj:
-                cache.exchange(key_of(kind, obj.metadata.namespace, obj.metadata.name), obj, same)
+        for obj, result in zip(objs, converted, strict=True):
+            if result is not obj:
+                cache.exchange(key_of(kind, obj.metadata.namespace, obj.metadata.name), obj, result)
         return converted
 
     async def _by_webhook(
-        self, chosen: Selection, events: AsyncGenerator[Event, None], initial: bool
+        self, selection: Selection, events: AsyncGenerator[Event, None], initial: bool
     ) -> AsyncGenerator[Event, None]:
-        """The chosen ones of ``events``, in their version. ``initial``: they begin with the existing objects."""
-        kind = chosen.kind
-        if initial:  # one question for all
-            await self._convert_cached(chosen)
+        """Convert and filter ``events``. ``initial`` is whether they begin with the existing objects."""
+        kind = selection.kind
+        if initial:  # one webhook call for all objects
+            await self._convert_cached(selection)
         async with aclosing(events) as stream:
             async for event in stream:
                 if event.initial is not None:
                     event = replace(event, initial=(await self._from_cache(kind, [event.initial]))[0])
-                    if not chosen.matches(event.initial):
+                    if not selection.matches(event.initial):
                         continue
                 elif event.change is not None:
                     for side in ("now", "before"):
                         if (obj := getattr(event.change, side)) is not None:
                             setattr(event.change, side, (await self._from_cache(kind, [obj]))[0])
-                    event = replace(event, type=event_type(chosen, event.change))
+                    event = replace(event, type=event_type(selection, event.change))
                     if not event.type:
                         continue
                 yield event
 
-    async def _convert_cached(self, chosen: Selection) -> None:
+    async def _convert_cached(self, selection: Selection) -> None:
         """Convert all candidates in the watch cache."""
-        cache = self.feed.cache(chosen.kind)
-        await self._from_cache(chosen.kind, [item.obj for item in cache.items(chosen.prefix)])
+        cache = self.feed.cache(selection.kind)
+        await self._from_cache(selection.kind, [item.obj for item in cache.items(selection.prefix)])
 
     async def _create_with(self, obj: Any, namespace: str, options: WriteOptions) -> Any:
         kind = self._kind_of(obj)
@@ -105,7 +105,7 @@ class VersionedRegistry(Registry):
     ) -> Any:
         """Replace the object by ``change(old)``, in the version of ``kind``."""
 
-        def converted(stored: Any) -> Any:
+        def change_stored(stored: Any) -> Any:
             old = shown(kind, stored)
             new = change(old)
             _check(kind, new, old)
@@ -114,7 +114,7 @@ class VersionedRegistry(Registry):
         if not kind.stored_as:
             return await super().change(kind, namespace, name, change, options)
         options = replace(options, version=kind.api_version)
-        return shown(kind, await super().change(stored_kind(kind), namespace, name, converted, options))
+        return shown(kind, await super().change(stored_kind(kind), namespace, name, change_stored, options))
 
     async def delete(
         self, kind: Kind, namespace: str, name: str, options: DeleteOptions = NOW, user: User = LOCAL
@@ -124,8 +124,8 @@ class VersionedRegistry(Registry):
         return shown(kind, obj), gone
 
 
-def _stored(chosen: Selection) -> Selection:
-    return replace(chosen, kind=stored_kind(chosen.kind)) if chosen.kind.stored_as else chosen
+def _stored(selection: Selection) -> Selection:
+    return replace(selection, kind=stored_kind(selection.kind)) if selection.kind.stored_as else selection
 
 
 def shown(kind: Kind, obj: Any) -> Any:
@@ -142,22 +142,22 @@ def _to_stored(kind: Kind, obj: Any) -> Any:
 
 def _check(kind: Kind, new: Any, old: Any | None) -> None:
     """Check what only this version requires. Raises Invalid."""
-    faults = Faults()
+    field_errors = Faults()
     if old is None:
-        load(kind.validation)(new, faults)
+        load(kind.validation)(new, field_errors)
     else:
-        load(kind.update_validation)(new, old, faults)
-    if faults.causes:
-        raise errors.invalid(kind, new.metadata.name, faults.causes)
+        load(kind.update_validation)(new, old, field_errors)
+    if field_errors.causes:
+        raise errors.invalid(kind, new.metadata.name, field_errors.causes)
 
 
-async def _converted(kind: Kind, events: AsyncGenerator[Event, None]) -> AsyncGenerator[Event, None]:
+async def _convert_events(kind: Kind, events: AsyncGenerator[Event, None]) -> AsyncGenerator[Event, None]:
     async with aclosing(events) as stream:
         async for event in stream:
             if event.initial is not None:
                 event = replace(event, initial=shown(kind, event.initial))
             elif event.change is not None:
                 both = (event.change.now, event.change.before)
-                now, before = (None if each is None else shown(kind, each) for each in both)
+                now, before = (None if obj is None else shown(kind, obj) for obj in both)
                 event = replace(event, change=Change(event.change.key, event.change.revision, now, before))
             yield event

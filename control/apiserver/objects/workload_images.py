@@ -15,7 +15,7 @@ from control.api.references import containers_of
 from control.apiserver.store.feed import Feed
 
 POLL_S, WAIT_S_MAX = 0.25, 20.0
-"""How often a waiting request looks for changes, and for how long. Waking it on every write would cost more."""
+"""How often a waiting request checks for changes, and for how long. Waking it on every write would cost more."""
 
 _TEMPLATED = ("replicationcontrollers", "replicasets", "deployments", "daemonsets", "statefulsets", "jobs")
 _POD_SPECS = {

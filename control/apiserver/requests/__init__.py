@@ -1,1 +1,1 @@
-"""The steps that every request passes: the audit log, metrics, and the queue for its turn."""
+"""The filters that every request passes through: audit logging, metrics, and API Priority and Fairness."""

@@ -1,7 +1,7 @@
-"""The audit log: who asked for what, when, and with which result. One JSON line per request, as from Kubernetes.
+"""The audit log: who requested what, when, and with which result. One JSON line per request, in Kubernetes' format.
 
-A policy file (kind Policy of audit.k8s.io) gives each request a level. The transports open a request with ``audited``;
-authorization and the registry add what they know to it.
+A policy file (kind Policy of audit.k8s.io) gives each request a level. The transports open a request with
+``Auditor.audited``; authorization and the registry add their details to it.
 """
 
 import json
@@ -46,7 +46,7 @@ class PolicyError(ValueError):
 
 @dataclass
 class Entry:
-    """A request while it is answered. ``about`` is None until authorization has named its resource."""
+    """A request in flight. ``about`` is None until authorization has determined its resource."""
 
     uri: str
     source: str
@@ -60,7 +60,7 @@ class Entry:
     annotations: dict[str, str] = field(default_factory=dict)
     fairness: Fairness | None = None
     seat: Seat | None = None
-    """Its place among the requests that are answered now."""
+    """Its flow control seat."""
     began_s: float = field(default_factory=time.perf_counter)
 
 
@@ -79,40 +79,40 @@ class Rule:
     resources: Sequence[Mapping[str, Any]] = ()
     omit_managed_fields: bool = False
 
-    def covers(self, user: "User", about: "Attributes") -> bool:
-        """Whether the rule is about this request."""
+    def covers(self, user: "User", attributes: "Attributes") -> bool:
+        """Whether the rule matches this request."""
         return (
             (not self.users or user.name in self.users)
             and (not self.groups or bool({*self.groups} & {*user.groups}))
-            and (not self.verbs or about.verb in self.verbs)
-            and (not self.namespaces or about.namespace in self.namespaces)
-            and (not self.resources or any(_is_one(about, each) for each in self.resources))
+            and (not self.verbs or attributes.verb in self.verbs)
+            and (not self.namespaces or attributes.namespace in self.namespaces)
+            and (not self.resources or any(_matches_resource(attributes, entry) for entry in self.resources))
         )
 
 
-def _is_one(about: "Attributes", entry: Mapping[str, Any]) -> bool:
-    """Whether a request is about the resources of a rule, such as ``pods``, ``pods/log``, ``pods/*`` or ``*/scale``."""
-    plural, slash, part = about.resource.partition("/")
-    names = {about.resource, f"*{slash}{part}", f"{plural}/*" if slash else plural, "*"}
+def _matches_resource(attributes: "Attributes", entry: Mapping[str, Any]) -> bool:
+    """Whether a request matches the resources of a rule, such as ``pods``, ``pods/log``, ``pods/*`` or ``*/scale``."""
+    plural, slash, part = attributes.resource.partition("/")
+    names = {attributes.resource, f"*{slash}{part}", f"{plural}/*" if slash else plural, "*"}
     return (
-        (entry.get("group") or "") == about.group
+        (entry.get("group") or "") == attributes.group
         and (not entry.get("resources") or bool(names & {*entry["resources"]}))
-        and (not entry.get("resourceNames") or about.name in entry["resourceNames"])
+        and (not entry.get("resourceNames") or attributes.name in entry["resourceNames"])
     )
 
 
 class Auditor:
-    """Writes the log, if ``write`` is given, which takes a line. Without rules, it has the metadata of all requests."""
+    """Passes each line of the log to ``write``, if set. By default it logs the metadata of all requests."""
 
     def __init__(self, write: Callable[[str], None] | None = None, rules: Sequence[Rule] = (Rule(METADATA),)) -> None:
         self._write, self._rules = write, rules
         self.requests = Requests()
         self.fairness: Fairness | None = None
-        """Gives requests their turns. None: all are answered at once."""
+        """Flow control for requests. None means no concurrency limit."""
 
     @contextmanager
     def audited(self, uri: str, source: str, agent: str) -> Iterator[Entry]:
-        """Log and count the request that is answered within the block."""
+        """Log and count the request that is handled within the block."""
         entry = Entry(uri, source, agent, fairness=self.fairness)
         token = _current.set(entry)
         code = 200
@@ -131,27 +131,27 @@ class Auditor:
             if entry.about is not None:
                 self.requests.answered(entry.about, code, time.perf_counter() - entry.began_s)
             if self._write is not None and entry.user is not None and entry.about is not None:
-                rule = next((each for each in self._rules if each.covers(entry.user, entry.about)), None)
+                rule = next((candidate for candidate in self._rules if candidate.covers(entry.user, entry.about)), None)
                 if rule is not None and rule.level != NONE:
                     event = _event(entry, entry.user, entry.about, rule, code)
                     self._write(json.dumps(event, ensure_ascii=False))
 
 
-def asked(user: "User", about: "Attributes") -> None:
-    """Say who makes the current request, and what it is about.
+def asked(user: "User", attributes: "Attributes") -> None:
+    """Record the user and the attributes of the current request.
 
-    The first check says so. Later ones are about a part of the request, such as an apply that creates its object.
-    Raises Busy if too many requests like this one are answered now.
+    Only the first authorization check is recorded. Later ones concern part of the request, such as an apply that
+    creates its object. Raises Busy if the request's priority level has no free seat.
     """
     entry = _current.get()
     if entry is not None and (entry.about is None or entry.about.verb == "impersonate"):
-        entry.user, entry.about = user, about
-        if entry.fairness is not None and about.verb != "impersonate":
-            entry.seat = entry.fairness.enter(user, about)
+        entry.user, entry.about = user, attributes
+        if entry.fairness is not None and attributes.verb != "impersonate":
+            entry.seat = entry.fairness.enter(user, attributes)
 
 
 async def patient(handle: Callable[[], Awaitable[T]]) -> T:
-    """The result of ``handle`` for the current request, if necessary after it has waited for its turn."""
+    """Return the result of ``handle`` for the current request, after waiting for a seat if necessary."""
     try:
         return await handle()
     except Busy as busy:
@@ -167,29 +167,34 @@ async def take_turn(busy: Busy) -> None:
 
 
 def impersonates(caller: "User") -> None:
-    """Say who impersonates another user in the current request."""
+    """Record the user who impersonates another user in the current request."""
     if (entry := _current.get()) is not None:
         entry.caller = caller
 
 
 def carried(sent: Any = None, answered: Any = None) -> None:
-    """Say which object, or patch, the current request sent, or which object is the answer."""
+    """Record the object or patch in the current request, or the object in its response."""
     if (entry := _current.get()) is not None:
         entry.sent, entry.answered = sent or entry.sent, answered or entry.answered
 
 
 def annotate(key: str, value: str) -> None:
-    """Add an annotation to the event of the current request. The first value of a key stays."""
+    """Add an annotation to the event of the current request. The first value of a key wins."""
     if (entry := _current.get()) is not None:
         entry.annotations.setdefault(key, value)
 
 
-def _event(entry: Entry, user: "User", about: "Attributes", rule: Rule, code: int) -> dict[str, Any]:
+def _event(entry: Entry, user: "User", attributes: "Attributes", rule: Rule, code: int) -> dict[str, Any]:
     level = rule.level
-    plural, _, part = about.resource.partition("/")
-    if code == 200 and about.verb == "create" and part not in STREAMED:
+    plural, _, part = attributes.resource.partition("/")
+    if code == 200 and attributes.verb == "create" and part not in STREAMED:
         code = 201
-    named = {"resource": plural, "namespace": about.namespace, "name": about.name, "apiGroup": about.group}
+    reference = {
+        "resource": plural,
+        "namespace": attributes.namespace,
+        "name": attributes.name,
+        "apiGroup": attributes.group,
+    }
     event: dict[str, Any] = {
         "kind": "Event",
         "apiVersion": "audit.k8s.io/v1",
@@ -197,12 +202,12 @@ def _event(entry: Entry, user: "User", about: "Attributes", rule: Rule, code: in
         "auditID": str(uuid.uuid4()),
         "stage": "ResponseComplete",
         "requestURI": entry.uri,
-        "verb": about.verb,
-        "user": _person(entry.caller or user),
-        **({"impersonatedUser": _person(user)} if entry.caller is not None else {}),
+        "verb": attributes.verb,
+        "user": _user_info(entry.caller or user),
+        **({"impersonatedUser": _user_info(user)} if entry.caller is not None else {}),
         "sourceIPs": [entry.source] if entry.source else [],
         "userAgent": entry.agent,
-        "objectRef": {key: value for key, value in {**named, "subresource": part}.items() if value},
+        "objectRef": {key: value for key, value in {**reference, "subresource": part}.items() if value},
         "responseStatus": {"metadata": {}, "code": code},
         "requestReceivedTimestamp": _text(entry.began),
         "stageTimestamp": _text(datetime.now(UTC)),
@@ -215,7 +220,7 @@ def _event(entry: Entry, user: "User", about: "Attributes", rule: Rule, code: in
     return event
 
 
-def _person(user: "User") -> dict[str, Any]:
+def _user_info(user: "User") -> dict[str, Any]:
     return {"username": user.name, "groups": [*user.groups], **({"uid": user.uid} if user.uid else {})}
 
 
@@ -239,15 +244,15 @@ def read_policy(path: Path) -> list[Rule]:
 
 def _rule(entry: Mapping[str, Any]) -> Rule:
     fields = {"users": "users", "groups": "userGroups", "verbs": "verbs", "namespaces": "namespaces"}
-    given = {name: tuple(entry.get(key) or ()) for name, key in fields.items()}
+    matchers = {name: tuple(entry.get(key) or ()) for name, key in fields.items()}
     if entry.get("nonResourceURLs"):  # health checks and discovery are not logged
         return Rule(NONE, users=("",))
     resources = tuple(entry.get("resources") or ())
-    return Rule(entry["level"], **given, resources=resources, omit_managed_fields=entry["omitManagedFields"])
+    return Rule(entry["level"], **matchers, resources=resources, omit_managed_fields=entry["omitManagedFields"])
 
 
-class _Private(RotatingFileHandler):
-    """Only the owner can read the log and its predecessors."""
+class _PrivateFileHandler(RotatingFileHandler):
+    """A rotating log whose files only the owner can read."""
 
     def _open(self) -> TextIOWrapper:
         descriptor = os.open(self.baseFilename, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
@@ -256,7 +261,7 @@ class _Private(RotatingFileHandler):
 
 def log_file(path: Path, bytes_max: int, files: int) -> Callable[[str], None]:
     """A function that appends lines to a file and rotates it. Raises OSError."""
-    handler = _Private(path, maxBytes=bytes_max, backupCount=files)
+    handler = _PrivateFileHandler(path, maxBytes=bytes_max, backupCount=files)
 
     def write(line: str) -> None:
         handler.emit(logging.makeLogRecord({"msg": line}))

@@ -1,7 +1,8 @@
 """API priority and fairness: gives each request a seat at the priority level of its flow, or lets it wait for one.
 
-The first check of a request's rights calls ``Fairness.enter``, which costs a microsecond or two while seats are free.
-If none is, it raises ``Busy``, and the request is handled again when it has one. Watches and streams need no seat.
+The first authorization check of a request calls ``Fairness.enter``, which takes a microsecond or two while seats are
+free. If none is, it raises ``Busy``, and the request is handled again once it has one. Watches and streams need no
+seat.
 """
 
 import asyncio
@@ -25,14 +26,14 @@ if TYPE_CHECKING:
 
 SCHEMAS, LEVELS = by_name("flowschemas"), by_name("prioritylevelconfigurations")
 SEATS = 100
-"""How many requests are answered at once. Kubernetes' apiserver takes 600, but on all processors. This one uses one
-processor: everybody waits for all requests that have begun, and more of them are not done sooner."""
+"""How many requests are handled concurrently. Kubernetes' apiserver allows 600, but uses all CPUs. This one uses a
+single CPU, so all requests in flight delay each other, and admitting more does not increase throughput."""
 KNOWN_MAX = 4096
 
 
 @dataclass(eq=False, slots=True)
 class Flow:
-    """Where requests of one sort belong. ``uid``: of their schema. ``lasts``: they need no seat."""
+    """A classified flow of requests. ``uid`` is that of its schema; ``lasts`` marks requests that need no seat."""
 
     level: Level
     schema: str
@@ -40,11 +41,11 @@ class Flow:
     name: str
     lasts: bool
     seen: int = 0
-    """How many there were."""
+    """The number of requests since the last count."""
 
 
 class Seat:
-    """The place of one request. ``is_taken``: it counts at its level."""
+    """The seat of one request. ``is_taken`` is whether it counts against its level."""
 
     __slots__ = ("flow", "is_taken")
 
@@ -52,7 +53,7 @@ class Seat:
         self.flow, self.is_taken = flow, is_taken
 
     def leave(self) -> None:
-        """Give the place to the next request."""
+        """Release the seat to the next request."""
         if self.is_taken:
             self.is_taken = False
             self.flow.level.leave()
@@ -81,24 +82,24 @@ class Fairness:
     def __init__(self, feed: "Feed", seats: int = SEATS) -> None:
         self._seats = seats
         self.changed = asyncio.Event()
-        """Set when a flow schema or a priority level has changed, as the next request finds out."""
+        """Set when a request detects that a flow schema or a priority level has changed."""
         self._schema_cache, self._level_cache = feed.cache(SCHEMAS), feed.cache(LEVELS)
         self._seen = -1
-        """The number of changes that are taken over."""
+        """The number of cache changes that have been loaded."""
         self._levels: dict[str, Level] = {}
         self._schemas: list[flowcontrol.FlowSchema] = []
         self._flows: dict[tuple[str, tuple[str, ...], str, str, str, str], Flow | None] = {}
         self._dispatched: Counter[tuple[str, str]] = Counter()
 
-    def enter(self, user: "User", about: "Attributes") -> Seat | None:
+    def enter(self, user: "User", attributes: "Attributes") -> Seat | None:
         """The request's seat; None if no schema covers it. Raises Busy with the seat that it gets later."""
         if self._seen != self._schema_cache.changes + self._level_cache.changes:
             self._read()
-        key = user.name, user.groups, about.verb, about.group, about.resource, about.namespace
+        key = user.name, user.groups, attributes.verb, attributes.group, attributes.resource, attributes.namespace
         try:
             flow = self._flows[key]
         except KeyError:
-            flow = self._find(user, about)
+            flow = self._find(user, attributes)
             if len(self._flows) >= KNOWN_MAX:
                 self._forget()
             self._flows[key] = flow
@@ -112,7 +113,7 @@ class Fairness:
         raise Busy(Seat(flow, False))
 
     def classify(self, user: "User", verb: str, path: str) -> Seat | None:
-        """The same for a path that leads to no object, such as discovery. Such a request never waits."""
+        """Like ``enter``, for a non-resource URL such as discovery. Such a request never waits."""
         if self._seen != self._schema_cache.changes + self._level_cache.changes:
             self._read()
         for schema in self._schemas:
@@ -121,12 +122,12 @@ class Fairness:
                 return Seat(Flow(level, schema.metadata.name, schema.metadata.uid, "", lasts=True), False)
         return None
 
-    def _find(self, user: "User", about: "Attributes") -> Flow | None:
+    def _find(self, user: "User", attributes: "Attributes") -> Flow | None:
         for schema in self._schemas:
             level = self._levels.get(schema.spec.priorityLevelConfiguration.name)
-            if level is not None and matches(schema, user, about):
-                lasts = about.verb == "watch" or about.resource.partition("/")[2] in STREAMS
-                return Flow(level, schema.metadata.name, schema.metadata.uid, flow_of(schema, user, about), lasts)
+            if level is not None and matches(schema, user, attributes):
+                lasts = attributes.verb == "watch" or attributes.resource.partition("/")[2] in STREAMS
+                return Flow(level, schema.metadata.name, schema.metadata.uid, flow_of(schema, user, attributes), lasts)
         return None
 
     def _forget(self) -> None:
@@ -140,36 +141,38 @@ class Fairness:
             flow.seen = 0
 
     def _read(self) -> None:
-        """Take over changed objects. Requests that have a seat, or wait for one, keep their level."""
+        """Reload the schemas and levels. Requests that have a seat, or wait for one, keep their level."""
         schemas, levels = self._schema_cache, self._level_cache
         self._seen = schemas.changes + levels.changes
         self.changed.set()
         self._forget()
-        self._schemas = ordered(each.obj for each in schemas.items(SCHEMAS.registry_prefix))
-        specs = {each.obj.metadata.name: each.obj for each in levels.items(LEVELS.registry_prefix)}
-        shares = sum(_share(each).nominalConcurrencyShares for each in specs.values()) or 1
+        self._schemas = ordered(item.obj for item in schemas.items(SCHEMAS.registry_prefix))
+        specs = {item.obj.metadata.name: item.obj for item in levels.items(LEVELS.registry_prefix)}
+        shares = sum(_share(spec).nominalConcurrencyShares for spec in specs.values()) or 1
         self._levels = {name: _level(spec, shares, self._seats, self._levels.get(name)) for name, spec in specs.items()}
-        limited = [each for each in self._levels.values() if each.seats is not None]
+        limited = [level for level in self._levels.values() if level.seats is not None]
         for level in limited:
             level.others = limited
         for level in self._levels.values():
             level.call_next()
 
     def write(self, text: Text) -> None:
-        """Add the metrics to a page, under Kubernetes' names."""
+        """Write the metrics, under Kubernetes' names."""
         prefix = "apiserver_flowcontrol_"
         self._count()
         for (schema, level), count in sorted(self._dispatched.items()):
-            named = {"flow_schema": schema, "priority_level": level}
-            text.counter(f"{prefix}dispatched_requests_total", "Requests, by flow schema.", count, **named)
-        for name, each in sorted(self._levels.items()):
-            text.gauge(f"{prefix}current_executing_requests", "Answered now.", each.executing, priority_level=name)
-            text.gauge(f"{prefix}current_inqueue_requests", "Waiting now.", each.waiting, priority_level=name)
-            if each.seats is not None:
-                text.gauge(f"{prefix}nominal_limit_seats", "Seats.", each.seats, priority_level=name)
-            for reason, count in sorted(each.refused.items()):
-                named = {"priority_level": name, "reason": reason}
-                text.counter(f"{prefix}rejected_requests_total", "Refused requests.", count, **named)
+            labels = {"flow_schema": schema, "priority_level": level}
+            text.counter(f"{prefix}dispatched_requests_total", "Requests, by flow schema.", count, **labels)
+        for name, state in sorted(self._levels.items()):
+            text.gauge(
+                f"{prefix}current_executing_requests", "Requests in flight.", state.executing, priority_level=name
+            )
+            text.gauge(f"{prefix}current_inqueue_requests", "Queued requests.", state.waiting, priority_level=name)
+            if state.seats is not None:
+                text.gauge(f"{prefix}nominal_limit_seats", "Seats.", state.seats, priority_level=name)
+            for reason, count in sorted(state.refused.items()):
+                labels = {"priority_level": name, "reason": reason}
+                text.counter(f"{prefix}rejected_requests_total", "Rejected requests.", count, **labels)
 
 
 def _share(
