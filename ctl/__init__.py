@@ -3,9 +3,9 @@
 import gc
 import sys
 
-if sys.version_info < (3, 11):  # noqa: UP036 - this line is for the interpreter that the metadata could not stop
+if sys.version_info < (3, 11):  # noqa: UP036 - the package metadata does not stop every old interpreter
     sys.exit(
         "error: knarr needs Python 3.11 or newer, this is %d.%d (%s)" % (*sys.version_info[:2], sys.executable)  # noqa: UP031
     )
 
-gc.set_threshold(100_000)  # starting a command creates no garbage, but looking for it took a tenth of the time
+gc.set_threshold(100_000)  # startup creates no garbage, but collection took a tenth of its time

@@ -1,4 +1,4 @@
-"""The parts that all commands for the apiserver share: a client, an event loop, shared flags."""
+"""Shared support for commands that use the API server: a client, an event loop and common flags."""
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from typing import Any
@@ -30,7 +30,7 @@ __all__ = [
 def cluster_command(
     name: str = "", in_loop: bool = False, **attributes: Any
 ) -> Callable[[Callable[..., Coroutine[Any, Any, None]]], Any]:
-    """Make ``async def f(context, client, ...)`` a command. ``client`` is open while it runs.
+    """Register ``async def f(context, client, ...)`` as a command. ``client`` is open while it runs.
 
     The command runs without an event loop, so that it starts faster (see ``knarr.rpc.calls``). A command that waits for
     several things at once sets ``in_loop`` or uses :func:`run_in_loop`.
@@ -73,7 +73,7 @@ async def _with_client(context: Context, blocking: bool, work: Callable[[Any], A
 
 
 async def for_each(objects: Iterable[Any], work: Callable[[Any], Awaitable[None]]) -> None:
-    """Call ``work`` for each object in order. If the server refuses one, print the error and go on, like kubectl.
+    """Call ``work`` for each object in order. If the server rejects one, print the error and continue, like kubectl.
 
     Raises Failure(1) at the end if there was an error, and Unavailable at once.
     """

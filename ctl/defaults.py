@@ -1,4 +1,4 @@
-"""The directories of the default cluster: the machine's for root, and the user's own for anybody else.
+"""The directories of the default cluster: system-wide for root, and per-user for other users.
 
 Source: XDG Base Directory Specification.
 """
@@ -8,11 +8,11 @@ import os
 
 ROOT_STATE_DIR, ROOT_RUN_DIR = "/var/lib/knarr", "/run/knarr"
 USER_VARIABLE = "_KNARR_USER"
-"""The user's id on the machine. It is set in the namespaces of a cluster without root, where the user has id 0."""
+"""The user's UID on the host. It is set in the namespaces of a rootless cluster, where the user has UID 0."""
 
 
 def rootless_user() -> int:
-    """The id on the machine of the user whose clusters this process works on; 0 for root."""
+    """The host UID of the user whose clusters this process manages; 0 for root."""
     return os.geteuid() or int(os.environ.get(USER_VARIABLE, "0"))
 
 

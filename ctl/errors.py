@@ -1,10 +1,10 @@
-"""Converts exceptions into error messages in kubectl's words, and into exit codes.
+"""Converts exceptions into kubectl-style error messages and exit codes.
 
-answer of the apiserver      Error from server (NotFound): ...        1
-no apiserver there           The connection to the server ...         1
+API server error             Error from server (NotFound): ...        1
+API server unreachable       The connection to the server ...         1
 CtlError and ValueErrors     error: ...                               1, or the error's own code
-another package of our name  error: knarr has a package ...           1
-a checkout after git pull    error: the files in ... are newer ...    1
+a shadowing package          error: knarr has a package ...           1
+stale generated code         error: the files in ... are newer ...    1
 a command's own exit code    (nothing)                                that code
 """
 
@@ -43,7 +43,7 @@ def fail(text: str) -> NoReturn:
 
 
 def unreachable(endpoint: str, details: str | None) -> str:
-    """The error message for a runtime that does not answer at ``endpoint``, with the remedy."""
+    """The error message for a runtime that does not respond at ``endpoint``, with the remedy."""
     import os
     from pathlib import Path
 
@@ -53,15 +53,15 @@ def unreachable(endpoint: str, details: str | None) -> str:
     elif endpoint.startswith("unix:") and not os.access(path, os.W_OK):
         from ctl.sudo import with_sudo
 
-        return f"you may not use {path}: run it with sudo, as {with_sudo(['...'])}"
+        return f"permission denied for {path}: run it with sudo, as {with_sudo(['...'])}"
     return (
-        f"no container runtime answers at {endpoint} ({details}): start one with 'ctl up', "
-        f"or name another with --runtime-endpoint"
+        f"cannot connect to a container runtime at {endpoint} ({details}): start one with 'ctl up', "
+        f"or specify another with --runtime-endpoint"
     )
 
 
 class WordedErrors:
-    """Context manager that converts errors of gRPC calls into CtlError: with the remedy if no runtime answers, else
+    """Context manager that converts gRPC errors into CtlError: with the remedy if the runtime is unreachable, or else
     with the runtime's message."""
 
     def __init__(self, endpoint: str = "") -> None:
@@ -80,8 +80,8 @@ class WordedErrors:
             raise CtlError(unreachable(self._endpoint, failure.details)) from err
         if failure.code == "UNIMPLEMENTED" and "unknown service knarr." in failure.details:
             raise CtlError(
-                f"{self._endpoint} is not our runtime, so only 'ctl cri' works with it. This command needs ours, and "
-                "starts it if you leave out --runtime-endpoint and CONTAINER_RUNTIME_ENDPOINT"
+                f"{self._endpoint} is not knarr's runtime, so only 'ctl cri' works with it. This command needs knarr's "
+                "runtime, and starts it if you omit --runtime-endpoint and CONTAINER_RUNTIME_ENDPOINT"
             ) from err
         raise CtlError(failure.details or failure.code) from err
 
@@ -89,7 +89,7 @@ class WordedErrors:
 def report(err: BaseException) -> int:
     """Print the error message on stderr and return the exit code. Raises ``err`` again if it is a bug."""
     if isinstance(err, SystemExit):
-        return err.code if isinstance(err.code, int) else _say(str(err.code or ""))
+        return err.code if isinstance(err.code, int) else _print_error(str(err.code or ""))
     if isinstance(err, Failure):
         return err.code
     if isinstance(err, KeyboardInterrupt):
@@ -100,11 +100,11 @@ def report(err: BaseException) -> int:
     if isinstance(err, BrokenPipeError):
         return _silence_stdout()
     if isinstance(err, BaseExceptionGroup):  # from concurrent tasks, which often fail for the same reason
-        return max(map(report, {str(each): each for each in err.exceptions}.values()))
+        return max(map(report, {str(error): error for error in err.exceptions}.values()))
     text = explain(err)
     if text is None:
         raise err
-    _say(text)
+    _print_error(text)
     return (isinstance(err, CtlError) and err.code) or 1
 
 
@@ -125,7 +125,7 @@ def explain(err: BaseException) -> str | None:
 
 
 def _from_import(err: BaseException) -> str | None:
-    """Another package may shadow one of ours, so run the module that explains this by its path."""
+    """Another package may shadow one of knarr's, so run the module that diagnoses this by its path."""
     if not isinstance(err, ImportError):
         return None
     from pathlib import Path
@@ -151,9 +151,9 @@ def _from_server(err: BaseException) -> str | None:
     from control.api import errors
 
     if isinstance(err, errors.Unavailable) and "run the command again" not in str(err):  # else it has its remedy
-        remedy = "'ctl status' shows what runs, 'ctl up' starts what is missing."
+        remedy = "'ctl status' shows what is running, and 'ctl up' starts what is missing."
         if "does not speak gRPC" in str(err):
-            remedy = "If it is another Kubernetes cluster, name its context in kubectl's config with --context."
+            remedy = "If it is another Kubernetes cluster, select its kubeconfig context with --context."
         elif "://" in str(err):
             remedy = "Check the cluster's address in kubectl's config, and the network."
         return f"Unable to connect to the server: {err}\n{remedy}"
@@ -176,35 +176,35 @@ def _from_grpc(err: BaseException) -> str | None:
     code = err.code() if hasattr(err, "code") else None
     details = err.details() if hasattr(err, "details") else str(err)
     if code == grpc.StatusCode.UNAVAILABLE:
-        return f"error: nothing answers there: {details}\n'ctl status' shows the cluster, 'ctl up' starts it."
+        return f"error: cannot connect: {details}\n'ctl status' shows the cluster, and 'ctl up' starts it."
     return f"error: {details}"
 
 
 def _from_system(err: BaseException) -> str | None:
-    """OSErrors, and the ValueErrors and LookupErrors with which our packages refuse a selector, a manifest or a
+    """OSErrors, and the ValueErrors and LookupErrors with which knarr's packages reject a selector, a manifest or a
     kind."""
     if isinstance(err, PermissionError) and err.filename:
         from ctl.sudo import with_sudo
 
-        return f"error: you may not use {err.filename}: run it with sudo, as {with_sudo(['...'])}"
+        return f"error: permission denied for {err.filename}: run it with sudo, as {with_sudo(['...'])}"
     if isinstance(err, UnicodeError):  # without the text itself, which may be a secret
-        return "error: not UTF-8 text: check the encoding of what was typed, and of the files that were named"
+        return "error: not UTF-8 text: check the encoding of the arguments and of the input files"
     if isinstance(err, OSError):
         return f"error: {err.filename}: {err.strerror}" if err.filename and err.strerror else f"error: {err}"
-    refused = ("control.api", "control.client.config", "raftstore.errors")
-    if isinstance(err, (ValueError, LookupError)) and type(err).__module__.startswith(refused):
+    validating_modules = ("control.api", "control.client.config", "raftstore.errors")
+    if isinstance(err, (ValueError, LookupError)) and type(err).__module__.startswith(validating_modules):
         return f"error: {err}"
     return None
 
 
-def _say(text: str) -> int:
+def _print_error(text: str) -> int:
     if text:
         print(printable(text), file=sys.stderr)
     return 1
 
 
 def _silence_stdout() -> int:
-    """The reader of stdout is gone (``ctl get pods | head -1``): write nothing more, not even at exit."""
+    """The reader of stdout has exited (``ctl get pods | head -1``): write nothing more, not even at exit."""
     import os
 
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)

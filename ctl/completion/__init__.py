@@ -1,5 +1,5 @@
-"""Completion in the shell when TAB is pressed.
+"""Shell completion.
 
-``scripts.py`` has the scripts for the shells, which call ``ctl __complete`` in ``answer.py``. ``line.py`` finds the
-cursor's place in the command line, ``values.py`` the words that can stand there.
+``scripts.py`` has the shell scripts, which call ``ctl __complete`` in ``answer.py``. ``line.py`` locates the cursor in
+the command line, and ``values.py`` finds the candidates for that position.
 """

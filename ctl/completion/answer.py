@@ -1,7 +1,7 @@
-"""``ctl __complete``: answers the shells' completion scripts.
+"""``ctl __complete``: the command that the shell completion scripts call.
 
-It prints a word per line, and at the end instructions: ``:files`` and ``:dirs`` start the shell's own completion of
-paths, ``:nospace`` means that the word is incomplete.
+It prints one candidate per line, followed by directives: ``:files`` and ``:dirs`` start the shell's own path
+completion, and ``:nospace`` means that the word is incomplete.
 """
 
 from __future__ import annotations
@@ -27,26 +27,28 @@ def complete(context: Context, shell: str, line: str, breaks: str) -> None:
     words."""
     from ctl.main import ROOT, SECTIONS
 
-    spot = spot_of(ROOT, split(line)[1:] or [""])
-    cli.echo(render(offers_of(spot, SECTIONS), spot, shell, breaks), nl=False)
+    cursor = spot_of(ROOT, split(line)[1:] or [""])
+    cli.echo(render(offers_of(cursor, SECTIONS), cursor, shell, breaks), nl=False)
 
 
-def render(offers: Iterable[Offer], spot: Spot, shell: str, breaks: str) -> str:
-    """The answer in the format of one shell, with only the words that continue the typed one. Pure."""
-    descriptions = dict(offers)
-    ways = [name for name in descriptions if name.startswith(":")]
-    words = [f"{spot.before}{name}" for name in descriptions if name not in ways and name.startswith(spot.word)]
+def render(candidates: Iterable[Offer], cursor: Spot, shell: str, breaks: str) -> str:
+    """Format the candidates that match the typed prefix for one shell. Pure."""
+    descriptions = dict(candidates)
+    directives = [name for name in descriptions if name.startswith(":")]
+    words = [
+        f"{cursor.before}{name}" for name in descriptions if name not in directives and name.startswith(cursor.word)
+    ]
     if words and all(word[-1] in "/:=" for word in words):
-        ways.append(":nospace")
-    typed = f"{spot.before}{spot.word}"
+        directives.append(":nospace")
+    typed = f"{cursor.before}{cursor.word}"
     lines = []
     for word in words:
-        about = descriptions[word[len(spot.before) :]].partition("\n")[0]
+        description = descriptions[word[len(cursor.before) :]].partition("\n")[0]
         if shell == "zsh":
             escaped = word.replace("\\", "\\\\").replace(":", "\\:")
-            lines.append(f"{escaped}:{about}" if about else escaped)
+            lines.append(f"{escaped}:{description}" if description else escaped)
         elif shell == "fish":
-            lines.append(f"{word}\t{about}" if about else word)
+            lines.append(f"{word}\t{description}" if description else word)
         else:
             lines.append(word[1 + max((typed.rfind(mark) for mark in breaks if mark in ":="), default=-1) :])
-    return "".join(f"{line}\n" for line in (*lines, *ways))
+    return "".join(f"{line}\n" for line in (*lines, *directives))

@@ -1,5 +1,4 @@
-"""Finds the cursor's place in a command line: the command, the words before, and the kind of word that is typed.
-Pure."""
+"""Locates the cursor in a command line: the command, the preceding words, and the kind of word being typed. Pure."""
 
 from __future__ import annotations
 
@@ -12,7 +11,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 Offer = tuple[str, str]
-"""A word that may be typed, and its description."""
+"""A completion candidate and its description."""
 
 UNLOADED = frozenset(
     (
@@ -26,12 +25,12 @@ global ones."""
 
 
 class Spot:
-    """The place of the typed word in the command line."""
+    """The position of the word being completed."""
 
     def __init__(self, root: Group, word: str) -> None:
         self.root = root
         self.command: Any = root
-        """The group or command that the words before it name."""
+        """The group or command that the preceding words select."""
         self.place = ""
         """The location of that command (``module:name``) until it is imported."""
         self.path: tuple[str, ...] = ()
@@ -62,76 +61,76 @@ def split(text: str) -> list[str]:
 
 
 def spot_of(root: Group, words: Sequence[str]) -> Spot:
-    """Find the cursor's place. ``words`` are those after the program's name; the last one is at the cursor."""
-    spot = Spot(root, words[-1])
+    """Locate the cursor. ``words`` follow the program's name; the last one is at the cursor."""
+    cursor = Spot(root, words[-1])
     for word in words[:-1]:
-        _pass(spot, word)
-    word = spot.word
-    if spot.option is None and not spot.only_arguments and word.startswith("--") and "=" in word:
+        _consume(cursor, word)
+    word = cursor.word
+    if cursor.option is None and not cursor.only_arguments and word.startswith("--") and "=" in word:
         name, _, text = word.partition("=")
-        spot.option = option_named(spot, name)
-        spot.before, spot.word = f"{name}=", text
-    return spot
+        cursor.option = option_named(cursor, name)
+        cursor.before, cursor.word = f"{name}=", text
+    return cursor
 
 
-def _pass(spot: Spot, word: str) -> None:
+def _consume(cursor: Spot, word: str) -> None:
     """Process a complete word."""
-    if spot.option is not None:
-        spot.given.setdefault(spot.option.name, []).append(word)
-        spot.option = None
-    elif word == "--" and not spot.only_arguments:
-        spot.only_arguments = True
-    elif word.startswith("-") and word != "-" and not spot.only_arguments:
-        _pass_option(spot, word)
-    elif isinstance(spot.command, Group):
-        _enter(spot, word)
+    if cursor.option is not None:
+        cursor.given.setdefault(cursor.option.name, []).append(word)
+        cursor.option = None
+    elif word == "--" and not cursor.only_arguments:
+        cursor.only_arguments = True
+    elif word.startswith("-") and word != "-" and not cursor.only_arguments:
+        _consume_option(cursor, word)
+    elif isinstance(cursor.command, Group):
+        _enter(cursor, word)
     else:
-        spot.arguments.append(word)
-        if isinstance(spot.command, Command) and spot.command.options_first:
-            spot.only_arguments = True
+        cursor.arguments.append(word)
+        if isinstance(cursor.command, Command) and cursor.command.options_first:
+            cursor.only_arguments = True
 
 
-def _pass_option(spot: Spot, word: str) -> None:
+def _consume_option(cursor: Spot, word: str) -> None:
     is_long = word.startswith("--")
     name = word.partition("=")[0] if is_long else word[:2]
-    option, text = option_named(spot, name), word[len(name) :]
+    option, text = option_named(cursor, name), word[len(name) :]
     if option is None:
         return
     if option.is_flag:
         if text and not is_long and text[0] != "=":
-            _pass_option(spot, f"-{text}")  # -it is -i -t
+            _consume_option(cursor, f"-{text}")  # -it is -i -t
     elif text:
-        spot.given.setdefault(option.name, []).append(text.removeprefix("="))
+        cursor.given.setdefault(option.name, []).append(text.removeprefix("="))
     elif "flag_value" not in option.attributes:
-        spot.option = option
+        cursor.option = option
 
 
-def option_named(spot: Spot, name: str) -> Parameter | None:
+def option_named(cursor: Spot, name: str) -> Parameter | None:
     """The option with this name. The command's own options come before the global ones."""
-    for option in reversed(spot.parameters):
-        if option.kind == "option" and name in [each for names in option.names for each in names.split("/")]:
+    for option in reversed(cursor.parameters):
+        if option.kind == "option" and name in [alias for names in option.names for alias in names.split("/")]:
             return option
-    return option_named(spot, name) if load(spot) else None
+    return option_named(cursor, name) if load(cursor) else None
 
 
-def load(spot: Spot) -> bool:
-    """Import the command of a spot. Returns False if it was imported already."""
-    if not spot.place:
+def load(cursor: Spot) -> bool:
+    """Import the command at the cursor. Returns False if it was already imported."""
+    if not cursor.place:
         return False
-    spot.command, spot.place = cli.load(spot.place), ""
-    spot.parameters += spot.command.parameters
+    cursor.command, cursor.place = cli.load(cursor.place), ""
+    cursor.parameters += cursor.command.parameters
     return True
 
 
-def _enter(spot: Spot, word: str) -> None:
-    if not spot.path and word in UNLOADED:
-        spot.path, spot.place, spot.command = (word,), spot.command.commands[word], None
+def _enter(cursor: Spot, word: str) -> None:
+    if not cursor.path and word in UNLOADED:
+        cursor.path, cursor.place, cursor.command = (word,), cursor.command.commands[word], None
         return
-    command = spot.command.find(word)
+    command = cursor.command.find(word)
     if command is None:
-        spot.only_arguments = True  # the rest of the line is unknown
-        spot.command = None
+        cursor.only_arguments = True  # the rest of the line is unknown
+        cursor.command = None
         return
-    spot.command = command
-    spot.path = (*spot.path, word)
-    spot.parameters += spot.command.parameters
+    cursor.command = command
+    cursor.path = (*cursor.path, word)
+    cursor.parameters += cursor.command.parameters

@@ -1,4 +1,4 @@
-"""Finds completions: commands, options, and what they take."""
+"""Finds completion candidates: commands, options and their values."""
 
 from __future__ import annotations
 
@@ -14,20 +14,20 @@ if TYPE_CHECKING:
     Sections = Mapping[str, Mapping[str, tuple[str, str]]]
 
 
-def offers_of(spot: Spot, sections: Sections) -> Iterator[Offer]:
-    """Find the words that may stand at ``spot``, each with its description."""
+def offers_of(cursor: Spot, sections: Sections) -> Iterator[Offer]:
+    """Yield the candidates at ``cursor``, each with its description."""
     from ctl.completion import values
 
-    abouts = {name: text for each in sections.values() for name, (_, text) in each.items()}
-    if spot.option is None and spot.word.startswith("-") and not spot.only_arguments:
-        yield from flags(spot)
-    elif spot.option is None and isinstance(spot.command, cli.Group):
-        for name in spot.command.commands:
+    summaries = {name: text for section in sections.values() for name, (_, text) in section.items()}
+    if cursor.option is None and cursor.word.startswith("-") and not cursor.only_arguments:
+        yield from flags(cursor)
+    elif cursor.option is None and isinstance(cursor.command, cli.Group):
+        for name in cursor.command.commands:
             if not name.startswith("_"):
-                yield name, abouts.get(name, "") if not spot.path else _about(spot.command.commands[name])
+                yield name, summaries.get(name, "") if not cursor.path else _about(cursor.command.commands[name])
     else:
         try:
-            yield from values.offers(spot)
+            yield from values.offers(cursor)
         except Exception:  # do not disturb the user's prompt with errors; offer nothing
             return
 
@@ -38,14 +38,14 @@ def _about(command: object) -> str:
     return str(text).strip().partition("\n")[0]
 
 
-def flags(spot: Spot) -> Iterator[Offer]:
+def flags(cursor: Spot) -> Iterator[Offer]:
     """The long names of options, the command's own before the global ones. An option without a long name has its short
     one."""
-    load(spot)
-    for option in reversed(spot.parameters):
+    load(cursor)
+    for option in reversed(cursor.parameters):
         if option.kind != "option" or option.attributes.get("hidden"):
             continue
-        names = [each for names in option.names for each in names.split("/") if each.startswith("-")]
-        for name in [each for each in names if each.startswith("--")] or names:
+        names = [alias for names in option.names for alias in names.split("/") if alias.startswith("-")]
+        for name in [alias for alias in names if alias.startswith("--")] or names:
             yield name, str(option.attributes.get("help") or "")
     yield "--help", "Show help."

@@ -1,4 +1,4 @@
-"""Answers completion scripts that earlier versions of ctl printed, and that users may have stored.
+"""Supports the completion scripts of earlier ctl versions, which users may have saved.
 
 Such a script sets ``_CTL_COMPLETE``, and gets type, word and description of each completion (the protocol of click).
 """
@@ -18,19 +18,19 @@ VARIABLE = "_CTL_COMPLETE"
 
 def answer(root: Group, sections: "Sections") -> str:
     """The completions for the command line in the environment."""
-    shell, line, place = os.environ[VARIABLE].partition("_")[0], os.environ["COMP_WORDS"], os.environ["COMP_CWORD"]
+    shell, line, index = os.environ[VARIABLE].partition("_")[0], os.environ["COMP_WORDS"], os.environ["COMP_CWORD"]
     words = split(line)
     if shell != "fish":  # in fish, the line ends at the cursor
-        words = [*words, ""][: int(place or 0) + 1]
-    spot = spot_of(root, words[1:] or [""])
-    matching = [offer for offer in offers_of(spot, sections) if offer[0].startswith((":", words[-1]))]
-    return "".join(f"{_shown(shell, offer, words[-1])}\n" for offer in matching)
+        words = [*words, ""][: int(index or 0) + 1]
+    cursor = spot_of(root, words[1:] or [""])
+    matching = [candidate for candidate in offers_of(cursor, sections) if candidate[0].startswith((":", words[-1]))]
+    return "".join(f"{_format_candidate(shell, offer, words[-1])}\n" for offer in matching)
 
 
-def _shown(shell: str, offer: Offer, typed: str) -> str:
-    word, about = offer
+def _format_candidate(shell: str, candidate: Offer, typed: str) -> str:
+    word, description = candidate
     kind = {":files": "file", ":dirs": "dir"}.get(word, "plain")
     word = word if kind == "plain" else typed
     if shell == "zsh":
-        return f"{kind}\n{word}\n{about or '_'}"
-    return f"{kind},{word}\t{about}" if shell == "fish" and about else f"{kind},{word}"
+        return f"{kind}\n{word}\n{description or '_'}"
+    return f"{kind},{word}\t{description}" if shell == "fish" and description else f"{kind},{word}"

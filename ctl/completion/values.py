@@ -1,6 +1,6 @@
 """Finds completions for the values of options and for the arguments of commands.
 
-It only asks servers that are running, with a short timeout: pressing TAB must not block or start anything.
+Only running servers are queried, with a short timeout: pressing TAB must not block or start anything.
 """
 
 from __future__ import annotations
@@ -27,72 +27,74 @@ EXPOSED = "deployments replicasets replicationcontrollers pods services"
 TEMPLATES = "cronjobs daemonsets deployments jobs pods replicasets replicationcontrollers statefulsets"
 
 
-def offers(spot: Spot) -> Iterable[Offer]:
-    """Possible words, each with its description. May raise any exception."""
-    if spot.option is not None:
-        return _of_option(spot)
-    for length in range(len(spot.path), 0, -1):
-        if source := ARGUMENTS.get(" ".join(spot.path[:length])):
-            return source(spot)
-    if spot.command is None:
+def offers(cursor: Spot) -> Iterable[Offer]:
+    """Return the candidates, each with its description. May raise any exception."""
+    if cursor.option is not None:
+        return _complete_option(cursor)
+    for length in range(len(cursor.path), 0, -1):
+        if source := ARGUMENTS.get(" ".join(cursor.path[:length])):
+            return source(cursor)
+    if cursor.command is None:
         return [(":files", "")]
-    return _of_type(next((each for each in spot.command.parameters if each.kind == "argument"), None))
+    return _complete_type(
+        next((parameter for parameter in cursor.command.parameters if parameter.kind == "argument"), None)
+    )
 
 
 # --- options -------------------------------------------------------------------------------------------------------
 
 
-def _of_option(spot: Spot) -> Iterable[Offer]:
-    option = spot.option
+def _complete_option(cursor: Spot) -> Iterable[Offer]:
+    option = cursor.option
     assert option is not None
     text, metavar = str(option.attributes.get("help") or ""), str(option.attributes.get("metavar") or "")
     for name in option.names:
         if source := OPTIONS.get(name):
-            return source(spot)
+            return source(cursor)
     if text.startswith("One of: "):
         formats = text.removeprefix("One of: ").rstrip(".").split("|")
-        return [(each[: each.find("=") + 1] or each, "") for each in formats]
+        return [(form[: form.find("=") + 1] or form, "") for form in formats]
     if any(word in metavar for word in ("FILE", "PATH", "DIR")) or any("file" in name for name in option.names):
         return [(":dirs" if metavar == "DIR" else ":files", "")]
-    return _of_type(option)
+    return _complete_type(option)
 
 
-def _of_type(parameter: object) -> Iterable[Offer]:
+def _complete_type(parameter: object) -> Iterable[Offer]:
     kind = getattr(parameter, "attributes", {}).get("type")
     if kind is PATH:
         return [(":files", "")]
-    return [(each, "") for each in kind.choices] if isinstance(kind, Choice) else []
+    return [(choice, "") for choice in kind.choices] if isinstance(kind, Choice) else []
 
 
 # --- objects of the cluster ----------------------------------------------------------------------------------------
 
 
-def context_of(spot: Spot) -> Context:
+def context_of(cursor: Spot) -> Context:
     """The context with the global options that were typed so far."""
     from pathlib import Path
 
     from ctl.connecting.context import Context
 
-    given = {name: texts[-1] for name, texts in spot.given.items()}
-    state_dir, config = given.get("state_dir") or os.environ.get("KNARR_STATE_DIR"), given.get("config")
+    options = {name: texts[-1] for name, texts in cursor.given.items()}
+    state_dir, config = options.get("state_dir") or os.environ.get("KNARR_STATE_DIR"), options.get("config")
     return Context(
         config=Path(config).expanduser() if config else None,
         state_dir=Path(state_dir).expanduser() if state_dir else None,
-        context_name=given.get("context_name"),
-        server=given.get("server"),
-        namespace=given.get("namespace"),
-        runtime_flag=given.get("runtime_flag"),
+        context_name=options.get("context_name"),
+        server=options.get("server"),
+        namespace=options.get("namespace"),
+        runtime_flag=options.get("runtime_flag"),
     )
 
 
-def _objects(spot: Spot, word: str, everywhere: bool = False) -> list[object]:
+def _objects(cursor: Spot, word: str, everywhere: bool = False) -> list[object]:
     """All objects of a kind in the selected namespace."""
     from control.client import Client
     from ctl.objects.learning import Learning
     from ctl.objects.resources import kind_named
     from knarr.rpc.calls import finish
 
-    context = context_of(spot)
+    context = context_of(cursor)
     target = context.target()
 
     async def ask() -> list[object]:
@@ -106,99 +108,99 @@ def _objects(spot: Spot, word: str, everywhere: bool = False) -> list[object]:
 
 
 def named(kind: str) -> Source:
-    """The names of all objects of a kind, without those that were typed already."""
+    """Complete the names of all objects of a kind, except those already typed."""
 
-    def source(spot: Spot) -> Iterator[Offer]:
-        for each in _objects(spot, kind):
-            if (name := each.metadata.name) not in spot.arguments:  # type: ignore[attr-defined]
+    def source(cursor: Spot) -> Iterator[Offer]:
+        for obj in _objects(cursor, kind):
+            if (name := obj.metadata.name) not in cursor.arguments:  # type: ignore[attr-defined]
                 yield name, ""
 
     return source
 
 
-def _kinds(spot: Spot, allowed: str = "") -> Iterator[Offer]:
+def _kinds(cursor: Spot, allowed: str = "") -> Iterator[Offer]:
     from control.api.kinds import KINDS
 
-    before, comma, word = spot.word.rpartition(",")
-    wanted = allowed.split()
-    kinds = [kind for kind in KINDS if not wanted or kind.plural in wanted]
+    before, comma, word = cursor.word.rpartition(",")
+    plurals = allowed.split()
+    kinds = [kind for kind in KINDS if not plurals or kind.plural in plurals]
     for kind in kinds:
         yield f"{before}{comma}{kind.plural}", kind.api_version
     for kind in kinds if word else ():
         for name in (kind.singular, *kind.short_names):
             if name.startswith(word) and not kind.plural.startswith(word):
                 yield f"{before}{comma}{name}", kind.api_version
-    if word and not wanted and not any(kind.plural.startswith(word) for kind in kinds):
-        for each in _objects(spot, "customresourcedefinitions"):
-            yield f"{before}{comma}{each.metadata.name}", ""  # type: ignore[attr-defined]
+    if word and not plurals and not any(kind.plural.startswith(word) for kind in kinds):
+        for crd in _objects(cursor, "customresourcedefinitions"):
+            yield f"{before}{comma}{crd.metadata.name}", ""  # type: ignore[attr-defined]
 
 
 def objects(allowed: str = "") -> Source:
     """Complete ``TYPE`` and then names, or ``TYPE/NAME``. ``allowed``: the kinds that the command supports."""
 
-    def source(spot: Spot) -> Iterator[Offer]:
-        kind, slash, _ = spot.word.partition("/")
+    def source(cursor: Spot) -> Iterator[Offer]:
+        kind, slash, _ = cursor.word.partition("/")
         if slash:
-            yield from ((f"{kind}/{name}", about) for name, about in named(kind)(spot))
-        elif not spot.arguments:
-            yield from _kinds(spot, allowed)
-        elif "/" not in spot.arguments[0]:
-            yield from named(spot.arguments[0])(spot)
+            yield from ((f"{kind}/{name}", description) for name, description in named(kind)(cursor))
+        elif not cursor.arguments:
+            yield from _kinds(cursor, allowed)
+        elif "/" not in cursor.arguments[0]:
+            yield from named(cursor.arguments[0])(cursor)
         else:
-            yield from ((f"{name}/", about) for name, about in _kinds(spot, allowed))
+            yield from ((f"{name}/", description) for name, description in _kinds(cursor, allowed))
 
     return source
 
 
-def pods(spot: Spot) -> Iterator[Offer]:
+def pods(cursor: Spot) -> Iterator[Offer]:
     """Complete a pod, or ``TYPE/NAME`` of an object that has pods; then one of its containers."""
-    if spot.arguments:
-        yield from containers(spot) if spot.path == ("logs",) else ()
-    elif "/" in spot.word:
-        yield from objects()(spot)
+    if cursor.arguments:
+        yield from containers(cursor) if cursor.path == ("logs",) else ()
+    elif "/" in cursor.word:
+        yield from objects()(cursor)
     else:
-        yield from named("pods")(spot)
-        if spot.word:
-            yield from ((f"{name}/", about) for name, about in _kinds(spot, EXPOSED))
+        yield from named("pods")(cursor)
+        if cursor.word:
+            yield from ((f"{name}/", description) for name, description in _kinds(cursor, EXPOSED))
 
 
-def containers(spot: Spot) -> Iterator[Offer]:
+def containers(cursor: Spot) -> Iterator[Offer]:
     """The containers of the typed pod; those of all pods if there is none."""
     from ctl.objects.pods import container_names
 
-    word = (spot.arguments or [""])[-1 if spot.path[0] == "set" else 0].removeprefix("pods/").removeprefix("pod/")
-    pods = _objects(spot, "pods")
-    mine = [each for each in pods if each.metadata.name == word] or pods  # type: ignore[attr-defined]
-    for pod in mine:
+    word = (cursor.arguments or [""])[-1 if cursor.path[0] == "set" else 0].removeprefix("pods/").removeprefix("pod/")
+    pods = _objects(cursor, "pods")
+    matching = [pod for pod in pods if pod.metadata.name == word] or pods  # type: ignore[attr-defined]
+    for pod in matching:
         yield from ((name, "") for name in container_names(pod))  # type: ignore[arg-type]
 
 
-def copied(spot: Spot) -> Iterator[Offer]:
+def copied(cursor: Spot) -> Iterator[Offer]:
     """Complete ``POD:`` or a local path."""
-    if ":" not in spot.word:
-        if "/" not in spot.word:
-            yield from ((f"{name}:", about) for name, about in named("pods")(spot))
+    if ":" not in cursor.word:
+        if "/" not in cursor.word:
+            yield from ((f"{name}:", description) for name, description in named("pods")(cursor))
         yield ":files", ""
 
 
-def accounts(spot: Spot) -> Iterator[Offer]:
+def accounts(cursor: Spot) -> Iterator[Offer]:
     """Complete ``NAMESPACE:NAME`` of service accounts."""
-    for each in _objects(spot, "serviceaccounts", everywhere=True):
-        yield f"{each.metadata.namespace}:{each.metadata.name}", ""  # type: ignore[attr-defined]
+    for account in _objects(cursor, "serviceaccounts", everywhere=True):
+        yield f"{account.metadata.namespace}:{account.metadata.name}", ""  # type: ignore[attr-defined]
 
 
 def section(name: str) -> Source:
     """Complete the names in one section of the config: contexts, clusters or users."""
 
-    def source(spot: Spot) -> Iterator[Offer]:
+    def source(cursor: Spot) -> Iterator[Offer]:
         from control.client.kubeconfig import entries
         from ctl.connecting.contexts import Foreign, source_of
 
         try:
-            config = source_of(context_of(spot)).config
+            config = source_of(context_of(cursor)).config
         except Foreign as err:
             config = err.source.config
-        yield from ((each, str(said.get("cluster", ""))) for each, said in entries(config, name).items())
+        yield from ((key, str(entry.get("cluster", ""))) for key, entry in entries(config, name).items())
 
     return source
 
@@ -206,8 +208,8 @@ def section(name: str) -> Source:
 # --- the node ------------------------------------------------------------------------------------------------------
 
 
-def _printed(spot: Spot, *words: str) -> list[str]:
-    """The output of another command, as words. Empty if no runtime runs, because the command would start one."""
+def _capture_output(cursor: Spot, *words: str) -> list[str]:
+    """Return another command's output as words. Empty if no runtime is running, because the command would start one."""
     import io
     from contextlib import redirect_stdout
     from pathlib import Path
@@ -215,22 +217,26 @@ def _printed(spot: Spot, *words: str) -> list[str]:
     from ctl.connecting.context import Context
     from ctl.parsing.words import read
 
-    context = context_of(spot)
+    context = context_of(cursor)
     endpoint = context.runtime_endpoint
     if not Path(endpoint.removeprefix("unix://")).exists():
         return []
     with redirect_stdout(io.StringIO()) as text:
-        place = [f"--runtime-endpoint={endpoint}", f"--state-dir={context.layout.state_dir}"]
-        command, context, values = read(spot.root, [*place, *words], Context)
+        flags = [f"--runtime-endpoint={endpoint}", f"--state-dir={context.layout.state_dir}"]
+        command, context, values = read(cursor.root, [*flags, *words], Context)
         command.run(context, **values)
     return text.getvalue().split()
 
 
-def images(spot: Spot) -> Iterator[Offer]:
+def images(cursor: Spot) -> Iterator[Offer]:
     """The images of the node, by name."""
-    command = spot.command
-    if spot.option is not None or not spot.arguments or any(each.is_many for each in command.parameters[:1]):
-        for name in _printed(spot, "image", "ls", "--format", "{{.Repository}}:{{.Tag}}"):
+    command = cursor.command
+    if (
+        cursor.option is not None
+        or not cursor.arguments
+        or any(parameter.is_many for parameter in command.parameters[:1])
+    ):
+        for name in _capture_output(cursor, "image", "ls", "--format", "{{.Repository}}:{{.Tag}}"):
             if "<none>" not in name:
                 yield name, ""
 
@@ -238,10 +244,10 @@ def images(spot: Spot) -> Iterator[Offer]:
 def node_containers(*flags: str) -> Source:
     """Complete containers of ``ctl container``. ``flags`` are passed to its ``ps``."""
 
-    def source(spot: Spot) -> Iterator[Offer]:
-        if not spot.arguments or any(each.name == "names" for each in spot.command.parameters):
-            for name in _printed(spot, "container", "ps", *flags, "--format", "{{.Names}}"):
-                if name not in spot.arguments:
+    def source(cursor: Spot) -> Iterator[Offer]:
+        if not cursor.arguments or any(parameter.name == "names" for parameter in cursor.command.parameters):
+            for name in _capture_output(cursor, "container", "ps", *flags, "--format", "{{.Names}}"):
+                if name not in cursor.arguments:
                     yield name, ""
 
     return source
@@ -249,29 +255,31 @@ def node_containers(*flags: str) -> Source:
 
 def node_objects(kind: str) -> Source:
     """Complete the networks or the volumes of ``ctl container``."""
-    return lambda spot: [(name, "") for name in _printed(spot, "container", kind, "ls", "--format", "{{.Name}}")]
+    return lambda cursor: [
+        (name, "") for name in _capture_output(cursor, "container", kind, "ls", "--format", "{{.Name}}")
+    ]
 
 
-def _commands(spot: Spot) -> Iterator[Offer]:
+def _commands(cursor: Spot) -> Iterator[Offer]:
     """Complete names of commands, for ``ctl help``."""
     from ctl.parsing.cli import Group
 
-    command: object = spot.root
-    for word in spot.arguments:
+    command: object = cursor.root
+    for word in cursor.arguments:
         command = command.find(word) if isinstance(command, Group) else None
     if isinstance(command, Group):
         yield from ((name, "") for name in command.commands if not name.startswith("_"))
 
 
-def _nothing(spot: Spot) -> Iterable[Offer]:
+def _nothing(cursor: Spot) -> Iterable[Offer]:
     return ()
 
 
-def _files(spot: Spot) -> Iterable[Offer]:
+def _files(cursor: Spot) -> Iterable[Offer]:
     return [(":files", "")]
 
 
-def _directories(spot: Spot) -> Iterable[Offer]:
+def _directories(cursor: Spot) -> Iterable[Offer]:
     return [(":dirs", "")]
 
 
@@ -314,7 +322,7 @@ ARGUMENTS: dict[str, Source] = {
     "store snapshot": _files,
     "cri": _nothing,
 }
-"""The completion of arguments by command. An entry of a group is for all its commands without an entry of their own."""
+"""Argument completion by command. A group's entry applies to its commands that have no entry of their own."""
 
 OPTIONS: dict[str, Source] = {
     "--namespace": named("namespaces"),
@@ -325,8 +333,8 @@ OPTIONS: dict[str, Source] = {
     "--target": _nothing,
     "--image": images,
     **dict.fromkeys(("--volumes-from", "--link"), EVERY),
-    "--network": lambda spot: [
-        *(node_objects("network")(spot) or [("bridge", ""), ("host", ""), ("none", "")]),
+    "--network": lambda cursor: [
+        *(node_objects("network")(cursor) or [("bridge", ""), ("host", ""), ("none", "")]),
         ("container:", ""),
     ],
     "--clusterrole": named("clusterroles"),

@@ -1,1 +1,1 @@
-"""``ctl compose``: projects of Compose files, on the Docker Engine API."""
+"""``ctl compose``: runs Compose projects through the Docker Engine API."""

@@ -25,7 +25,7 @@ _UNHASHED = ("build", "pull_policy", "scale", "deploy", "depends_on", "profiles"
 
 
 def _table(text: str) -> dict[str, str]:
-    """The API's names by Compose's, from ``field:Name``. A field alone has its own name in camel case."""
+    """Map Compose fields to API names, from ``field:Name``. A field without a name maps to its camel-case form."""
     return {
         field: name or field.title().replace("_", "") for field, _, name in (x.partition(":") for x in text.split())
     }
@@ -73,7 +73,7 @@ def ignored_resource_keys(section: str, resource: Data) -> list[str]:
     return [f"{key} of an external {section[:-1]}" for key in keys]
 
 
-def _renamed(fields: Data, table: Mapping[str, str], convert: Any = lambda value: value) -> Data:
+def _map_fields(fields: Data, table: Mapping[str, str], convert: Any = lambda value: value) -> Data:
     return {name: convert(fields[field]) for field, name in table.items() if fields.get(field) is not None}
 
 
@@ -81,8 +81,8 @@ def network_body(project: Project, key: str) -> Data:
     """The body of ``POST /networks/create``."""
     network = project.model["networks"][key]
     ipam = network.get("ipam", {})
-    pools = [_renamed(pool, _POOL) for pool in ipam.get("config", ())]
-    return _renamed(network, _NETWORK) | {
+    pools = [_map_fields(pool, _POOL) for pool in ipam.get("config", ())]
+    return _map_fields(network, _NETWORK) | {
         "Labels": network.get("labels", {}) | {PROJECT: project.name, f"{LABEL}.network": key},
         "IPAM": {"Driver": ipam.get("driver", "default"), "Options": ipam.get("options"), "Config": pools},
     }
@@ -92,7 +92,7 @@ def volume_body(project: Project, key: str) -> Data:
     """The body of ``POST /volumes/create``."""
     volume = project.model["volumes"][key]
     labels = volume.get("labels", {}) | {PROJECT: project.name, f"{LABEL}.volume": key}
-    return _renamed(volume, _table("name driver driver_opts")) | {"Labels": labels}
+    return _map_fields(volume, _table("name driver driver_opts")) | {"Labels": labels}
 
 
 def container_body(project: Project, name: str, service: Data, aliases: list[str]) -> Data:
@@ -109,11 +109,11 @@ def container_body(project: Project, name: str, service: Data, aliases: list[str
         bindings.setdefault(f"{port['target']}/{port['protocol']}", []).append(binding)
     endpoints = _endpoints(project, name, service, aliases)
     host = {"NetworkMode": next(iter(endpoints), ""), "PortBindings": bindings} | _host(service)
-    body: Data = _renamed(service, _CONFIG) | {
+    body: Data = _map_fields(service, _CONFIG) | {
         "Image": project.image_of(name),
         "Env": variables_of(service),
         "Labels": service.get("labels", {}) | _labels(project, name, service),
-        "ExposedPorts": {port: {} for port in (*bindings, *_exposed(service))},
+        "ExposedPorts": {port: {} for port in (*bindings, *_exposed_ports(service))},
         "AttachStdout": True,
         "AttachStderr": True,
         "HostConfig": host | _mounts(project, service),
@@ -124,7 +124,7 @@ def container_body(project: Project, name: str, service: Data, aliases: list[str
         body["Healthcheck"] = {
             "Test": test,
             "Retries": health.get("retries", 0),
-            **_renamed(health, _TIMES, parse_duration),
+            **_map_fields(health, _TIMES, parse_duration),
         }
     if "stop_grace_period" in service:
         body["StopTimeout"] = parse_duration(service["stop_grace_period"]) // 10**9
@@ -132,7 +132,7 @@ def container_body(project: Project, name: str, service: Data, aliases: list[str
 
 
 def variables_of(service: Data) -> list[str]:
-    """``NAME=VALUE`` each. A name alone unsets the image's variable."""
+    """Return ``NAME=VALUE`` strings. A name without a value unsets the image's variable."""
     return [name if value is None else f"{name}={value}" for name, value in service.get("environment", {}).items()]
 
 
@@ -160,7 +160,7 @@ def project_of(containers: Sequence[Mapping[str, str]]) -> Project:
     return Project(containers[0][PROJECT], Path(), [], {}, {"services": services}, {})
 
 
-def _exposed(service: Data) -> list[str]:
+def _exposed_ports(service: Data) -> list[str]:
     ports = []
     for text in service.get("expose", ()):
         numbers, _, protocol = text.partition("/")
@@ -170,7 +170,7 @@ def _exposed(service: Data) -> list[str]:
 
 
 def _endpoints(project: Project, name: str, service: Data, aliases: list[str]) -> Data:
-    """The settings for each network by its name. The first has the highest priority."""
+    """The endpoint settings by network name, highest priority first."""
     endpoints: Data = {}
     if not service.get("networks") and service.get("network_mode") in _BRIDGES:
         settings = {"MacAddress": service.get("mac_address"), "Links": service.get("links")}
@@ -181,9 +181,9 @@ def _endpoints(project: Project, name: str, service: Data, aliases: list[str]) -
         use = use if endpoints else {"mac_address": service.get("mac_address"), **use}
         if "interface_name" in use:
             use = use | {"driver_opts": use.get("driver_opts", {}) | {_IFNAME: use["interface_name"]}}
-        endpoints[project.model["networks"][key]["name"]] = _renamed(use, _ENDPOINT) | {
+        endpoints[project.model["networks"][key]["name"]] = _map_fields(use, _ENDPOINT) | {
             "Aliases": [*aliases, *(use.get("aliases", ()) if name in aliases else ())],
-            "IPAMConfig": _renamed(use, _ADDRESSES) or None,
+            "IPAMConfig": _map_fields(use, _ADDRESSES) or None,
             "Links": service.get("links"),
         }
     return endpoints
@@ -193,33 +193,35 @@ def _host(service: Data) -> Data:
     """The HostConfig, without ports and mounts."""
     deploy, logging = service.get("deploy", {}), service.get("logging", {})
     limits, reserved = (deploy.get("resources", {}).get(key, {}) for key in ("limits", "reservations"))
-    policy, _, tries = service.get("restart", "").partition(":")
+    policy, _, retries = service.get("restart", "").partition(":")
     if restart := deploy.get("restart_policy"):
         condition = restart.get("condition", "any")
         policy = {"any": "always", "none": "no"}.get(condition, condition)
-        tries = restart.get("max_attempts") if policy == "on-failure" else 0
+        retries = restart.get("max_attempts") if policy == "on-failure" else 0
     ulimits = {k: v if isinstance(v, dict) else {"soft": v, "hard": v} for k, v in service.get("ulimits", {}).items()}
     devices = service.get("devices", ())
-    requests = [{"capabilities": ["gpu"], **each} for each in (*service.get("gpus", ()), *reserved.get("devices", ()))]
-    named = [each["source"] for each in devices if "=" in each["source"]]  # the names of CDI
+    requests = [
+        {"capabilities": ["gpu"], **request} for request in (*service.get("gpus", ()), *reserved.get("devices", ()))
+    ]
+    cdi_names = [device["source"] for device in devices if "=" in device["source"]]  # CDI device names
     return {
-        **_renamed(service, _HOST),
-        **_renamed(service, _SIZES, int),
-        **_renamed(limits, _table("memory pids:PidsLimit"), int),
-        **_renamed(reserved, _table("memory:MemoryReservation"), int),
+        **_map_fields(service, _HOST),
+        **_map_fields(service, _SIZES, int),
+        **_map_fields(limits, _table("memory pids:PidsLimit"), int),
+        **_map_fields(reserved, _table("memory:MemoryReservation"), int),
         "NanoCpus": round(limits.get("cpus", service.get("cpus", 0)) * 10**9),
-        "RestartPolicy": {"Name": policy or "no", "MaximumRetryCount": int(tries or 0)},
+        "RestartPolicy": {"Name": policy or "no", "MaximumRetryCount": int(retries or 0)},
         "LogConfig": {"Type": logging.get("driver", ""), "Config": logging.get("options")},
         "ExtraHosts": [host.replace("=", ":", 1) for host in service.get("extra_hosts", ())],
         "Tmpfs": dict(text.partition(":")[::2] for text in service.get("tmpfs", ())),
         "Ulimits": [{"Name": name, "Soft": limit["soft"], "Hard": limit["hard"]} for name, limit in ulimits.items()],
-        "Devices": [_renamed(each, _DEVICE) for each in devices if each["source"] not in named],
+        "Devices": [_map_fields(device, _DEVICE) for device in devices if device["source"] not in cdi_names],
         "DeviceRequests": [
-            *([{"Driver": "cdi", "DeviceIDs": named}] if named else ()),
+            *([{"Driver": "cdi", "DeviceIDs": cdi_names}] if cdi_names else ()),
             *(
-                {"Count": 0 if "device_ids" in each else -1, "Capabilities": [each["capabilities"]]}
-                | _renamed(each, _REQUEST)
-                for each in requests
+                {"Count": 0 if "device_ids" in request else -1, "Capabilities": [request["capabilities"]]}
+                | _map_fields(request, _REQUEST)
+                for request in requests
             ),
         ],
     }
@@ -243,15 +245,15 @@ def _mounts(project: Project, service: Data) -> Data:
         if mount["type"] == "volume" and source:
             source = project.model["volumes"][source]["name"]
         groups = {
-            "BindOptions": _renamed(bind, _table("propagation")) | _recursion(bind),
-            "VolumeOptions": _renamed(volume, _table("nocopy:NoCopy subpath labels")),
-            "TmpfsOptions": _renamed(mount.get("tmpfs", {}), _table("size:SizeBytes mode"), int),
+            "BindOptions": _map_fields(bind, _table("propagation")) | _recursion(bind),
+            "VolumeOptions": _map_fields(volume, _table("nocopy:NoCopy subpath labels")),
+            "TmpfsOptions": _map_fields(mount.get("tmpfs", {}), _table("size:SizeBytes mode"), int),
         }
-        common = {**_renamed(mount, _table("type target read_only")), "Source": source}
+        common = {**_map_fields(mount, _table("type target read_only")), "Source": source}
         mounts.append(common | {name: group for name, group in groups.items() if group})
     for target, _, resource in project.files_of(service):
         if resource.get("external"):
-            fail(f"{resource['name']} is external, which needs a swarm: give it a file or an environment variable")
+            fail(f"{resource['name']} is external, which needs a swarm: specify a file or an environment variable")
         if "file" in resource:
             mounts.append({"Type": "bind", "Source": resource["file"], "Target": target, "ReadOnly": True})
     return {"Binds": binds, "Mounts": mounts}

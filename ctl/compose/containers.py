@@ -33,24 +33,24 @@ class Container:
 
 
 def containers_of(client: Client, project: str, service: str = "") -> list[Container]:
-    """The containers of a project by service and number, or the replicas of one service. Without a name: those of all
+    """List a project's containers by service and number, or the replicas of one service. An empty name selects all
     projects."""
     labels = [HASH, f"{PROJECT}={project}" if project else PROJECT]
     labels += [f"{SERVICE}={service}", f"{ONE_OFF}=False"] if service else []
     containers = map(Container, client.get("/containers/json", all=True, filters={"label": labels}))
-    return sorted(containers, key=lambda each: (each.service, each.number, each.name))
+    return sorted(containers, key=lambda container: (container.service, container.number, container.name))
 
 
 def say(text: str) -> None:
-    """Report progress on stderr. One write keeps the lines of threads apart."""
+    """Report progress on stderr. A single write keeps the lines of different threads from interleaving."""
     sys.stderr.write(f"{printable(text)}\n")
     sys.stderr.flush()
 
 
 def warn_of_keys(kind: str, name: str, keys: Collection[str]) -> None:
-    """Warn once of the ``keys`` of a service or resource that have no effect, if there are any."""
+    """Warn once about the unsupported ``keys`` of a service or resource, if there are any."""
     if keys:
-        _warn_once(f'{kind} "{name}": ctl compose does not support, and ignores: {", ".join(keys)}')
+        _warn_once(f'{kind} "{name}": ctl compose ignores unsupported keys: {", ".join(keys)}')
 
 
 @cache
@@ -61,18 +61,18 @@ def _warn_once(text: str) -> None:
 def in_order(graph: Mapping[str, Iterable[str]], work: Callable[[str], object]) -> None:
     """Call ``work`` for each key of ``graph`` in a thread, as soon as it has succeeded for the key's predecessors.
 
-    Raises the first error, after all threads have ended. An interrupt does not wait for them.
+    Raises the first error after all threads have finished. An interrupt does not wait for them.
     """
-    earlier = {name: [other for other in others if other in graph] for name, others in graph.items()}
+    predecessors = {name: [other for other in others if other in graph] for name, others in graph.items()}
     futures: dict[str, Future[Any]] = {}
 
     def follow(name: str) -> None:
-        for other in earlier[name]:
+        for other in predecessors[name]:
             futures[other].result()
         work(name)
 
     pool = ThreadPoolExecutor(len(graph) or 1)
-    for name in TopologicalSorter(earlier).static_order():
+    for name in TopologicalSorter(predecessors).static_order():
         futures[name] = pool.submit(follow, name)
     pool.shutdown(wait=False)
     for error in [future.exception() for future in futures.values()]:
@@ -81,9 +81,9 @@ def in_order(graph: Mapping[str, Iterable[str]], work: Callable[[str], object]) 
 
 
 def in_reverse(containers: Collection[Container], work: Callable[[Container], object]) -> None:
-    """Call ``work`` for each container, after it has ended for the containers that depend on it."""
-    by_id = {each.id: each for each in containers}
-    services = project_of([each.labels for each in containers]).services if containers else {}
+    """Call ``work`` for each container, after it has finished for the containers that depend on it."""
+    by_id = {container.id: container for container in containers}
+    services = project_of([container.labels for container in containers]).services if containers else {}
     graph = {a.id: [b.id for b in containers if a.service in services[b.service]["depends_on"]] for a in containers}
     in_order(graph, lambda key: work(by_id[key]))
 

@@ -1,4 +1,4 @@
-"""Translates a project into manifests for a cluster. Pure, but for the files that become ConfigMaps and Secrets."""
+"""Converts a project to Kubernetes manifests. Pure, except for reading files into ConfigMaps and Secrets."""
 
 import re
 from base64 import b64encode
@@ -33,7 +33,7 @@ _VARIABLE = re.compile(r"[ -<>-~]+")
 
 
 class _Dumper(yaml.SafeDumper):
-    """Keeps the order of keys, writes no anchors, and writes text of several lines as a block."""
+    """Keeps the order of keys, writes no anchors, and writes multi-line text as a block."""
 
     def ignore_aliases(self, data: Any) -> bool:
         return True
@@ -55,17 +55,17 @@ class Conversion:
         """By kind and name."""
         self.notes: list[str] = []
         """What works differently in the cluster."""
-        if len({frozenset(each.get("networks", ())) for each in project.services.values()} - {frozenset()}) > 1:
+        if len({frozenset(service.get("networks", ())) for service in project.services.values()} - {frozenset()}) > 1:
             self.notes.append("pods reach each other across networks that are not internal: add NetworkPolicies")
         for name, service in project.services.items():
-            self._leave_out(name, *CONVERT.unsupported("services", service))
+            self._note_omitted(name, *CONVERT.unsupported("services", service))
             self._workload(name, service)
             self._services(name, service)
             if policy := network_policy(project, name, _name):
                 self._add("networking.k8s.io/v1", "NetworkPolicy", name, spec=policy)
         for section in RESOURCES:
             for key, resource in project.used(section).items():
-                self._leave_out(f"{section[:-1]} {key}", *CONVERT.unsupported(section, resource))
+                self._note_omitted(f"{section[:-1]} {key}", *CONVERT.unsupported(section, resource))
         for (kind, name), manifest in self.objects.items():
             if errors := validation_errors(manifest):
                 fail(f"a cluster would reject the {kind} {name}: {errors}. Change that value in the Compose file")
@@ -80,22 +80,22 @@ class Conversion:
         metadata = {"name": (name := _name(key)), "labels": {"app.kubernetes.io/part-of": _name(self._project.name)}}
         manifest = {"apiVersion": api_version, "kind": kind, "metadata": metadata, **fields}
         if self.objects.setdefault((kind, name), manifest) != manifest:
-            fail(f"two objects of the kind {kind} would have the name {name}: rename {key}")
+            fail(f"two objects of kind {kind} would be named {name}: rename {key}")
         return name
 
-    def _leave_out(self, name: str, *settings: str) -> None:
+    def _note_omitted(self, name: str, *settings: str) -> None:
         """Add a note for settings that have no translation, if there are any."""
         if settings:
-            self.notes.append(f"{name}: left out: {', '.join(settings)}")
+            self.notes.append(f"{name}: omitted: {', '.join(settings)}")
 
-    def _keep(self, name: str, what: str, values: Data, is_valid: Callable[[str], object]) -> Data:
-        """The entries with a key that a cluster accepts. Each other one gets a note."""
-        self.notes += [f"{name}: left out: the {what} {key!r}" for key in values if not is_valid(key)]
+    def _filter_valid(self, name: str, what: str, values: Data, is_valid: Callable[[str], object]) -> Data:
+        """Return the entries whose keys a cluster accepts, and add a note for the others."""
+        self.notes += [f"{name}: omitted: the {what} {key!r}" for key in values if not is_valid(key)]
         return {key: value for key, value in values.items() if is_valid(key)}
 
     def _workload(self, name: str, service: Data) -> None:
         if "build" in service:
-            self.notes.append(f"{name}: 'ctl compose build' makes the image {self._project.image_of(name)}")
+            self.notes.append(f"{name}: 'ctl compose build' builds the image {self._project.image_of(name)}")
         if dependencies := service.get("depends_on"):
             self.notes.append(f"{name}: it does not wait for {', '.join(dependencies)}, and is restarted if it fails")
         volumes, mounts = self._volumes(name, service)
@@ -105,10 +105,10 @@ class Conversion:
             if _is_address(address) and re.fullmatch(_DNS_NAME, host.lower()):
                 aliases.append({"ip": str(ip_address(address)), "hostnames": [host.lower()]})
             else:
-                self.notes.append(f"{name}: left out: the extra host {host} with the address {address}")
+                self.notes.append(f"{name}: omitted: the extra host {host} with the address {address}")
         groups = [int(group) for group in service.get("group_add", ()) if group.isdecimal()]
-        self._keep(name, "group", dict.fromkeys(service.get("group_add", ())), str.isdecimal)
-        safe = self._keep(name, "unsafe sysctl", service.get("sysctls", {}), SAFE_SYSCTLS.__contains__)
+        self._filter_valid(name, "group", dict.fromkeys(service.get("group_add", ())), str.isdecimal)
+        safe = self._filter_valid(name, "unsafe sysctl", service.get("sysctls", {}), SAFE_SYSCTLS.__contains__)
         sysctls = [{"name": key, "value": value} for key, value in safe.items()]
         pod = _set(
             containers=[self._container(name, service) | _set(volumeMounts=mounts)],
@@ -122,12 +122,12 @@ class Conversion:
         pod["enableServiceLinks"] = False  # variables such as REDIS_PORT=tcp://... mislead programs
         selector = {"app": _name(name)}
         labels = service.get("labels", {}) | service.get("annotations", {})
-        annotations = self._keep(name, "label", labels, lambda key: re.fullmatch(_ANNOTATION_KEY, key.lower()))
+        annotations = self._filter_valid(name, "label", labels, lambda key: re.fullmatch(_ANNOTATION_KEY, key.lower()))
         template = {"metadata": _set(labels=selector, annotations=annotations), "spec": pod}
         if self._project.is_job(name):
             pod["restartPolicy"] = "OnFailure"
             if replicas_of(service) != 1:
-                self._leave_out(name, "the number of replicas, because it becomes a Job")
+                self._note_omitted(name, "the number of replicas, because it becomes a Job")
             self._add("batch/v1", "Job", name, spec={"template": template})
             return
         has_claim = any("persistentVolumeClaim" in volume for volume in volumes)
@@ -137,19 +137,19 @@ class Conversion:
         )
 
     def _container(self, name: str, service: Data) -> Data:
-        command, arguments = ([*map(_literal, service.get(key) or ())] for key in ("entrypoint", "command"))
+        command, arguments = ([*map(_escape_dollars, service.get(key) or ())] for key in ("entrypoint", "command"))
         if service.get("entrypoint") == []:
             command, arguments = arguments, []
-        variables = self._keep(name, "variable", service.get("environment", {}), _VARIABLE.fullmatch).items()
+        variables = self._filter_valid(name, "variable", service.get("environment", {}), _VARIABLE.fullmatch).items()
         user, _, group = re.sub(r"\broot\b", "0", service.get("user", "")).partition(":")
         if not re.fullmatch(r"\d*", user + group):
-            self.notes.append(f"{name}: left out: user {service['user']}; a cluster needs its number as runAsUser")
+            self.notes.append(f"{name}: omitted: user {service['user']}; runAsUser must be numeric")
         numbers = {key: int(id_) for key, id_ in (("runAsUser", user), ("runAsGroup", group)) if id_.isdecimal()}
         capabilities = {
             key: [c.upper().removeprefix("CAP_") for c in service.get(f"cap_{key}", ())] for key in ("add", "drop")
         }
         flags = _set(privileged=service.get("privileged"), readOnlyRootFilesystem=service.get("read_only"))
-        flags |= security_context(name, service, lambda option: self._leave_out(name, f"the security_opt {option}"))
+        flags |= security_context(name, service, lambda option: self._note_omitted(name, f"the security_opt {option}"))
         resources = service.get("deploy", {}).get("resources", {})
         limits = {"cpus": service.get("cpus"), "memory": service.get("mem_limit"), **resources.get("limits", {})}
         requests = {"memory": service.get("mem_reservation"), **resources.get("reservations", {})}
@@ -164,7 +164,7 @@ class Conversion:
             command=command,
             args=arguments,
             workingDir=service.get("working_dir"),
-            env=[{"name": key, "value": _literal(value)} for key, value in variables if value is not None],
+            env=[{"name": key, "value": _escape_dollars(value)} for key, value in variables if value is not None],
             stdin=service.get("stdin_open"),
             tty=service.get("tty"),
             readinessProbe=_probe(service.get("healthcheck", {})),
@@ -179,23 +179,23 @@ class Conversion:
 
         def mount(key: str, target: str, source: Data, **options: Any) -> None:
             if any(earlier["mountPath"] == target for earlier in mounts):
-                self.notes.append(f"{name}: left out: a second mount at {target}")
+                self.notes.append(f"{name}: omitted: a second mount at {target}")
                 return
             key = _name(key)
             while volumes.setdefault(key, source) != source:
                 key = f"{key[:55]}-{len(volumes)}"
             mounts.append({"name": key, "mountPath": target, **_set(**options)})
 
-        for each in service.get("volumes", ()):
-            source, target, path = each.get("source"), each["target"], Path(each.get("source", ""))
-            if each["type"] == "volume" and source:
-                options = {"readOnly": each.get("read_only"), "subPath": each.get("volume", {}).get("subpath")}
+        for volume in service.get("volumes", ()):
+            source, target, path = volume.get("source"), volume["target"], Path(volume.get("source", ""))
+            if volume["type"] == "volume" and source:
+                options = {"readOnly": volume.get("read_only"), "subPath": volume.get("volume", {}).get("subpath")}
                 mount(source, target, {"persistentVolumeClaim": {"claimName": self._claim(source)}}, **options)
-            elif each["type"] in ("volume", "tmpfs"):
-                empty = _memory(each.get("tmpfs", {}).get("size")) if each["type"] == "tmpfs" else {"emptyDir": {}}
-                mount(target, target, empty, readOnly=each.get("read_only"))
-            elif each["type"] != "bind":
-                self._leave_out(name, f"the mount of type {each['type']} at {target}")
+            elif volume["type"] in ("volume", "tmpfs"):
+                empty = _memory(volume.get("tmpfs", {}).get("size")) if volume["type"] == "tmpfs" else {"emptyDir": {}}
+                mount(target, target, empty, readOnly=volume.get("read_only"))
+            elif volume["type"] != "bind":
+                self._note_omitted(name, f"the mount of type {volume['type']} at {target}")
             elif (
                 path.is_relative_to(self._project.directory)
                 and path.is_file()
@@ -207,7 +207,7 @@ class Conversion:
                 mount(path.name, target, source, subPath="content")
             else:
                 self.notes.append(f"{name}: {source} is mounted from the node that runs the pod")
-                mount(target, target, {"hostPath": {"path": source}}, readOnly=each.get("read_only"))
+                mount(target, target, {"hostPath": {"path": source}}, readOnly=volume.get("read_only"))
         for target, _, text in (entry.partition(":") for entry in service.get("tmpfs", ())):
             size, is_readonly = self._tmpfs_options(name, target, text)
             mount(target, target, _memory(size), readOnly=is_readonly)
@@ -234,7 +234,7 @@ class Conversion:
             if re.fullmatch(r"size=\d+[kmgKMG]?", option):
                 size = parse_size(option.removeprefix("size="))
             elif option not in ("", "ro", "rw", "exec", "suid", "dev", "defaults"):
-                self._leave_out(name, f"the option {option} of the tmpfs {target}")
+                self._note_omitted(name, f"the option {option} of the tmpfs {target}")
         return size, "ro" in options
 
     def _claim(self, key: str) -> str:
@@ -253,7 +253,7 @@ class Conversion:
             return self._add("v1", kind, key, **{binary_field: {"content": b64encode(content).decode()}})
 
     def _services(self, name: str, service: Data) -> None:
-        """A Service without an address of its own gives the pods' addresses, so all their ports work, as in Compose."""
+        """Add Services. A headless Service resolves to the pod addresses, so all ports work, as in Compose."""
         selector = {"app": _name(name)}
         aliases = [alias for network in service.get("networks", {}).values() for alias in network.get("aliases", ())]
         links = [link.partition(":") for other in self._project.services.values() for link in other.get("links", ())]
@@ -292,7 +292,7 @@ def _memory(size: int | str | None) -> Data:
 
 
 def _name(text: str) -> str:
-    """A name that objects of every kind may have."""
+    """Convert ``text`` to a name that is valid for every kind."""
     return re.sub(r"^(?=\d)", "n", re.sub(r"[^a-z0-9]+", "-", text.lower()).strip("-"))[:63].rstrip("-") or "x"
 
 
@@ -304,12 +304,12 @@ def _is_address(text: str) -> bool:
 
 
 def validation_errors(manifest: Data) -> str:
-    """Why the API server would reject a manifest; empty if it is valid."""
+    """Return the API server's validation errors for a manifest; empty if it is valid."""
     try:
         decoded = from_json(manifest)
     except DecodeError as err:
         return str(err)
-    decoded.metadata.namespace = "default"  # these stand for what the server fills in before it validates
+    decoded.metadata.namespace = "default"  # placeholders for what the server sets before validation
     if manifest["kind"] == "Service" and decoded.spec.clusterIP:
         decoded.spec.clusterIPs.append(decoded.spec.clusterIP)
     elif manifest["kind"] == "Job":
@@ -319,7 +319,7 @@ def validation_errors(manifest: Data) -> str:
     return "; ".join(f"{cause.field}: {cause.message}" for cause in validate(decoded))
 
 
-def _literal(text: str) -> str:
+def _escape_dollars(text: str) -> str:
     """Escape the dollar signs that the kubelet would expand."""
     return re.sub(r"\$(?=[$(])", "$$", text)
 

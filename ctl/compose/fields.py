@@ -1,6 +1,6 @@
-"""The fields of a Compose file. ``long_form`` checks them, and turns each short form into the long one. Pure.
+"""The Compose file schema. ``long_form`` validates fields and expands short syntax to long syntax. Pure.
 
-The result is what ``docker compose config`` prints. A shape says what a field may hold:
+The result is what ``docker compose config`` prints. A shape describes what a field may hold:
 
     {key: shape}        a mapping with these keys; the key ``*`` stands for any
     [shape]             a list
@@ -57,23 +57,25 @@ def _call(function: Callable[[Any], Any], value: Any, at: str) -> Any:
 
 def _mapping(value: Any, shape: Data, base: Path, at: str) -> Data:
     if not isinstance(value, dict):
-        raise ValueError(f"{at or 'the file'} must be a mapping: write 'name: value', with a blank after the colon")
+        raise ValueError(f"{at or 'the file'} must be a mapping: write 'name: value', with a space after the colon")
     result = {}
     for key, item in value.items():
-        place = f"{at}.{key}".lstrip(".")
+        path = f"{at}.{key}".lstrip(".")
         if "*" in shape or (key in shape and item is not None):
-            result[key] = long_form(item, shape.get("*") or shape[key], base, place)
+            result[key] = long_form(item, shape.get("*") or shape[key], base, path)
         elif key.startswith("x-") or (key in shape and key in _NULLABLE):
             result[key] = item
         elif key not in shape:
-            near = get_close_matches(key, shape, 1)
-            raise ValueError(f"unknown field {place}: " + (f"did you mean {near[0]}?" if near else "check its indent"))
+            matches = get_close_matches(key, shape, 1)
+            raise ValueError(
+                f"unknown field {path}: " + (f"did you mean {matches[0]}?" if matches else "check its indent")
+            )
     return result
 
 
 def _text(value: Any) -> str:
     if value is None or isinstance(value, dict | list):
-        raise ValueError("text is expected: put it in quotes if it has ': ' in it")
+        raise ValueError("expected a string: quote it if it contains ': '")
     if isinstance(value, float) and value.is_integer():
         value = int(value)
     return str(value).lower() if isinstance(value, bool) else str(value)
@@ -87,7 +89,7 @@ def _flag(value: Any) -> bool:
 
 def _integer(value: Any) -> int:
     if not re.fullmatch(r"-?\d+", _text(value)):
-        raise ValueError(f"{value!r} is not a whole number")
+        raise ValueError(f"{value!r} is not an integer")
     return int(value)
 
 
@@ -137,7 +139,7 @@ def _restart(value: Any) -> str:
     return word
 
 
-def _listed(value: Any) -> Any:
+def _as_list(value: Any) -> Any:
     return value if isinstance(value, list) else [value]
 
 
@@ -145,7 +147,7 @@ def _words(value: Any) -> Any:
     if not isinstance(value, str):
         return value
     if "\u00a0" in value.partition(" ")[0]:
-        raise ValueError("a no-break space (U+00A0) follows the program's name: replace it by a blank")
+        raise ValueError("a no-break space (U+00A0) follows the program's name: replace it with a space")
     return shlex.split(value)
 
 
@@ -168,10 +170,10 @@ def _pairs(value: Any) -> Any:
 
 def _hosts(value: Any) -> list[str]:
     if isinstance(value, dict):
-        value = [f"{host}={address}" for host, addresses in value.items() for address in _listed(addresses)]
-    pairs = [_text(item).partition("=" if "=" in _text(item) else ":") for item in _listed(value)]
+        value = [f"{host}={address}" for host, addresses in value.items() for address in _as_list(addresses)]
+    pairs = [_text(item).partition("=" if "=" in _text(item) else ":") for item in _as_list(value)]
     if not all(host and address for host, _, address in pairs):
-        raise ValueError("HOST=ADDRESS is expected")
+        raise ValueError("expected HOST=ADDRESS")
     return [f"{host}={address.strip('[]')}" for host, _, address in pairs]
 
 
@@ -189,20 +191,20 @@ def _port_range(text: str) -> list[Data]:
     address, published, first, last, protocol = match.groups()
     low, _, high = (published or "0").partition("-")
     if not (0 < int(first) <= int(last or first) < 65536 and int(low) <= int(high or low) < 65536):
-        raise ValueError(f"invalid port {text!r}: ports are 1 to 65535, and ranges ascend")
+        raise ValueError(f"invalid port {text!r}: ports must be 1 to 65535, and ranges must be ascending")
     targets = range(int(first), int(last or first) + 1)
-    outside: Any = range(int(low), int(high or low) + 1) if published and last else [published] * len(targets)
-    if len(outside) != len(targets):
+    host_ports: Any = range(int(low), int(high or low) + 1) if published and last else [published] * len(targets)
+    if len(host_ports) != len(targets):
         raise ValueError(f"invalid port {text!r}: the ranges differ in length")
     common = {"host_ip": address or None, "protocol": (protocol or "tcp").lower()}
-    return [{**common, "target": target, "published": port} for target, port in zip(targets, outside, strict=True)]
+    return [{**common, "target": target, "published": port} for target, port in zip(targets, host_ports, strict=True)]
 
 
 def _mount(value: Any) -> Any:
     """``[SOURCE:]TARGET[:OPTIONS]``."""
     if isinstance(value, dict):
         if not value.get("type") or not value.get("target"):
-            raise ValueError("type and target are required; the short form has no blank after its colon")
+            raise ValueError("type and target are required; the short syntax has no space after the colon")
         is_bind = value["type"] == "bind" and value.get("source")
         return {**value, "source": _path(value["source"])} if is_bind else value
     parts = _text(value).split(":")
@@ -234,7 +236,7 @@ def _device(value: Any) -> Any:
     return value | device if isinstance(value, dict) else device
 
 
-def _exposed(value: Any) -> str:
+def _exposed_port(value: Any) -> str:
     if not re.fullmatch(r"\d{1,5}(-\d{1,5})?(/(tcp|udp|sctp))?", _text(value)):
         raise ValueError(f"invalid port {value!r}: write PORT[-PORT][/PROTOCOL]; 'ports' publishes one")
     return str(value)
@@ -266,7 +268,7 @@ def _all(shape: Any, names: str) -> Data:
 
 _LABELS = (_pairs, {"*": lambda value: "" if value is None else _text(value)})
 _VARIABLES = (_pairs, {"*": lambda value: None if value is None else _text(value)})
-_TEXTS = (_listed, [_text])
+_TEXTS = (_as_list, [_text])
 _FILES = [
     (
         _short("source"),
@@ -368,14 +370,14 @@ _SERVICE = {
     "deploy": _DEPLOY,
     "develop": {"watch": [_WATCH]},
     "devices": [(_device, dict.fromkeys(_DEVICE, _text))],
-    "env_file": (_listed, [(_short("path"), {"path": _path, "required": _flag, "format": _one_of("raw")})]),
+    "env_file": (_as_list, [(_short("path"), {"path": _path, "required": _flag, "format": _one_of("raw")})]),
     "environment": _VARIABLES,
-    "expose": [_exposed],
+    "expose": [_exposed_port],
     "extends": (_short("service"), {"service": _text, "file": _path}),
     "extra_hosts": _hosts,
     "gpus": (lambda value: [{"count": -1}] if value == "all" else value, [_REQUEST]),
     "healthcheck": _HEALTH,
-    "label_file": (_listed, [_path]),
+    "label_file": (_as_list, [_path]),
     "logging": {"driver": _text, "options": _LABELS},
     "networks": (_names, {"*": _ENDPOINT}),
     "ports": (_ports, [{"target": _integer, **_all(_text, "published host_ip protocol mode name app_protocol")}]),
@@ -398,7 +400,7 @@ _NETWORK = {
 _SECRET = {**_RESOURCE, "file": _path, **_all(_text, "environment template_driver")}
 FILE = {
     **_all(_text, "name version"),
-    "include": [(_short("path"), {**_all((_listed, [_path]), "path env_file"), "project_directory": _path})],
+    "include": [(_short("path"), {**_all((_as_list, [_path]), "path env_file"), "project_directory": _path})],
     "services": {"*": _SERVICE},
     "networks": {"*": _NETWORK},
     "volumes": {"*": _RESOURCE},

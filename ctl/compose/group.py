@@ -14,27 +14,27 @@ from ctl.errors import fail
 from ctl.parsing import cli
 
 FLAGS = (
-    cli.option("-f", "--file", "files", multiple=True, metavar="FILE", help="A Compose file; repeatable; - is stdin."),
-    cli.option("-p", "--project-name", default="", metavar="NAME", help="The project's name [its directory's]."),
-    cli.option("--project-directory", default="", metavar="DIR", help="Where paths begin [at the first file]."),
-    cli.option("--env-file", "env_files", multiple=True, metavar="FILE", help="Variables [.env]; repeatable."),
+    cli.option("-f", "--file", "files", multiple=True, metavar="FILE", help="Compose file (- for stdin); repeatable."),
+    cli.option("-p", "--project-name", default="", metavar="NAME", help="Project name [the directory's name]."),
+    cli.option("--project-directory", default="", metavar="DIR", help="Base of relative paths [the first file's]."),
+    cli.option("--env-file", "env_files", multiple=True, metavar="FILE", help="Environment file [.env]; repeatable."),
     cli.option("--profile", "profiles", multiple=True, metavar="NAME", help="Activate a profile; repeatable."),
     *(cli.Ignored(name) for name in ("--ansi", "--progress", "--parallel")),
 )
 SERVICES = cli.argument("names", nargs=-1, metavar="[SERVICE...]")
-INDEX = cli.option("--index", type=cli.at_least(1), default=0, metavar="N", help="The container's number [the first].")
-TIMEOUT = cli.option("-t", "--timeout", type=int, metavar="SECONDS", help="How long a container may take to stop.")
+INDEX = cli.option("--index", type=cli.at_least(1), default=0, metavar="N", help="Index of the replica [the first].")
+TIMEOUT = cli.option("-t", "--timeout", type=int, metavar="SECONDS", help="Shutdown timeout for each container.")
 
 
 def _begin(context: Any, ansi: str | None, progress: str | None, parallel: str | None, **flags: Any) -> None:
     context.of_compose = flags
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # as Ctrl-C: changes in progress are completed
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # like Ctrl-C: changes in progress are completed
 
 
 compose = cli.Group(
     """Run the services of a compose.yaml on this node, with docker compose's commands.
 
-    The flags below stand before the command. docs/compose.md has the details.
+    The flags below must precede the command. See docs/compose.md for details.
     """,
     {
         **{
@@ -51,7 +51,7 @@ compose = cli.Group(
 
 
 class Session:
-    """What one command works on."""
+    """The project and the engine that one command uses."""
 
     def __init__(self, context: Any) -> None:
         self.context = context
@@ -59,7 +59,7 @@ class Session:
 
     @cached_property
     def client(self) -> Client:
-        """The engine, which is started if it does not run."""
+        """The engine client. Starts the engine if it is not running."""
         return connect(self.context)
 
     def project(self, names: Sequence[str] = ()) -> Project:
@@ -71,16 +71,16 @@ class Session:
     def existing(self, names: Sequence[str] = ()) -> tuple[str, Project | None, list[Container]]:
         """The project's name, its files' content, and the containers of ``names`` or of all services.
 
-        As in docker compose, ``-p`` without ``-f`` reads no files and goes by the labels alone.
+        As in docker compose, ``-p`` without ``-f`` reads no files and uses only the labels.
         """
         flags = self.context.of_compose
         project = self.project(names) if flags["files"] or not flags["project_name"] else None
         name = project.name if project else flags["project_name"]
         containers = containers_of(self.client, name)
         for service in names if not project else ():
-            if all(each.service != service for each in containers):
+            if all(container.service != service for container in containers):
                 fail(f"no such service: {service}; 'ctl compose -p {name} ps -a' lists the containers")
-        return name, project, [each for each in containers if not names or each.service in names]
+        return name, project, [container for container in containers if not names or container.service in names]
 
     def replicas(self, names: Sequence[str] = ()) -> tuple[Project | None, list[Container]]:
         """Like ``existing``, without orphans, inactive services and the containers of ``run``."""
@@ -96,7 +96,7 @@ class Session:
 
 
 def compose_command(name: str, **attributes: Any) -> Callable[[Callable[..., int | None]], cli.Command]:
-    """Make ``def f(session, ...)`` a command, whose result is the exit code."""
+    """Register ``def f(session, ...)`` as a command. Its result is the exit code."""
 
     def decorate(function: Callable[..., int | None]) -> cli.Command:
         return cli.Command(

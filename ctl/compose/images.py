@@ -1,4 +1,4 @@
-"""Gets the images of a project: builds them with ``ctl image build``, or has the engine pull them."""
+"""Builds a project's images with ``ctl image build``, or pulls them through the engine."""
 
 import sys
 import tempfile
@@ -21,7 +21,7 @@ from ctl.parsing.words import read
 
 
 def find(client: Client, path: str) -> Any:
-    """The document at ``path``; None if the engine has none."""
+    """Return the resource at ``path``, or None if it does not exist."""
     try:
         return client.get(path)
     except DaemonError as err:
@@ -40,13 +40,13 @@ def provide(
     unbuilt = []
     built = {project.image_of(name) for name, service in project.services.items() if "build" in service}
     for name, service in project.services.items():
-        wanted, can_build = policy or service.get("pull_policy"), "build" in service and builds is not False
+        pull_policy, can_build = policy or service.get("pull_policy"), "build" in service and builds is not False
         reference = project.image_of(name)
         is_missing = not find(client, f"/images/{reference}/json")
-        if can_build and (builds or wanted == "build" or (is_missing and wanted != "always")):
+        if can_build and (builds or pull_policy == "build" or (is_missing and pull_policy != "always")):
             unbuilt.append(name)
         elif "image" in service and (
-            wanted == "always" or (is_missing and wanted != "never" and reference not in built)
+            pull_policy == "always" or (is_missing and pull_policy != "never" and reference not in built)
         ):
             say(f"Image {reference} Pulling")
             pull(client, reference, service.get("platform", ""), quiet_pull)
@@ -58,19 +58,19 @@ def build(context: Any, project: Project, names: Sequence[str], flags: Sequence[
     """Build the images of the services ``names``, after those that they have as ``service:`` contexts."""
     services = project.services | project.inactive
     graph, names = {}, list(names)
-    for name in names:  # the list grows meanwhile
+    for name in names:  # the list grows during the loop
         contexts = services[name]["build"].get("additional_contexts", {}).values()
-        graph[name] = [place.removeprefix("service:") for place in contexts if place.startswith("service:")]
+        graph[name] = [source.removeprefix("service:") for source in contexts if source.startswith("service:")]
         for other in graph[name]:
             if "build" not in services.get(other, {}) or name in graph.get(other, ()):
-                fail(f'service "{name}" is built on "{other}", which must be another service with a build of its own')
+                fail(f'service "{name}" is built on "{other}", which must be another service with a build section')
             names += [other] if other not in names else []
     for name in TopologicalSorter(graph).static_order():
         say(f"Image {project.image_of(name)} Building")
         warn_of_keys("service", name, UP.unsupported("services", {"build": services[name]["build"]}))
         with tempfile.TemporaryDirectory() as scratch:
-            words = ["build", *_words(project, name, services[name], Path(scratch)), *flags]
-            command, _, values = read(image, words, lambda: context)
+            args = ["build", *_words(project, name, services[name], Path(scratch)), *flags]
+            command, _, values = read(image, args, lambda: context)
             command.run(context, **values)
 
 
@@ -82,22 +82,22 @@ def _words(project: Project, name: str, service: Any, scratch: Path) -> list[str
         (dockerfile := scratch / "Dockerfile").write_text(build["dockerfile_inline"])
     elif Path(build["context"]).is_absolute():
         dockerfile = Path(build["context"], dockerfile)
-    words = [build["context"], f"--file={dockerfile}"]
-    words += [f"--tag={tag}" for tag in (project.image_of(name), *build.get("tags", ()))]
-    words += [f"--build-arg={key}={value}" for key, value in build.get("args", {}).items()]
+    args = [build["context"], f"--file={dockerfile}"]
+    args += [f"--tag={tag}" for tag in (project.image_of(name), *build.get("tags", ()))]
+    args += [f"--build-arg={key}={value}" for key, value in build.get("args", {}).items()]
     labels = build.get("labels", {}) | {PROJECT: project.name, SERVICE: name}
-    words += [f"--label={key}={value}" for key, value in labels.items()]
-    words += [f"--{key}={build[key]}" for key in ("target", "network") if build.get(key)]
-    words += [f"--{key.replace('_', '-')}" for key in ("no_cache", "pull") if build.get(key)]
-    words += [f"--add-host={host}" for host in build.get("extra_hosts", ())]
-    words += [f"--ssh={agent}" for agent in build.get("ssh", ())]
-    words += [f"--platform={service.get('platform') or ','.join(build.get('platforms', ()))}"]
-    for key, place in build.get("additional_contexts", {}).items():
-        other = place.removeprefix("service:")
-        words.append(
-            f"--build-context={key}={place if other == place else f'docker-image://{project.image_of(other)}'}"
+    args += [f"--label={key}={value}" for key, value in labels.items()]
+    args += [f"--{key}={build[key]}" for key in ("target", "network") if build.get(key)]
+    args += [f"--{key.replace('_', '-')}" for key in ("no_cache", "pull") if build.get(key)]
+    args += [f"--add-host={host}" for host in build.get("extra_hosts", ())]
+    args += [f"--ssh={agent}" for agent in build.get("ssh", ())]
+    args += [f"--platform={service.get('platform') or ','.join(build.get('platforms', ()))}"]
+    for key, source in build.get("additional_contexts", {}).items():
+        other = source.removeprefix("service:")
+        args.append(
+            f"--build-context={key}={source if other == source else f'docker-image://{project.image_of(other)}'}"
         )
     for index, use in enumerate(build.get("secrets", ())):
         (scratch / str(index)).write_bytes(project.content_of(project.model["secrets"][use["source"]]))
-        words.append(f"--secret=id={use.get('target', use['source'])},src={scratch / str(index)}")
-    return words
+        args.append(f"--secret=id={use.get('target', use['source'])},src={scratch / str(index)}")
+    return args

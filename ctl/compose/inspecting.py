@@ -1,4 +1,4 @@
-"""The commands that change nothing: ps, ls, logs, port, config and convert."""
+"""Read-only commands: ps, ls, logs, port, config and convert."""
 
 import json
 from collections import Counter
@@ -20,7 +20,7 @@ from ctl.printing import rows
 
 COLUMNS = {name: name.upper() for name in ("Name", "Image", "Command", "Service", "RunningFor", "Status", "Ports")}
 LISTING = cli.options(
-    cli.option("-a", "--all", "every", is_flag=True, help="Also show what has stopped."),
+    cli.option("-a", "--all", "every", is_flag=True, help="Include stopped containers or projects."),
     cli.option("-q", "--quiet", is_flag=True, help="Show only IDs, or the names of projects."),
     cli.option("--format", "form", default="", metavar="TEMPLATE", help="table, json, or a Go template."),
 )
@@ -37,14 +37,14 @@ def ps(
 ) -> None:
     """List the project's containers."""
     containers = session.existing(names)[2]
-    shown = [c for c in containers if (c.summary["State"] in states if states else every or c.is_up)]
+    selected = [c for c in containers if (c.summary["State"] in states if states else every or c.is_up)]
     if quiet or services:
         warn_ignored("with --quiet or --services", {"--format": form})
         warn_ignored("with --quiet", {"--services": quiet and services})
-        _lines(dict.fromkeys(each.id if quiet else each.service for each in shown))
+        _lines(dict.fromkeys(container.id if quiet else container.service for container in selected))
     else:
-        described = [_row(session, container) for container in shown]
-        cli.echo(rows.shown(described, form, COLUMNS | {"RunningFor": "CREATED"}), nl=False)
+        records = [_row(session, container) for container in selected]
+        cli.echo(rows.shown(records, form, COLUMNS | {"RunningFor": "CREATED"}), nl=False)
 
 
 def _row(session: Session, container: Container) -> Data:
@@ -77,18 +77,18 @@ def _lines(words: Any) -> None:
 def ls(session: Session, every: bool, quiet: bool, form: str) -> None:
     """List the projects that have containers."""
     warn_ignored("with --quiet", {"--format": quiet and form})
-    containers = [each for each in containers_of(session.client, "") if every or each.is_up]
-    described = []
-    for name in sorted({each.labels[PROJECT] for each in containers}):
-        own = [each for each in containers if each.labels[PROJECT] == name]
-        counts = sorted(Counter(each.summary["State"] for each in own).items())
+    containers = [container for container in containers_of(session.client, "") if every or container.is_up]
+    records = []
+    for name in sorted({container.labels[PROJECT] for container in containers}):
+        members = [container for container in containers if container.labels[PROJECT] == name]
+        counts = sorted(Counter(container.summary["State"] for container in members).items())
         status = ", ".join(f"{state}({count})" for state, count in counts)
-        described.append({"Name": name, "Status": status, "ConfigFiles": own[0].labels.get(FILES, "")})
+        records.append({"Name": name, "Status": status, "ConfigFiles": members[0].labels.get(FILES, "")})
     columns = {"Name": "NAME", "Status": "STATUS", "ConfigFiles": "CONFIG FILES"}
     text = (
-        json.dumps(described) + "\n"
+        json.dumps(records) + "\n"
         if form == "json" and not quiet
-        else rows.shown(described, "{{.Name}}" if quiet else form, columns)
+        else rows.shown(records, "{{.Name}}" if quiet else form, columns)
     )
     cli.echo(text, nl=False)
 
@@ -101,17 +101,17 @@ def ls(session: Session, every: bool, quiet: bool, form: str) -> None:
     "--tail",
     type=lambda text: text if text == "all" else cli.at_least(0)(text),
     metavar="N",
-    help="Only the last N lines of each.",
+    help="Show only the last N lines of each container.",
 )
-@cli.option("--since", default="", metavar="TIME", help="From a time (2026-01-31T12:00:00Z) or duration (42m).")
-@cli.option("--until", default="", metavar="TIME", help="Until a time or duration.")
+@cli.option("--since", default="", metavar="TIME", help="Logs since a time (2026-01-31T12:00:00Z) or duration (42m).")
+@cli.option("--until", default="", metavar="TIME", help="Logs before a time or duration.")
 @cli.option("-t", "--timestamps", is_flag=True, help="Show timestamps.")
-@cli.option("--no-color", is_flag=True, help="Print the names without colors.")
-@cli.option("--no-log-prefix", is_flag=True, help="Print the logs without names.")
+@cli.option("--no-color", is_flag=True, help="Disable colored output.")
+@cli.option("--no-log-prefix", is_flag=True, help="Do not prefix lines with the container name.")
 def logs(
     session: Session, names: Sequence[str], since: str, until: str, no_color: bool, no_log_prefix: bool, **query: Any
 ) -> None:
-    """Print what the services' containers wrote."""
+    """Print the logs of the services' containers."""
     from ctl.cri.log_format import parse_since
 
     query |= {"since": parse_since(since) or None, "until": parse_since(until) or None}
@@ -128,11 +128,11 @@ def logs(
 @cli.option("--protocol", type=cli.choice("tcp", "udp"), default="tcp", help="The port's protocol [tcp].")
 @INDEX
 def port(session: Session, name: str, inside: int, protocol: str, index: int) -> None:
-    """Print where a port of a service is published."""
+    """Print the host address and port of a service's published port."""
     container = session.running(name, index)
-    for each in container.summary["Ports"] or ():
-        if (each["PrivatePort"], each["Type"]) == (inside, protocol) and each.get("PublicPort"):
-            return cli.echo(f"{each['IP']}:{each['PublicPort']}")
+    for binding in container.summary["Ports"] or ():
+        if (binding["PrivatePort"], binding["Type"]) == (inside, protocol) and binding.get("PublicPort"):
+            return cli.echo(f"{binding['IP']}:{binding['PublicPort']}")
     fail(f"{container.name} does not publish the port {inside}/{protocol}")
 
 
@@ -140,7 +140,7 @@ def port(session: Session, name: str, inside: int, protocol: str, index: int) ->
 @SERVICES
 @OUTPUT
 @cli.option("--format", "form", type=cli.choice("yaml", "json"), default="yaml", help="The format [yaml].")
-@cli.option("-q", "--quiet", is_flag=True, help="Only check the files.")
+@cli.option("-q", "--quiet", is_flag=True, help="Only validate the files.")
 @cli.options(
     *(
         cli.option(f"--{kind}", is_flag=True, help=f"List the {kind}.")
@@ -148,17 +148,19 @@ def port(session: Session, name: str, inside: int, protocol: str, index: int) ->
     )
 )
 def config(session: Session, names: Sequence[str], output: Path | None, form: str, quiet: bool, **lists: bool) -> None:
-    """Print the project as one file, with its variables replaced and its short forms written out."""
+    """Print the project as one file, with variables interpolated and short syntax expanded."""
     from ctl.printing.yamltext import dump
 
     project = session.project(names).choose(names)
     model = {"name": project.name, **project.model, **{kind: project.used(kind) for kind in RESOURCES}}
-    profiles = {name for each in (project.services | project.inactive).values() for name in each.get("profiles", ())}
+    profiles = {
+        name for service in (project.services | project.inactive).values() for name in service.get("profiles", ())
+    }
     known = model | {"profiles": profiles, "images": {*map(project.image_of, project.services)}}
-    if wanted := [kind for kind, is_set in lists.items() if is_set]:
-        others = {f"--{kind}": True for kind in wanted[1:]}
-        warn_ignored(f"with --{wanted[0]}", {**others, "--output": output, "--format": form != "yaml"})
-        _lines(sorted(known[wanted[0]]))
+    if requested := [kind for kind, is_set in lists.items() if is_set]:
+        others = {f"--{kind}": True for kind in requested[1:]}
+        warn_ignored(f"with --{requested[0]}", {**others, "--output": output, "--format": form != "yaml"})
+        _lines(sorted(known[requested[0]]))
     elif not quiet:
         text = json.dumps({key: value for key, value in model.items() if value}, indent=2).replace("$", "$$")
         _write(text + "\n" if form == "json" else dump(json.loads(text)), output)
@@ -168,7 +170,7 @@ def config(session: Session, names: Sequence[str], output: Path | None, form: st
 @SERVICES
 @OUTPUT
 def convert(session: Session, names: Sequence[str], output: Path | None) -> None:
-    """Print manifests that run the project in a cluster. Warnings say what they leave out.
+    """Convert the project to manifests for a cluster. Settings that are omitted cause warnings.
 
     \b
         ctl compose convert -o app.yaml

@@ -20,7 +20,7 @@ CHARACTERS_PER_VALUE = 100
 
 
 class Budget:
-    """What loading one project may still cost. Each method raises ValueError if a limit is exceeded."""
+    """The remaining budget for loading one project. Each method raises ValueError if a limit is exceeded."""
 
     def __init__(self) -> None:
         self._files, self._values = FILES_MAX, VALUES_MAX
@@ -36,7 +36,7 @@ class Budget:
     def charge(self, *data: Any) -> None:
         """Count all values in mappings, lists and scalars."""
         pending, count = list(data), 0
-        for value in pending:  # the list grows meanwhile
+        for value in pending:  # the list grows during the loop
             if isinstance(value, dict | list):
                 pending += value.values() if isinstance(value, dict) else value
             elif isinstance(value, str):
@@ -44,7 +44,7 @@ class Budget:
         self._spend(count + len(pending))
 
     def charge_port_range(self, text: str) -> None:
-        """Count the ports of a range such as ``8000-8100:8000-8100/udp``, before they are written out."""
+        """Count the ports of a range such as ``8000-8100:8000-8100/udp``, before it is expanded."""
         if match := re.search(r"(?:^|:)(\d{1,5})-(\d{1,5})(?:/\w+)?$", text):
             self._spend(max(int(match[2]) - int(match[1]), 0) * 4)
 

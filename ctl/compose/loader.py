@@ -1,6 +1,6 @@
-"""Finds and reads the files of a project: env files, Compose files, and what those extend and include.
+"""Finds and reads a project's env files and Compose files, following ``extends`` and ``include``.
 
-Pure, but for reading these files. The caller passes the environment.
+Pure, except for reading these files. The caller passes the environment.
 """
 
 import os
@@ -24,7 +24,7 @@ from ctl.console.reading import read_text, text_of
 from ctl.errors import fail
 
 NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
-OVERRIDES = tuple(f"{stem}.override.{end}" for stem in ("compose", "docker-compose") for end in ("yml", "yaml"))
+OVERRIDES = tuple(f"{stem}.override.{suffix}" for stem in ("compose", "docker-compose") for suffix in ("yml", "yaml"))
 STDIN = Path("-")
 _READER = "reader"
 """The key under which an included service keeps the reader of its project, until its environment is read."""
@@ -33,7 +33,7 @@ _BOOLEAN = "tag:yaml.org,2002:bool"
 
 @dataclass(frozen=True)
 class Options:
-    """The flags that stand before the command."""
+    """The flags that precede the command."""
 
     files: Sequence[str] = ()
     project_name: str = ""
@@ -50,7 +50,7 @@ class _Tagged:
 
 
 class _Yaml(yamltext.Loader):
-    """Reads YAML as Compose does: ``yes``, ``no``, ``on`` and ``off`` are text."""
+    """Reads YAML as Compose does: ``yes``, ``no``, ``on`` and ``off`` are strings."""
 
     yaml_implicit_resolvers = {  # noqa: RUF012 (the library's table)
         first: [pair for pair in pairs if pair[0] != _BOOLEAN or first in "tTfF"]
@@ -69,16 +69,16 @@ _Yaml.add_constructor("!reset", lambda loader, node: _Tagged(None))
 
 def load(options: Options, cwd: Path, environment: Mapping[str, str], warn: Warn, names: Sequence[str] = ()) -> Project:
     """The project with the services of its active profiles, and the services ``names``. Raises CtlError."""
-    named = options.env_files or [*filter(None, environment.get("COMPOSE_ENV_FILES", "").split(","))]
+    env_files = options.env_files or [*filter(None, environment.get("COMPOSE_ENV_FILES", "").split(","))]
     start = _absolute(cwd, options.project_directory)
     if options.files and not options.project_directory:
         start = _absolute(cwd, options.files[0]).parent
-    reader = _Reader(start, dict(environment), warn, Budget()).with_env_files(start, [cwd / name for name in named])
-    listed = reader.variables.get("COMPOSE_FILE", "").split(reader.variables.get("COMPOSE_PATH_SEPARATOR", ":"))
-    files = [STDIN if name == "-" else _absolute(cwd, name) for name in options.files or listed if name]
+    reader = _Reader(start, dict(environment), warn, Budget()).with_env_files(start, [cwd / name for name in env_files])
+    compose_files = reader.variables.get("COMPOSE_FILE", "").split(reader.variables.get("COMPOSE_PATH_SEPARATOR", ":"))
+    files = [STDIN if name == "-" else _absolute(cwd, name) for name in options.files or compose_files if name]
     files = files or _find_files(start)
     directory = start if options.project_directory or files[0] == STDIN else files[0].parent
-    if directory != start and not named:
+    if directory != start and not env_files:
         reader = reader.with_env_files(directory)
     reader, variables = replace(reader, directory=directory), reader.variables
     documents = reader.documents(files)
@@ -87,7 +87,7 @@ def load(options: Options, cwd: Path, environment: Mapping[str, str], warn: Warn
     model = reader.merged(documents)
     complete(model, name)
     if model.get("models"):
-        warn("ctl compose does not support models, and ignores the top-level key")
+        warn("ctl compose ignores the unsupported top-level key models")
     profiles = {*(options.profiles or map(str.strip, variables.get("COMPOSE_PROFILES", "").split(",")))}
     inactive = {
         key: model["services"].pop(key)
@@ -95,19 +95,19 @@ def load(options: Options, cwd: Path, environment: Mapping[str, str], warn: Warn
         if service.get("profiles") and not profiles & {"*", *service["profiles"]}
     }
     project = Project(name, directory, files, variables, model, inactive)
-    chosen = project.choose([*project.services, *names])
-    check(chosen)
-    for key, service in chosen.services.items():
-        with _reported(f'service "{key}"'):
+    selected = project.choose([*project.services, *names])
+    check(selected)
+    for key, service in selected.services.items():
+        with _error_context(f'service "{key}"'):
             _read_environment(service, service.pop(_READER, reader))
-    for service in chosen.inactive.values():
+    for service in selected.inactive.values():
         service.pop(_READER, None)
-    return chosen
+    return selected
 
 
 @contextmanager
-def _reported(where: object) -> Iterator[None]:
-    """Turn a ValueError into a CtlError that says where it occurred."""
+def _error_context(where: object) -> Iterator[None]:
+    """Convert a ValueError to a CtlError prefixed with its location."""
     try:
         yield
     except ValueError as err:
@@ -124,44 +124,44 @@ def _find_files(start: Path) -> list[Path]:
         main, override = ([directory / n for n in names if (directory / n).is_file()] for names in (NAMES, OVERRIDES))
         if main:
             return [main[0], *override[:1]]
-    fail(f"there is no compose.yaml in {start} or above it: go to the project, or name its file with -f")
+    fail(f"there is no compose.yaml in {start} or its parents: change to the project directory, or use -f")
 
 
-def _name(given: str, documents: Sequence[tuple[Path, Any]], reader: "_Reader") -> str:
-    if given and not re.fullmatch(r"[a-z0-9][a-z0-9_-]*", given):
-        fail(f'invalid project name "{given}": use lowercase letters and digits, and "-" or "_" after the first')
+def _name(explicit: str, documents: Sequence[tuple[Path, Any]], reader: "_Reader") -> str:
+    if explicit and not re.fullmatch(r"[a-z0-9][a-z0-9_-]*", explicit):
+        fail(f'invalid project name "{explicit}": use lowercase letters and digits, and "-" or "_" after the first')
     name = reader.directory.name
-    for file, document in documents if not given else ():
+    for file, document in documents if not explicit else ():
         if isinstance(document, dict) and "name" in document:
             name = reader.parse(file, {"name": document["name"]})[0].get("name") or name
-    name = given or re.sub(r"[^a-z0-9_-]", "", name.lower()).lstrip("_-")
-    return name or fail(f"{reader.directory} gives the project no name: name it with -p")
+    name = explicit or re.sub(r"[^a-z0-9_-]", "", name.lower()).lstrip("_-")
+    return name or fail(f"cannot derive a project name from {reader.directory}: set one with -p")
 
 
 def _read_environment(service: Data, reader: "_Reader") -> None:
-    """Replace ``env_file`` and ``label_file`` by their content, and give values to the names that have none."""
+    """Replace ``env_file`` and ``label_file`` with their content, and resolve variables that have no value."""
     variables = reader.variables
-    own = {
+    inline = {
         name: variables.get(name) if value is None else value for name, value in service.get("environment", {}).items()
     }
     environment: dict[str, str] = {}
     for file in service.pop("env_file", ()):
         if file.get("required", True) or Path(file["path"]).exists():
-            known = {**environment, **{name: value for name, value in own.items() if value is not None}, **variables}
+            known = {**environment, **{name: value for name, value in inline.items() if value is not None}, **variables}
             environment |= reader.env_file(Path(file["path"]), known, "format" in file)
-    if environment or own:
-        service["environment"] = environment | own
+    if environment or inline:
+        service["environment"] = environment | inline
     for file in reversed(service.pop("label_file", ())):
         service["labels"] = reader.env_file(Path(file), variables) | service.get("labels", {})
     if arguments := service.get("build", {}).get("args"):
         values = {name: variables.get(name) if value is None else value for name, value in arguments.items()}
         service["build"]["args"] = {name: value for name, value in values.items() if value is not None}
-    reader.budget.charge(own, service.get("build", {}).get("args"))
+    reader.budget.charge(inline, service.get("build", {}).get("args"))
 
 
 @dataclass(frozen=True)
 class _Reader:
-    """Reads Compose files whose relative paths begin at ``directory``."""
+    """Reads Compose files, resolving relative paths against ``directory``."""
 
     directory: Path
     variables: dict[str, str]
@@ -170,7 +170,7 @@ class _Reader:
     including: tuple[Path, ...] = ()
     """The files that include these."""
     _bases: dict[Path, tuple[Data, list[Place]]] = field(default_factory=dict)
-    """The parsed files that ``extends`` has named."""
+    """Cache of the parsed files that ``extends`` refers to."""
 
     def __deepcopy__(self, memo: object) -> "_Reader":
         return self  # services that refer to their reader are copied when they are merged
@@ -185,7 +185,7 @@ class _Reader:
     def env_file(self, file: Path, variables: Mapping[str, str], is_raw: bool = False) -> dict[str, str]:
         """The variables that an env file sets."""
         text = read_text(file, TEXT_MAX)
-        with _reported(file):
+        with _error_context(file):
             if is_raw:
                 values = dict(re.findall(r"^[ \t]*([^#=\s][^=\n]*)=(.*)", text, re.MULTILINE))
             else:
@@ -198,7 +198,7 @@ class _Reader:
         documents = []
         for file in files:
             text = text_of("stdin", sys.stdin.buffer.read()) if file == STDIN else read_text(file, TEXT_MAX)
-            with _reported(file):
+            with _error_context(file):
                 self.budget.charge_file()
                 self.budget.charge(text)
                 documents += [(file, document) for document in yamltext.load(text, _Yaml)]
@@ -209,8 +209,10 @@ class _Reader:
         model: Data = {}
         for file, document in documents:
             later, resets = self.parse(file, document)
-            with _reported(file):
-                later["services"] = {key: self._extended(file, later, resets, key) for key in later.get("services", {})}
+            with _error_context(file):
+                later["services"] = {
+                    key: self._resolve_extends(file, later, resets, key) for key in later.get("services", {})
+                }
                 for include in later.pop("include", ()):
                     self._include(file, include, later)
                 model = self._merge(model, later, resets)
@@ -229,20 +231,20 @@ class _Reader:
         return merge(base, later, resets)
 
     def parse(self, file: Path, document: Any) -> tuple[Data, list[Place]]:
-        """A document in its long form, and the places of its ``!reset`` and ``!override``."""
+        """Return a document in its long form, and the paths of its ``!reset`` and ``!override`` tags."""
         resets: list[Place] = []
-        with _reported(file):
-            return long_form(self._interpolated(document, (), resets), FILE, self.directory), resets
+        with _error_context(file):
+            return long_form(self._interpolate(document, (), resets), FILE, self.directory), resets
 
-    def _interpolated(self, value: Any, at: Place, resets: list[Place]) -> Any:
+    def _interpolate(self, value: Any, at: Place, resets: list[Place]) -> Any:
         if isinstance(value, _Tagged):
             resets += [at] if at else []
             value = value.value
         if isinstance(value, dict):
-            items = {str(key): self._interpolated(item, (*at, str(key)), resets) for key, item in value.items()}
+            items = {str(key): self._interpolate(item, (*at, str(key)), resets) for key, item in value.items()}
             return {key: item for key, item in items.items() if value.get(key) != _Tagged(None)}
         if isinstance(value, list):
-            return [self._interpolated(item, (*at, "[]"), resets) for item in value if item != _Tagged(None)]
+            return [self._interpolate(item, (*at, "[]"), resets) for item in value if item != _Tagged(None)]
         try:
             value = interpolate(value, self.variables, self.warn) if isinstance(value, str) else value
             self.budget.charge(value)
@@ -255,18 +257,18 @@ class _Reader:
             raise ValueError(f"{'.'.join(at)}: {err}") from None
         return value
 
-    def _extended(self, file: Path, model: Data, resets: list[Place], key: str, way: Place = ()) -> Data:
-        """A service of ``model``, merged into the one that it extends. ``way`` has the services that extend it."""
-        if (step := f"{key} in {file}") in way:
-            fail(f"circular reference of extends: {' -> '.join((*way, step))}")
-        if len(way) > DEPTH_MAX:
-            fail(f"{way[0]}: extends is nested more than {DEPTH_MAX} levels deep: combine some of the services")
+    def _resolve_extends(self, file: Path, model: Data, resets: list[Place], key: str, chain: Place = ()) -> Data:
+        """Merge a service of ``model`` into the one that it extends. ``chain`` lists the services that extend it."""
+        if (step := f"{key} in {file}") in chain:
+            fail(f"circular reference of extends: {' -> '.join((*chain, step))}")
+        if len(chain) > DEPTH_MAX:
+            fail(f"{chain[0]}: extends is nested more than {DEPTH_MAX} levels deep: combine some of the services")
         if key not in model.get("services", {}):
-            fail(f'{way[-1]} extends the service "{key}", which {file} does not have')
+            fail(f'{chain[-1]} extends the service "{key}", which is not defined in {file}')
         service = dict(model["services"][key])
         if not (extends := service.pop("extends", None)):
             return service
-        own_resets = [place[2:] for place in resets if place[:2] == ("services", key) and place[2:]]
+        own_resets = [key_path[2:] for key_path in resets if key_path[:2] == ("services", key) and key_path[2:]]
         reader = self
         if "file" in extends:
             file = Path(extends["file"])
@@ -274,21 +276,25 @@ class _Reader:
             if file not in self._bases:
                 self._bases[file] = reader.parse(*reader.documents([file])[0])
             model, resets = self._bases[file]
-        base = reader._extended(file, model, resets, extends.get("service", ""), (*way, step))
+        base = reader._resolve_extends(file, model, resets, extends.get("service", ""), (*chain, step))
         return self._merge(base, service, own_resets)
 
     def _include(self, file: Path, include: Data, model: Data) -> None:
         """Add the services and resources of another project to ``model``, whose own values override them."""
         files = [Path(path) for path in include.get("path", ())] or fail(f"{file}: an include has no path")
-        way = (*self.including, file)
-        if again := next((path for path in files if path in way), None):
-            fail(f"include cycle detected: {' -> '.join(map(str, (*way, again)))}")
-        if len(way) > DEPTH_MAX:
-            fail(f"{way[0]}: include is nested more than {DEPTH_MAX} levels deep: look for a file that includes itself")
+        chain = (*self.including, file)
+        if repeated := next((path for path in files if path in chain), None):
+            fail(f"include cycle detected: {' -> '.join(map(str, (*chain, repeated)))}")
+        if len(chain) > DEPTH_MAX:
+            fail(
+                f"{chain[0]}: include is nested more than {DEPTH_MAX} levels deep: look for a file that includes itself"
+            )
         directory = Path(include.get("project_directory", files[0].parent))
-        reader = replace(self.with_env_files(directory, [*map(Path, include.get("env_file", ()))]), including=way)
+        reader = replace(self.with_env_files(directory, [*map(Path, include.get("env_file", ()))]), including=chain)
         included = reader.merged(reader.documents(files))
         for kind in ("services", *RESOURCES):
-            theirs, ours = included.get(kind, {}), model.get(kind, {})
-            overridden = {key: self._merge({key: theirs[key]}, {key: ours[key]})[key] for key in theirs if key in ours}
-            model[kind] = theirs | ours | overridden
+            imported, local = included.get(kind, {}), model.get(kind, {})
+            overridden = {
+                key: self._merge({key: imported[key]}, {key: local[key]})[key] for key in imported if key in local
+            }
+            model[kind] = imported | local | overridden

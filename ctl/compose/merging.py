@@ -26,12 +26,12 @@ _IDENTITIES: dict[str, Callable[[Data], Any]] = {
 
 
 def merge(base: Data, later: Data, resets: Iterable[Place] = ()) -> Data:
-    """A copy of ``base`` with the values of ``later``. ``resets`` are the places that have ``!reset`` or
-    ``!override`` in ``later``: ``base`` gives no value to them."""
+    """Return a copy of ``base`` with the values of ``later``. ``resets`` are the paths that have ``!reset`` or
+    ``!override`` in ``later``; their values in ``base`` are discarded."""
     base = deepcopy(base)
-    for *way, last in resets:
+    for *parents, last in resets:
         parent: Any = base
-        for key in way:
+        for key in parents:
             parent = parent.get(key) if isinstance(parent, dict) else None
         if isinstance(parent, dict):
             parent.pop(last, None)
@@ -49,7 +49,7 @@ def _merged(key: str, base: Any, later: Any) -> Any:
 
 
 def _has_other_driver(base: Data, later: Data) -> bool:
-    """The options of one log driver mean nothing to another."""
+    """Whether the log driver changes, in which case the old options do not apply."""
     return "driver" in base and later.get("driver", base["driver"]) != base["driver"]
 
 

@@ -1,6 +1,6 @@
-"""A project in its long form: the defaults of its fields, its checks, and the choice of its services.
+"""The Compose project model: field defaults, validation and service selection.
 
-Pure, but for the files of secrets and configs.
+Pure, except for reading the files of secrets and configs.
 """
 
 import os
@@ -18,7 +18,7 @@ RESOURCES = ("networks", "volumes", "secrets", "configs")
 
 @dataclass(frozen=True)
 class Project:
-    """What the Compose files of one project say. ``services`` and the resources are mappings by key."""
+    """The content of one project's Compose files. ``services`` and the resources are mappings by key."""
 
     name: str
     directory: Path
@@ -27,11 +27,11 @@ class Project:
     """The environment, and what the env files add to it."""
     model: Data
     inactive: Data
-    """The services that are not chosen. Their containers are no orphans."""
+    """The services that are not selected. Their containers are not orphans."""
 
     @property
     def services(self) -> Data:
-        """The chosen services."""
+        """The selected services."""
         return dict(self.model["services"])
 
     def image_of(self, name: str) -> str:
@@ -39,14 +39,14 @@ class Project:
         return str((self.services | self.inactive)[name].get("image") or f"{self.name}-{name}".lower())
 
     def is_job(self, name: str) -> bool:
-        """Whether another service waits for the end of this one."""
+        """Whether another service waits for this one to complete."""
         dependencies = (service.get("depends_on", {}).get(name, {}) for service in self.services.values())
-        return any(each.get("condition") == "service_completed_successfully" for each in dependencies)
+        return any(dependency.get("condition") == "service_completed_successfully" for dependency in dependencies)
 
     def restarted_with(self, names: Collection[str]) -> list[str]:
         """The services that depend on one of ``names`` with ``restart: true``."""
         dependencies = {name: service.get("depends_on", {}) for name, service in self.services.items()}
-        return [name for name, each in dependencies.items() if any(each.get(n, {}).get("restart") for n in names)]
+        return [name for name, uses in dependencies.items() if any(uses.get(n, {}).get("restart") for n in names)]
 
     def references(self, name: str) -> list[tuple[str, str]]:
         """Kind and key of each resource that a service uses."""
@@ -60,15 +60,15 @@ class Project:
         ]
 
     def used(self, kind: str) -> Data:
-        """The resources of a kind that the chosen services use."""
+        """The resources of a kind that the selected services use."""
         references = {reference for name in self.services for reference in self.references(name)}
         return {key: resource for key, resource in self.model[kind].items() if (kind, key) in references}
 
     def files_of(self, service: Data) -> Iterator[tuple[str, Data, Data]]:
         """The secrets and configs of a service: the path in the container, the service's entry and the resource."""
-        for kind, folder in (("secrets", "/run/secrets"), ("configs", "/")):
+        for kind, directory in (("secrets", "/run/secrets"), ("configs", "/")):
             for use in service.get(kind, ()):
-                yield str(Path(folder, use.get("target", use["source"]))), use, self.model[kind][use["source"]]
+                yield str(Path(directory, use.get("target", use["source"]))), use, self.model[kind][use["source"]]
 
     def content_of(self, resource: Data) -> bytes:
         """The content of a secret or config. Raises CtlError, and OSError for a file that is missing."""
@@ -80,25 +80,25 @@ class Project:
 
     def choose(self, names: Collection[str], with_dependencies: bool = True) -> "Project":
         """The project with only the services ``names``; all active ones if there are no names. Raises CtlError."""
-        everything = self.services | self.inactive
+        all_services = self.services | self.inactive
         for name in names:
-            if name not in everything:
-                fail(f"no such service: {name}; the project has {', '.join(sorted(everything))}")
-        profiles = {profile for name in names for profile in everything[name].get("profiles", ())}
+            if name not in all_services:
+                fail(f"no such service: {name}; the project has {', '.join(sorted(all_services))}")
+        profiles = {profile for name in names for profile in all_services[name].get("profiles", ())}
         active = {
             *self.services,
-            *(name for name, each in everything.items() if profiles & {*each.get("profiles", ())}),
+            *(name for name, service in all_services.items() if profiles & {*service.get("profiles", ())}),
         }
-        chosen = list(names or self.services)
-        for name in chosen if with_dependencies else ():  # the list grows meanwhile
-            for other, dependency in everything[name].get("depends_on", {}).items():
+        selected = list(names or self.services)
+        for name in selected if with_dependencies else ():  # the list grows during the loop
+            for other, dependency in all_services[name].get("depends_on", {}).items():
                 if other not in active and dependency["required"]:
-                    remedy = ": activate its profile with --profile" if other in everything else ""
+                    remedy = ": activate its profile with --profile" if other in all_services else ""
                     fail(f'service "{name}" depends on undefined service "{other}"{remedy}')
-                if other in active and other not in chosen:
-                    chosen.append(other)
-        services = {name: each for name, each in everything.items() if name in chosen}
-        inactive = {name: each for name, each in everything.items() if name not in chosen}
+                if other in active and other not in selected:
+                    selected.append(other)
+        services = {name: service for name, service in all_services.items() if name in selected}
+        inactive = {name: service for name, service in all_services.items() if name not in selected}
         return replace(self, model={**self.model, "services": services}, inactive=inactive)
 
 
@@ -112,7 +112,7 @@ def complete(model: Data, name: str) -> None:
     for kind in ("services", *RESOURCES):
         for key in model.setdefault(kind, {}):
             if not re.fullmatch(r"[a-zA-Z0-9._-]+", key):
-                fail(f"{kind}.{key}: a name has only letters, digits, '.', '_' and '-'")
+                fail(f"{kind}.{key}: a name may contain only letters, digits, '.', '_' and '-'")
     for service in model["services"].values():
         _complete_service(service)
         if "default" in service.get("networks", ()):
@@ -123,9 +123,9 @@ def complete(model: Data, name: str) -> None:
                 resource.update(external=True, name=external.get("name", resource.get("name", key)))
             resource.setdefault("name", key if resource.get("external") else f"{name}_{key}")
             if kind in ("secrets", "configs") and not resource.keys() & {"file", "environment", "content", "external"}:
-                fail(f"{kind}.{key} has no source: give it a file or an environment variable")
+                fail(f"{kind}.{key} has no source: specify a file or an environment variable")
     try:
-        TopologicalSorter({key: each.get("depends_on", ()) for key, each in model["services"].items()}).prepare()
+        TopologicalSorter({key: service.get("depends_on", ()) for key, service in model["services"].items()}).prepare()
     except CycleError as err:
         fail(f"dependency cycle detected: {' -> '.join(reversed(err.args[1]))}")
 
@@ -148,11 +148,11 @@ def _complete_service(service: Data) -> None:
             implied.setdefault(source.partition(":")[0], {})
     if dependencies := implied | service.get("depends_on", {}):
         defaults = {"condition": "service_started", "required": True}
-        service["depends_on"] = {name: defaults | each for name, each in dependencies.items()}
+        service["depends_on"] = {name: defaults | dependency for name, dependency in dependencies.items()}
 
 
 def check(project: Project) -> None:
-    """Raise CtlError if a chosen service contradicts itself or uses what the project does not define."""
+    """Raise CtlError if a selected service has conflicting settings or refers to an undefined resource."""
     for name, service in project.services.items():
         if not any(map(service.get, ("image", "build", "provider"))):
             fail(f'service "{name}" has neither an image nor a build context specified')
@@ -164,7 +164,7 @@ def check(project: Project) -> None:
             fail(f'service "{name}": healthcheck.test must start with "CMD", "CMD-SHELL" or "NONE"')
         for port in service.get("ports", ()):
             if "target" not in port or not re.fullmatch(r"(\d+(-\d+)?)?", port.get("published", "")):
-                fail(f'service "{name}": a port needs a target, and "published" is a number or a range')
+                fail(f'service "{name}": a port needs a target, and "published" must be a number or a range')
         if not all("path" in file for file in service.get("env_file", ())):
             fail(f'service "{name}": an item of env_file needs a path')
         for kind, key in project.references(name):

@@ -1,7 +1,7 @@
-"""Translates the settings of a service that restrict its containers, for ``convert``. Pure.
+"""Converts a service's security options and network isolation, for ``convert``. Pure.
 
-A manifest must not silently allow what the Compose file forbids. So a security profile that has no translation is
-refused, and a service without access to the outside gets a NetworkPolicy.
+A manifest must not silently allow what the Compose file forbids. So a security profile that cannot be converted is
+rejected, and a service without external access gets a NetworkPolicy.
 """
 
 import re
@@ -11,15 +11,15 @@ from ctl.compose.fields import Data
 from ctl.compose.project import Project
 from ctl.errors import fail
 
-_LIFTING = re.compile(r"\w+[=:]unconfined|label[=:](disable|type:(spc|container_runtime|unconfined)_t)")
+_UNCONFINED = re.compile(r"\w+[=:]unconfined|label[=:](disable|type:(spc|container_runtime|unconfined)_t)")
 _DEFAULT_PROFILES = {"seccomp=builtin": "seccompProfile", "apparmor=docker-default": "appArmorProfile"}
 _DNS = {"ports": [{"port": 53, "protocol": protocol} for protocol in ("UDP", "TCP")]}
 
 
-def security_context(name: str, service: Data, leave_out: Callable[[str], object]) -> Data:
+def security_context(name: str, service: Data, on_omitted: Callable[[str], object]) -> Data:
     """The fields of a container's securityContext for ``security_opt``. Raises CtlError.
 
-    ``leave_out`` is called with each option that only lifts a restriction.
+    ``on_omitted`` is called with each option that only lifts a restriction.
     """
     context: Data = {}
     for option in service.get("security_opt", ()):
@@ -28,8 +28,8 @@ def security_context(name: str, service: Data, leave_out: Callable[[str], object
             context["allowPrivilegeEscalation"] = value.lower() in ("0", "f", "false")
         elif field := _DEFAULT_PROFILES.get(f"{key}={value}"):
             context[field] = {"type": "RuntimeDefault"}
-        elif _LIFTING.fullmatch(option):
-            leave_out(option)
+        elif _UNCONFINED.fullmatch(option):
+            on_omitted(option)
         else:
             fail(
                 f'service "{name}": convert cannot translate the security_opt {option}, and the pod would run without '

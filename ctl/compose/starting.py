@@ -1,4 +1,4 @@
-"""The commands that build images and start programs: up, create, start, restart, run, exec, build and pull."""
+"""Commands that build images and start containers: up, create, start, restart, run, exec, build and pull."""
 
 import os
 import threading
@@ -22,7 +22,7 @@ from ctl.errors import fail
 from ctl.parsing import cli
 from ctl.parsing.flags import warn_ignored
 
-NO_DEPS = cli.option("--no-deps", is_flag=True, help="Do not start the services that these depend on.")
+NO_DEPS = cli.option("--no-deps", is_flag=True, help="Do not start dependencies.")
 IMAGES = cli.options(
     cli.option(
         "--build/--no-build", "builds", default=None, help="Build all images, or none [those that are missing]."
@@ -36,33 +36,33 @@ CREATION = cli.options(
     NO_DEPS,
     TIMEOUT,
     cli.option(
-        "--force-recreate/--no-recreate", "recreates", default=None, help="Replace containers always, or never."
+        "--force-recreate/--no-recreate", "recreates", default=None, help="Always, or never, recreate containers."
     ),
-    cli.option("-V", "--renew-anon-volumes", "renews", is_flag=True, help="New containers get new anonymous volumes."),
-    cli.option("--scale", "scales", multiple=True, metavar="SERVICE=N", help="The number of containers; repeatable."),
+    cli.option("-V", "--renew-anon-volumes", "renews", is_flag=True, help="Recreate anonymous volumes."),
+    cli.option("--scale", "scales", multiple=True, metavar="SERVICE=N", help="Scale SERVICE to N; repeatable."),
     cli.option("--remove-orphans", is_flag=True, envvar="COMPOSE_REMOVE_ORPHANS", help="Remove undefined services."),
 )
 PROGRAM = cli.options(
     cli.option("-d", "--detach", is_flag=True, help="Run in the background."),
-    cli.option("-e", "--env", "variables", multiple=True, metavar="NAME[=VALUE]", help="A variable; repeatable."),
+    cli.option("-e", "--env", "variables", multiple=True, metavar="NAME[=VALUE]", help="Set a variable; repeatable."),
     cli.option("-u", "--user", metavar="USER", help="Run as this user."),
-    cli.option("-w", "--workdir", metavar="DIR", help="The working directory."),
-    cli.option("-T", "--no-tty", "--no-TTY", is_flag=True, help="No terminal [one, if we have one]."),
-    cli.option("-i", "--interactive", is_flag=True, default=True, help="Pass stdin on [true]."),
-    cli.Implied("-t", "--tty", is_flag=True, help="Allocate a terminal, which is the default if there is one."),
+    cli.option("-w", "--workdir", metavar="DIR", help="Working directory inside the container."),
+    cli.option("-T", "--no-tty", "--no-TTY", is_flag=True, help="Do not allocate a TTY [auto-detected]."),
+    cli.option("-i", "--interactive", is_flag=True, default=True, help="Forward stdin to the container [true]."),
+    cli.Implied("-t", "--tty", is_flag=True, help="Allocate a TTY. This is the default in a terminal."),
     cli.argument("name", metavar="SERVICE"),
 )
 
 
 @compose_command("up")
 @CREATION
-@cli.option("-d", "--detach", is_flag=True, help="Return when the containers have started.")
-@cli.option("--wait", is_flag=True, help="Return when the containers run and are healthy.")
-@cli.option("--wait-timeout", type=cli.at_least(0), default=0, metavar="SECONDS", help="How long --wait may take.")
-@cli.option("--abort-on-container-exit", "aborts", is_flag=True, help="Stop all containers when one has ended.")
-@cli.option("--exit-code-from", "judge", metavar="SERVICE", help="The same, and exit with this service's code.")
-@cli.option("--no-color", is_flag=True, help="Print the names without colors.")
-@cli.option("--no-log-prefix", is_flag=True, help="Print the logs without names.")
+@cli.option("-d", "--detach", is_flag=True, help="Run the containers in the background.")
+@cli.option("--wait", is_flag=True, help="Wait until the containers are running and healthy, then detach.")
+@cli.option("--wait-timeout", type=cli.at_least(0), default=0, metavar="SECONDS", help="Timeout for --wait.")
+@cli.option("--abort-on-container-exit", "aborts", is_flag=True, help="Stop all containers when one exits.")
+@cli.option("--exit-code-from", "judge", metavar="SERVICE", help="Also stop all, and return this service's exit code.")
+@cli.option("--no-color", is_flag=True, help="Disable colored output.")
+@cli.option("--no-log-prefix", is_flag=True, help="Do not prefix lines with the container name.")
 def up(
     session: Session,
     detach: bool,
@@ -74,7 +74,7 @@ def up(
     no_log_prefix: bool,
     **creation: Any,
 ) -> int:
-    """Create and start the services, and print their logs until they end or Ctrl-C stops them.
+    """Create and start the services, and print their logs until they exit or Ctrl-C stops them.
 
     A container is replaced if its settings or its image have changed. Its volumes are kept.
 
@@ -83,7 +83,7 @@ def up(
         ctl compose -f compose.yaml -f test.yaml up --exit-code-from tests
     """
     if (detach or wait) and (aborts or judge):
-        fail("--abort-on-container-exit and --exit-code-from stay attached: leave out --detach and --wait")
+        fail("--abort-on-container-exit and --exit-code-from stay attached: omit --detach and --wait")
     warn_ignored("without --wait", {"--wait-timeout": wait_timeout and not wait})
     if judge and judge not in session.project(creation["names"]).choose(creation["names"]).services:
         fail(f"--exit-code-from {judge}: no such service is started")
@@ -96,10 +96,10 @@ def up(
             steps.wait()
         return 0
     logs = Logs(session.client, not no_log_prefix, not no_color, follow=True)
-    shown = [name for name in creation["names"] or project.services if project.services[name].get("attach", True)]
+    attached = [name for name in creation["names"] or project.services if project.services[name].get("attach", True)]
     code = 130
     try:
-        steps.start(lambda container, since: logs.add(container, since, container.service in shown))
+        steps.start(lambda container, since: logs.add(container, since, container.service in attached))
         for container, code in logs.ends():
             cli.echo(f"{container.name.removeprefix(f'{project.name}-')} exited with code {code}")
             if (aborts or judge) and (code or container.service == judge or not project.is_job(container.service)):
@@ -118,9 +118,11 @@ def up(
 
 def _stop(session: Session, project: Project, timeout: int | None) -> None:
     say("Stopping the containers; press Ctrl-C to kill them")
-    containers = [each for name in project.services for each in containers_of(session.client, project.name, name)]
+    containers = [
+        container for name in project.services for container in containers_of(session.client, project.name, name)
+    ]
     try:
-        in_reverse(containers, lambda each: stop_container(session.client, each, timeout, project))
+        in_reverse(containers, lambda container: stop_container(session.client, container, timeout, project))
     except KeyboardInterrupt:
         for container in containers:
             with suppress(DaemonError):  # it has stopped
@@ -152,7 +154,7 @@ def _create(
         fail("no service selected: name one, or activate a profile with --profile")
     for name, _, number in (text.partition("=") for text in scales):
         if name not in project.services or not number.isdecimal():
-            fail(f"--scale {name}={number}: SERVICE=NUMBER is expected, SERVICE one of {', '.join(project.services)}")
+            fail(f"--scale {name}={number}: expected SERVICE=NUMBER, with one of {', '.join(project.services)}")
         project.services[name]["scale"] = int(number)
     check(project)
     images.provide(session.context, session.client, project, builds, policy, quiet_pull)
@@ -163,7 +165,7 @@ def _create(
             stop_container(session.client, orphan, timeout, None)
             remove_container(session.client, orphan)
         else:
-            say(f"Warning: the files no longer have the service of {orphan.name}; --remove-orphans removes it")
+            say(f"Warning: found orphan container {orphan.name}; --remove-orphans removes it")
     steps = Up(session.client, project, timeout)
     steps.create_resources()
     steps.create(lambda name: None if recreates and names and name not in names else recreates, renews)
@@ -184,7 +186,7 @@ def start(session: Session, names: Sequence[str]) -> None:
 @SERVICES
 @TIMEOUT
 def restart(session: Session, names: Sequence[str], timeout: int | None) -> None:
-    """Restart the services' containers, and those that ask for it in depends_on. Only 'up' applies changed files."""
+    """Restart the services' containers, and dependents with 'restart: true'. Only 'up' applies changed files."""
     project, containers = session.replicas(names)
     if project and names:
         names = [*names, *project.restarted_with(names)]
@@ -200,13 +202,13 @@ def restart(session: Session, names: Sequence[str], timeout: int | None) -> None
 @cli.argument("command", nargs=-1, metavar="[COMMAND...]")
 @IMAGES
 @NO_DEPS
-@cli.option("--rm", is_flag=True, help="Remove the container when it ends.")
-@cli.option("--name", "own", metavar="NAME", help="The container's name.")
-@cli.option("--entrypoint", metavar="COMMAND", help="Replaces the entrypoint.")
-@cli.option("-v", "--volume", "volumes", multiple=True, metavar="SOURCE:TARGET", help="A further mount; repeatable.")
+@cli.option("--rm", is_flag=True, help="Remove the container when it exits.")
+@cli.option("--name", "own", metavar="NAME", help="Name of the container.")
+@cli.option("--entrypoint", metavar="COMMAND", help="Override the entrypoint.")
+@cli.option("-v", "--volume", "volumes", multiple=True, metavar="SOURCE:TARGET", help="Add a mount; repeatable.")
 @cli.option("-p", "--publish", multiple=True, metavar="HOST:PORT", help="Publish a port; repeatable.")
 @cli.option("-P", "--service-ports", is_flag=True, help="Publish the service's ports.")
-@cli.option("--use-aliases", is_flag=True, help="Answer to the service's names in its networks.")
+@cli.option("--use-aliases", is_flag=True, help="Use the service's network aliases.")
 def run(session: Session, name: str, command: Sequence[str], no_deps: bool, **flags: Any) -> int:
     """Run a command in a new container of a service, after starting the services that it depends on.
 
@@ -240,17 +242,17 @@ def run(session: Session, name: str, command: Sequence[str], no_deps: bool, **fl
     steps = Up(session.client, project)
     steps.wait_for_dependencies(service)
     slug = os.urandom(32).hex()
-    own = flags["own"] or f"{project.name}-{name}-run-{slug[:12]}"
-    body = steps.body_of(name, service, [own, name] if flags["use_aliases"] else [own])
+    container_name = flags["own"] or f"{project.name}-{name}-run-{slug[:12]}"
+    body = steps.body_of(name, service, [container_name, name] if flags["use_aliases"] else [container_name])
     body["Labels"] |= {bodies.ONE_OFF: "True", f"{bodies.LABEL}.slug": slug}
     body["HostConfig"] |= {"AutoRemove": flags["rm"], "ConsoleSize": console_size() if tty else None}
     body |= dict.fromkeys(("AttachStdin", "StdinOnce"), flags["interactive"] and not flags["detach"])
     with removed_if_interrupted(session.client, flags["rm"]) as create:
-        created = create(lambda: steps.create_container(own, service, body))
+        created = create(lambda: steps.create_container(container_name, service, body))
         if not flags["detach"]:
             return attach(session.client, created, flags["interactive"], start=True) or 0
         session.client.post(f"/containers/{created}/start")
-    cli.echo(own)
+    cli.echo(container_name)
     return 0
 
 
@@ -262,7 +264,7 @@ def _has_terminal(flags: Any) -> bool:
 @PROGRAM
 @cli.argument("command", nargs=-1, required=True, metavar="COMMAND...")
 @INDEX
-@cli.option("--privileged", is_flag=True, help="Give the program all capabilities.")
+@cli.option("--privileged", is_flag=True, help="Give the process all capabilities.")
 def exec_(session: Session, name: str, command: Sequence[str], index: int, **flags: Any) -> int:
     """Run a command in the running container of a service.
 
@@ -280,20 +282,22 @@ def exec_(session: Session, name: str, command: Sequence[str], index: int, **fla
 @cli.option("--build-arg", "arguments", multiple=True, metavar="NAME[=VALUE]", help="Value of an ARG; repeatable.")
 @cli.option("--no-cache", is_flag=True, help="Do not use the cache.")
 @cli.option("--pull", is_flag=True, help="Always pull newer versions of base images.")
-@cli.option("--push", is_flag=True, help="Push the images after their builds.")
+@cli.option("--push", is_flag=True, help="Push the images after building them.")
 @cli.option("-q", "--quiet", is_flag=True, help="Print only the IDs of the images.")
 def build(session: Session, names: Sequence[str], arguments: Sequence[str], **switches: bool) -> None:
     """Build the images of the services."""
     project = session.project(names).choose(names, with_dependencies=False)
     flags = [f"--{name.replace('_', '-')}" for name, is_set in switches.items() if is_set]
     flags += [f"--build-arg={text}" for text in arguments]
-    images.build(session.context, project, [key for key, each in project.services.items() if "build" in each], flags)
+    images.build(
+        session.context, project, [key for key, service in project.services.items() if "build" in service], flags
+    )
 
 
 @compose_command("pull")
 @SERVICES
 def pull(session: Session, names: Sequence[str]) -> None:
-    """Pull the images of the services that have no build."""
+    """Pull the images of the services that have no build section."""
     project = session.project(names).choose(names, with_dependencies=False)
     if pulled := [name for name, service in project.services.items() if "build" not in service]:
         images.provide(session.context, session.client, project.choose(pulled, False), False, "always")

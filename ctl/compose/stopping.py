@@ -17,15 +17,13 @@ from ctl.parsing import cli
 @TIMEOUT
 @cli.option("-v", "--volumes", is_flag=True, help="Also remove the project's volumes and anonymous ones.")
 @cli.option(
-    "--remove-orphans", is_flag=True, envvar="COMPOSE_REMOVE_ORPHANS", help="Also those of run, and of old services."
+    "--remove-orphans", is_flag=True, envvar="COMPOSE_REMOVE_ORPHANS", help="Also remove orphan and one-off containers."
 )
-@cli.option(
-    "--rmi", type=cli.choice("local", "all"), help="Also remove images: those without a name of their own, or all."
-)
+@cli.option("--rmi", type=cli.choice("local", "all"), help="Also remove images: those without a custom name, or all.")
 def down(
     session: Session, names: Sequence[str], timeout: int | None, volumes: bool, remove_orphans: bool, rmi: str | None
 ) -> None:
-    """Stop and remove the services' containers and networks. Volumes stay, unless --volumes is given.
+    """Stop and remove the services' containers and networks. Volumes are kept unless --volumes is set.
 
     \b
         ctl compose down
@@ -34,7 +32,7 @@ def down(
     client = session.client
     name, project, containers = session.existing(names)
 
-    def is_meant(container: Container) -> bool:
+    def is_selected(container: Container) -> bool:
         if project and container.service not in project.services:
             return remove_orphans and container.service not in project.inactive
         return remove_orphans or not container.is_one_off
@@ -43,29 +41,33 @@ def down(
         stop_container(client, container, timeout, project)
         remove_container(client, container, volumes)
 
-    in_reverse([*filter(is_meant, containers)], take_down)
+    in_reverse([*filter(is_selected, containers)], take_down)
     project = project and project.choose(names, with_dependencies=False)
     filters = {"label": [f"{PROJECT}={name}"]}
     for network in client.get("/networks", filters=filters):
-        if _is_own(project, "networks", network["Name"]):
+        if _is_owned(project, "networks", network["Name"]):
             _remove(client, "network", network["Name"])
     if volumes and (project or not names):
         for volume in client.get("/volumes", filters=filters)["Volumes"] or ():
-            if _is_own(project, "volumes", volume["Name"]):
+            if _is_owned(project, "volumes", volume["Name"]):
                 _remove(client, "volume", volume["Name"])
     images = {key: project.image_of(key) for key in project.services} if project else {}
-    for service, image in (images or {each.service: each.summary["Image"] for each in containers}).items():
+    for service, image in (
+        images or {container.service: container.summary["Image"] for container in containers}
+    ).items():
         if rmi == "all" or (rmi and image == f"{name}-{service}".lower()):
             _remove(client, "image", image)
 
 
-def _is_own(project: Project | None, kind: str, name: str) -> bool:
+def _is_owned(project: Project | None, kind: str, name: str) -> bool:
     """Whether ``down`` may remove a network or volume that has the project's label."""
-    return not project or any(each["name"] == name and not each.get("external") for each in project.used(kind).values())
+    return not project or any(
+        resource["name"] == name and not resource.get("external") for resource in project.used(kind).values()
+    )
 
 
 def _remove(client: Client, kind: str, name: str) -> None:
-    """Remove a network, volume or image, unless it is gone or others use it."""
+    """Remove a network, volume or image, unless it is already removed or still in use."""
     try:
         client.delete(f"/{kind}s/{name}")
         say(f"{kind.title()} {name} Removed")
@@ -87,7 +89,7 @@ def stop(session: Session, names: Sequence[str], timeout: int | None) -> None:
 
 @compose_command("kill")
 @SERVICES
-@cli.option("-s", "--signal", default="SIGKILL", metavar="SIGNAL", help="The signal [SIGKILL].")
+@cli.option("-s", "--signal", default="SIGKILL", metavar="SIGNAL", help="Signal to send [SIGKILL].")
 def kill(session: Session, names: Sequence[str], signal: str) -> None:
     """Send a signal to the services' containers."""
     for container in session.replicas(names)[1]:
@@ -98,14 +100,14 @@ def kill(session: Session, names: Sequence[str], signal: str) -> None:
 
 @compose_command("rm")
 @SERVICES
-@cli.option("-f", "--force", is_flag=True, help="Do not ask.")
+@cli.option("-f", "--force", is_flag=True, help="Do not ask for confirmation.")
 @cli.option("-s", "--stop", "stops", is_flag=True, help="Stop running containers first.")
 @cli.option("-v", "--volumes", is_flag=True, help="Also remove their anonymous volumes.")
 def rm(session: Session, names: Sequence[str], force: bool, stops: bool, volumes: bool) -> None:
     """Remove the services' stopped containers."""
     project, containers = session.replicas(names)
     containers = [container for container in containers if stops or not container.is_up]
-    if containers and (force or agreed(f"This will remove {', '.join(each.name for each in containers)}.")):
+    if containers and (force or agreed(f"This will remove {', '.join(container.name for container in containers)}.")):
         in_reverse(containers, lambda container: stop_container(session.client, container, None, project))
         for container in containers:
             remove_container(session.client, container, volumes)

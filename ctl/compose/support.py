@@ -14,7 +14,7 @@ from ctl.compose.fields import FILE, Data
 RESOLVED = "extends env_file label_file profiles"
 """The keys of a service that the loader applies, for all commands."""
 REFUSED = ("provider", "models", "pre_start", "use_api_socket", "credential_spec", "blkio_config")
-"""The keys of a service with which ``up`` creates no container."""
+"""The service keys that make ``up`` fail."""
 
 
 @dataclass(frozen=True)
@@ -24,7 +24,7 @@ class Support:
     implemented: Mapping[str, str]
     """Keys without nested keys, so that a new nested key is not covered by accident."""
     no_action: Mapping[str, str]
-    """Keys, with all below them, that describe something, are for another command, or request what happens anyway."""
+    """Keys, including nested ones, that are informational, apply to another command, or request the default."""
 
     def unsupported(self, section: str, item: Data) -> list[str]:
         """The keys of a service, network, volume, secret or config that have no effect, each as short as possible."""
@@ -38,7 +38,7 @@ class Support:
 
 @cache
 def parse_table(words: str) -> dict[str, list[str]]:
-    """The values that are covered for each key; an empty list stands for all."""
+    """The supported values of each key; an empty list means all."""
     pairs = (word.partition("=") for word in words.split())
     return {key: values.split("|") if values else [] for key, _, values in pairs}
 

@@ -1,4 +1,4 @@
-"""Brings the engine's networks, volumes and containers to the state that a project describes."""
+"""Reconciles the engine's networks, volumes and containers with a project."""
 
 import io
 import re
@@ -32,22 +32,22 @@ RUNNING_OR_HEALTHY = "running_or_healthy"
 
 
 class Up:
-    """The steps of ``up`` for the chosen services of a project. Each raises CtlError."""
+    """The steps of ``up`` for the selected services of a project. Each raises CtlError."""
 
     def __init__(self, client: Client, project: Project, timeout: int | None = None) -> None:
         self._client, self._project, self._timeout = client, project, timeout
         self._graph = {name: service.get("depends_on", {}) for name, service in project.services.items()}
         self._replaced: set[str] = set()
-        """The services that have got new containers in the place of old ones."""
+        """The services whose containers were recreated."""
         self.cancelled = threading.Event()
-        """Ends all waiting, and keeps further containers from being created or started."""
+        """Cancels all waits, and prevents further containers from being created or started."""
         self._changes, self._changed = 0, threading.Condition()
         """How many threads are in ``_changing``."""
 
     def _in_order(self, work: Callable[[str], object]) -> None:
-        """Call ``work`` for each service. After an interrupt no change is in progress, and none begins: the engine
-        completes a request without its client, so the caller would miss a container that is just starting. A second
-        interrupt does not wait."""
+        """Call ``work`` for each service. After an interrupt, wait for the changes in progress and start no more: the
+        engine completes a request even if its client exits, so the caller would miss a container that is just starting.
+        A second interrupt does not wait."""
         try:
             in_order(self._graph, work)
         except KeyboardInterrupt:
@@ -58,7 +58,7 @@ class Up:
 
     @contextmanager
     def _changing(self, name: str) -> Iterator[None]:
-        """A change of a service's containers that an interrupt waits for."""
+        """Mark a change to a service's containers as in progress, so that an interrupt waits for it."""
         with self._changed:
             if self.cancelled.is_set():
                 fail(f"service {name} was not started in time: see 'ctl compose ps --all'")
@@ -79,20 +79,20 @@ class Up:
             for key, resource in self._project.used(f"{kind}s").items():
                 name, body = resource["name"], body_of(self._project, key)
                 existing = find(self._client, f"/{kind}s/{name}")
-                if existing and existing["Name"] == name:  # a network is also found by the beginning of its id
+                if existing and existing["Name"] == name:  # a network also matches by ID prefix
                     if not resource.get("external") and _differs(body, existing):
                         say(f"Warning: {kind} {name} exists with other settings, and keeps them until it is removed")
                 elif resource.get("external"):
-                    fail(f"external {kind} {name} not found: make it with 'ctl container {kind} create {name}'")
+                    fail(f"external {kind} {name} not found: create it with 'ctl container {kind} create {name}'")
                 else:
                     if warning := self._client.post(f"/{kind}s/create", body).get("Warning"):
                         say(f"Warning: {kind} {name}: {warning}")
                     say(f"{kind.title()} {name} Created")
 
     def create(self, recreates: Callable[[str], bool | None] = lambda name: None, renews_volumes: bool = False) -> None:
-        """Give each service its number of containers, and replace those whose settings or image have changed.
+        """Scale each service to its replica count, and recreate containers whose settings or image have changed.
 
-        ``recreates`` says of a service that its containers are replaced always (True) or never (False).
+        ``recreates`` returns True for a service whose containers are always recreated, and False for never.
         """
 
         def converge(name: str) -> None:
@@ -103,41 +103,41 @@ class Up:
 
     def _converge(self, name: str, recreates: bool | None, renews_volumes: bool) -> None:
         service = self._project.services[name]
-        existing, wanted = self._without_replacements(name), replicas_of(service)
-        for surplus in existing[wanted:]:
+        existing, desired = self._without_replacements(name), replicas_of(service)
+        for surplus in existing[desired:]:
             stop_container(self._client, surplus, self._timeout, self._project)
             remove_container(self._client, surplus)
-        last = max((each.number for each in existing), default=0)
-        numbers = [each.number for each in existing] + [*range(last + 1, last + 1 + wanted)]
-        for index, number in enumerate(numbers[:wanted]):
-            own = service.get("container_name") or f"{self._project.name}-{name}-{number}"
-            body = self.body_of(name, service, [own, name])
+        last = max((container.number for container in existing), default=0)
+        numbers = [container.number for container in existing] + [*range(last + 1, last + 1 + desired)]
+        for index, number in enumerate(numbers[:desired]):
+            container_name = service.get("container_name") or f"{self._project.name}-{name}-{number}"
+            body = self.body_of(name, service, [container_name, name])
             body["Labels"][bodies.NUMBER] = str(number)
             if index >= len(existing):
-                self.create_container(own, service, body)
-                say(f"Container {own} Created")
+                self.create_container(container_name, service, body)
+                say(f"Container {container_name} Created")
                 continue
             old = existing[index]
             has_changed = any(old.labels.get(label) != body["Labels"][label] for label in (bodies.HASH, bodies.IMAGE))
             if has_changed if recreates is None else recreates:
                 if not renews_volumes:
                     body["HostConfig"]["Mounts"] = _with_volumes_of(old, body)
-                self._replace(old, own, service, body)
+                self._replace(old, container_name, service, body)
 
     def _without_replacements(self, name: str) -> list[Container]:
         """The containers of a service, after undoing or completing each ``_replace`` whose process was killed."""
         containers = self._containers(name)
         names = {container.name for container in containers}
         unfinished = [(c, match[1]) for c in containers if (match := re.fullmatch(r"[0-9a-f]{12}_(.+)", c.name))]
-        for container, own in unfinished:
-            if own in names:
+        for container, final_name in unfinished:
+            if final_name in names:
                 self._client.delete(container.path, force=True)
             elif container.name != self._project.services[name].get("container_name"):
-                self._client.post(f"{container.path}/rename", name=own)
+                self._client.post(f"{container.path}/rename", name=final_name)
         return self._containers(name) if unfinished else containers
 
     def _replace(self, old: Container, name: str, service: Data, body: Data) -> None:
-        """The new container is created first, so the old one goes on if the engine refuses the new settings."""
+        """Create the new container first, so that the old one keeps running if the engine rejects the new settings."""
         new = self.create_container(f"{old.id[:12]}_{name}", service, body)
         try:
             stop_container(self._client, old, self._timeout, self._project)
@@ -150,7 +150,7 @@ class Up:
         say(f"Container {name} Recreated")
 
     def body_of(self, name: str, service: Data, aliases: list[str]) -> Data:
-        """The body that creates a container, with the containers of the other services that ``service`` names."""
+        """The request body that creates a container, with references to other services resolved to containers."""
         service = dict(service)
         for key in ("network_mode", "ipc", "pid"):
             if service.get(key, "").startswith("service:"):
@@ -158,7 +158,9 @@ class Up:
         sources = [text.partition(":") for text in service.get("volumes_from", ())]
         service["volumes_from"] = [b if a == "container" else self._first(a) + colon + b for a, colon, b in sources]
         links = [text.partition(":") for text in service.get("links", ())]
-        service["links"] = [f"{each.name}:{alias or key}" for key, _, alias in links for each in self._containers(key)]
+        service["links"] = [
+            f"{container.name}:{alias or key}" for key, _, alias in links for container in self._containers(key)
+        ]
         service["links"] += service.get("external_links", ())
         service["security_opt"] = [self._with_profile(option) for option in service.get("security_opt", ())]
         body = bodies.container_body(self._project, name, service, aliases)
@@ -167,7 +169,7 @@ class Up:
         return body
 
     def _with_profile(self, option: str) -> str:
-        """The engine takes the text of a seccomp profile in the place of its path."""
+        """The engine expects the content of a seccomp profile instead of its path."""
         match = re.fullmatch(r"seccomp[=:](?!unconfined$|builtin$)(.+)", option)
         return f"seccomp={read_text(self._project.directory / match[1])}" if match else option
 
@@ -199,7 +201,7 @@ class Up:
         return str(created["Id"])
 
     def start(self, follow: Callable[[Container, float], None] = lambda container, since: None) -> None:
-        """Start each service when its dependencies are ready. ``follow`` gets each container and when it started."""
+        """Start each service when its dependencies are ready. ``follow`` gets each container and its start time."""
 
         def start_service(name: str) -> None:
             service = self._project.services[name]
@@ -218,7 +220,7 @@ class Up:
         self._in_order(start_service)
 
     def wait_for_dependencies(self, service: Data) -> None:
-        """Wait until the chosen services that ``service`` depends on meet their conditions."""
+        """Wait until the selected services that ``service`` depends on meet their conditions."""
         for other, dependency in service.get("depends_on", {}).items():
             try:
                 if other in self._graph and dependency["condition"] != "service_started":
@@ -229,7 +231,7 @@ class Up:
                 say(f"Warning: the optional dependency {other} failed to start: {err}")
 
     def wait(self) -> None:
-        """Wait until all services run and are healthy, or have completed if another one depends on that."""
+        """Wait until all services are running and healthy, or have completed if another one depends on that."""
         for name in self._graph:
             is_job = self._project.is_job(name)
             self._wait(name, "service_completed_successfully" if is_job else RUNNING_OR_HEALTHY)
@@ -238,7 +240,7 @@ class Up:
         for container in self._containers(name):
             while not _meets(container.name, self._client.get(f"{container.path}/json")["State"], condition):
                 if self.cancelled.wait(POLL_S):
-                    fail(f"container {container.name} is not ready in time: see 'ctl compose logs {name}'")
+                    fail(f"container {container.name} was not ready in time: see 'ctl compose logs {name}'")
 
     def _containers(self, name: str) -> list[Container]:
         return containers_of(self._client, self._project.name, name)
@@ -266,12 +268,15 @@ def _meets(name: str, state: Data, condition: str) -> bool:
     return health == "healthy" if health else state["Status"] == "running"
 
 
-def _differs(wanted: Data, existing: Data) -> bool:
+def _differs(desired: Data, existing: Data) -> bool:
     """Pure: whether a network or volume lacks a setting of the request that would create it."""
-    subnets = [{pool.get("Subnet") for pool in each.get("IPAM", {}).get("Config") or ()} for each in (wanted, existing)]
-    options = wanted.get("Options") or wanted.get("DriverOpts") or {}
+    subnets = [
+        {pool.get("Subnet") for pool in resource.get("IPAM", {}).get("Config") or ()}
+        for resource in (desired, existing)
+    ]
+    options = desired.get("Options") or desired.get("DriverOpts") or {}
     return (
-        wanted.get("Internal", False) != existing.get("Internal", False)
+        desired.get("Internal", False) != existing.get("Internal", False)
         or not subnets[0] <= subnets[1]
         or not options.items() <= (existing.get("Options") or {}).items()
     )
@@ -282,10 +287,10 @@ def _with_volumes_of(old: Container, body: Data) -> list[Data]:
     host = body["HostConfig"]
     mounts = {mount["Target"]: mount for mount in host["Mounts"]}
     taken = {*host["Tmpfs"], *(bind.split(":")[-2] for bind in host["Binds"])}
-    for earlier in old.summary["Mounts"]:
-        target = earlier["Destination"]
+    for old_mount in old.summary["Mounts"]:
+        target = old_mount["Destination"]
         mount = mounts.get(target, {"Type": "volume", "Target": target})
         is_free = target not in taken and mount["Type"] == "volume" and not mount.get("Source")
-        if is_free and re.fullmatch(r"[0-9a-f]{64}", earlier.get("Name", "")):
-            mounts[target] = {**mount, "Source": earlier["Name"]}
+        if is_free and re.fullmatch(r"[0-9a-f]{64}", old_mount.get("Name", "")):
+            mounts[target] = {**mount, "Source": old_mount["Name"]}
     return list(mounts.values())

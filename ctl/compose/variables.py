@@ -1,4 +1,4 @@
-"""Variables of Compose files: ``${NAME:-default}`` in values, and the env files that set them. Pure."""
+"""Variable interpolation in Compose files (``${NAME:-default}``), and env file parsing. Pure."""
 
 import re
 from collections import ChainMap
@@ -11,7 +11,7 @@ Warn = Callable[[str], None]
 _REFERENCE = re.compile(r"\$(?:(\$)|([A-Za-z_]\w*)|\{)", re.ASCII)
 _BRACE = re.compile("[{}]")
 _BRACED = re.compile(r"([A-Za-z_]\w*)(?:(:?)([-+?])(.*))?", re.ASCII | re.DOTALL)
-_NOTHING = re.compile(r"(?:\s+|#.*)*")
+_SKIPPED = re.compile(r"(?:\s+|#.*)*")
 _NAME = re.compile(r"(?:export[ \t]+)?([\w.\[\]-]+)[^\S\n]*(?:([=:])[^\S\n]*|$)", re.MULTILINE)
 _VALUE = re.compile(r"""'((?:\\.|[^\\'])*)'|"((?:\\.|[^\\"])*)"|(?!['"])([^\n]*)""", re.DOTALL)
 _ESCAPES = dict(zip('abfnrtv\\"', '\a\b\f\n\r\t\v\\"', strict=True)) | {"$": "$$"}
@@ -19,7 +19,7 @@ _TOO_LONG = f"variables expand to more than {TEXT_MAX >> 20} MiB: look for varia
 
 
 def interpolate(text: str, variables: Mapping[str, str], warn: Warn) -> str:
-    """Replace ``$NAME`` and ``${NAME}`` as a shell does, and ``$$`` by ``$``. Raises ValueError."""
+    """Expand ``$NAME`` and ``${NAME}`` as a shell does, and ``$$`` to ``$``. Raises ValueError."""
     result, at = "", 0
     while match := _REFERENCE.search(text, at):
         result += text[at : match.start()]
@@ -49,7 +49,7 @@ def _closing_brace(text: str, start: int) -> int:
 
 
 def _value(expression: str, variables: Mapping[str, str], warn: Warn) -> str:
-    """The value of what stands between the braces."""
+    """Evaluate the expression between the braces."""
     if not (match := _BRACED.fullmatch(expression)):
         raise ValueError("invalid interpolation format: write ${NAME} or ${NAME:-default}, and $$ for a dollar sign")
     name, colon, operator, word = match.groups()
@@ -68,7 +68,7 @@ def _value(expression: str, variables: Mapping[str, str], warn: Warn) -> str:
 def parse_env_file(text: str, variables: Mapping[str, str], warn: Warn) -> dict[str, str]:
     """The variables that an env file sets. Its values may use ``variables``, then its own earlier lines.
 
-    Raises ValueError with the number of the line. The message has no value, because values are often secrets.
+    Raises ValueError with the line number. The message omits the value, because values are often secrets.
     """
     result: dict[str, str] = {}
     known = ChainMap(dict(variables), result)
@@ -76,7 +76,7 @@ def parse_env_file(text: str, variables: Mapping[str, str], warn: Warn) -> dict[
     while (at := _skip(text, at)) < len(text):
         try:
             if not (name := _NAME.match(text, at)):
-                raise ValueError("NAME=VALUE is expected, and a name has no blanks")
+                raise ValueError("expected NAME=VALUE, with no spaces in the name")
             if not (value := _VALUE.match(text, name.end())):
                 raise ValueError("the quote is not closed")
             if name[2]:
@@ -93,8 +93,8 @@ def parse_env_file(text: str, variables: Mapping[str, str], warn: Warn) -> dict[
 
 
 def _skip(text: str, at: int) -> int:
-    """The position after blanks and comments."""
-    match = _NOTHING.match(text, at)
+    """The position after whitespace and comments."""
+    match = _SKIPPED.match(text, at)
     return match.end() if match else at
 
 

@@ -1,4 +1,4 @@
-"""How most commands reach their cluster: by the config that ``ctl up`` wrote, without loading a library for configs."""
+"""Fast path for reading the config that ``ctl up`` wrote, without importing the kubeconfig library."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ class Access:
 
 
 def access_of(context: Context) -> Access | None:
-    """The access that ``context.target()`` would return, if the config is one of ``ctl up`` and nothing else decides.
+    """Return what ``context.target()`` would, if the config comes from ``ctl up`` and nothing overrides it.
 
-    None if a flag or variable names another cluster or user, or if the config has more than ``ctl up`` writes.
+    Returns None if a flag or variable selects another cluster or user, or if the config has additional settings.
     """
     if context.context_name or context.server or context.act_as or context.act_as_groups:
         return None
-    flags = vars(context)  # as given: as Paths, they would load pathlib
+    flags = vars(context)  # the raw strings: converting them to Paths would import pathlib
     path, state_dir = flags.get("config"), flags.get("state_dir")
     if path is None and state_dir is None and os.environ.get("KUBECONFIG"):
         return None
@@ -34,12 +34,12 @@ def access_of(context: Context) -> Access | None:
     try:
         with open(path or f"{state_dir or DEFAULT_STATE_DIR}/config", encoding="utf-8") as file:  # noqa: PTH123
             return _read(_parse(file.read()))
-    except (OSError, ValueError, LookupError, TypeError, AttributeError, StopIteration):  # ``context.target()`` tells
+    except (OSError, ValueError, LookupError, TypeError, AttributeError, StopIteration):  # ``target()`` reports it
         return None
 
 
 def has_more_servers(context: Context) -> bool:
-    """Whether ``context.servers()`` may name any. It loads nothing."""
+    """Whether ``context.servers()`` may return any. Imports no further modules."""
     from ctl.connecting.context import DEFAULT_STATE_DIR
 
     try:
@@ -51,25 +51,25 @@ def has_more_servers(context: Context) -> bool:
 
 def _read(config: Any) -> Access | None:
     """The current context. Raises LookupError for an entry that is missing."""
-    chosen = _entry(config, "contexts", "context", config["current-context"])
-    cluster = _entry(config, "clusters", "cluster", chosen["cluster"])
-    user = _entry(config, "users", "user", chosen["user"])
+    current = _entry(config, "contexts", "context", config["current-context"])
+    cluster = _entry(config, "clusters", "cluster", current["cluster"])
+    user = _entry(config, "users", "user", current["user"])
     if {*cluster} != {"server", "certificate-authority"} or {*user} != {"client-certificate", "client-key"}:
         return None
     files = user["client-certificate"], user["client-key"], cluster["certificate-authority"]
-    if "," in cluster["server"] or "://" in cluster["server"] or not all(each.startswith("/") for each in files):
+    if "," in cluster["server"] or "://" in cluster["server"] or not all(file.startswith("/") for file in files):
         return None
-    return Access(cluster["server"], *files, chosen.get("namespace") or "default")
+    return Access(cluster["server"], *files, current.get("namespace") or "default")
 
 
 def _entry(config: Any, section: str, member: str, name: str) -> Any:
-    for each in config[section]:
-        if each["name"] == name:
-            return each[member]
+    for entry in config[section]:
+        if entry["name"] == name:
+            return entry[member]
     raise LookupError(name)
 
 
-class _Plain:
+class _ScannerOptions:
     """The settings for Python's JSON scanner: no conversions."""
 
     strict, object_hook, object_pairs_hook = True, None, None
@@ -77,14 +77,14 @@ class _Plain:
 
 
 def _parse(text: str) -> Any:
-    """Parse JSON with the scanner of the module ``json``, which itself loads longer than all other modules here.
+    """Parse JSON with the C scanner, because importing ``json`` takes longer than all other modules here.
 
     Raises ValueError or StopIteration for anything else, such as YAML.
     """
     from _json import make_scanner
 
-    scan: Any = make_scanner(_Plain())  # type: ignore[arg-type]
+    scan: Any = make_scanner(_ScannerOptions())  # type: ignore[arg-type]
     try:
         return scan(text, text.index("{"))[0]
-    except SystemError as err:  # without the module, the scanner does not find the class of its errors
-        raise ValueError("this is no JSON") from err
+    except SystemError as err:  # without the json module, the scanner cannot find its exception class
+        raise ValueError("not valid JSON") from err

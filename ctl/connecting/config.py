@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class NoCluster(CtlError):
-    """There is no cluster to talk to. The message names the remedy."""
+    """There is no cluster to connect to. The message includes the remedy."""
 
 
 def render_config(
@@ -37,13 +37,13 @@ def render_config(
 
 
 def merged(fresh: dict[str, Any], old: dict[str, Any]) -> dict[str, Any]:
-    """``fresh``, with the entries that users added to ``old`` and the current context that they chose. Pure."""
+    """Return ``fresh`` with the entries that users added to ``old``, and with its current context. Pure."""
     merged = {**fresh, "current-context": old.get("current-context") or fresh["current-context"]}
     for section in ("clusters", "users", "contexts"):
-        kept = {each["name"]: each for each in old.get(section) or []}
-        ours = {each["name"]: each for each in fresh[section]}
+        existing = {entry["name"]: entry for entry in old.get(section) or []}
+        generated = {entry["name"]: entry for entry in fresh[section]}
         # Users may also change the admin's context, for example its namespace.
-        merged[section] = [*((kept | ours) if section != "contexts" else (ours | kept)).values()]
+        merged[section] = [*((existing | generated) if section != "contexts" else (generated | existing)).values()]
     return merged
 
 
@@ -60,10 +60,10 @@ def target_of(context: "GlobalFlags") -> "Target":
         elif isinstance(err, CtlError):
             raise
         else:
-            raise NoCluster(_nothing_there(context, path)) from None
+            raise NoCluster(_missing_config_message(context, path)) from None
     except PermissionError as err:
         raise NoCluster(
-            f"you may not read the config {path}: run {with_sudo(['...'])}, or name your own with --config"
+            f"permission denied reading the config {path}: run {with_sudo(['...'])}, or specify your own with --config"
         ) from err
     except (ValueError, OSError) as err:
         raise NoCluster(f"the config {path} cannot be used: {err}") from err
@@ -87,8 +87,8 @@ def configured(context: "GlobalFlags") -> "Target":
     return target_in(source.files[0], source.config, source.name)
 
 
-def _nothing_there(context: "GlobalFlags", path: Path) -> str:
+def _missing_config_message(context: "GlobalFlags", path: Path) -> str:
     if context.config is not None:
         return f"the config file {path} does not exist"
     flag = "" if context.layout.is_default else f" --state-dir {context.state_dir}"
-    return f"no cluster is up: {path} does not exist; start one with 'ctl{flag} up', or name one with --config"
+    return f"no cluster is up: {path} does not exist; start one with 'ctl{flag} up', or specify one with --config"

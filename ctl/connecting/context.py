@@ -23,9 +23,9 @@ DEFAULT_STATE_DIR = STATE_DIR
 RUNTIME_VARIABLE = "CONTAINER_RUNTIME_ENDPOINT"
 """crictl's variable. The flag takes precedence."""
 RUNTIME_CHOICES = (RUNTIME_VARIABLE, "IMAGE_SERVICE_ENDPOINT", "CRI_CONFIG_FILE")
-"""All variables with which a user chooses another runtime."""
+"""All environment variables that select another runtime."""
 KUBECONFIG_VARIABLE = "KNARR_KUBECONFIG"
-"""The value ``no`` turns on ``--no-kubeconfig`` for every ``ctl up``. For programs that start clusters of their own."""
+"""The value ``no`` implies ``--no-kubeconfig`` for every ``ctl up``. For programs that start their own clusters."""
 
 
 class Context(GlobalFlags):
@@ -47,8 +47,8 @@ class Context(GlobalFlags):
     def client(self, blocking: bool = False, server: str = "", timeout_s: float | None = None) -> Client:
         """A client of the apiserver; use it with ``async with``. Raises NoCluster as ``target``.
 
-        ``blocking``: the caller uses ``knarr.rpc.calls.finish`` instead of an event loop. ``server``: only this one of
-        the cluster's API servers. ``timeout_s``: the limit of a call, if the user has given none.
+        ``blocking``: the caller uses ``knarr.rpc.calls.finish`` instead of an event loop. ``server``: use only this API
+        server. ``timeout_s``: the request timeout, unless the user has set one.
         """
         from control.client import Client
         from ctl.connecting.managers import manager_of
@@ -60,7 +60,7 @@ class Context(GlobalFlags):
 
             options["timeout_s"] = parse_duration(self.request_timeout) or None
         client = Client(
-            [server] if server else [target.server, *self._others(target)],
+            [server] if server else [target.server, *self._fallback_servers(target)],
             target.tls,
             act_as=target.act_as,
             blocking=blocking,
@@ -74,13 +74,13 @@ class Context(GlobalFlags):
         return client
 
     def go_over_http(self, login: Login) -> None:
-        """Use the cluster's HTTP API for the rest of the command, with the clients that are open, too."""
+        """Switch to the cluster's HTTP API for the rest of the command, including the clients already open."""
         self._login = login
         for client in self._clients:
             client.go_over_http(login)
 
     def http_login(self) -> Login | None:
-        """How to use the HTTP API of a cluster that has gRPC, too; None if its address is not known."""
+        """The HTTP API login of a cluster that also has gRPC; None if its address is unknown."""
         from control.client.config import read_target
         from control.client.http.login import Login
 
@@ -96,11 +96,11 @@ class Context(GlobalFlags):
         return Login(url, ca=target.tls.ca, cert=target.tls.cert, key=target.tls.key)
 
     def servers(self) -> list[str]:
-        """The addresses of all API servers of a cluster on several machines; empty for any other cluster."""
-        return self._others(self.target())
+        """The addresses of all API servers of a multi-host cluster; empty for any other cluster."""
+        return self._fallback_servers(self.target())
 
-    def _others(self, target: Target) -> list[str]:
-        """Further API servers of the cluster, for when the first does not answer."""
+    def _fallback_servers(self, target: Target) -> list[str]:
+        """The cluster's other API servers, used when the first does not respond."""
         directory = os.fspath(self.state_dir or DEFAULT_STATE_DIR)
         if self.server or target.tls is None or os.fspath(target.tls.ca) != f"{directory}/pki/ca.crt":
             return []
@@ -122,11 +122,11 @@ class Context(GlobalFlags):
     @property
     def runtime_endpoint(self) -> str:
         """The CRI endpoint of the node: the flag, crictl's variable, or the runtime of the cluster."""
-        return self._given_runtime or self._foreign_runtime or self.layout.runtime_endpoint
+        return self._requested_runtime or self._external_runtime or self.layout.runtime_endpoint
 
     @property
-    def _foreign_runtime(self) -> str:
-        """The endpoint that ``ctl up --runtime-endpoint`` has named; empty if the cluster has a runtime of its own."""
+    def _external_runtime(self) -> str:
+        """The endpoint set by ``ctl up --runtime-endpoint``; empty if the cluster uses the built-in runtime."""
         try:
             return f"unix://{os.readlink(f'{self._run}/node.sock')}"  # noqa: PTH115 - pathlib takes longer to load
         except OSError:
@@ -139,26 +139,26 @@ class Context(GlobalFlags):
         return RUN_DIR if directory == DEFAULT_STATE_DIR else f"{directory}/run"
 
     @property
-    def _given_runtime(self) -> str:
+    def _requested_runtime(self) -> str:
         return self.runtime_flag or os.environ.get(RUNTIME_VARIABLE, "")
 
     @property
-    def _named_runtime(self) -> str:
-        """The runtime for images that the user has named. The variable does not count if it has the node's runtime,
-        which is not ours: 'ctl env' sets it so."""
-        given = self._given_runtime
-        return "" if not self.runtime_flag and given == self._foreign_runtime else given
+    def _explicit_runtime(self) -> str:
+        """The image runtime that the user selected. The variable is ignored if it points to the node's external
+        runtime, because 'ctl env' sets it to that."""
+        requested = self._requested_runtime
+        return "" if not self.runtime_flag and requested == self._external_runtime else requested
 
     def ensure_runtime(self, is_listing: bool = False) -> str:
-        """The endpoint of a runtime of ours, for images and for containers without a pod. If none answers on the socket
-        of the state directory, start it first.
+        """Return the endpoint of knarr's runtime, for images and standalone containers. Start the runtime first if
+        nothing listens on the state directory's socket.
 
-        A runtime that was named by flag or variable is never started. Raises LabError if the runtime
-        does not start. A listing starts none if none has ever run there, or if the current context belongs to another
-        cluster: that raises Failure, after a message.
+        A runtime selected by flag or variable is never started. Raises LabError if the runtime does not start. A list
+        command does not start one if none has ever run there, or if the current context belongs to another cluster: it
+        prints a message and raises Failure.
         """
-        if named := self._named_runtime:
-            return named
+        if explicit := self._explicit_runtime:
+            return explicit
         path = os.fspath(self.layout.runtime_socket) if self.state_dir else RUNTIME_SOCKET
         if listens(path):  # avoids importing gRPC's health service and most of ctl.lab
             return f"unix://{path}"
@@ -167,20 +167,20 @@ class Context(GlobalFlags):
             from ctl.errors import Failure
             from ctl.parsing import cli
 
-            why = "is stopped" if is_used else "has never run, so it has no images, containers or volumes"
-            cli.echo(f"The node runtime of {self.layout.state_dir} {why}.", err=True)
+            state = "is stopped" if is_used else "has never run, so it has no images, containers or volumes"
+            cli.echo(f"The node runtime of {self.layout.state_dir} {state}.", err=True)
             raise Failure(int(is_used))
         from ctl.local.running.runtime import ensure_runtime
 
         return ensure_runtime(self.layout)
 
     def held_engine(self) -> str:
-        """The socket of the Docker Engine API if the state directory's runtime is meant and holds it; else empty."""
+        """The Docker Engine API socket if the state directory's runtime is selected and listens on it; else empty."""
         path = f"{self._run}/docker.sock"
-        return path if self._named_runtime in ("", f"unix://{self._run}/cri.sock") and listens(path) else ""
+        return path if self._explicit_runtime in ("", f"unix://{self._run}/cri.sock") and listens(path) else ""
 
     def note_other_state_dir(self) -> bool:
-        """Tell the user if the current context belongs to a cluster in another state directory. Returns whether."""
+        """Print a note and return True if the current context belongs to a cluster in another state directory."""
         from ctl.connecting.contexts import other_state_dir
         from ctl.parsing import cli
 
@@ -189,11 +189,11 @@ class Context(GlobalFlags):
         return bool(note)
 
     def neighbours(self) -> list[str]:
-        """The CRI endpoints that get the images of our runtime: those of the cluster's other nodes, and the node's own
-        if that is not ours. Empty if a flag or variable names another runtime."""
+        """The CRI endpoints to which images are replicated: those of the cluster's other nodes, and the node's own if
+        it uses an external runtime. Empty if a flag or variable selects another runtime."""
         from knarr.spread import neighbours
 
-        return [] if self._named_runtime else neighbours(self.state_dir or DEFAULT_STATE_DIR, self._run)
+        return [] if self._explicit_runtime else neighbours(self.state_dir or DEFAULT_STATE_DIR, self._run)
 
     def store(self) -> tuple[list[str], TLS | None]:
         """The store's client URLs and the credentials for them."""
@@ -204,9 +204,9 @@ class Context(GlobalFlags):
             from ctl.local.running.servers import store_access
             from ctl.local.state.settings import read_settings
 
-            own, tls = store_access(self.layout, read_settings(self.layout))
-            if not urls or {url.replace("//localhost:", "//127.0.0.1:") for url in urls} & {*own}:
-                return urls or own, tls
+            local_urls, tls = store_access(self.layout, read_settings(self.layout))
+            if not urls or {url.replace("//localhost:", "//127.0.0.1:") for url in urls} & {*local_urls}:
+                return urls or local_urls, tls
         return urls, self.layout.admin_tls()
 
 
@@ -225,9 +225,9 @@ class _Warnings:
 
 
 def environment_for(state_dir: os.PathLike[str]) -> dict[str, str]:
-    """The environment for commands about a cluster that a program owns. It lacks the user's choice of a runtime."""
-    kept = {name: value for name, value in os.environ.items() if name not in RUNTIME_CHOICES}
-    return {**kept, "KNARR_STATE_DIR": os.fspath(state_dir), KUBECONFIG_VARIABLE: "no"}
+    """The environment for commands on a cluster that a program owns, without the user's runtime selection."""
+    inherited = {name: value for name, value in os.environ.items() if name not in RUNTIME_CHOICES}
+    return {**inherited, "KNARR_STATE_DIR": os.fspath(state_dir), KUBECONFIG_VARIABLE: "no"}
 
 
 def listens(path: str) -> bool:

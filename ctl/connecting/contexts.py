@@ -1,7 +1,7 @@
-"""Selects the cluster of a command when several config files name one. docs/kubectl.md has the rule.
+"""Selects a command's cluster when several config files define one. docs/kubectl.md describes the rule.
 
-A cluster in kubectl's files counts only if ``ctl up`` added it, or if the user names its context. Otherwise a
-$KUBECONFIG that somebody has set could lead a program that does not know these files to another cluster.
+A cluster in kubectl's files is used only if ``ctl up`` added it, or if the user specifies its context. Otherwise an
+inherited $KUBECONFIG could point a program that is unaware of these files at another cluster.
 """
 
 import os
@@ -28,13 +28,12 @@ class Source:
 
 
 class Foreign(CtlError):
-    """The current context belongs to a cluster that ``ctl up`` did not make. ``source`` says where the context was
-    found."""
+    """The current context belongs to a cluster that ``ctl up`` did not create. ``source`` is where it was found."""
 
-    def __init__(self, source: Source, ours: Sequence[str]) -> None:
-        remedy = f"choose another ({', '.join(ours)})" if ours else "start a cluster with 'ctl up'"
+    def __init__(self, source: Source, managed: Sequence[str]) -> None:
+        remedy = f"choose another ({', '.join(managed)})" if managed else "start a cluster with 'ctl up'"
         super().__init__(
-            f"the cluster of the current context is not one of 'ctl up': to use it, name it with "
+            f"the cluster of the current context was not created by 'ctl up': to use it, specify "
             f"--context {source.name}, or {remedy}"
         )
         self.source = source
@@ -46,32 +45,32 @@ def source_of(context: "GlobalFlags") -> Source:
     name, state = context.context_name or "", context.layout.config
     if context.config is not None:
         return _source(context.config, name)
-    others = _Others(name)
-    named = [
+    search = _KubeconfigSearch(name)
+    env_files = [
         path for path in named_files() if path != context.layout.kubeconfig
     ]  # ctl has its own config of this cluster
-    if context.state_dir is None and (other := others.current(named)):
+    if context.state_dir is None and (other := search.current(env_files)):
         return other
     try:
         source = _source(state, name)
     except PermissionError:
-        if other := others.of_cluster(context.layout.state_dir):
+        if other := search.of_cluster(context.layout.state_dir):
             return other
         raise
     except FileNotFoundError:
-        if context.state_dir is None and (other := others.current([_home()]) or others.named()):
+        if context.state_dir is None and (other := search.current([_home()]) or search.named()):
             return other
-        others.refuse()
+        search.refuse()
         raise
     if context.state_dir is None and name and name not in entries(source.config, "contexts"):
-        if other := others.current([_home()]) or others.named():
+        if other := search.current([_home()]) or search.named():
             return other
-        others.refuse()
+        search.refuse()
     return source
 
 
 def other_state_dir(context: "GlobalFlags") -> str:
-    """A note for a command about the default state directory, if 'ctl get' would use a cluster in another one."""
+    """A note for a command on the default state directory, if 'ctl get' would use a cluster in another one."""
     import shlex
 
     if context.state_dir is not None:
@@ -85,7 +84,7 @@ def other_state_dir(context: "GlobalFlags") -> str:
     if Path(state_dir) == context.layout.state_dir or not os.path.isdir(state_dir):  # noqa: PTH112 - it never raises
         return ""
     return (
-        f"note: the context {source.name} belongs to the cluster in {state_dir}, but this command is about "
+        f"note: the context {source.name} belongs to the cluster in {state_dir}, but this command uses "
         f"{context.layout.state_dir}. For that cluster, run: export KNARR_STATE_DIR={shlex.quote(state_dir)}"
     )
 
@@ -104,43 +103,45 @@ def _home() -> Path:
     return Path(os.environ.get("HOME") or "/", ".kube/config")
 
 
-class _Others:
-    """Looks for clusters of ``ctl up`` in kubectl's files, and records why it could not use one."""
+class _KubeconfigSearch:
+    """Searches kubectl's files for clusters created by ``ctl up``, and records why one could not be used."""
 
     def __init__(self, name: str) -> None:
         self._name = name
         self.refusals: list[CtlError] = []
 
     def current(self, files: Sequence[Path]) -> Source | None:
-        """The context that the flags name, else the current one, if ``ctl up`` made its cluster."""
+        """The context from the flags, or else the current one, if ``ctl up`` created its cluster."""
         config = self._read(files)
         name = self._name or config.get("current-context") or ""
-        said = entries(config, "contexts").get(name)
-        if said is None:
+        entry = entries(config, "contexts").get(name)
+        if entry is None:
             return None
         source = Source(tuple(files), config, name)
-        if _speaks_grpc(config, said):
+        if _supports_grpc(config, entry):
             return source
-        ours = [each for each, said in entries(config, "contexts").items() if _speaks_grpc(config, said)]
-        self.refusals.append(Foreign(source, ours))
+        managed = [
+            context_name for context_name, entry in entries(config, "contexts").items() if _supports_grpc(config, entry)
+        ]
+        self.refusals.append(Foreign(source, managed))
         return None
 
     def of_cluster(self, state_dir: Path) -> Source | None:
         """The context that ``ctl up`` added for a cluster whose own config this user may not read."""
         files = [*named_files(), _home()]
         config = self._read(files)
-        mine = [
+        matching = [
             name
-            for name, said in entries(config, "contexts").items()
-            if mark_of(said).get("state-dir") == str(state_dir.absolute()) and _speaks_grpc(config, said)
+            for name, entry in entries(config, "contexts").items()
+            if mark_of(entry).get("state-dir") == str(state_dir.absolute()) and _supports_grpc(config, entry)
         ]
         if self._name:
-            mine = [name for name in mine if name == self._name]
-        return Source(tuple(files), config, mine[0]) if mine else None
+            matching = [name for name in matching if name == self._name]
+        return Source(tuple(files), config, matching[0]) if matching else None
 
     def named(self) -> Source | None:
-        """The context that the flags name, if it belongs to a cluster that ``ctl up`` did not make."""
-        sources = (each.source for each in self.refusals if isinstance(each, Foreign))
+        """The context from the flags, if it belongs to a cluster that ``ctl up`` did not create."""
+        sources = (error.source for error in self.refusals if isinstance(error, Foreign))
         return next(sources, None) if self._name else None
 
     def refuse(self) -> None:
@@ -160,5 +161,5 @@ class _Others:
         return merge(configs)
 
 
-def _speaks_grpc(config: dict[str, Any], said: dict[str, Any]) -> bool:
-    return "grpc" in mark_of(entries(config, "clusters").get(str(said.get("cluster")), {}))
+def _supports_grpc(config: dict[str, Any], entry: dict[str, Any]) -> bool:
+    return "grpc" in mark_of(entries(config, "clusters").get(str(entry.get("cluster")), {}))

@@ -26,38 +26,38 @@ LOCK_RETRY_S = 0.05
 
 
 class Kept(str):
-    """A scalar as it was written: ``0755`` is not 493, and a quoted ``"true"`` not true."""
+    """A scalar that keeps its source form: ``0755`` is not 493, and a quoted ``"true"`` is not true."""
 
     node: yaml.ScalarNode
 
 
 class _Loader(yaml.SafeLoader):
-    """Reads every scalar as :class:`Kept`."""
+    """Reads every scalar as :class:`RawScalar`."""
 
 
 class _Dumper(yaml.SafeDumper):
-    """Writes :class:`Kept` back as it was."""
+    """Writes :class:`RawScalar` back unchanged."""
 
     def ignore_aliases(self, data: Any) -> bool:
         """Write no aliases, like kubectl."""
         return True
 
 
-def _kept(loader: yaml.SafeLoader, node: yaml.ScalarNode) -> Kept | None:
+def _construct_raw(loader: yaml.SafeLoader, node: yaml.ScalarNode) -> Kept | None:
     if node.tag == "tag:yaml.org,2002:null":
         return None
-    kept = Kept(node.value)
-    kept.node = node
-    return kept
+    scalar = Kept(node.value)
+    scalar.node = node
+    return scalar
 
 
 for _kind in ("str", "int", "float", "bool", "null", "timestamp", "binary"):
-    _Loader.add_constructor(f"tag:yaml.org,2002:{_kind}", _kept)
+    _Loader.add_constructor(f"tag:yaml.org,2002:{_kind}", _construct_raw)
 _Dumper.add_representer(Kept, lambda dumper, value: value.node)
 
 
 def parse(text: str) -> Config:
-    """A config whose scalars remember how they were written. Raises ValueError."""
+    """Parse a config, preserving the source form of its scalars. Raises ValueError."""
     if text.lstrip().startswith("{"):
         config = json.loads(text)
     else:
@@ -80,7 +80,7 @@ def render(config: Config, as_json: bool = False) -> str:
 def change(path: Path, edit: Callable[[Config], None]) -> None:
     """Let ``edit`` change the config in ``path``, which need not exist. Raises CtlError, OSError.
 
-    A link stays a link, and the file keeps its mode and owner; a new one is readable by its owner alone.
+    A symlink is preserved, and the file keeps its mode and owner; a new file is readable only by its owner.
     """
     path = path.resolve()
     make_directory(path.parent)
@@ -93,7 +93,7 @@ def change(path: Path, edit: Callable[[Config], None]) -> None:
             config = parse(text)
             edit(config)
         except (ValueError, TypeError, AttributeError, LookupError) as err:
-            raise CtlError(f"{path} is no config of kubectl: {err}") from err
+            raise CtlError(f"{path} is not a valid kubeconfig: {err}") from err
         changed = render(config, as_json=text.lstrip().startswith("{"))
         if changed != text:
             _replace(path, changed)
@@ -103,30 +103,30 @@ def change_merged(files: Sequence[Path], edit: Callable[[Config], None]) -> Path
     """Let ``edit`` change several files as one merged config, by kubectl's rules: new entries go into the first file
     that exists, and an existing entry is changed in the file that defines it. Returns that first file. Raises CtlError,
     OSError."""
-    there = [path for path in files if path.exists()] or [files[-1]]
-    if len(there) == 1:
-        change(there[0], edit)
-        return there[0]
-    configs = {path: parse(decode_text(path.read_bytes())) for path in there}
+    existing = [path for path in files if path.exists()] or [files[-1]]
+    if len(existing) == 1:
+        change(existing[0], edit)
+        return existing[0]
+    configs = {path: parse(decode_text(path.read_bytes())) for path in existing}
     before, after = merge([*configs.items()]), merge([*configs.items()])
     edit(after)
     for section in SECTIONS:
         old, new = entries(before, section), entries(after, section)
         for name in [name for name in old | new if old.get(name) != new.get(name)]:
-            path = next((path for path in there if name in entries(configs[path], section)), there[0])
+            path = next((path for path in existing if name in entries(configs[path], section)), existing[0])
             change(path, partial(put, section=section, name=name, said=new.get(name)))
     if before["current-context"] != after["current-context"]:
-        change(there[0], lambda config: config.update({"current-context": after["current-context"]}))
-    return there[0]
+        change(existing[0], lambda config: config.update({"current-context": after["current-context"]}))
+    return existing[0]
 
 
 def put(config: Config, section: str, name: str, said: Config | None) -> None:
-    """Replace an entry in its place, or append a new one. If ``said`` is None, remove the entry. Pure."""
+    """Replace an entry in place, or append a new one. If ``said`` is None, remove the entry. Pure."""
     others = config.get(section) or []
-    names = [str(each.get("name")) for each in others]
-    place = names.index(name) if name in names else len(names)
+    names = [str(entry.get("name")) for entry in others]
+    index = names.index(name) if name in names else len(names)
     added = [] if said is None else [{"name": name, SECTIONS[section]: said}]
-    config[section] = [*others[:place], *added, *others[place + 1 :]]
+    config[section] = [*others[:index], *added, *others[index + 1 :]]
 
 
 def _replace(path: Path, text: str) -> None:
@@ -143,14 +143,14 @@ def _replace(path: Path, text: str) -> None:
 @contextmanager
 def _locked(path: Path) -> Iterator[None]:
     lock = path.with_name(f"{path.name}.lock")
-    ends_at = time.monotonic() + LOCK_PATIENCE_S
+    deadline = time.monotonic() + LOCK_PATIENCE_S
     while True:
         try:
             os.close(os.open(lock, os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0))
             break
         except FileExistsError:
-            if time.monotonic() > ends_at:
-                raise CtlError(f"somebody else changes {path}: remove {lock} if nobody does") from None
+            if time.monotonic() > deadline:
+                raise CtlError(f"{path} is locked by another process: if there is none, remove {lock}") from None
             time.sleep(LOCK_RETRY_S)
     try:
         yield

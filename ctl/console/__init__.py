@@ -1,1 +1,1 @@
-"""The user's terminal and text files."""
+"""Terminal I/O, and reading the user's text files."""

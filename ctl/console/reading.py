@@ -8,7 +8,7 @@ from knarr.text import decode_text
 SUFFIXES = (".yaml", ".yml", ".json")
 """Suffixes of the manifests in a directory, in upper or lower case."""
 TIMEOUT_S = 30.0
-"""How long a server of manifests may be silent."""
+"""The read timeout for downloading manifests."""
 
 
 def read_text(path: Path, size_max: int | None = None) -> str:
@@ -24,7 +24,7 @@ def read_text(path: Path, size_max: int | None = None) -> str:
 
 
 def text_of(name: str, data: bytes) -> str:
-    """Decode ``data``. Raises CtlError, which has ``name`` and the line."""
+    """Decode ``data``. Raises CtlError with ``name`` and the line number."""
     try:
         return decode_text(data)
     except UnicodeDecodeError as err:
@@ -38,8 +38,8 @@ def download(url: str) -> bytes:
     from knarr.proxies import open_url
 
     try:
-        with open_url(url, TIMEOUT_S) as answer:
-            return bytes(answer.read())
+        with open_url(url, TIMEOUT_S) as response:
+            return bytes(response.read())
     except HTTPError as err:
         raise CtlError(
             f'unable to read URL "{url}", server reported {err.code} {err.reason}, status code={err.code}'

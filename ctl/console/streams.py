@@ -19,14 +19,14 @@ CHUNK_BYTES = 256 << 10
 
 
 async def exec_in(client: Client, pod: core.Pod, container: str, command: list[str], stdin: bool, tty: bool) -> int:
-    """Run ``command`` in a container, joined to our standard streams; returns its exit code.
+    """Run ``command`` in a container, connected to ctl's standard streams; returns its exit code.
 
     Raises ApiError, and CtlError when the command could not be run.
     """
     start = stream.ExecStart(
         target=_target(pod, container), command=command, stdin=stdin, stdout=True, stderr=not tty, tty=tty
     )
-    return await _joined(client, client.exec(), stream.ExecRequest, stream.ExecRequest(start=start), stdin, tty)
+    return await _run_session(client, client.exec(), stream.ExecRequest, stream.ExecRequest(start=start), stdin, tty)
 
 
 async def exec_with_files(
@@ -39,7 +39,7 @@ async def exec_with_files(
     start = stream.ExecStart(
         target=_target(pod, container), command=command, stdin=source is not None, stdout=True, stderr=True
     )
-    call, said = client.exec(), bytearray()
+    call, stderr = client.exec(), bytearray()
 
     async def send(file: BinaryIO) -> None:
         while chunk := file.read(CHUNK_BYTES):
@@ -55,9 +55,9 @@ async def exec_with_files(
                     case "stdout":
                         sink.write(message.stdout)
                     case "stderr":
-                        said += message.stderr
+                        stderr += message.stderr
                     case "exit":
-                        return _exit_code(message.exit), said.decode(errors="replace")
+                        return _exit_code(message.exit), stderr.decode(errors="replace")
         finally:
             if sender:
                 sender.cancel()
@@ -65,20 +65,22 @@ async def exec_with_files(
             call.cancel()
     except grpc.aio.AioRpcError as err:
         raise client.api_error(err) from err
-    raise CtlError("the stream ended before the command did")
+    raise CtlError("the stream closed before the command exited")
 
 
 async def attach_to(client: Client, pod: core.Pod, container: str, stdin: bool, tty: bool) -> int:
-    """Join a container's first process; returns its exit code when it ends. Raises as ``exec_in``."""
+    """Attach to a container's main process; returns its exit code when it exits. Raises as ``exec_in``."""
     start = stream.AttachStart(target=_target(pod, container), stdin=stdin, stdout=True, stderr=not tty, tty=tty)
-    return await _joined(client, client.attach(), stream.AttachRequest, stream.AttachRequest(start=start), stdin, tty)
+    return await _run_session(
+        client, client.attach(), stream.AttachRequest, stream.AttachRequest(start=start), stdin, tty
+    )
 
 
 def _target(pod: core.Pod, container: str) -> stream.ContainerRef:
     return stream.ContainerRef(namespace=pod.metadata.namespace, pod=pod.metadata.name, container=container)
 
 
-async def _joined(client: Client, call: Any, request: Any, first: Any, stdin: bool, tty: bool) -> int:
+async def _run_session(client: Client, call: Any, request: Any, first: Any, stdin: bool, tty: bool) -> int:
     sys.stdout.flush()
     try:
         await call.write(first)
@@ -108,13 +110,13 @@ async def _until_exit(call: Any, request: Any, stdin: bool, tty: bool) -> int:
             sender.cancel()
         await asyncio.gather(*senders, return_exceptions=True)
         call.cancel()
-    raise CtlError("the stream ended before the command did")
+    raise CtlError("the stream closed before the command exited")
 
 
-def _exit_code(ended: stream.Exit) -> int:
-    if ended.message:
-        raise CtlError(ended.message)
-    return int(ended.code)
+def _exit_code(status: stream.Exit) -> int:
+    if status.message:
+        raise CtlError(status.message)
+    return int(status.code)
 
 
 async def _send_input(call: Any, request: Any) -> None:
@@ -129,7 +131,7 @@ async def _send_sizes(call: Any, request: Any) -> None:
 
 
 async def wait_until_running(client: Client, pod: core.Pod) -> core.Pod:
-    """The pod once it runs or has run. Raises CtlError after the deadline."""
+    """Return the pod once it is running or has finished. Raises CtlError after the deadline."""
     fields = f"metadata.name={pod.metadata.name}"
     watch = client.watch(core.Pod, pod.metadata.namespace, field_selector=fields)
     try:

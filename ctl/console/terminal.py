@@ -1,4 +1,4 @@
-"""The user's terminal while a command runs somewhere else: raw mode, window sizes and input.
+"""Terminal handling for remote commands: raw mode, window sizes and input.
 
 The three parts compose into an interactive exec::
 
@@ -8,8 +8,8 @@ The three parts compose into an interactive exec::
         async for size in window_sizes(1):
             await stream.resize(size.width, size.height)
 
-Everything here also works when the descriptor is no terminal (a pipe, a file, ``/dev/null``): raw mode does nothing,
-there are no sizes, and input is read to its end.
+Everything here also works when the descriptor is not a terminal (a pipe, a file, ``/dev/null``): raw mode does nothing,
+there are no sizes, and input is read until EOF.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def raw_terminal(fd: int = 0) -> Iterator[None]:
     """Pass every key press on unchanged during the block, then restore the terminal.
 
     Keys that the terminal driver would act on (Ctrl-C, Ctrl-Z, Ctrl-S) become plain input, for the other side's
-    terminal to act on. Does nothing when ``fd`` is no terminal.
+    terminal to act on. Does nothing when ``fd`` is not a terminal.
     """
     if not os.isatty(fd):
         yield
@@ -58,7 +58,7 @@ def raw_terminal(fd: int = 0) -> Iterator[None]:
         signal.signal(number, signal.SIG_DFL)
         signal.raise_signal(number)
 
-    handled = signal.signal(signal.SIGTERM, terminate)
+    previous_handler = signal.signal(signal.SIGTERM, terminate)
     try:
         # Use TCSADRAIN, not TCSAFLUSH, which discards what the user typed ahead: before the block that is input for the
         # program that starts now, after it for the user's shell.
@@ -66,11 +66,11 @@ def raw_terminal(fd: int = 0) -> Iterator[None]:
         yield
     finally:
         termios.tcsetattr(fd, termios.TCSADRAIN, before)
-        signal.signal(signal.SIGTERM, handled)
+        signal.signal(signal.SIGTERM, previous_handler)
 
 
 def window_size(fd: int = 1) -> WindowSize | None:
-    """The terminal's size now, or None when ``fd`` is no terminal."""
+    """The terminal's current size, or None when ``fd`` is not a terminal."""
     try:
         return WindowSize(*os.get_terminal_size(fd))
     except OSError:
@@ -78,10 +78,10 @@ def window_size(fd: int = 1) -> WindowSize | None:
 
 
 async def window_sizes(fd: int = 1) -> AsyncIterator[WindowSize]:
-    """The terminal's size now and then after each change, until cancelled; ends at once when ``fd`` is no terminal.
+    """Yield the terminal's size now and after each change, until cancelled. Yields nothing if ``fd`` is not a terminal.
 
-    Sizes that pass faster than they are taken are skipped: only the newest matters. Takes the process's SIGWINCH
-    handler, so one iteration at a time, in the main thread.
+    If the size changes faster than it is consumed, only the latest is yielded. Installs the process's SIGWINCH handler,
+    so only one iteration may run at a time, in the main thread.
     """
     import asyncio  # here, so that commands which only write start faster
 
@@ -98,17 +98,17 @@ async def window_sizes(fd: int = 1) -> AsyncIterator[WindowSize]:
 
 
 async def read_input(fd: int = 0) -> AsyncIterator[bytes]:
-    """Chunks of input until its end. Reads only when the last chunk has been taken, so a slow peer holds input back.
+    """Yield input chunks until EOF. Reads only after the last chunk was consumed, so a slow peer applies backpressure.
 
-    The descriptor is not made non-blocking: it is shared with the user's shell. Files, which cannot be waited for,
-    are read as they are.
+    The descriptor stays in blocking mode, because it is shared with the user's shell. Regular files cannot be polled,
+    and are read directly.
     """
     while True:
         await _readable(fd)
         try:
             chunk = os.read(fd, CHUNK_BYTES)
         except OSError as err:
-            if err.errno != errno.EIO:  # a terminal that went away: the same as its end
+            if err.errno != errno.EIO:  # a terminal that was hung up: treat as EOF
                 raise
             return
         if not chunk:
@@ -122,7 +122,7 @@ async def _readable(fd: int) -> None:
     loop = asyncio.get_running_loop()
     ready: asyncio.Future[None] = loop.create_future()
     try:
-        loop.add_reader(fd, _settle, ready)
+        loop.add_reader(fd, _set_ready, ready)
     except PermissionError:  # epoll refuses what never blocks: regular files, /dev/null
         return
     try:
@@ -131,6 +131,6 @@ async def _readable(fd: int) -> None:
         loop.remove_reader(fd)
 
 
-def _settle(ready: asyncio.Future[None]) -> None:
+def _set_ready(ready: asyncio.Future[None]) -> None:
     if not ready.done():
         ready.set_result(None)

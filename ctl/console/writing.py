@@ -4,12 +4,12 @@ import os
 
 
 def write_all(fd: int, data: bytes) -> None:
-    """Write all of ``data``, waiting as long as the reader takes. Raises BrokenPipeError when the reader is gone."""
+    """Write all of ``data``, blocking as long as necessary. Raises BrokenPipeError if the reader has closed."""
     view = memoryview(data)
     while view:
         try:
             view = view[os.write(fd, view) :]
-        except BlockingIOError:  # another process made stdout non-blocking, which it shares with us
+        except BlockingIOError:  # another process that shares stdout made it non-blocking
             import select
 
             select.select([], [fd], [])

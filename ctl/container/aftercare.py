@@ -1,5 +1,5 @@
-"""``python -m ctl.container.aftercare ENDPOINT STATE_DIR``: the runtime calls this for containers that were made before
-there was an engine (``cri_runtime/pod/aftercare.py``). It wakes the engine, which takes them over."""
+"""``python -m ctl.container.aftercare ENDPOINT STATE_DIR``: starts the engine, which adopts the containers that were
+created before there was an engine. The runtime runs this for such containers (``cri_runtime/pod/aftercare.py``)."""
 
 import os
 import sys

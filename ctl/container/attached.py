@@ -1,4 +1,4 @@
-"""Connects our streams, terminal and signals to a container, or to a program that is executed in one."""
+"""Connects ctl's streams, terminal and signals to a container, or to a process that is executed in one."""
 
 import os
 import signal
@@ -19,7 +19,7 @@ DETACH_KEYS = "ctrl-p,ctrl-q"
 PROXIED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
 INTERRUPTS = (signal.SIGINT, signal.SIGTERM)
 FORCED_AFTER = 3
-"""After so many SIGINTs or SIGTERMs we detach from the container."""
+"""The number of SIGINTs or SIGTERMs after which ctl detaches from the container."""
 
 
 class Detached(Exception):
@@ -27,13 +27,13 @@ class Detached(Exception):
 
 
 def require_terminal(stdin: bool, tty: bool) -> None:
-    """Raises CtlError when the container's terminal is to get our input, and our input is no terminal."""
+    """Raise CtlError if stdin is to be attached to the container's TTY but is not a terminal."""
     if stdin and tty and not os.isatty(0):
         fail("the input device is not a TTY")
 
 
 def console_size() -> list[int] | None:
-    """Our terminal as the API's ``ConsoleSize``: height, then width. None if stdout is no terminal."""
+    """The terminal size as the API's ``ConsoleSize``: height, then width. None if stdout is not a terminal."""
     size = window_size(1)
     return [size.height, size.width] if size else None
 
@@ -41,10 +41,10 @@ def console_size() -> list[int] | None:
 def attach(
     client: Client, name: str, stdin: bool = False, keys: str = DETACH_KEYS, proxy: bool = True, start: bool = False
 ) -> int | None:
-    """Stay attached to a container until it ends, and return its exit code; None if the user has detached.
+    """Stay attached to a container until it exits, and return its exit code; None if the user detached.
 
-    ``start`` starts the container once it is attached, so no output is lost. ``proxy`` passes our signals on. If the
-    container's program cannot be started, the DaemonError has docker's exit code for that.
+    ``start`` starts the container once it is attached, so no output is lost. ``proxy`` forwards signals. If the
+    container's process cannot be started, the DaemonError has docker's exit code for that.
     """
     parse_detach_keys(keys)
     container = client.get(f"{path_of(name)}/json")
@@ -55,38 +55,38 @@ def attach(
     condition = "removed" if is_removed else "next-exit" if start else "not-running"
     with (
         client.upgrade(f"{path}/attach", stream=True, stdin=stdin, stdout=True, stderr=True, detachKeys=keys) as stream,
-        client.open("POST", f"{path}/wait", condition=condition) as end,
+        client.open("POST", f"{path}/wait", condition=condition) as wait,
     ):
         try:
             forwarder = _Forwarder(client, path)
-            with _handling(dict.fromkeys(PROXIED, forwarder.handle) if proxy and not (tty and stdin) else {}):
+            with _signal_handlers(dict.fromkeys(PROXIED, forwarder.handle) if proxy and not (tty and stdin) else {}):
                 if start:
-                    start_container(client, container["Id"], end if is_removed else None)
+                    start_container(client, container["Id"], wait if is_removed else None)
                 forwarder.release()
                 if start or client.get(f"{path}/json")["State"]["Running"]:  # else the stream waits for the next start
-                    _carry(client, path, stream, stdin, tty, keys)
-                return int(end.json()["StatusCode"])
+                    _copy_streams(client, path, stream, stdin, tty, keys)
+                return int(wait.json()["StatusCode"])
         except Detached:
             return None
 
 
 @contextmanager
 def removed_if_interrupted(client: Client, is_temporary: bool) -> Iterator[Callable[[Callable[[], str]], str]]:
-    """For a block that creates and starts a container. It passes the creation, which returns the ID, to the function
-    that it gets. SIGINT and SIGTERM wait for that creation. They remove a temporary container (``--rm``), since the
-    engine removes only one that has run."""
+    """Guard a block that creates and starts a container. The block passes its create call, which returns the ID, to the
+    yielded function. SIGINT and SIGTERM are deferred until that call returns. They remove a temporary container
+    (``--rm``), because the engine only removes containers that have run."""
     created: list[str] = []
 
     def create(request: Callable[[], str]) -> str:
         interrupts: list[int] = []
-        with _handling(dict.fromkeys(INTERRUPTS, lambda number, _: interrupts.append(number))):
+        with _signal_handlers(dict.fromkeys(INTERRUPTS, lambda number, _: interrupts.append(number))):
             created.append(request())
         if interrupts:
             raise KeyboardInterrupt
         return created[-1]
 
     try:
-        with _handling({signal.SIGTERM: signal.default_int_handler}):
+        with _signal_handlers({signal.SIGTERM: signal.default_int_handler}):
             yield create
     except KeyboardInterrupt:
         if created and is_temporary:
@@ -96,7 +96,7 @@ def removed_if_interrupted(client: Client, is_temporary: bool) -> Iterator[Calla
 
 
 def start_container(client: Client, name: str, removal: Response | None = None) -> None:
-    """Start a container. If that fails, wait for the answer ``removal``, and raise DaemonError with docker's exit
+    """Start a container. If that fails, wait for the response ``removal``, and raise DaemonError with docker's exit
     code."""
     try:
         client.post(f"{path_of(name)}/start")
@@ -118,7 +118,7 @@ def code_of_failed_start(text: str) -> int | None:
 
 
 def execute(client: Client, name: str, config: Mapping[str, Any], detach: bool = False) -> int:
-    """Run a program in a running container, and return its exit code; 0 if it goes on without us.
+    """Run a command in a running container, and return its exit code; 0 if it continues detached.
 
     ``config`` is the API's ExecConfig: ``Cmd``, and any of ``Tty AttachStdin Env User WorkingDir DetachKeys``.
     """
@@ -130,20 +130,20 @@ def execute(client: Client, name: str, config: Mapping[str, Any], detach: bool =
         client.post(f"{path}/start", {**terminal, "Detach": True})
         return 0
     with client.upgrade(f"{path}/start", terminal) as stream, suppress(Detached):
-        _carry(client, path, stream, stdin, tty, config.get("DetachKeys", DETACH_KEYS))
+        _copy_streams(client, path, stream, stdin, tty, config.get("DetachKeys", DETACH_KEYS))
     return client.get(f"{path}/json")["ExitCode"] or 0
 
 
-def _carry(client: Client, path: str, stream: Response, stdin: bool, tty: bool, keys: str) -> None:
+def _copy_streams(client: Client, path: str, stream: Response, stdin: bool, tty: bool, keys: str) -> None:
     """Copy the streams until the output ends. Raises Detached."""
 
     def resize(*_: object) -> None:
         if size := window_size(1):
-            with suppress(CtlError):  # it has ended meanwhile
+            with suppress(CtlError):  # it has already exited
                 client.post(f"{path}/resize", h=size.height, w=size.width)
 
     detached = threading.Event()
-    with raw_terminal(0 if tty and stdin else -1), _handling({signal.SIGWINCH: resize} if tty else {}):
+    with raw_terminal(0 if tty and stdin else -1), _signal_handlers({signal.SIGWINCH: resize} if tty else {}):
         if tty:
             resize()
         if stdin:
@@ -156,10 +156,10 @@ def _carry(client: Client, path: str, stream: Response, stdin: bool, tty: bool, 
 
 
 def _send_input(connection: socket.socket, keys: bytes, detached: threading.Event) -> None:
-    """Send our stdin until its end. The engine ends the stream at ``keys``, and ``detached`` says that it did."""
-    signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals() - {signal.SIGTTIN})  # they are the main thread's
+    """Send stdin until EOF. The engine closes the stream when it reads ``keys``; ``detached`` is set in that case."""
+    signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals() - {signal.SIGTTIN})  # the main thread handles them
     typed = b""
-    with suppress(OSError):  # our terminal is gone, or the program has ended
+    with suppress(OSError):  # the terminal was closed, or the process has exited
         while data := os.read(0, CHUNK_BYTES):
             typed = typed[-len(keys) :] + data if keys else b""
             if keys and keys in typed:
@@ -170,8 +170,8 @@ def _send_input(connection: socket.socket, keys: bytes, detached: threading.Even
 
 
 class _Forwarder:
-    """Passes signals on to a container. Until ``release`` it holds them back: the engine would refuse a signal for a
-    container that is still starting, and the container would run on."""
+    """Forwards signals to a container. They are queued until ``release``: the engine would reject a signal for a
+    container that is still starting, and the container would keep running."""
 
     def __init__(self, client: Client, path: str) -> None:
         self._client, self._path = client, path
@@ -186,7 +186,7 @@ class _Forwarder:
         else:
             self._held.append(number)
         if self._interrupts == FORCED_AFTER:
-            cli.echo(f"got {FORCED_AFTER} SIGTERM/SIGINTs, leaving the container to itself", err=True)
+            cli.echo(f"got {FORCED_AFTER} SIGTERM/SIGINTs, detaching from the container", err=True)
             raise Detached
 
     def release(self) -> None:
@@ -196,12 +196,12 @@ class _Forwarder:
             self._send(number)
 
     def _send(self, number: int) -> None:
-        with suppress(CtlError):  # it has exited meanwhile
+        with suppress(CtlError):  # it has already exited
             self._client.post(f"{self._path}/kill", signal=number)
 
 
 @contextmanager
-def _handling(handlers: Mapping[int, Callable[..., None]]) -> Iterator[None]:
+def _signal_handlers(handlers: Mapping[int, Callable[..., None]]) -> Iterator[None]:
     with ExitStack() as restoring:
         for number, handler in handlers.items():
             restoring.callback(signal.signal, number, signal.signal(number, handler))

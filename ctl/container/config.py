@@ -1,6 +1,6 @@
 """Converts the flags of ``run`` and ``create`` into the API's Config, HostConfig and NetworkingConfig.
 
-Pure, but for the environment, the terminal and files that flags name. Each function raises CtlError for wrong flags.
+Pure, except for the environment, the terminal and files that flags refer to. Invalid flags raise CtlError.
 """
 
 import os
@@ -58,7 +58,7 @@ LIMITS = {
     "cpuset_cpus": "CpusetCpus",
     "cpuset_mems": "CpusetMems",
 }
-"""The three tables name the fields that take the value of a flag as it is."""
+"""The three tables list the fields that take a flag's value unchanged."""
 HEALTH_TIMES = ("interval", "timeout", "start-period", "start-interval")
 MOUNT_OPTIONS = {
     "bind-propagation": "Propagation",
@@ -71,67 +71,67 @@ MOUNT_OPTIONS = {
 """The options of ``--mount`` that are one field in the options of their type."""
 
 
-def config_of(given: Given) -> dict[str, Any]:
+def config_of(values: Given) -> dict[str, Any]:
     """The body of a request that creates a container."""
-    if given["auto_remove"] and given["restart"] not in (None, "", "no"):
+    if values["auto_remove"] and values["restart"] not in (None, "", "no"):
         fail("conflicting options: cannot specify both --restart and --rm")
-    ports, networks = flags.parse_ports(given["publish"]), _networks(given)
-    is_attached = not given.get("detach")
+    ports, networks = flags.parse_ports(values["publish"]), _networks(values)
+    is_attached = not values.get("detach")
     mode = next(iter(networks))
     return {
-        **{field: given[name] for name, field in CONFIG.items()},
-        "Cmd": list(given["words"]) or None,
-        "Entrypoint": None if given["entrypoint"] is None else [given["entrypoint"]],
-        "Env": flags.parse_env(given["env"], given["env_file"]),
-        "Labels": flags.parse_labels(given["label"], given["label_file"]),
-        "AttachStdin": given["interactive"] and is_attached,
+        **{field: values[name] for name, field in CONFIG.items()},
+        "Cmd": list(values["words"]) or None,
+        "Entrypoint": None if values["entrypoint"] is None else [values["entrypoint"]],
+        "Env": flags.parse_env(values["env"], values["env_file"]),
+        "Labels": flags.parse_labels(values["label"], values["label_file"]),
+        "AttachStdin": values["interactive"] and is_attached,
         "AttachStdout": is_attached,
         "AttachStderr": is_attached,
-        "StdinOnce": given["interactive"] and is_attached,
-        "ExposedPorts": {port: {} for port in (*flags.parse_exposed(given["expose"]), *ports)},
-        "Volumes": {text: {} for text in given["volume"] if ":" not in text},
-        "Healthcheck": _health_check(given),
-        "HostConfig": {**_host_config(given), "PortBindings": ports, "NetworkMode": mode},
+        "StdinOnce": values["interactive"] and is_attached,
+        "ExposedPorts": {port: {} for port in (*flags.parse_exposed(values["expose"]), *ports)},
+        "Volumes": {text: {} for text in values["volume"] if ":" not in text},
+        "Healthcheck": _health_check(values),
+        "HostConfig": {**_host_config(values), "PortBindings": ports, "NetworkMode": mode},
         "NetworkingConfig": {"EndpointsConfig": networks if len(networks) > 1 or networks[mode] else {}},
     }
 
 
-def _host_config(given: Given) -> dict[str, Any]:
-    requests = [flags.parse_gpus(text) for text in given["gpus"]]
-    if cdi := [text for text in given["device"] if flags.CDI_NAME.fullmatch(text)]:
+def _host_config(values: Given) -> dict[str, Any]:
+    requests = [flags.parse_gpus(text) for text in values["gpus"]]
+    if cdi := [text for text in values["device"] if flags.CDI_NAME.fullmatch(text)]:
         requests.append({"Driver": "cdi", "DeviceIDs": cdi})
     fields = {
-        **{field: given[name] for name, field in HOST_CONFIG.items()},
-        "Binds": [parse_bind(text) for text in given["volume"] if ":" in text],
-        "Mounts": [parse_mount(text) for text in given["mount"]],
-        "Tmpfs": dict(text.partition(":")[::2] for text in given["tmpfs"]),
-        "Devices": [flags.parse_device(text) for text in given["device"] if text not in cdi],
+        **{field: values[name] for name, field in HOST_CONFIG.items()},
+        "Binds": [parse_bind(text) for text in values["volume"] if ":" in text],
+        "Mounts": [parse_mount(text) for text in values["mount"]],
+        "Tmpfs": dict(text.partition(":")[::2] for text in values["tmpfs"]),
+        "Devices": [flags.parse_device(text) for text in values["device"] if text not in cdi],
         "DeviceRequests": requests,
-        "Dns": flags.parse_addresses(given["dns"], "--dns"),
-        "ExtraHosts": [flags.parse_host(text) for text in given["add_host"]],
-        "Sysctls": flags.parse_pairs(given["sysctl"], "--sysctl"),
-        "ShmSize": flags.parse_size(given["shm_size"], "--shm-size"),
-        "Ulimits": [*{limit["Name"]: limit for limit in map(flags.parse_ulimit, given["ulimit"])}.values()],
-        "SecurityOpt": [flags.parse_security(text) for text in given["security_opt"]],
-        "LogConfig": {"Type": given["log_driver"], "Config": flags.parse_pairs(given["log_opt"], "--log-opt")},
-        "ConsoleSize": given.get("console_size"),
-        "ContainerIDFile": os.fspath(given["cidfile"] or ""),
+        "Dns": flags.parse_addresses(values["dns"], "--dns"),
+        "ExtraHosts": [flags.parse_host(text) for text in values["add_host"]],
+        "Sysctls": flags.parse_pairs(values["sysctl"], "--sysctl"),
+        "ShmSize": flags.parse_size(values["shm_size"], "--shm-size"),
+        "Ulimits": [*{limit["Name"]: limit for limit in map(flags.parse_ulimit, values["ulimit"])}.values()],
+        "SecurityOpt": [flags.parse_security(text) for text in values["security_opt"]],
+        "LogConfig": {"Type": values["log_driver"], "Config": flags.parse_pairs(values["log_opt"], "--log-opt")},
+        "ConsoleSize": values.get("console_size"),
+        "ContainerIDFile": os.fspath(values["cidfile"] or ""),
     }
-    return _without_empty(fields) | limits_of(given)
+    return _without_empty(fields) | limits_of(values)
 
 
-def limits_of(given: Given) -> dict[str, Any]:
-    """The fields of a HostConfig that an update can change, as far as flags give them."""
-    swap, pids = given["memory_swap"], given["pids_limit"]
+def limits_of(values: Given) -> dict[str, Any]:
+    """The HostConfig fields that an update can change, for the flags that are set."""
+    swap, pids = values["memory_swap"], values["pids_limit"]
     if pids is not None and pids < -1:
-        fail(f'invalid argument "{pids}" for "--pids-limit": a number of processes, or -1 for no limit')
+        fail(f'invalid argument "{pids}" for "--pids-limit": expected a number of processes, or -1 for no limit')
     fields = {
-        **{field: given[name] for name, field in LIMITS.items()},
-        "Memory": flags.parse_size(given["memory"], "--memory"),
+        **{field: values[name] for name, field in LIMITS.items()},
+        "Memory": flags.parse_size(values["memory"], "--memory"),
         "MemorySwap": -1 if swap == "-1" else flags.parse_size(swap, "--memory-swap"),
-        "NanoCpus": flags.parse_cpus(given["cpus"]),
+        "NanoCpus": flags.parse_cpus(values["cpus"]),
         "PidsLimit": -1 if pids == 0 else pids,
-        "RestartPolicy": None if given["restart"] is None else flags.parse_policy(given["restart"]),
+        "RestartPolicy": None if values["restart"] is None else flags.parse_policy(values["restart"]),
     }
     return _without_empty(fields)
 
@@ -140,22 +140,22 @@ def _without_empty(fields: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value}
 
 
-def _health_check(given: Given) -> dict[str, Any] | None:
-    check = {"Test": given["health_cmd"] and ["CMD-SHELL", given["health_cmd"]], "Retries": given["health_retries"]}
+def _health_check(values: Given) -> dict[str, Any] | None:
+    check = {"Test": values["health_cmd"] and ["CMD-SHELL", values["health_cmd"]], "Retries": values["health_retries"]}
     for name in HEALTH_TIMES:
-        text = given[f"health_{name.replace('-', '_')}"]
+        text = values[f"health_{name.replace('-', '_')}"]
         check[name.title().replace("-", "")] = flags.parse_duration(text, f"--health-{name}")
-    if given["no_healthcheck"] and any(check.values()):
+    if values["no_healthcheck"] and any(check.values()):
         fail("--no-healthcheck conflicts with --health-* options")
-    return {"Test": ["NONE"]} if given["no_healthcheck"] else _without_empty(check) or None
+    return {"Test": ["NONE"]} if values["no_healthcheck"] else _without_empty(check) or None
 
 
-def _networks(given: Given) -> dict[str, dict[str, Any]]:
+def _networks(values: Given) -> dict[str, dict[str, Any]]:
     """The EndpointSettings of each network, in the order of the flags. ``--ip`` and the like are for the first."""
-    first = [(key, given[key.replace("-", "_")]) for key in ("ip", "ip6", "mac-address")]
-    first += [("alias", alias) for alias in given["network_alias"]]
+    first = [(key, values[key.replace("-", "_")]) for key in ("ip", "ip6", "mac-address")]
+    first += [("alias", alias) for alias in values["network_alias"]]
     networks: dict[str, dict[str, Any]] = {}
-    for text in given["network"] or [""]:
+    for text in values["network"] or [""]:
         pairs = ([] if networks else first) + (flags.parse_fields(text) if "=" in text else [("name", text)])
         fields = dict(pairs)
         if "name" not in fields or fields.keys() - {"name", "alias", "ip", "ip6", "mac-address"}:
@@ -167,7 +167,7 @@ def _networks(given: Given) -> dict[str, dict[str, Any]]:
             "Aliases": [value for key, value in pairs if key == "alias"],
             "IPAMConfig": _without_empty({"IPv4Address": fields.get("ip"), "IPv6Address": fields.get("ip6")}),
             "MacAddress": fields.get("mac-address"),
-            "Links": given["link"] if not networks and name != "bridge" else None,
+            "Links": values["link"] if not networks and name != "bridge" else None,
         }
         networks[name] = _without_empty(endpoint)
     return networks
@@ -223,7 +223,7 @@ def parse_mount(text: str) -> dict[str, Any]:
             case _:
                 fail(f"--mount {text}: unknown option {key}{f'={value}' if '-' in key and value else ''}")
         if "-" in key and not key.startswith(f"{kind}-"):
-            fail(f"--mount {text}: {key} is not for type {kind}")
+            fail(f"--mount {text}: {key} is not valid for type {kind}")
     if not mount.get("Target"):
         fail(f"--mount {text}: target is required")
     return mount | ({f"{kind.title()}Options": options} if options else {})
@@ -231,5 +231,5 @@ def parse_mount(text: str) -> dict[str, Any]:
 
 def _boolean(name: str, value: str) -> bool:
     if value and value not in BOOLEANS:
-        fail(f"--mount: invalid value for {name}: {value}: it is true or false")
+        fail(f"--mount: invalid value for {name}: {value}: must be true or false")
     return BOOLEANS.get(value, True)

@@ -1,6 +1,6 @@
 """``ctl container cp``, ``export``, ``diff`` and ``commit``: the commands on a container's files.
 
-Where a copy goes follows docker's rules: into TARGET if that is an existing directory, otherwise to that name.
+The destination follows docker's rules: a copy goes into TARGET if that is an existing directory, otherwise to TARGET.
 ``SOURCE/.`` means the contents of a directory.
 """
 
@@ -35,7 +35,7 @@ GO_DIRECTORY = 1 << 31
 @cli.argument("source")
 @cli.argument("target")
 def cp(client: Client, source: str, target: str, archive: bool, follow: bool, quiet: bool) -> None:
-    """Copy files between a container, which need not run, and the host.
+    """Copy files between a running or stopped container and the host.
 
     \b
         ctl container cp CONTAINER:/etc/hosts .
@@ -60,7 +60,7 @@ def cp(client: Client, source: str, target: str, archive: bool, follow: bool, qu
 
 
 def split(text: str) -> tuple[str, str]:
-    """Pure: (container, path); no container for a path of the host, which begins with / or . when it has a colon."""
+    """Pure: split into (container, path). A host path has no container; it must start with / or . if it has a colon."""
     name, colon, path = text.partition(":")
     return (name, path) if colon and not text.startswith(("/", ".")) else ("", text)
 
@@ -73,13 +73,13 @@ class _Files:
         self.url = path_of(client.get(f"{path_of(name)}/json")["Id"]) + "/archive"
 
     def find(self, path: str, follow: bool = True) -> tuple[str, bool | None]:
-        """The path, or where its link leads, and whether a directory is there; None if nothing is."""
+        """Return the path or its link target, and whether it is a directory (None if it does not exist)."""
         try:
-            with self.client.open("HEAD", self.url, path=path) as answer:
-                info = json.loads(base64.b64decode(answer.headers["x-docker-container-path-stat"]))
+            with self.client.open("HEAD", self.url, path=path) as response:
+                info = json.loads(base64.b64decode(response.headers["x-docker-container-path-stat"]))
         except DaemonError as err:
             if err.status != 404:
-                raise DaemonError(f"not a directory: {path}") from err  # an answer to HEAD has no text
+                raise DaemonError(f"not a directory: {path}") from err  # a response to HEAD has no body
             return path, None
         if follow and info["linkTarget"]:
             return self.find(info["linkTarget"], follow=False)
@@ -113,8 +113,8 @@ def _copy_out(files: _Files, source: str, target: str, owner: Owner | None, foll
         _save(files.client.open("GET", files.url, path=path), 1)
         return
     existing = Path(target).is_dir() if Path(target).exists() else None
-    place = destination(source, is_directory, target, existing)
-    copy = Path(place if existing and place != target else os.path.realpath(place))
+    dest = destination(source, is_directory, target, existing)
+    copy = Path(dest if existing and dest != target else os.path.realpath(dest))
     name = _name(path)
     merges = is_directory and (not name or copy.is_dir())
     if not copy.parent.is_dir():
@@ -131,7 +131,7 @@ def _copy_out(files: _Files, source: str, target: str, owner: Owner | None, foll
 
 
 def _unpack(archive: BinaryIO, directory: Path, owner: Owner | None) -> None:
-    """Unpack with ``directory`` as the root, so that no entry of a container's reaches anything beside the copy."""
+    """Unpack with ``directory`` as the root, so that no entry from the container can escape it."""
     with Held(os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)) as root:
         unpack(root, "/", archive, owner)
 
@@ -141,8 +141,8 @@ def _copy_in(files: _Files, source: str, target: str, owner: Owner | None, follo
         files.client.open("PUT", files.url, iter(lambda: os.read(0, CHUNK_BYTES), b""), path=target).read()
         return
     is_directory = stat.S_ISDIR(os.stat(source, follow_symlinks=follow).st_mode)  # noqa: PTH116 (a last / counts)
-    place = destination(source, is_directory, *files.find(target))
-    directory, name = (place, "") if files.find(place, follow=False)[1] and is_directory else posixpath.split(place)
+    dest = destination(source, is_directory, *files.find(target))
+    directory, name = (dest, "") if files.find(dest, follow=False)[1] and is_directory else posixpath.split(dest)
     if not files.find(directory or "/")[1]:
         raise DaemonError(f"no such file or directory: {directory}")
     path = os.path.realpath(source) if follow or is_directory else os.fspath(Path(source).absolute())
@@ -153,7 +153,7 @@ def _copy_in(files: _Files, source: str, target: str, owner: Owner | None, follo
 
 def _require_redirect(remedy: str) -> None:
     if sys.stdout.isatty():
-        fail(f"an archive is nothing for a terminal: {remedy}")
+        fail(f"refusing to write an archive to a terminal: {remedy}")
 
 
 def _save(archive: Response, fd: int) -> None:
@@ -165,7 +165,7 @@ def _save(archive: Response, fd: int) -> None:
 @cli.argument("name", metavar="CONTAINER")
 @cli.option("-o", "--output", type=cli.PATH, metavar="FILE", help="File to write to [stdout].")
 def export(client: Client, name: str, output: Path | None) -> None:
-    """Write a container's file system to a tar archive, without what is mounted in it."""
+    """Export a container's file system as a tar archive, excluding mounts."""
     if output is None:
         _require_redirect("use -o FILE, or redirect")
         _save(client.open("GET", f"{path_of(name)}/export"), 1)
@@ -190,8 +190,8 @@ def diff(client: Client, name: str) -> None:
 @changes_option
 @cli.option("-p", "--pause/--no-pause", default=True, help="Pause the container during the commit.")
 def commit(client: Client, name: str, **query: object) -> None:
-    """Make an image of what a container has changed in its own, and print its id. Volumes are not in it.
+    """Create an image from a container's changes, and print its ID. Volumes are not included.
 
-    A Dockerfile tells how an image is made, where this cannot: 'ctl image build'.
+    To record how an image is built, use a Dockerfile and 'ctl image build' instead.
     """
     cli.echo(client.post("/commit", container=name, **query)["Id"])

@@ -14,7 +14,7 @@ from ctl.parsing import cli
 
 
 def number(text: str) -> int:
-    """A parameter type: an integer of 32 bits."""
+    """A parameter type for 32-bit integers."""
     if not text.removeprefix("-").isdecimal():
         raise ValueError(f"{text!r} is not a valid integer")
     if abs(int(text)) >= 1 << 31:
@@ -35,15 +35,15 @@ LIMITS = (
     cli.option("--pids-limit", type=number, metavar="N", help="Maximum number of processes; -1 for unlimited."),
     cli.option("--restart", metavar="POLICY", help="Restart policy: no, on-failure[:RETRIES], always, unless-stopped."),
 )
-"""The flags that ``update`` has, too."""
+"""The flags that ``update`` also accepts."""
 OPTIONS = (
-    cli.option("--name", default="", help="Name of the container; default a random one."),
+    cli.option("--name", default="", help="Name of the container; random by default."),
     cli.option("-p", "--publish", **_many, metavar="[[IP:]HOST:]PORT[/PROTO]", help="Publish a port on the host."),
     cli.option("-P", "--publish-all", is_flag=True, help="Publish all exposed ports on random ports."),
     cli.option("--expose", **_many, metavar="PORT[/PROTO]", help="Expose a port, to be published with -P."),
     cli.option("-i", "--interactive", is_flag=True, help="Keep STDIN open even if not attached."),
     cli.option("-t", "--tty", is_flag=True, help="Allocate a pseudo-TTY."),
-    cli.option("--rm", "auto_remove", is_flag=True, help="At its exit, remove it and its anonymous volumes."),
+    cli.option("--rm", "auto_remove", is_flag=True, help="Remove the container and its anonymous volumes on exit."),
     cli.option("-e", "--env", **_many, metavar="NAME[=VALUE]", help="Set an environment variable."),
     cli.option("--env-file", **_many, type=cli.PATH, metavar="FILE", help="Read environment variables from a file."),
     cli.option("-v", "--volume", **_many, metavar="[SOURCE:]TARGET[:ro]", help="Bind mount a path or a volume."),
@@ -58,9 +58,9 @@ OPTIONS = (
     cli.option("--shm-size", default="", metavar="BYTES", help="Size of /dev/shm [64m]."),
     cli.option("--oom-score-adj", type=number, default=0, metavar="N", help="OOM score adjustment, -1000 to 1000."),
     cli.option("--init", is_flag=True, help="Run an init process that forwards signals and reaps processes."),
-    cli.option("--entrypoint", metavar="PROGRAM", help='Instead of the image\'s; "" for none.'),
+    cli.option("--entrypoint", metavar="PROGRAM", help='Override the image\'s entrypoint; "" for none.'),
     cli.option("--network", "--net", **_many, metavar="NETWORK", help="bridge, host, none, container:NAME, or a name."),
-    cli.option("--network-alias", "--net-alias", **_many, metavar="NAME", help="A further name on the first network."),
+    cli.option("--network-alias", "--net-alias", **_many, metavar="NAME", help="Add an alias on the first network."),
     cli.option("--ip", default="", help="IPv4 address on the first network."),
     cli.option("--ip6", default="", help="IPv6 address on the first network."),
     cli.option("--mac-address", default="", metavar="MAC", help="MAC address on the first network."),
@@ -68,10 +68,10 @@ OPTIONS = (
     cli.option("--add-host", **_many, metavar="HOST:IP", help="Add a line to /etc/hosts; IP may be host-gateway."),
     cli.option("--pid", default="", metavar="MODE", help="Share the PID namespace: host or container:NAME."),
     cli.option("--ipc", default="", metavar="MODE", help="IPC namespace: private, shareable, host or container:NAME."),
-    cli.option("--uts", default="", metavar="host", help="Share the host's name."),
+    cli.option("--uts", default="", metavar="host", help="Share the host's UTS namespace."),
     cli.option("--cgroupns", default="", metavar="host|private", help="Cgroup namespace to use."),
     cli.option("--userns", default="", metavar="host", help="User namespace to use."),
-    cli.option("-h", "--hostname", default="", help="Host name of the container; default its ID."),
+    cli.option("-h", "--hostname", default="", help="Host name of the container; its ID by default."),
     cli.option("--dns", **_many, metavar="IP", help="DNS servers."),
     cli.option("--dns-search", **_many, metavar="DOMAIN", help="DNS search domains."),
     cli.option("--dns-option", "--dns-opt", **_many, metavar="OPTION", help="DNS options."),
@@ -85,15 +85,15 @@ OPTIONS = (
     cli.option("--sysctl", **_many, metavar="NAME=VALUE", help="Namespaced kernel parameters."),
     cli.option("--device", **_many, metavar="HOST[:INSIDE[:rwm]]", help="Add a host device, or one by its CDI name."),
     cli.option("--gpus", **_many, metavar="all|N|device=ID", help="Add GPUs that CDI describes."),
-    cli.option("--log-driver", default="", metavar="json-file|local|none", help="How the output is kept."),
+    cli.option("--log-driver", default="", metavar="json-file|local|none", help="Logging driver."),
     cli.option("--log-opt", **_many, metavar="max-size=SIZE|max-file=N", help="Log options: max-size and max-file."),
     cli.option("--health-cmd", default="", metavar="COMMAND", help="Shell command that checks the health."),
     cli.option("--health-interval", default="", metavar="DURATION", help="Time between checks [30s]."),
-    cli.option("--health-timeout", default="", metavar="DURATION", help="Time after which a check has failed [30s]."),
-    cli.option("--health-retries", type=number, default=0, metavar="N", help="Failures that mean unhealthy [3]."),
-    cli.option("--health-start-period", default="", metavar="DURATION", help="Time in which failures do not count."),
-    cli.option("--health-start-interval", default="", metavar="DURATION", help="Time between checks then [5s]."),
-    cli.option("--no-healthcheck", is_flag=True, help="Turn the image's health check off."),
+    cli.option("--health-timeout", default="", metavar="DURATION", help="Timeout of one check [30s]."),
+    cli.option("--health-retries", type=number, default=0, metavar="N", help="Failures before it is unhealthy [3]."),
+    cli.option("--health-start-period", default="", metavar="DURATION", help="Startup time when failures are ignored."),
+    cli.option("--health-start-interval", default="", metavar="DURATION", help="Check interval during startup [5s]."),
+    cli.option("--no-healthcheck", is_flag=True, help="Disable the image's health check."),
     cli.option("--stop-signal", default="", metavar="SIGNAL", help="Signal to stop the container."),
     cli.option("--stop-timeout", type=number, default=10, metavar="SECONDS", help="Time to wait for a stop [10]."),
     cli.option(
@@ -103,7 +103,7 @@ OPTIONS = (
         help="Pull the image before creating.",
     ),
     cli.option("-q", "--quiet", is_flag=True, help="Suppress the output of a pull."),
-    cli.option("--platform", default="", metavar="OS/ARCH", help="Platform of the image [this machine's]."),
+    cli.option("--platform", default="", metavar="OS/ARCH", help="Platform of the image [the host's]."),
     cli.option("--cidfile", type=cli.PATH, metavar="FILE", help="Write the container's id to FILE."),
 )
 
@@ -117,22 +117,22 @@ def create(client: Client, **given: Any) -> None:
     cli.echo(create_container(client, given))
 
 
-def create_container(client: Client, given: dict[str, Any], guard: Callable[[Callable[[], str]], str] = call) -> str:
-    """Create the container that the values of OPTIONS describe, and return its id. Pulls as ``--pull`` says.
+def create_container(client: Client, values: dict[str, Any], guard: Callable[[Callable[[], str]], str] = call) -> str:
+    """Create the container that the values of OPTIONS describe, and return its ID. Pulls according to ``--pull``.
 
-    ``guard`` calls the function that makes the request: see ``removed_if_interrupted``.
+    ``guard`` calls the function that sends the request: see ``removed_if_interrupted``.
     """
-    config = config_of(given)
-    cidfile: Path | None = given["cidfile"]
+    config = config_of(values)
+    cidfile: Path | None = values["cidfile"]
     if cidfile and cidfile.exists():
         fail(f"container ID file found, make sure the other container isn't running or delete {cidfile}")
     if cidfile and not cidfile.parent.is_dir():
         fail(f"--cidfile {cidfile}: there is no directory {cidfile.parent}")
-    if given["pull"] == "always":
-        _pull(client, given)
+    if values["pull"] == "always":
+        _pull(client, values)
 
     def request() -> str:
-        created = client.post("/containers/create", config, name=given["name"], platform=given["platform"])
+        created = client.post("/containers/create", config, name=values["name"], platform=values["platform"])
         for warning in created["Warnings"] or ():
             cli.echo(f"WARNING: {warning}", err=True)
         if cidfile:
@@ -142,25 +142,25 @@ def create_container(client: Client, given: dict[str, Any], guard: Callable[[Cal
     try:
         return guard(request)
     except DaemonError as err:
-        if given["pull"] != "missing" or not str(err).startswith(("No such image", "image with reference")):
+        if values["pull"] != "missing" or not str(err).startswith(("No such image", "image with reference")):
             raise
-    _pull(client, given)
+    _pull(client, values)
     return guard(request)
 
 
-def _pull(client: Client, given: dict[str, Any]) -> None:
+def _pull(client: Client, values: dict[str, Any]) -> None:
     from ctl.container.pulling import pull, tagged
 
-    if given["pull"] == "missing" and not given["quiet"]:
-        cli.echo(f"Unable to find image '{tagged(given['image'])}' locally", err=True)
-    pull(client, given["image"], given["platform"], given["quiet"])
+    if values["pull"] == "missing" and not values["quiet"]:
+        cli.echo(f"Unable to find image '{tagged(values['image'])}' locally", err=True)
+    pull(client, values["image"], values["platform"], values["quiet"])
 
 
 @engine_command("update")
 @names_of
 @cli.options(*LIMITS)
 def update(client: Client, names: tuple[str, ...], **given: Any) -> None:
-    """Change limits and the restart policy of containers; what is not given stays."""
+    """Update the resource limits and restart policy of containers. Other settings are unchanged."""
     if not (changes := limits_of(given)):
         cli.echo("you must provide one or more flags when using this command", err=True)
         raise Failure(1)

@@ -23,12 +23,12 @@ if TYPE_CHECKING:
 API_VERSION = "1.45"
 CHUNK_BYTES = 1 << 16
 PLAIN = frozenset(b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._~/:@")
-"""The bytes that a URL may hold as they are."""
+"""The bytes that need no percent-encoding in a URL."""
 
 
 def connect(context: Context, is_listing: bool = False) -> Client:
-    """The client of the engine that the global flags select. Starts the runtime and the engine if they do not run, with
-    the exceptions of ``Context.ensure_runtime``."""
+    """Return a client for the engine that the global flags select. Starts the runtime and the engine if they are not
+    running, with the exceptions of ``Context.ensure_runtime``."""
     if path := context.held_engine():
         return Client(path)
     endpoint = context.ensure_runtime(is_listing)
@@ -38,16 +38,16 @@ def connect(context: Context, is_listing: bool = False) -> Client:
 
 
 def path_of(container: str) -> str:
-    """The path of a container's name or id. Raises DaemonError for a text that would be the path of something else."""
+    """The API path for a container name or ID. Raises DaemonError for a name that would address another resource."""
     if not (plain := container.removeprefix("/")) or "/" in plain:
         raise DaemonError(f"No such container: {container}", status=404)
     return f"/containers/{plain}"
 
 
 class Client:
-    """Makes requests. Each method raises DaemonError if the engine refuses, and CtlError if it does not answer.
+    """Sends requests. Each method raises DaemonError for an error response, and CtlError if there is no response.
 
-    Paths have no version. Keyword arguments are the query: None and "" are left out, a list repeats its key, and a
+    Paths have no version. Keyword arguments are the query: None and "" are omitted, a list repeats its key, and a
     dict is sent as JSON, as in ``filters={"label": ["a=b"]}``.
     """
 
@@ -55,15 +55,15 @@ class Client:
         self.path = path
 
     def get(self, path: str, /, **query: Any) -> Any:
-        """The JSON answer to a GET."""
+        """The JSON response to a GET."""
         return self.open("GET", path, **query).json()
 
     def post(self, path: str, body: Any = None, /, **query: Any) -> Any:
-        """The JSON answer to a POST; None if it is empty, as for 204 and 304."""
+        """The JSON response to a POST; None if it is empty, as for 204 and 304."""
         return self.open("POST", path, body, **query).json()
 
     def delete(self, path: str, /, **query: Any) -> Any:
-        """The JSON answer to a DELETE; None if it is empty."""
+        """The JSON response to a DELETE; None if it is empty."""
         return self.open("DELETE", path, **query).json()
 
     def upgrade(self, path: str, body: Any = None, /, **query: Any) -> Response:
@@ -73,7 +73,7 @@ class Client:
     def open(
         self, method: str, path: str, body: Any = None, headers: Mapping[str, str] | None = None, /, **query: Any
     ) -> Response:
-        """Send a request, and return when the head of the answer has arrived. ``body`` is a dict, which is sent as
+        """Send a request, and return when the response headers have arrived. ``body`` is a dict, which is sent as
         JSON, or an iterable of bytes, which is sent as a tar archive."""
         fields = {"Host": "knarr", "Connection": "close"}
         pieces: Iterable[bytes] = ()
@@ -81,11 +81,11 @@ class Client:
             pieces = [data := json.dumps(body).encode()]
             fields |= {"Content-Type": "application/json", "Content-Length": str(len(data))}
         elif body is not None:
-            pieces = _chunked(body)
+            pieces = _encode_chunks(body)
             fields |= {"Content-Type": "application/x-tar", "Transfer-Encoding": "chunked"}
-        lines = [f"{method} /v{API_VERSION}{_quoted(path)}{_query(query)} HTTP/1.1"]
+        lines = [f"{method} /v{API_VERSION}{_quote(path)}{_query(query)} HTTP/1.1"]
         lines += [f"{name}: {value}" for name, value in {**fields, **(headers or {})}.items()]
-        response = Response(self._connected())
+        response = Response(self._connect())
         try:
             response.exchange("\r\n".join([*lines, "", ""]).encode(), pieces)
         except BaseException:
@@ -93,7 +93,7 @@ class Client:
             raise
         return response
 
-    def _connected(self) -> socket.socket:
+    def _connect(self) -> socket.socket:
         connection = socket.socket(socket.AF_UNIX)
         try:
             connection.connect(self.path)
@@ -106,7 +106,7 @@ class Client:
 
 
 class Response:
-    """An answer. Reading the body to its end closes the connection, and so does the end of a ``with`` block."""
+    """An HTTP response. The connection is closed when the body has been read, or when a ``with`` block exits."""
 
     def __init__(self, connection: socket.socket) -> None:
         self.socket, self._file = connection, connection.makefile("rb")
@@ -127,15 +127,15 @@ class Response:
         self.socket.close()
 
     def exchange(self, head: bytes, pieces: Iterable[bytes]) -> None:
-        """Send a request and read the head of its answer. Raises DaemonError for a status from 400."""
+        """Send a request and read the response headers. Raises DaemonError for a status of 400 or above."""
         try:
             self.socket.sendall(head)
             for piece in pieces:
                 self.socket.sendall(piece)
         except ConnectionError:
-            pass  # the engine has refused before the end of the body, and its answer says why
-        self.status = int(self._line().split()[1])
-        while line := self._line():
+            pass  # the engine rejected the request before the end of the body; its response has the reason
+        self.status = int(self._read_line().split()[1])
+        while line := self._read_line():
             name, _, value = line.partition(":")
             self.headers[name.lower()] = value.strip()
         self._has_body = self.status not in (204, 304) and not head.startswith(b"HEAD ")
@@ -145,18 +145,18 @@ class Response:
             raise DaemonError(json.loads(text)["message"] if is_json else text, status=self.status)
 
     def chunks(self) -> Iterator[bytes]:
-        """The body, as it arrives. Raises CtlError if it is cut off."""
+        """Yield the body as it arrives. Raises CtlError if it is truncated."""
         with self:
             if not self._has_body:
                 return
             if self.headers.get("transfer-encoding") == "chunked" and self.status != 101:
-                while size := int(self._line().partition(";")[0], 16):
-                    yield from self._exactly(size)
-                    self._line()
+                while size := int(self._read_line().partition(";")[0], 16):
+                    yield from self._read_exactly(size)
+                    self._read_line()
             elif "content-length" in self.headers and self.status != 101:
-                yield from self._exactly(int(self.headers["content-length"]))
+                yield from self._read_exactly(int(self.headers["content-length"]))
             else:
-                while data := self._some(CHUNK_BYTES):
+                while data := self._read_some(CHUNK_BYTES):
                     yield data
 
     def read(self) -> bytes:
@@ -171,8 +171,8 @@ class Response:
         """The documents of a stream with one on each line. Raises DaemonError for one that reports an error."""
         rest = b""
         for data in self.chunks():
-            *whole, rest = (rest + data).split(b"\n")
-            for document in (json.loads(line) for line in whole if line.strip()):
+            *complete, rest = (rest + data).split(b"\n")
+            for document in (json.loads(line) for line in complete if line.strip()):
                 if "errorDetail" in document:
                     raise DaemonError(document["errorDetail"].get("message") or document.get("error", ""))
                 yield document
@@ -186,56 +186,56 @@ class Response:
         if tty:
             yield from ((1, data) for data in self.chunks())
             return
-        held = bytearray()
+        buffer = bytearray()
         for data in self.chunks():
-            held += data
-            while len(held) >= (end := 8 + int.from_bytes(held[4:8], "big")):
-                if held[0] == 3:
-                    raise DaemonError(held[8:end].decode(errors="replace").strip())
-                yield held[0] or 1, bytes(held[8:end])
-                del held[:end]
+            buffer += data
+            while len(buffer) >= (end := 8 + int.from_bytes(buffer[4:8], "big")):
+                if buffer[0] == 3:
+                    raise DaemonError(buffer[8:end].decode(errors="replace").strip())
+                yield buffer[0] or 1, bytes(buffer[8:end])
+                del buffer[:end]
 
-    def _line(self) -> str:
+    def _read_line(self) -> str:
         try:
             line = self._file.readline()
         except ConnectionError:
             line = b""
         if not line:
-            raise _cut_off()
+            raise _connection_closed()
         return line.decode("latin-1").strip()
 
-    def _some(self, size: int) -> bytes:
+    def _read_some(self, size: int) -> bytes:
         try:
             return self._file.read1(size)
         except ConnectionError:  # the engine has closed the connection with input unread
             return b""
 
-    def _exactly(self, size: int) -> Iterator[bytes]:
+    def _read_exactly(self, size: int) -> Iterator[bytes]:
         while size:
-            if not (data := self._some(min(size, CHUNK_BYTES))):
-                raise _cut_off()
+            if not (data := self._read_some(min(size, CHUNK_BYTES))):
+                raise _connection_closed()
             size -= len(data)
             yield data
 
 
-def _cut_off() -> CtlError:
-    return CtlError("the engine has closed the connection: 'ctl status' shows whether the node runtime still runs")
+def _connection_closed() -> CtlError:
+    return CtlError("the engine closed the connection: check with 'ctl status' that the node runtime is running")
 
 
-def _chunked(pieces: Iterable[bytes]) -> Iterator[bytes]:
+def _encode_chunks(pieces: Iterable[bytes]) -> Iterator[bytes]:
     yield from (b"%x\r\n%b\r\n" % (len(piece), piece) for piece in pieces if piece)
     yield b"0\r\n\r\n"
 
 
 def _query(query: Mapping[str, Any]) -> str:
     pairs = [
-        f"{name}={_quoted(each if isinstance(each, str) else json.dumps(each))}"
+        f"{name}={_quote(item if isinstance(item, str) else json.dumps(item))}"
         for name, value in query.items()
-        for each in (value if isinstance(value, list | tuple) else [value])
-        if each not in (None, "", {})
+        for item in (value if isinstance(value, list | tuple) else [value])
+        if item not in (None, "", {})
     ]
     return f"?{'&'.join(pairs)}" if pairs else ""
 
 
-def _quoted(text: str) -> str:
+def _quote(text: str) -> str:
     return "".join(chr(byte) if byte in PLAIN else f"%{byte:02X}" for byte in os.fsencode(text))

@@ -1,6 +1,6 @@
-"""Parses the values of docker's flags into those of its API. The engine checks what they mean.
+"""Parses docker's flag values into Engine API values. The engine validates their meaning.
 
-Pure, but for the environment and files that the user names. Each function raises CtlError for a wrong value.
+Pure, except for the environment and files that the user specifies. Each function raises CtlError for an invalid value.
 """
 
 import csv
@@ -20,19 +20,19 @@ CDI_NAME = re.compile(r"[a-zA-Z][\w.-]*/[a-zA-Z][\w.-]*=[\w.:-]+")
 
 
 def parse_ports(texts: Iterable[str]) -> dict[str, list[dict[str, str]]]:
-    """``[[IP:]HOST:]CONTAINER[/PROTOCOL]`` each, as PortBindings. HOST and CONTAINER may be ranges of one length, and a
-    range of host ports for one port means any of them."""
+    """Parse ``[[IP:]HOST:]CONTAINER[/PROTOCOL]`` specs into PortBindings. HOST and CONTAINER may be ranges of equal
+    length, and a range of host ports for one port means any of them."""
     bindings: dict[str, list[dict[str, str]]] = {}
     for text in texts:
         address, protocol = _protocol(text)
         if not (match := re.fullmatch(r"(?:(?:(\[.*\]|[^:]*):)?([^:]*):)?([^:]*)", address)):
             fail(f"invalid publish spec {text}: write [[IP:]HOST:]CONTAINER[/PROTOCOL], an IPv6 address in brackets")
-        ip, outside, inside = match.groups("")
+        ip, host_part, container_part = match.groups("")
         if (ip := ip.strip("[]")) and not _is_address(ip):
-            fail(f"invalid publish spec {text}: {ip} is no IP address")
-        ports, host_ports = _range(inside, text), [*map(str, _range(outside, text))] if outside else []
-        if len(ports) == 1 or not outside:
-            host_ports = [outside] * len(ports)
+            fail(f"invalid publish spec {text}: {ip} is not an IP address")
+        ports, host_ports = _range(container_part, text), [*map(str, _range(host_part, text))] if host_part else []
+        if len(ports) == 1 or not host_part:
+            host_ports = [host_part] * len(ports)
         if len(host_ports) != len(ports):
             fail(f"invalid publish spec {text}: the ranges of ports differ in length")
         for port, host_port in zip(ports, host_ports, strict=True):
@@ -49,7 +49,7 @@ def _protocol(text: str) -> tuple[str, str]:
 
 
 def parse_exposed(texts: Iterable[str]) -> list[str]:
-    """``PORT[-PORT][/PROTOCOL]`` each, as ``PORT/PROTOCOL``."""
+    """Expand ``PORT[-PORT][/PROTOCOL]`` specs to ``PORT/PROTOCOL``."""
     exposed = []
     for text in texts:
         ports, protocol = _protocol(text)
@@ -57,13 +57,13 @@ def parse_exposed(texts: Iterable[str]) -> list[str]:
     return exposed
 
 
-def _range(text: str, whole: str) -> range:
+def _range(text: str, spec: str) -> range:
     first, _, last = text.partition("-")
     if not (first.isdecimal() and (last or first).isdecimal()):
-        fail(f"invalid publish spec {whole}: {text!r} is no port")
+        fail(f"invalid publish spec {spec}: {text!r} is not a port")
     ports = range(int(first), int(last or first) + 1)
     if not ports or ports[-1] > 65535 or (ports[0] == 0 and len(ports) > 1):
-        fail(f"invalid publish spec {whole}: ports are 1 to 65535, ranges ascend")
+        fail(f"invalid publish spec {spec}: ports must be 1 to 65535, and ranges must be ascending")
     return ports
 
 
@@ -74,7 +74,7 @@ def parse_size(text: str, flag: str) -> int:
     except ValueError as err:
         fail(f'invalid argument "{text}" for "{flag}": {err}')
     if size > NUMBER_MAX:
-        fail(f'invalid argument "{text}" for "{flag}": it is more than any machine has')
+        fail(f'invalid argument "{text}" for "{flag}": the value is too large')
     return size
 
 
@@ -91,11 +91,11 @@ def parse_cpus(text: str) -> int:
     try:
         cpus = float(text or 0)
     except ValueError:
-        fail(f'invalid argument "{text}" for "--cpus": a number such as 1.5 is expected')
+        fail(f'invalid argument "{text}" for "--cpus": expected a number such as 1.5')
     if not (cpus == 0 or cpus >= 0.01):
-        fail(f"--cpus {text}: at least 0.01 of a CPU, or 0 for no limit")
+        fail(f"--cpus {text}: must be at least 0.01, or 0 for no limit")
     if cpus > 1_000_000:
-        fail(f"--cpus {text}: it is more than any machine has")
+        fail(f"--cpus {text}: the value is too large")
     return round(cpus * 1e9)
 
 
@@ -108,13 +108,13 @@ def parse_policy(text: str) -> dict[str, Any]:
 
 
 def parse_env(texts: Iterable[str], files: Iterable[Path], environment: Mapping[str, str] = os.environ) -> list[str]:
-    """``NAME=VALUE`` of all files, then of the flags. A NAME alone gets its value from our environment, if it is
-    there."""
+    """Return ``NAME=VALUE`` from all files, then from the flags. A bare NAME takes its value from the environment, if
+    it is set."""
     variables: dict[str, str] = {}
     for text in [*(line for file in files for line in _env_lines(file)), *texts]:
         name, equals, value = text.partition("=")
         if not name:
-            fail(f"invalid environment variable: {text!r}: NAME=VALUE is expected")
+            fail(f"invalid environment variable: {text!r}: expected NAME=VALUE")
         if equals:
             variables[name] = value
         elif name in environment:
@@ -123,7 +123,7 @@ def parse_env(texts: Iterable[str], files: Iterable[Path], environment: Mapping[
 
 
 def _env_lines(file: Path, flag: str = "--env-file") -> list[str]:
-    """As docker reads them: a name has no blanks, so ``export A=1`` is refused. Raises CtlError."""
+    """Read lines as docker does: a name has no whitespace, so ``export A=1`` is rejected. Raises CtlError."""
     try:
         lines = list(env_lines(file.read_bytes()))
     except (OSError, ValueError) as err:
@@ -133,13 +133,13 @@ def _env_lines(file: Path, flag: str = "--env-file") -> list[str]:
         if not name:
             fail(f"{flag} {file}: no variable name on line '{line}'")
         if name.split() != [name]:
-            hint = ": leave the 'export' out" if name.startswith("export ") else ""
+            hint = ": remove the 'export'" if name.startswith("export ") else ""
             fail(f"{flag} {file}: variable '{name}' contains whitespaces{hint}")
     return lines
 
 
 def parse_pairs(texts: Iterable[str], flag: str) -> dict[str, str]:
-    """``NAME=VALUE`` or ``NAME`` each."""
+    """Parse ``NAME=VALUE`` or ``NAME`` items."""
     pairs = [text.partition("=") for text in texts]
     if any(not name for name, _, _ in pairs):
         fail(f"{flag}: a name is missing before =")
@@ -160,12 +160,12 @@ def parse_fields(text: str) -> list[tuple[str, str]]:
 def parse_device(text: str) -> dict[str, str]:
     """``HOST[:CONTAINER[:rwm]]`` as DeviceMapping."""
     host, _, rest = text.partition(":")
-    inside, _, permissions = rest.partition(":")
-    if set(inside) <= set("rwm") and inside and not permissions:
-        inside, permissions = "", inside
+    container_path, _, permissions = rest.partition(":")
+    if set(container_path) <= set("rwm") and container_path and not permissions:
+        container_path, permissions = "", container_path
     if not set(permissions) <= set("rwm"):
-        fail(f"invalid device {text}: permissions are of r, w and m")
-    return {"PathOnHost": host, "PathInContainer": inside or host, "CgroupPermissions": permissions or "rwm"}
+        fail(f"invalid device {text}: permissions must be a combination of r, w and m")
+    return {"PathOnHost": host, "PathInContainer": container_path or host, "CgroupPermissions": permissions or "rwm"}
 
 
 def parse_gpus(text: str) -> dict[str, Any]:
@@ -207,7 +207,7 @@ def parse_host(text: str) -> str:
     host, _, address = text.partition("=" if "=" in text else ":")
     address = address.removeprefix("[").removesuffix("]")
     if not host or not (address == "host-gateway" or _is_address(address)):
-        fail(f'invalid argument "{text}" for "--add-host": HOST:IP is expected, IP an address or host-gateway')
+        fail(f'invalid argument "{text}" for "--add-host": expected HOST:IP, where IP is an address or host-gateway')
     return f"{host}:{address}"
 
 
@@ -226,7 +226,7 @@ def parse_addresses(texts: Iterable[str], flag: str) -> list[str]:
     addresses = list(texts)
     for text in addresses:
         if not _is_address(text):
-            fail(f'invalid argument "{text}" for "{flag}": an IP address is expected')
+            fail(f'invalid argument "{text}" for "{flag}": expected an IP address')
     return addresses
 
 

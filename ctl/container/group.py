@@ -1,4 +1,4 @@
-"""The ``container`` group, and what its commands share: an engine that answers, and errors in docker's words."""
+"""The ``container`` group, and what its commands share: the engine connection and docker-style errors."""
 
 import json
 from collections.abc import Callable, Iterable
@@ -13,9 +13,9 @@ REFUSED = 125
 """The exit code of ``run`` when something other than the container's program failed."""
 
 container = cli.Group(
-    """Run containers on this node: docker's verbs, without a control plane.
+    """Run containers on this node with docker's commands, without a control plane.
 
-    A container here is one CRI pod sandbox with one container in it; 'ctl cri pods' shows the same things from below.
+    Each container runs in its own CRI pod sandbox; 'ctl cri pods' lists these sandboxes.
     """,
     {
         "attach": "ctl.container.run:attach",
@@ -57,10 +57,10 @@ names_of = cli.argument("names", nargs=-1, required=True, metavar="CONTAINER..."
 def engine_command(
     name: str, fails_with: int = 1, is_listing: bool = False, **attributes: Any
 ) -> Callable[[Callable[..., None]], cli.Command]:
-    """Make ``def f(client, ...)`` a command. The engine is started (see ``engine.connect``).
+    """Register ``def f(client, ...)`` as a command. The engine is started (see ``engine.connect``).
 
-    A refusal of the engine is printed as docker does. The command then exits with the error's own code, if it has one,
-    else with ``fails_with``, as it does after a wrong command line.
+    An error from the engine is printed as docker does. The command then exits with the error's own code, if it has one,
+    or else with ``fails_with``, as it does for an invalid command line.
     """
 
     def decorate(function: Callable[..., None]) -> cli.Command:
@@ -83,8 +83,8 @@ def engine_command(
 
 
 def for_each(names: Iterable[str], work: Callable[[str], object]) -> None:
-    """Do ``work`` for each name, in order. A refusal is printed and does not stop the rest. Raises Failure(1) after
-    one."""
+    """Call ``work`` for each name, in order. Errors are printed and do not stop the loop. Raises Failure(1) at the end
+    if there was one."""
     failed = False
     for name in names:
         try:
@@ -97,33 +97,33 @@ def for_each(names: Iterable[str], work: Callable[[str], object]) -> None:
 
 
 def for_each_named(names: Iterable[str], work: Callable[[str], object]) -> None:
-    """As :func:`for_each`, and print each name whose work is done."""
+    """Like :func:`for_each`, and print each name that succeeded."""
 
-    def named(name: str) -> None:
+    def run_and_print(name: str) -> None:
         work(name)
         cli.echo(name)
 
-    for_each(names, named)
+    for_each(names, run_and_print)
 
 
 def show_documents(
     names: Iterable[str], fetch: Callable[[str], Any], form: str, prefix: str = "Error response from daemon"
 ) -> None:
     """Print the document of each name, as ``inspect`` does: a JSON list, JSON lines, or a template's text. Then print
-    the refusals after ``prefix``, and raise Failure(1) if there are any."""
+    the errors after ``prefix``, and raise Failure(1) if there are any."""
     from ctl.printing.template import render
 
-    documents, refusals = [], []
+    documents, errors = [], []
     for name in names:
         try:
             documents.append(fetch(name))
         except DaemonError as err:
-            refusals.append(f"{prefix}: {err}")
+            errors.append(f"{prefix}: {err}")
     if not form:
         cli.echo(json.dumps(documents, indent=4, ensure_ascii=False))
-    for each in documents if form else ():
-        cli.echo(json.dumps(each, ensure_ascii=False) if form == "json" else render(form, each), raw=True)
-    for text in refusals:
+    for document in documents if form else ():
+        cli.echo(json.dumps(document, ensure_ascii=False) if form == "json" else render(form, document), raw=True)
+    for text in errors:
         cli.echo(text, err=True)
-    if refusals:
+    if errors:
         raise Failure(1)

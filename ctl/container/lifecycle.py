@@ -17,7 +17,7 @@ with_signal = cli.option("-s", "--signal", default="", metavar="SIGNAL", help="S
 @engine_command("stop")
 @cli.options(names_of, grace, with_signal)
 def stop(client: Client, names: tuple[str, ...], seconds: int | None, signal: str) -> None:
-    """Stop running containers: their stop signal, 10 seconds of grace (--stop-timeout), SIGKILL."""
+    """Stop running containers: send the stop signal, then SIGKILL after 10 seconds (--stop-timeout)."""
     for_each_named(names, lambda name: client.post(f"{path_of(name)}/stop", t=seconds, signal=signal))
 
 
@@ -31,21 +31,21 @@ def restart(client: Client, names: tuple[str, ...], seconds: int | None, signal:
 @engine_command("kill")
 @cli.options(names_of, with_signal)
 def kill(client: Client, names: tuple[str, ...], signal: str) -> None:
-    """Send a signal to running containers, SIGKILL unless another is named."""
+    """Send a signal to running containers (SIGKILL by default)."""
     for_each_named(names, lambda name: client.post(f"{path_of(name)}/kill", signal=signal))
 
 
 @engine_command("pause")
 @names_of
 def pause(client: Client, names: tuple[str, ...]) -> None:
-    """Make all processes of running containers stand still."""
+    """Pause all processes in running containers."""
     for_each_named(names, lambda name: client.post(f"{path_of(name)}/pause"))
 
 
 @engine_command("unpause")
 @names_of
 def unpause(client: Client, names: tuple[str, ...]) -> None:
-    """Let the processes of paused containers go on."""
+    """Resume all processes in paused containers."""
     for_each_named(names, lambda name: client.post(f"{path_of(name)}/unpause"))
 
 
@@ -60,7 +60,7 @@ def wait(client: Client, names: tuple[str, ...]) -> None:
 @cli.argument("name", metavar="CONTAINER")
 @cli.argument("new", metavar="NEW_NAME")
 def rename(client: Client, name: str, new: str) -> None:
-    """Give a container another name."""
+    """Rename a container."""
     client.post(f"{path_of(name)}/rename", name=new)
 
 
@@ -86,8 +86,8 @@ def rm(client: Client, names: tuple[str, ...], force: bool, volumes: bool) -> No
 @cli.option("--filter", "filters", multiple=True, metavar="KEY=VALUE", help="until or label; repeatable.")
 @cli.option("-f", "--force", is_flag=True, help="Do not ask for confirmation.")
 def prune(client: Client, filters: tuple[str, ...], force: bool) -> None:
-    """Remove all containers that do not run."""
-    wanted = parse_filters(filters, PRUNE_FILTERS)
+    """Remove all stopped containers."""
+    parsed = parse_filters(filters, PRUNE_FILTERS)
     if force or agreed("This will remove all stopped containers."):
-        answer = client.post("/containers/prune", filters=wanted)
-        tell_removed("Deleted Containers", answer["ContainersDeleted"], answer["SpaceReclaimed"])
+        response = client.post("/containers/prune", filters=parsed)
+        tell_removed("Deleted Containers", response["ContainersDeleted"], response["SpaceReclaimed"])

@@ -1,4 +1,4 @@
-"""``ctl container ps``, ``port`` and ``inspect``: list containers, their published ports, and all about them."""
+"""``ctl container ps``, ``port`` and ``inspect``: list containers, their published ports, and their details."""
 
 import json
 from datetime import datetime
@@ -32,7 +32,7 @@ OMITTED: dict[str, dict[str, Any]] = {
     "HostConfig": dict.fromkeys(("Init", "Mounts", "Sysctls", "Tmpfs")),
     "State": {"Health": None},
 }
-"""The fields that the API leaves out when they are unset. A template may ask for them all the same."""
+"""The fields that the API omits when they are unset. A template may still refer to them."""
 
 
 @engine_command("ps", is_listing=True)
@@ -46,18 +46,18 @@ OMITTED: dict[str, dict[str, Any]] = {
 @cli.option("-s", "--size", "sizes", is_flag=True, help="Show file sizes.")
 def ps(client: Client, filters: tuple[str, ...], form: str, sizes: bool, **given: Any) -> None:
     """List containers, newest first."""
-    wanted = parse_filters(filters, FILTERS)
+    parsed = parse_filters(filters, FILTERS)
     warn_ignored("with --quiet", {"--format": form and given["quiet"]})
     last = 1 if given["latest"] else given["last"]
-    every = given["every"] or last >= 0 or "exited" in wanted
-    listed = client.get("/containers/json", all=every, size=sizes or "Size" in form, filters=wanted)
-    described = [row_of(each, given["no_trunc"]) for each in (listed[:last] if last >= 0 else listed)]
+    every = given["every"] or last >= 0 or "exited" in parsed
+    containers = client.get("/containers/json", all=every, size=sizes or "Size" in form, filters=parsed)
+    records = [row_of(container, given["no_trunc"]) for container in (containers[:last] if last >= 0 else containers)]
     columns = {**COLUMNS, "Size": "SIZE"} if sizes else COLUMNS
-    cli.echo(rows.shown(described, "{{.ID}}" if given["quiet"] else form, columns), nl=False)
+    cli.echo(rows.shown(records, "{{.ID}}" if given["quiet"] else form, columns), nl=False)
 
 
 def row_of(container: dict[str, Any], full: bool = False) -> dict[str, Any]:
-    """Pure, but for the time: the row of a listed container, with docker's names for the fields."""
+    """Pure, except for the clock: the row of a listed container, with docker's field names."""
     command, mounts = container["Command"], container["Mounts"] or []
     if not full and len(command) > COMMAND_CHARACTERS:
         command = command[: COMMAND_CHARACTERS - 1] + "…"
@@ -105,15 +105,15 @@ def _address(ip: str, number: int | str) -> str:
 @cli.argument("name", metavar="CONTAINER")
 @cli.argument("inside", default="", metavar="[PORT[/PROTO]]")
 def port(client: Client, name: str, inside: str) -> None:
-    """List the ports that are published, or where one is."""
+    """List a container's port mappings, or the mapping of one port."""
     ports = client.get(f"{path_of(name)}/json")["NetworkSettings"]["Ports"] or {}
-    wanted = inside if "/" in inside or not inside else f"{inside}/tcp"
-    if wanted and not ports.get(wanted):
-        raise DaemonError(f"No public port '{wanted}' published for {name}")
-    for each in [wanted] if wanted else ports:
-        for binding in ports[each] or ():
-            where = _address(binding["HostIp"], binding["HostPort"])
-            cli.echo(where if wanted else f"{each} -> {where}")
+    requested = inside if "/" in inside or not inside else f"{inside}/tcp"
+    if requested and not ports.get(requested):
+        raise DaemonError(f"No public port '{requested}' published for {name}")
+    for key in [requested] if requested else ports:
+        for binding in ports[key] or ():
+            address = _address(binding["HostIp"], binding["HostPort"])
+            cli.echo(address if requested else f"{key} -> {address}")
 
 
 @engine_command("inspect")
@@ -121,7 +121,7 @@ def port(client: Client, name: str, inside: str) -> None:
 @cli.option("-f", "--format", "form", default="", metavar="TEMPLATE", help="json, or a Go template.")
 @cli.option("-s", "--size", "sizes", is_flag=True, help="Include file sizes.")
 def inspect(client: Client, names: tuple[str, ...], form: str, sizes: bool) -> None:
-    """Show all about containers, as JSON in docker's form; under Knarr, which pod and which CRI container it is."""
+    """Display details of containers as docker's JSON. The Knarr field identifies the pod and the CRI container."""
 
     def fetch(name: str) -> Any:
         document = client.get(f"{path_of(name)}/json", size=sizes)

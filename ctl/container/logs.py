@@ -1,4 +1,4 @@
-"""``ctl container logs`` and ``events``: print what a container wrote, and what happens to containers."""
+"""``ctl container logs`` and ``events``: print a container's logs, and stream engine events."""
 
 import json
 from collections.abc import Mapping
@@ -18,22 +18,22 @@ GO_NAMES = {"Status": "status", "ID": "id", "From": "from", "Scope": "scope", "T
 """The fields of an event that templates name differently than its JSON."""
 
 period = cli.options(
-    cli.option("--since", default="", metavar="TIME", help="Begin at a time (2026-01-31T12:00:00Z) or duration (42m)."),
-    cli.option("--until", default="", metavar="TIME", help="End at a time or duration."),
+    cli.option("--since", default="", metavar="TIME", help="Since a time (2026-01-31T12:00:00Z) or duration (42m)."),
+    cli.option("--until", default="", metavar="TIME", help="Until a time or duration."),
 )
 
 
 @engine_command("logs")
 @cli.argument("name", metavar="CONTAINER")
 @cli.option("-f", "--follow", is_flag=True, help="Follow the log.")
-@cli.option("-n", "--tail", default="all", metavar="N", help="Only the last N lines.")
+@cli.option("-n", "--tail", default="all", metavar="N", help="Show only the last N lines.")
 @period
 @cli.option("-t", "--timestamps", is_flag=True, help="Show timestamps.")
 @cli.option("--details", is_flag=True, help="Show the labels and variables that the log options select.")
 def logs(client: Client, name: str, tail: str, since: str, until: str, **switches: bool) -> None:
-    """Print what a container wrote to its stdout and stderr, to ours."""
+    """Print a container's logs to stdout and stderr."""
     if tail != "all" and not tail.removeprefix("-").isdecimal():
-        fail(f'invalid value for "--tail": {tail}: a number or all is expected')
+        fail(f'invalid value for "--tail": {tail}: expected a number or all')
     tty = client.get(f"{path_of(name)}/json")["Config"]["Tty"]
     query = {"tail": tail, "since": parse_time(since), "until": parse_time(until), **switches}
     for fd, data in client.open("GET", f"{path_of(name)}/logs", stdout=True, stderr=True, **query).frames(tty):
@@ -45,27 +45,29 @@ def logs(client: Client, name: str, tail: str, since: str, until: str, **switche
 @cli.option("--format", "form", default="", metavar="json|TEMPLATE", help="json, or a Go template.")
 @period
 def events(client: Client, filters: tuple[str, ...], form: str, since: str, until: str) -> None:
-    """Print the events of containers until Ctrl-C; those of images, networks and volumes with --filter type=...
+    """Stream container events until Ctrl-C. Use --filter type=... for images, networks and volumes.
 
     \b
         ctl container events --filter event=die --format '{{.Actor.Attributes.name}}'
         ctl container events --since 10m --until 0s
     """
-    wanted = parse_filters(filters, FILTERS)
-    wanted.setdefault("type", [kind for kind in ("network", "volume") if kind in wanted] or ["container"])
+    parsed = parse_filters(filters, FILTERS)
+    parsed.setdefault("type", [kind for kind in ("network", "volume") if kind in parsed] or ["container"])
     for event in client.open(
-        "GET", "/events", filters=wanted, since=parse_time(since), until=parse_time(until)
+        "GET", "/events", filters=parsed, since=parse_time(since), until=parse_time(until)
     ).lines():
         cli.echo(event_text(event, form))
 
 
 def event_text(event: Mapping[str, Any], form: str) -> str:
-    """Pure, but for the time zone: a line for an event. Raises CtlError for a wrong template."""
+    """Pure, except for the time zone: format an event as one line. Raises CtlError for an invalid template."""
     if form in ("json", "{{json .}}"):
         return json.dumps(event, ensure_ascii=False, separators=(",", ":"))
     if form:
         return template.render(form, {**event, **{name: event.get(key, "") for name, key in GO_NAMES.items()}})
-    whole = datetime.fromtimestamp(event["time"]).astimezone().isoformat()  # 2026-01-31T12:00:00+01:00
-    moment = f"{whole[:19]}.{event['timeNano'] % 1_000_000_000:09}{whole[19:]}"
-    more = ", ".join(f"{name}={value}" for name, value in sorted((event["Actor"]["Attributes"] or {}).items()))
-    return f"{moment} {event['Type']} {event['Action']} {event['Actor']['ID']}" + (f" ({more})" if more else "")
+    iso = datetime.fromtimestamp(event["time"]).astimezone().isoformat()  # 2026-01-31T12:00:00+01:00
+    timestamp = f"{iso[:19]}.{event['timeNano'] % 1_000_000_000:09}{iso[19:]}"
+    attributes = ", ".join(f"{name}={value}" for name, value in sorted((event["Actor"]["Attributes"] or {}).items()))
+    return f"{timestamp} {event['Type']} {event['Action']} {event['Actor']['ID']}" + (
+        f" ({attributes})" if attributes else ""
+    )

@@ -18,7 +18,7 @@ PRUNE_FILTERS = ("label", "label!", "until")
 Texts = tuple[str, ...]
 
 network = cli.Group(
-    "Manage networks: their containers find each other by name, and those of other networks cannot reach them.",
+    "Manage networks. Containers on a network resolve each other by name, and are isolated from other networks.",
     {
         name: f"ctl.container.network:{name}"
         for name in ("connect", "create", "disconnect", "inspect", "ls", "prune", "rm")
@@ -29,15 +29,15 @@ network = cli.Group(
 
 @engine_command("create")
 @cli.argument("name", metavar="NETWORK")
-@cli.option("--subnet", "subnets", multiple=True, metavar="CIDR", help="Its addresses; default: a range that is free.")
-@cli.option("--ip-range", "ranges", multiple=True, metavar="CIDR", help="Give out only this part of the subnet.")
-@cli.option("--gateway", "gateways", multiple=True, metavar="IP", help="This machine's address in the subnet.")
-@cli.option("--aux-address", "reserved", multiple=True, metavar="NAME=IP", help="Give this address to no container.")
-@cli.option("--internal", is_flag=True, help="Cut it off from everything but this machine.")
-@cli.option("--ipv6", is_flag=True, help="Give containers IPv6 addresses, too.")
+@cli.option("--subnet", "subnets", multiple=True, metavar="CIDR", help="Subnet of the network; default: a free range.")
+@cli.option("--ip-range", "ranges", multiple=True, metavar="CIDR", help="Allocate addresses only from this range.")
+@cli.option("--gateway", "gateways", multiple=True, metavar="IP", help="The host's address in the subnet.")
+@cli.option("--aux-address", "reserved", multiple=True, metavar="NAME=IP", help="Reserve this address.")
+@cli.option("--internal", is_flag=True, help="Block external access, except to and from the host.")
+@cli.option("--ipv6", is_flag=True, help="Also assign IPv6 addresses to containers.")
 @cli.option("--attachable", is_flag=True, help="No effect: containers can always be connected.")
 @cli.option("--label", "labels", multiple=True, metavar="NAME[=VALUE]", help="Set a label.")
-@cli.option("-d", "--driver", default="bridge", metavar="bridge", help="Only 'bridge'.")
+@cli.option("-d", "--driver", default="bridge", metavar="bridge", help="Network driver; only 'bridge' is supported.")
 @cli.option("-o", "--opt", "options", multiple=True, metavar="KEY=VALUE", help="An option of Docker's bridge driver.")
 def create(client: Client, name: str, subnets: Texts, ranges: Texts, gateways: Texts, **given: Any) -> None:
     """Create a network, and print its id."""
@@ -78,45 +78,45 @@ def pools(subnets: Texts, ranges: Texts, gateways: Texts, reserved: dict[str, st
 
 
 @engine_command("ls", is_listing=True)
-@cli.option("-q", "--quiet", is_flag=True, help="Show only ids.")
-@cli.option("--no-trunc", is_flag=True, help="Show whole ids.")
+@cli.option("-q", "--quiet", is_flag=True, help="Show only IDs.")
+@cli.option("--no-trunc", is_flag=True, help="Do not truncate IDs.")
 @cli.option("-f", "--filter", "filters", multiple=True, metavar="KEY=VALUE", help=f"{', '.join(FILTERS)}; repeatable.")
 @cli.option("--format", "form", default="", metavar="TEMPLATE", help="table, json, or a Go template.")
 def ls(client: Client, quiet: bool, no_trunc: bool, filters: Texts, form: str) -> None:
     """List networks."""
-    listed = [
+    records = [
         {
-            "ID": each["Id"] if no_trunc else each["Id"][:12],
-            **{name: each[name] for name in ("Name", "Driver", "Scope")},
-            "CreatedAt": each["Created"],
-            "IPv6": str(each["EnableIPv6"]).lower(),
-            "Internal": str(each["Internal"]).lower(),
-            "Labels": ",".join(f"{name}={value}" for name, value in each["Labels"].items()),
+            "ID": item["Id"] if no_trunc else item["Id"][:12],
+            **{name: item[name] for name in ("Name", "Driver", "Scope")},
+            "CreatedAt": item["Created"],
+            "IPv6": str(item["EnableIPv6"]).lower(),
+            "Internal": str(item["Internal"]).lower(),
+            "Labels": ",".join(f"{name}={value}" for name, value in item["Labels"].items()),
         }
-        for each in client.get("/networks", filters=parse_filters(filters, FILTERS))
+        for item in client.get("/networks", filters=parse_filters(filters, FILTERS))
     ]
-    listed.sort(key=lambda row: row["Name"])
-    cli.echo(rows.shown(listed, form or ("{{.ID}}" if quiet else ""), COLUMNS), nl=False)
+    records.sort(key=lambda row: row["Name"])
+    cli.echo(rows.shown(records, form or ("{{.ID}}" if quiet else ""), COLUMNS), nl=False)
 
 
 @engine_command("inspect")
 @cli.argument("names", nargs=-1, required=True, metavar="NETWORK...")
 @cli.option("-f", "--format", "form", default="", metavar="TEMPLATE", help="json, or a Go template.")
 def inspect(client: Client, names: Texts, form: str) -> None:
-    """Show all about networks and their running containers, as JSON in docker's form."""
+    """Display details of networks and their running containers, as docker's JSON."""
     show_documents(names, lambda name: client.get(f"/networks/{name}"), form)
 
 
 @engine_command("connect")
 @cli.argument("name", metavar="NETWORK")
 @cli.argument("container", metavar="CONTAINER")
-@cli.option("--alias", "aliases", multiple=True, metavar="NAME", help="A further name of the container there.")
-@cli.option("--link", "links", multiple=True, metavar="CONTAINER:ALIAS", help="A further name of another container.")
-@cli.option("--ip", default="", metavar="IP", help="Its IPv4 address; the network needs a --subnet.")
-@cli.option("--ip6", default="", metavar="IP", help="Its IPv6 address.")
-@cli.option("--gw-priority", "priority", type=int, default=0, metavar="N", help="The highest has the default route.")
+@cli.option("--alias", "aliases", multiple=True, metavar="NAME", help="Add a network alias for the container.")
+@cli.option("--link", "links", multiple=True, metavar="CONTAINER:ALIAS", help="Add an alias for another container.")
+@cli.option("--ip", default="", metavar="IP", help="IPv4 address; the network needs a --subnet.")
+@cli.option("--ip6", default="", metavar="IP", help="IPv6 address.")
+@cli.option("--gw-priority", "priority", type=int, default=0, metavar="N", help="The highest sets the default route.")
 def connect(client: Client, name: str, container: str, aliases: Texts, links: Texts, **given: Any) -> None:
-    """Connect a container to a network, whether it runs or not."""
+    """Connect a running or stopped container to a network."""
     addresses = {"IPv4Address": given["ip"], "IPv6Address": given["ip6"]}
     endpoint = {"Aliases": aliases, "Links": links, "IPAMConfig": addresses, "GwPriority": given["priority"]}
     client.post(f"/networks/{name}/connect", {"Container": container, "EndpointConfig": endpoint})
@@ -137,7 +137,7 @@ def disconnect(client: Client, name: str, container: str, force: bool) -> None:
 def rm(client: Client, names: Texts, force: bool) -> None:
     """Remove networks that have no running container."""
 
-    def one(name: str) -> None:
+    def remove(name: str) -> None:
         try:
             client.delete(f"/networks/{name}")
             cli.echo(name)
@@ -145,7 +145,7 @@ def rm(client: Client, names: Texts, force: bool) -> None:
             if not (force and err.status == 404):
                 raise
 
-    for_each(names, one)
+    for_each(names, remove)
 
 
 @engine_command("prune")
@@ -153,8 +153,8 @@ def rm(client: Client, names: Texts, force: bool) -> None:
 @cli.option("-f", "--force", is_flag=True, help="Do not ask for confirmation.")
 def prune(client: Client, filters: Texts, force: bool) -> None:
     """Remove all networks that have no running container."""
-    wanted = parse_filters(filters, PRUNE_FILTERS)
+    parsed = parse_filters(filters, PRUNE_FILTERS)
     if not (force or agreed("This will remove all custom networks not used by at least one container.")):
         return
-    if removed := client.post("/networks/prune", filters=wanted)["NetworksDeleted"]:
+    if removed := client.post("/networks/prune", filters=parsed)["NetworksDeleted"]:
         cli.echo("Deleted Networks:\n" + "\n".join(removed) + "\n")

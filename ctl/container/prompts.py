@@ -1,4 +1,4 @@
-"""The steps that commands on many objects share: filters, the question whether to continue, and the summary."""
+"""Helpers for list and prune commands: filters, the confirmation prompt, and the summary."""
 
 from collections.abc import Collection
 
@@ -12,9 +12,9 @@ def parse_filters(texts: Collection[str], keys: Collection[str]) -> dict[str, li
     for text in texts:
         key, equals, value = text.partition("=")
         if not equals:
-            raise DaemonError(f"invalid filter '{text}': KEY=VALUE is expected, KEY one of {', '.join(keys)}")
+            raise DaemonError(f"invalid filter '{text}': expected KEY=VALUE, where KEY is one of {', '.join(keys)}")
         if key not in keys:
-            raise DaemonError(f"invalid filter '{key}': it is one of {', '.join(keys)}")
+            raise DaemonError(f"invalid filter '{key}': must be one of {', '.join(keys)}")
         filters.setdefault(key, []).append(parse_time(value) if key == "until" else value)
     return filters
 
@@ -29,7 +29,7 @@ def parse_time(text: str) -> str:
 
 
 def agreed(warning: str) -> bool:
-    """Whether the user confirms a warning. No answer means no."""
+    """Ask the user to confirm a warning. The default is no."""
     cli.echo(f"WARNING! {warning}\nAre you sure you want to continue? [y/N] ", nl=False)
     try:
         return input().strip().lower() in ("y", "yes")

@@ -1,4 +1,4 @@
-"""Has the engine pull an image, and shows the progress on stderr."""
+"""Pulls an image through the engine, and shows the progress on stderr."""
 
 import sys
 from types import SimpleNamespace
@@ -8,18 +8,18 @@ from ctl.container.engine import Client
 from ctl.image.progress import Transfer
 
 STATES = {"Downloading": "downloading", "Extracting": "unpacking"}
-"""The API's states of a layer that have a word of their own in ``Transfer``."""
+"""Maps the API's layer states to those of ``Transfer``."""
 
 
 def pull(client: Client, image: str, platform: str = "", quiet: bool = False) -> None:
-    """Pull an image, with the logins that the runtime has. Raises DaemonError."""
-    shown = Transfer(sys.stderr, quiet)
+    """Pull an image with the runtime's credentials. Raises DaemonError."""
+    display = Transfer(sys.stderr, quiet)
     for message in client.open("POST", "/images/create", fromImage=tagged(image), platform=platform).lines():
-        shown.show(_progress(message))
+        display.show(_progress(message))
 
 
 def tagged(image: str) -> str:
-    """Pure: the name with a tag or digest. The API takes a name with neither for all tags."""
+    """Pure: add ``:latest`` to a name without a tag or digest, for which the API would pull all tags."""
     return image if ":" in image.rpartition("/")[2] else f"{image}:latest"
 
 

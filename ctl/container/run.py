@@ -37,10 +37,10 @@ sig_proxy = cli.option("--sig-proxy/--no-sig-proxy", default=True, help="Forward
 @cli.argument("image")
 @cli.argument("words", nargs=-1, metavar="[COMMAND] [ARG...]")
 def run(client: Client, keys: str, sig_proxy: bool, attach: tuple[str, ...], **given: Any) -> None:
-    """Create and run a container from an image, pulled when it is not here.
+    """Create and run a container from an image, pulling the image if necessary.
 
-    Ends with the program's exit code; 125 when the runtime refuses, 126 when the program cannot be invoked, 127 when
-    there is no such program.
+    Exits with the command's exit code; 125 for a runtime error, 126 if the command cannot be invoked, and 127 if it is
+    not found.
 
     \b
         ctl container run --name web -p 8080:8080 -d kubia
@@ -65,7 +65,7 @@ def run(client: Client, keys: str, sig_proxy: bool, attach: tuple[str, ...], **g
 @cli.option("-i", "--interactive", is_flag=True, help="Attach STDIN.")
 @detach_keys
 def start(client: Client, names: tuple[str, ...], attach: bool, interactive: bool, keys: str) -> None:
-    """Start containers that were created, or have stopped. They keep their files; their addresses may be others."""
+    """Start created or stopped containers. They keep their files, but their addresses may change."""
     if not (attach or interactive):
         for_each_named(names, lambda name: client.post(f"{path_of(name)}/start"))
     elif len(names) > 1:
@@ -79,7 +79,7 @@ def start(client: Client, names: tuple[str, ...], attach: bool, interactive: boo
 @cli.option("--no-stdin", is_flag=True, help="Do not attach STDIN.")
 @cli.options(detach_keys, sig_proxy)
 def attach(client: Client, name: str, no_stdin: bool, keys: str, sig_proxy: bool) -> None:
-    """Join our streams to a running container's first process; what it said before is in its logs."""
+    """Attach to a running container's main process. Earlier output is in its logs."""
     container = client.get(f"{path_of(name)}/json")
     if not container["State"]["Running"] or container["State"]["Restarting"]:
         raise DaemonError("You cannot attach to a stopped container, start it first")
@@ -105,7 +105,7 @@ def attach(client: Client, name: str, no_stdin: bool, keys: str, sig_proxy: bool
 @cli.argument("name", metavar="CONTAINER")
 @cli.argument("words", nargs=-1, required=True, metavar="COMMAND [ARG...]")
 def exec_(client: Client, name: str, keys: str, detach: bool, **given: Any) -> None:
-    """Run a command in a running container, and end with its exit code; 126 and 127 as for run."""
+    """Run a command in a running container, and exit with its exit code; 126 and 127 as for run."""
     if given["workdir"] and not given["workdir"].startswith("/"):
         fail(f"the working directory '{given['workdir']}' is invalid, it needs to be an absolute path")
     flags.parse_detach_keys(keys)

@@ -24,7 +24,7 @@ DETAILS = {
 }
 
 system = cli.Group(
-    "See and free the room that containers, images and volumes take, and ask the engine about itself.",
+    "Show and reclaim the disk space used by containers, images and volumes, and show engine information.",
     {name: f"ctl.container.system:{name}" for name in ("df", "info", "prune", "version")},
 )
 with_template = cli.option("-f", "--format", "form", default="", metavar="TEMPLATE", help="json, or a Go template.")
@@ -34,21 +34,21 @@ with_template = cli.option("-f", "--format", "form", default="", metavar="TEMPLA
 @cli.option("-v", "--verbose", is_flag=True, help="Show each image, container, volume and cached step.")
 @cli.option("--format", "form", default="", metavar="TEMPLATE", help="table, json, or a Go template.")
 def df(client: Client, verbose: bool, form: str) -> None:
-    """Show how much room images, containers and volumes take, and how much of it is of no use now."""
-    answer = client.get("/system/df")
+    """Show the disk usage of images, containers and volumes, and how much is reclaimable."""
+    usage = client.get("/system/df")
     if not verbose:
-        cli.echo(rows.shown([_totals(kind, answer) for kind in KINDS], form, COLUMNS), nl=False)
+        cli.echo(rows.shown([_totals(kind, usage) for kind in KINDS], form, COLUMNS), nl=False)
     elif form:
-        _show(answer, form)
+        _show(usage, form)
     else:
         for kind, field in KINDS.items():
-            details = [_details(kind, item) for item in answer[field] or ()]
+            details = [_details(kind, item) for item in usage[field] or ()]
             cli.echo(f"{kind} space usage:\n\n{rows.table([DETAILS[kind], *details])}")
 
 
-def _totals(kind: str, answer: dict[str, Any]) -> dict[str, str]:
-    usages = [_usage(kind, item) for item in answer[KINDS[kind]] or ()]
-    total = answer["LayersSize"] if kind == "Images" else sum(size for size, _ in usages)
+def _totals(kind: str, usage: dict[str, Any]) -> dict[str, str]:
+    usages = [_usage(kind, item) for item in usage[KINDS[kind]] or ()]
+    total = usage["LayersSize"] if kind == "Images" else sum(size for size, _ in usages)
     free = sum(size for size, is_used in usages if not is_used)
     if kind == "Images" and not any(is_used for _, is_used in usages):
         free = total  # with the layers that they share
@@ -62,7 +62,7 @@ def _totals(kind: str, answer: dict[str, Any]) -> dict[str, str]:
 
 
 def _usage(kind: str, item: dict[str, Any]) -> tuple[int, bool]:
-    """The bytes that belong to one thing alone, and whether it is in use."""
+    """The bytes that only this item uses, and whether it is in use."""
     if kind == "Containers":
         return item.get("SizeRw") or 0, item["State"] in ("running", "paused", "restarting")
     if kind == "Local Volumes":
@@ -73,7 +73,7 @@ def _usage(kind: str, item: dict[str, Any]) -> tuple[int, bool]:
 
 
 def _details(kind: str, item: dict[str, Any]) -> list[str]:
-    """The cells of one thing below DETAILS."""
+    """The cells of one item, for the columns in DETAILS."""
     if kind == "Containers":
         row = listing.row_of({**item, "SizeRootFs": 0})
         return [row[key] for key in ("ID", "Image", "Command", "LocalVolumes", "Size", "RunningFor", "Status", "Names")]
@@ -92,32 +92,34 @@ def _details(kind: str, item: dict[str, Any]) -> list[str]:
 @cli.option("--filter", "filters", multiple=True, metavar="KEY=VALUE", help="until or label; repeatable.")
 @cli.option("-f", "--force", is_flag=True, help="Do not ask for confirmation.")
 def prune(client: Client, every: bool, with_volumes: bool, filters: tuple[str, ...], force: bool) -> None:
-    """Remove stopped containers, unused networks, nameless images and the build cache; with a filter no build cache."""
-    wanted = parse_filters(filters, PRUNE_FILTERS)
-    if with_volumes and "until" in wanted:
+    """Remove stopped containers, unused networks, dangling images and, without a filter, the build cache."""
+    parsed = parse_filters(filters, PRUNE_FILTERS)
+    if with_volumes and "until" in parsed:
         raise DaemonError('The "until" filter is not supported with "--volumes"')
-    what = ["all stopped containers", "all networks not used by at least one container"]
-    what += ["all anonymous volumes not used by at least one container"] if with_volumes else []
-    what += ["all images without at least one container associated to them" if every else "all dangling images"]
-    what += [] if filters else ["unused build cache"]
-    if not force and not agreed("This will remove:" + "".join(f"\n  - {each}" for each in what) + "\n"):
+    targets = ["all stopped containers", "all networks not used by at least one container"]
+    targets += ["all anonymous volumes not used by at least one container"] if with_volumes else []
+    targets += ["all images without at least one container associated to them" if every else "all dangling images"]
+    targets += [] if filters else ["unused build cache"]
+    if not force and not agreed("This will remove:" + "".join(f"\n  - {target}" for target in targets) + "\n"):
         return
     freed = 0
     for kind in ("Containers", "Networks", "Volumes") if with_volumes else ("Containers", "Networks"):
-        answer = client.post(f"/{kind.lower()}/prune", filters=wanted)
-        tell_deleted(f"Deleted {kind}", answer[f"{kind}Deleted"])
-        freed += answer.get("SpaceReclaimed", 0)
+        response = client.post(f"/{kind.lower()}/prune", filters=parsed)
+        tell_deleted(f"Deleted {kind}", response[f"{kind}Deleted"])
+        freed += response.get("SpaceReclaimed", 0)
     if not filters:
         freed += client.post("/build/prune", all=True)["SpaceReclaimed"]
-    answer = client.post("/images/prune", filters=wanted | {"dangling": ["false" if every else "true"]})
-    deleted = [f"{how.lower()}: {name}" for each in answer["ImagesDeleted"] or () for how, name in each.items() if name]
-    tell_removed("Deleted Images", deleted, freed + answer["SpaceReclaimed"])
+    response = client.post("/images/prune", filters=parsed | {"dangling": ["false" if every else "true"]})
+    deleted = [
+        f"{action.lower()}: {name}" for item in response["ImagesDeleted"] or () for action, name in item.items() if name
+    ]
+    tell_removed("Deleted Images", deleted, freed + response["SpaceReclaimed"])
 
 
 @engine_command("info")
 @with_template
 def info(client: Client, form: str) -> None:
-    """Show what the engine says about itself and this machine."""
+    """Display information about the engine and the host."""
     _show(client.get("/info"), form)
 
 
@@ -129,7 +131,7 @@ def version(client: Client, form: str) -> None:
 
 
 def _show(document: dict[str, Any], form: str) -> None:
-    """Print a document as JSON or by a template; without ``form``, the texts and numbers that it has."""
+    """Print a document as JSON or with a template; without ``form``, print its string and integer fields."""
     if form:
         cli.echo(json.dumps(document, ensure_ascii=False) if form == "json" else render(form, document))
     for name, value in () if form else document.items():

@@ -35,7 +35,7 @@ BINARY_UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 @cli.option("--no-trunc", is_flag=True, help="Do not truncate IDs.")
 @cli.option("--format", "form", default="", metavar="TEMPLATE", help="json, or a Go template.")
 def stats(client: Client, names: tuple[str, ...], every: bool, no_stream: bool, no_trunc: bool, form: str) -> None:
-    """Show what containers use, again and again."""
+    """Display a live stream of container resource usage."""
     now = _samples(client, names, every)
     while True:
         time.sleep(SAMPLE_S)
@@ -49,16 +49,16 @@ def stats(client: Client, names: tuple[str, ...], every: bool, no_stream: bool, 
 
 def _samples(client: Client, names: tuple[str, ...], every: bool) -> dict[str, Any]:
     if names:
-        chosen = [(each["Id"], each["Name"][1:]) for each in (client.get(f"{path_of(name)}/json") for name in names)]
+        selected = [(info["Id"], info["Name"][1:]) for info in (client.get(f"{path_of(name)}/json") for name in names)]
     else:
-        chosen = [(each["Id"], name_of(each)) for each in client.get("/containers/json", all=every)]
+        selected = [(container["Id"], name_of(container)) for container in client.get("/containers/json", all=every)]
     samples = {}
-    for id_, name in chosen:
+    for id_, name in selected:
         try:
             sample = client.get(f"/containers/{id_}/stats", **{"stream": False, "one-shot": True})
             samples[id_] = {**sample, "id": id_, "name": name}
         except DaemonError as err:
-            if err.status != 404:  # else it was removed meanwhile
+            if err.status != 404:  # 404: it has just been removed
                 raise
     return samples
 
@@ -68,17 +68,17 @@ def usage_row(before: dict[str, Any], now: dict[str, Any], full: bool = False) -
     shown_id, memory = now["id"] if full else now["id"][:12], now["memory_stats"]
     row = dict.fromkeys(COLUMNS, "--") | dict.fromkeys(("MemUsage", "NetIO", "BlockIO"), UNKNOWN)
     row |= {"ID": shown_id, "Container": shown_id, "Name": now["name"]}
-    if not memory.get("limit"):  # it does not run
+    if not memory.get("limit"):  # it is not running
         return row
     details = memory.get("stats") or {}
     used = max(memory["usage"] - details.get("total_inactive_file", details.get("inactive_file", 0)), 0)
-    passed_s = (datetime.fromisoformat(now["read"]) - datetime.fromisoformat(before["read"])).total_seconds()
+    elapsed_s = (datetime.fromisoformat(now["read"]) - datetime.fromisoformat(before["read"])).total_seconds()
     cpu_ns = now["cpu_stats"]["cpu_usage"]["total_usage"] - before["cpu_stats"]["cpu_usage"]["total_usage"]
     networks, blocks = (now.get("networks") or {}).values(), now["blkio_stats"].get("io_service_bytes_recursive") or []
-    traffic = [sum(each[key] for each in networks) for key in ("rx_bytes", "tx_bytes")]
-    disk = [sum(each["value"] for each in blocks if each["op"].lower() == op) for op in ("read", "write")]
+    traffic = [sum(interface[key] for interface in networks) for key in ("rx_bytes", "tx_bytes")]
+    disk = [sum(entry["value"] for entry in blocks if entry["op"].lower() == op) for op in ("read", "write")]
     return row | {
-        "CPUPerc": f"{max(cpu_ns, 0) / passed_s / 1e7 if passed_s > 0 else 0:.2f}%",
+        "CPUPerc": f"{max(cpu_ns, 0) / elapsed_s / 1e7 if elapsed_s > 0 else 0:.2f}%",
         "MemUsage": f"{binary_size(used)} / {binary_size(memory['limit'])}",
         "MemPerc": f"{100 * used / memory['limit']:.2f}%",
         "NetIO": " / ".join(human_size(size, 3) for size in traffic),
@@ -99,6 +99,6 @@ def binary_size(size: float) -> str:
 @cli.argument("name", metavar="CONTAINER")
 @cli.argument("options", nargs=-1, metavar="[PS OPTIONS]")
 def top(client: Client, name: str, options: tuple[str, ...]) -> None:
-    """Show a container's processes, with the host's process ids; with options as the host's ps shows them."""
-    answer = client.get(f"{path_of(name)}/top", ps_args=" ".join(options))
-    cli.echo(table([answer["Titles"], *(answer["Processes"] or ())]), nl=False)
+    """Show a container's processes with their host PIDs. Options are passed to the host's ps."""
+    response = client.get(f"{path_of(name)}/top", ps_args=" ".join(options))
+    cli.echo(table([response["Titles"], *(response["Processes"] or ())]), nl=False)

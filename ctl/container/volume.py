@@ -15,7 +15,7 @@ FILTERS = ("dangling", "driver", "label", "name")
 PRUNE_FILTERS = ("all", "label", "label!")
 
 volume = cli.Group(
-    "Manage volumes: directories that outlive the containers which have them mounted.",
+    "Manage volumes: directories that outlive the containers that mount them.",
     {name: f"ctl.container.volume:{name}" for name in ("create", "inspect", "ls", "prune", "rm")},
     {"list": "ls", "remove": "rm"},
 )
@@ -26,9 +26,9 @@ names_of = cli.argument("names", nargs=-1, required=True, metavar="VOLUME...")
 @cli.argument("name", default="", metavar="[VOLUME]")
 @cli.option("--label", "labels", multiple=True, metavar="NAME[=VALUE]", help="Set a label.")
 @cli.option("-d", "--driver", default="local", metavar="local", help="Only 'local': a directory of this node.")
-@cli.option("-o", "--opt", "options", multiple=True, metavar="KEY=VALUE", help="What to mount: type, device and o.")
+@cli.option("-o", "--opt", "options", multiple=True, metavar="KEY=VALUE", help="Mount options: type, device and o.")
 def create(client: Client, name: str, labels: tuple[str, ...], driver: str, options: tuple[str, ...]) -> None:
-    """Create a volume, unless it is there, and print its name; without a name it gets one by chance.
+    """Create a volume if it does not exist, and print its name. Without a name, a random one is generated.
 
     \b
         ctl container volume create -o type=tmpfs -o device=tmpfs -o o=size=64m scratch
@@ -44,8 +44,8 @@ def create(client: Client, name: str, labels: tuple[str, ...], driver: str, opti
 def ls(client: Client, quiet: bool, filters: tuple[str, ...], form: str) -> None:
     """List volumes."""
     volumes = client.get("/volumes", filters=parse_filters(filters, FILTERS))["Volumes"] or []
-    described = sorted(map(row_of, volumes), key=lambda row: row["Name"])
-    cli.echo(rows.shown(described, form or ("{{.Name}}" if quiet else ""), COLUMNS), nl=False)
+    records = sorted(map(row_of, volumes), key=lambda row: row["Name"])
+    cli.echo(rows.shown(records, form or ("{{.Name}}" if quiet else ""), COLUMNS), nl=False)
 
 
 def row_of(document: dict[str, Any]) -> dict[str, str]:
@@ -64,7 +64,7 @@ def row_of(document: dict[str, Any]) -> dict[str, str]:
 @names_of
 @cli.option("-f", "--format", "form", default="", metavar="TEMPLATE", help="json, or a Go template.")
 def inspect(client: Client, names: tuple[str, ...], form: str) -> None:
-    """Show all about volumes, as JSON in docker's form."""
+    """Display details of volumes, as docker's JSON."""
     show_documents(names, lambda name: client.get(f"/volumes/{name}"), form)
 
 
@@ -72,7 +72,7 @@ def inspect(client: Client, names: tuple[str, ...], form: str) -> None:
 @names_of
 @cli.option("-f", "--force", is_flag=True, help="Ignore missing volumes.")
 def rm(client: Client, names: tuple[str, ...], force: bool) -> None:
-    """Remove volumes that no container has mounted, with all that is in them."""
+    """Remove volumes and their data, unless a container uses them."""
     for_each_named(names, lambda name: client.delete(f"/volumes/{name}", force=force))
 
 
@@ -81,10 +81,10 @@ def rm(client: Client, names: tuple[str, ...], force: bool) -> None:
 @cli.option("--filter", "filters", multiple=True, metavar="KEY=VALUE", help="label, label!; repeatable.")
 @cli.option("-f", "--force", is_flag=True, help="Do not ask for confirmation.")
 def prune(client: Client, every: bool, filters: tuple[str, ...], force: bool) -> None:
-    """Remove nameless volumes that no container has mounted; with --all those with a name, too."""
-    wanted = parse_filters(filters, PRUNE_FILTERS)
-    every = any(value.lower() in ("1", "true") for value in wanted.pop("all", ())) or every
+    """Remove unused anonymous volumes; with --all, also named ones."""
+    parsed = parse_filters(filters, PRUNE_FILTERS)
+    every = any(value.lower() in ("1", "true") for value in parsed.pop("all", ())) or every
     which = "all local volumes" if every else "anonymous local volumes"
     if force or agreed(f"This will remove {which} not used by at least one container."):
-        answer = client.post("/volumes/prune", filters=wanted | ({"all": ["true"]} if every else {}))
-        tell_removed("Deleted Volumes", answer["VolumesDeleted"], answer["SpaceReclaimed"])
+        response = client.post("/volumes/prune", filters=parsed | ({"all": ["true"]} if every else {}))
+        tell_removed("Deleted Volumes", response["VolumesDeleted"], response["SpaceReclaimed"])

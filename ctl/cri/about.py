@@ -16,12 +16,12 @@ async def version(cri: Cri) -> None:
     """Display runtime version information."""
     from protos.cri import runtime_pb2 as pb
 
-    answer = await cri.call(cri.runtime.Version(pb.VersionRequest(version="v1")), "getting the runtime version")
+    response = await cri.call(cri.runtime.Version(pb.VersionRequest(version="v1")), "getting the runtime version")
     for key, value in (
-        ("Version", answer.version),
-        ("RuntimeName", answer.runtime_name),
-        ("RuntimeVersion", answer.runtime_version),
-        ("RuntimeApiVersion", answer.runtime_api_version),
+        ("Version", response.version),
+        ("RuntimeName", response.runtime_name),
+        ("RuntimeVersion", response.runtime_version),
+        ("RuntimeApiVersion", response.runtime_api_version),
     ):
         cli.echo(f"{key}:  {value}")
 
@@ -33,12 +33,12 @@ async def info(cri: Cri, quiet: bool, form: str) -> None:
     """Display information of the container runtime."""
     from protos.cri import runtime_pb2 as pb
 
-    answer = await cri.call(cri.runtime.Status(pb.StatusRequest(verbose=not quiet)), "getting the status of runtime")
-    handlers = [show.fields_set(handler) for handler in answer.runtime_handlers]
-    data = {"status": show.to_dict(answer.status), "runtimeHandlers": handlers}
-    if answer.HasField("features"):
-        data["features"] = show.fields_set(answer.features)
-    show.print_data({**data, **show.info_of(answer.info)}, form, sort=True)
+    response = await cri.call(cri.runtime.Status(pb.StatusRequest(verbose=not quiet)), "getting the status of runtime")
+    handlers = [show.fields_set(handler) for handler in response.runtime_handlers]
+    data = {"status": show.to_dict(response.status), "runtimeHandlers": handlers}
+    if response.HasField("features"):
+        data["features"] = show.fields_set(response.features)
+    show.print_data({**data, **show.info_of(response.info)}, form, sort=True)
 
 
 @cri_command(cri, "runtime-config")
@@ -47,11 +47,11 @@ async def runtime_config(cri: Cri, form: str) -> None:
     """Retrieve the container runtime configuration."""
     from protos.cri import runtime_pb2 as pb
 
-    answer = await cri.call(cri.runtime.RuntimeConfig(pb.RuntimeConfigRequest()), "getting the runtime config")
+    response = await cri.call(cri.runtime.RuntimeConfig(pb.RuntimeConfigRequest()), "getting the runtime config")
     if form == "table":
-        cli.echo(f"cgroup driver:   {pb.CgroupDriver.Name(answer.linux.cgroup_driver)}")
+        cli.echo(f"cgroup driver:   {pb.CgroupDriver.Name(response.linux.cgroup_driver)}")
     else:
-        show.print_data(show.to_dict(answer), form)
+        show.print_data(show.to_dict(response), form)
 
 
 @cri_command(cri, "update-runtime-config")

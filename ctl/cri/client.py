@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 
 class Cri:
-    """Clients of both CRI services of a runtime. ``call`` makes a call and converts its error."""
+    """Clients for both CRI services of a runtime. ``call`` awaits a call and converts its error."""
 
     def __init__(self, settings: Settings, channel: Any, image_channel: Any) -> None:
         from protos.cri import runtime_pb2_grpc
@@ -29,16 +29,16 @@ class Cri:
         self.images: ImageServiceStub = runtime_pb2_grpc.ImageServiceStub(image_channel)
 
     async def call(self, rpc: Awaitable[T], what: str) -> T:
-        """Await the answer of a call. Raises CtlError: "what: why", or the remedy if no runtime answers."""
+        """Await a call's response. Raises CtlError with "what: reason", or the remedy if the runtime is unreachable."""
         import grpc
 
         try:
-            answer = await rpc
+            response = await rpc
         except grpc.aio.AioRpcError as err:
             raise self.failure(err, what) from err
         if self.settings.debug:
-            cli.echo(f"debug: {what}: {type(answer).__name__} {{{' '.join(str(answer).split())}}}", err=True)
-        return answer
+            cli.echo(f"debug: {what}: {type(response).__name__} {{{' '.join(str(response).split())}}}", err=True)
+        return response
 
     def failure(self, err: Any, what: str) -> CtlError:
         """The error message for a failed call."""
@@ -47,14 +47,14 @@ class Cri:
         if err.code() == grpc.StatusCode.UNAVAILABLE:
             return CtlError(unreachable(self.endpoint, err.details()))
         if err.code() == grpc.StatusCode.UNIMPLEMENTED:
-            return CtlError(f"{what}: the runtime at {self.endpoint} does not offer this: {err.details()}")
+            return CtlError(f"{what}: the runtime at {self.endpoint} does not implement this: {err.details()}")
         return CtlError(f"{what}: {err.details()}")
 
 
 def cri_command(
     group: cli.Group, name: str, **attributes: Any
 ) -> Callable[[Callable[..., Coroutine[Any, Any, None]]], cli.Command]:
-    """Make ``async def f(cri, ...)`` a command of ``group``; the runtime's channel is open while it runs."""
+    """Register ``async def f(cri, ...)`` as a command of ``group``. The runtime's channel is open while it runs."""
 
     def decorate(function: Callable[..., Coroutine[Any, Any, None]]) -> cli.Command:
         def command(context: Context, /, **values: Any) -> None:
@@ -77,16 +77,16 @@ async def _with_runtime(function: Callable[..., Awaitable[None]], settings: Sett
 
 
 async def _ready(channel: Any, settings: Settings) -> None:
-    """Wait for the runtime as long as the settings say. Raises CtlError."""
-    patience = settings.timeout * (1 + settings.max_retries) if settings.max_retries >= 0 else None
+    """Wait for the runtime until the configured timeout. Raises CtlError."""
+    timeout_s = settings.timeout * (1 + settings.max_retries) if settings.max_retries >= 0 else None
     try:
-        await asyncio.wait_for(channel.channel_ready(), patience)
+        await asyncio.wait_for(channel.channel_ready(), timeout_s)
     except TimeoutError:
-        raise CtlError(unreachable(settings.runtime_endpoint, f"not within {patience} s")) from None
+        raise CtlError(unreachable(settings.runtime_endpoint, f"not within {timeout_s} s")) from None
 
 
 async def for_each(items: Iterable[str], work: Callable[[str], Awaitable[None]]) -> None:
-    """Call ``work`` for all items concurrently. Raises CtlError with all errors when all have ended."""
+    """Call ``work`` for all items concurrently. Raises CtlError with all errors after all calls have finished."""
     results = await asyncio.gather(*map(work, items), return_exceptions=True)
     failures = [result for result in results if isinstance(result, BaseException)]
     for failure in failures:

@@ -50,7 +50,7 @@ def _load(path: Path, message: Any) -> Any:
     except yaml.YAMLError as err:
         raise CtlError(f"{path} is neither JSON nor YAML: {' '.join(str(err).split())}") from err
     if not isinstance(data, dict):
-        raise CtlError(f"{path} holds no {message.DESCRIPTOR.name}: an object is expected")
+        raise CtlError(f"{path} does not contain a {message.DESCRIPTOR.name}: expected an object")
     for unknown in unknown_fields(data, message.DESCRIPTOR):
         print(f"warning: {path}: unknown field {unknown} is ignored", file=sys.stderr)
     encode_env_values(data)
@@ -102,6 +102,6 @@ def labels_of(pairs: tuple[str, ...]) -> dict[str, str]:
     for pair in pairs:
         key, equals, value = pair.partition("=")
         if not equals or "=" in value:
-            raise CtlError(f"incorrectly specified label: {pair}: key=value is expected")
+            raise CtlError(f"incorrectly specified label: {pair}: expected key=value")
         labels[key] = value
     return labels

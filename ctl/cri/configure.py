@@ -21,7 +21,7 @@ from ctl.verbs.completion import completion
 def config(context: Context, key: str, value: str, wanted: str, pairs: tuple[str, ...], every: bool) -> None:
     """Get, set and list crictl's settings, in the file of --config."""
     path = file_of(context)
-    settings = _read_or_make(path)
+    settings = _read_or_create(path)
     if wanted:
         cli.echo(_get(settings, wanted))
     elif pairs:
@@ -34,7 +34,7 @@ def config(context: Context, key: str, value: str, wanted: str, pairs: tuple[str
         raise HelpWanted("cri", "config")
 
 
-def _read_or_make(path: Path) -> Settings:
+def _read_or_create(path: Path) -> Settings:
     try:
         return read(path)
     except FileNotFoundError:
@@ -44,7 +44,7 @@ def _read_or_make(path: Path) -> Settings:
 
 def _get(settings: Settings, key: str) -> str:
     if key not in KEYS:
-        raise CtlError(f"no configuration option named {key}: there are {', '.join(KEYS)}")
+        raise CtlError(f"no configuration option named {key}: valid options are {', '.join(KEYS)}")
     return settings.rows()[key]
 
 
@@ -52,7 +52,7 @@ def _with(settings: Settings, pairs: tuple[str, ...]) -> Settings:
     for pair in (word for words in pairs for word in words.split(",")):
         key, equals, value = pair.partition("=")
         if not equals or "=" in value:
-            raise CtlError(f"incorrectly specified option: {pair}: key=value is expected")
+            raise CtlError(f"incorrectly specified option: {pair}: expected key=value")
         settings = settings.set(key, value)
     return settings
 

@@ -65,18 +65,18 @@ async def _repo_tag(cri: Cri, image: str) -> str:
 
 
 def _row(container: Any, full: bool, images: dict[str, str]) -> tuple[str, ...]:
-    def cut(text: str) -> str:
+    def truncate(text: str) -> str:
         return text if full else show.short_id(text)
 
     image = images.get(container.image.image, container.image.image)
     return (
-        cut(container.id),
-        cut(image) if image.startswith("sha256:") else image,
+        truncate(container.id),
+        truncate(image) if image.startswith("sha256:") else image,
         show.ago(container.created_at),
         STATES[container.state],
         container.metadata.name,
         str(container.metadata.attempt),
-        cut(container.pod_sandbox_id),
+        truncate(container.pod_sandbox_id),
         pod_name_of(container),
         namespace_of(container),
     )
@@ -105,22 +105,22 @@ def _fields(container: Any) -> list[tuple[str, object]]:
 async def inspect(cri: Cri, ids: tuple[str, ...], form: str, quiet: bool, **filters: Any) -> None:
     """Display the status of one or more containers."""
     options.warn_of_filters(ids, filters)
-    chosen = ids or [container.id for container in await find_containers(cri, **filters)]
-    if not chosen:
-        raise CtlError("no container: name one, or change the filters")
+    selected = ids or [container.id for container in await find_containers(cri, **filters)]
+    if not selected:
+        raise CtlError("no container selected: specify one, or change the filters")
     statuses = []
-    for container_id in chosen:
-        answer = await status_of(cri, container_id, verbose=not quiet)
+    for container_id in selected:
+        response = await status_of(cri, container_id, verbose=not quiet)
         if form == "table":
-            _print_status(answer)
+            _print_status(response)
         else:
-            statuses.append({"status": _status_dict(answer.status), **show.info_of(answer.info)})
+            statuses.append({"status": _status_dict(response.status), **show.info_of(response.info)})
     if statuses:
         show.print_statuses(statuses, form)
 
 
 async def status_of(cri: Cri, container_id: str, verbose: bool = False) -> Any:
-    """The ContainerStatus answer. Raises CtlError."""
+    """The ContainerStatus response. Raises CtlError."""
     from protos.cri import runtime_pb2 as pb
 
     request = pb.ContainerStatusRequest(container_id=container_id, verbose=verbose)
@@ -133,14 +133,14 @@ def _status_dict(status: Any) -> dict[str, Any]:
         "startedAt": show.timestamp(status.started_at),
         "finishedAt": show.timestamp(status.finished_at),
     }
-    shown = show.to_dict(status)
-    return {**shown, **times, "stopSignal": shown["stopSignal"].removeprefix(SIGNAL_PREFIX)}
+    data = show.to_dict(status)
+    return {**data, **times, "stopSignal": data["stopSignal"].removeprefix(SIGNAL_PREFIX)}
 
 
-def _print_status(answer: Any) -> None:
+def _print_status(response: Any) -> None:
     from protos.cri import runtime_pb2 as pb
 
-    status = answer.status
+    status = response.status
     fields: list[tuple[str, object]] = [
         ("ID", status.id),
         ("Name", status.metadata.name),
@@ -153,7 +153,7 @@ def _print_status(answer: Any) -> None:
     if status.finished_at:
         fields += [("Finished", show.ago(status.finished_at)), ("Exit Code", status.exit_code)]
     fields += [("Labels", status.labels), ("Annotations", status.annotations)]
-    show.print_fields([*fields, *([("Info", dict(answer.info))] if answer.info else [])])
+    show.print_fields([*fields, *([("Info", dict(response.info))] if response.info else [])])
 
 
 pull_flags = cli.options(
@@ -171,14 +171,14 @@ pull_flags = cli.options(
 @cli.argument("pod_config", type=cli.PATH, metavar="POD-CONFIG")
 @pull_flags
 async def create(cri: Cri, pod_id: str, config: Path, pod_config: Path, **pulling: Any) -> None:
-    """Create a new container in a pod and print its id. Pulls its image when crictl.yaml says so."""
-    pull = _pull(pulling, default=cri.settings.pull_image_on_create)
+    """Create a new container in a pod and print its ID. Pulls the image if crictl.yaml enables that."""
+    pull = _should_pull(pulling, default=cri.settings.pull_image_on_create)
     if not pull:
         warn_ignored("without --with-pull", {f"--{name}": pulling[name] for name in ("creds", "auth", "username")})
     cli.echo(await _create(cri, pod_id, config, load_pod_config(pod_config), pull=pull, **pulling))
 
 
-def _pull(flags: dict[str, Any], default: bool) -> bool:
+def _should_pull(flags: dict[str, Any], default: bool) -> bool:
     """Whether to pull. Removes both flags from ``flags``. Raises CtlError if they contradict each other."""
     no_pull, with_pull = flags.pop("no_pull"), flags.pop("with_pull")
     if no_pull and with_pull:
@@ -230,12 +230,12 @@ async def _start(cri: Cri, container_id: str) -> None:
 async def run(cri: Cri, config: Path, pod_config: Path, runtime: str, **pulling: Any) -> None:
     """Run a new container inside a new pod and print the container's id.
 
-    An image that is not here is pulled first, unless --no-pull or crictl.yaml forbid it.
+    A missing image is pulled first, unless --no-pull or crictl.yaml disables that.
     """
     sandbox = load_pod_config(pod_config)
-    wanted = load_container_config(config).image.image  # before anything starts
+    image = load_container_config(config).image.image  # before anything starts
     forced, allowed = pulling["with_pull"], not cri.settings.disable_pull_on_run
-    pull = _pull(pulling, default=allowed) and (forced or not await id_of_image(cri, wanted))
+    pull = _should_pull(pulling, default=allowed) and (forced or not await id_of_image(cri, image))
     pod_id = await run_pod(cri, sandbox, runtime, pulling["cancel_timeout"])
     container_id = await _create(cri, pod_id, config, sandbox, pull=pull, **pulling)
     await _start(cri, container_id)
@@ -251,10 +251,10 @@ async def run(cri: Cri, config: Path, pod_config: Path, runtime: str, **pulling:
 async def stop(cri: Cri, ids: tuple[str, ...], timeout: int, every: bool) -> None:
     """Stop one or more running containers."""
     refuse_with("IDs", {"--all": every and ids})
-    chosen = [container.id for container in await find_containers(cri)] if every else ids
-    if not chosen and not every:
-        raise CtlError("no container: name one, or all with --all")
-    await for_each(chosen, lambda container_id: _stop(cri, container_id, timeout))
+    selected = [container.id for container in await find_containers(cri)] if every else ids
+    if not selected and not every:
+        raise CtlError("no container selected: specify one, or use --all")
+    await for_each(selected, lambda container_id: _stop(cri, container_id, timeout))
 
 
 async def _stop(cri: Cri, container_id: str, timeout_s: int) -> None:
@@ -267,16 +267,16 @@ async def _stop(cri: Cri, container_id: str, timeout_s: int) -> None:
 
 @cri_command(cri, "rm")
 @cli.argument("ids", nargs=-1, metavar="CONTAINER-ID...")
-@cli.option("-f", "--force", is_flag=True, help="Stop them first if they run.")
+@cli.option("-f", "--force", is_flag=True, help="Stop running containers first.")
 @cli.option("-k", "--keep-logs", is_flag=True, help="Keep the log file and its rotations.")
 @cli.option("-a", "--all", "every", is_flag=True, help="Remove all containers.")
 async def rm(cri: Cri, ids: tuple[str, ...], force: bool, keep_logs: bool, every: bool) -> None:
     """Remove one or more containers."""
     refuse_with("IDs", {"--all": every and ids})
-    chosen = [container.id for container in await find_containers(cri, every=True)] if every else ids
-    if not chosen and not every:
-        raise CtlError("no container: name one, or all with --all")
-    await for_each(chosen, lambda container_id: _remove(cri, container_id, force, keep_logs))
+    selected = [container.id for container in await find_containers(cri, every=True)] if every else ids
+    if not selected and not every:
+        raise CtlError("no container selected: specify one, or use --all")
+    await for_each(selected, lambda container_id: _remove(cri, container_id, force, keep_logs))
 
 
 async def _remove(cri: Cri, container_id: str, force: bool, keep_logs: bool) -> None:

@@ -32,11 +32,11 @@ FLAGS = (
         default="",
         envvar="IMAGE_SERVICE_ENDPOINT",
         metavar="URL",
-        help="The image service's socket, when it is another.",
+        help="The image service's socket, if it is different.",
     ),
-    cli.option("-t", "--timeout", type=seconds, metavar="DURATION", help="How long to wait for the runtime."),
-    cli.option("--max-retries", type=int, metavar="N", help="Wait so many times more; negative is for ever."),
-    cli.option("-D", "--debug", is_flag=True, default=None, help="Tell every call and answer on standard error."),
+    cli.option("-t", "--timeout", type=seconds, metavar="DURATION", help="Timeout for connecting to the runtime."),
+    cli.option("--max-retries", type=int, metavar="N", help="Number of connection retries; negative is unlimited."),
+    cli.option("-D", "--debug", is_flag=True, default=None, help="Log every call and response to standard error."),
 )
 
 
@@ -45,7 +45,7 @@ def _begin(context: Context, **flags: Any) -> None:
 
 
 cri = cli.Group(
-    "Look at the node runtime, and drive it by hand: crictl's commands, on any CRI socket.",
+    "Inspect and control the node runtime with crictl's commands, on any CRI socket.",
     {},
     {"image": "images", "img": "images", "event": "events"},
     FLAGS,
@@ -61,22 +61,24 @@ def file_of(context: Context) -> Path:
 def settings_of(context: Context) -> Settings:
     """The settings from flags, variables and crictl.yaml. Raises CtlError."""
     file = context.of_cri.get("file")
-    given = {name: value for name, value in context.of_cri.items() if name != "file" and value not in (None, "")}
+    flags = {name: value for name, value in context.of_cri.items() if name != "file" and value not in (None, "")}
     try:
         settings = read(file_of(context))
     except FileNotFoundError:
         if file is not None:
             raise CtlError(f"{file} does not exist: write it with ctl cri --config {file} config --set ...") from None
         settings = Settings()
-    return replace(settings, **{**given, "runtime_endpoint": _endpoint(context, given, settings.runtime_endpoint)})
+    return replace(settings, **{**flags, "runtime_endpoint": _endpoint(context, flags, settings.runtime_endpoint)})
 
 
-def _endpoint(context: Context, given: dict[str, Any], written: str) -> str:
-    """The runtime's endpoint: from flags, the variable, a config file that was named, a cluster that is up, the default
+def _endpoint(context: Context, flags: dict[str, Any], configured: str) -> str:
+    """The runtime's endpoint: from flags, the variable, an explicit config file, a running cluster, the default
     config file, or the default socket, in this order."""
-    flag = given.get("runtime_endpoint") or context.runtime_flag or os.environ.get(RUNTIME_VARIABLE)
-    own = context.runtime_endpoint
-    if flag or not written:
-        return flag or own
-    is_named = context.of_cri.get("file") is not None
-    return own if not is_named and Path(own.removeprefix("unix://")).exists() else written
+    flag = flags.get("runtime_endpoint") or context.runtime_flag or os.environ.get(RUNTIME_VARIABLE)
+    cluster_endpoint = context.runtime_endpoint
+    if flag or not configured:
+        return flag or cluster_endpoint
+    is_explicit = context.of_cri.get("file") is not None
+    return (
+        cluster_endpoint if not is_explicit and Path(cluster_endpoint.removeprefix("unix://")).exists() else configured
+    )

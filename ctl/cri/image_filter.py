@@ -36,7 +36,7 @@ def _reference(images: list[Any], value: str) -> list[Any]:
 
 
 def _since(images: list[Any], value: str) -> list[Any]:
-    return list(takewhile(lambda image: not _is_called(image, value), images))
+    return list(takewhile(lambda image: not _matches_reference(image, value), images))
 
 
 def _before(images: list[Any], value: str) -> list[Any]:
@@ -47,7 +47,7 @@ def _name(image: Any) -> str:
     return image.repo_digests[0].partition("@")[0] if image.repo_digests else "<none>"
 
 
-def _is_called(image: Any, value: str) -> bool:
+def _matches_reference(image: Any, value: str) -> bool:
     if "@" in value:
         return bool(image.repo_digests) and image.repo_digests[0].startswith(value)
     if ":" in value:

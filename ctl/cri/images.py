@@ -58,12 +58,12 @@ async def images(
 
 
 async def find_images(cri: Cri, repository: str = "") -> list[Any]:
-    """The runtime's images, sorted by name; with ``repository`` only those of it. Raises CtlError."""
+    """The runtime's images, sorted by name and optionally limited to ``repository``. Raises CtlError."""
     from protos.cri import runtime_pb2 as pb
 
-    wanted = pb.ImageFilter(image=pb.ImageSpec(image=repository)) if repository else None
-    answer = await cri.call(cri.images.ListImages(pb.ListImagesRequest(filter=wanted)), "listing images")
-    return sorted(answer.images, key=lambda image: (sorted(image.repo_tags), image.id))
+    image_filter = pb.ImageFilter(image=pb.ImageSpec(image=repository)) if repository else None
+    response = await cri.call(cri.images.ListImages(pb.ListImagesRequest(filter=image_filter)), "listing images")
+    return sorted(response.images, key=lambda image: (sorted(image.repo_tags), image.id))
 
 
 def _rows(image: Any, full: bool, digests: bool, pinned: bool) -> list[list[str]]:
@@ -98,37 +98,37 @@ async def inspecti(
 ) -> None:
     """Return the status of one or more images."""
     options.warn_of_filters(ids, {"name": name, "conditions": conditions})
-    chosen = ids or [image.id for image in matching(await find_images(cri, name), conditions)]
-    if not chosen:
-        raise CtlError("no image: name one, or change the filter")
+    selected = ids or [image.id for image in matching(await find_images(cri, name), conditions)]
+    if not selected:
+        raise CtlError("no image selected: specify one, or change the filter")
     statuses = []
-    for image_id in chosen:
-        answer = await image_status(cri, image_id, verbose=not quiet)
+    for image_id in selected:
+        response = await image_status(cri, image_id, verbose=not quiet)
         if form == "table":
-            _print_status(answer)
+            _print_status(response)
         else:
-            statuses.append({"status": show.to_dict(answer.image), **show.info_of(answer.info)})
+            statuses.append({"status": show.to_dict(response.image), **show.info_of(response.info)})
     if statuses:
         show.print_statuses(statuses, form)
 
 
-def _print_status(answer: Any) -> None:
-    image = answer.image
+def _print_status(response: Any) -> None:
+    image = response.image
     fields: list[tuple[str, object]] = [("ID", image.id), *(("Tag", tag) for tag in image.repo_tags)]
     fields += [("Digest", digest) for digest in image.repo_digests]
-    fields += [("Size", show.human_size(image.size, 3)), ("Info", dict(answer.info))]
+    fields += [("Size", show.human_size(image.size, 3)), ("Info", dict(response.info))]
     show.print_fields(fields)
 
 
 async def image_status(cri: Cri, reference: str, verbose: bool = False) -> Any:
-    """The ImageStatus answer. Raises CtlError, also when there is no such image."""
+    """The ImageStatus response. Raises CtlError, also when there is no such image."""
     from protos.cri import runtime_pb2 as pb
 
     request = pb.ImageStatusRequest(image=pb.ImageSpec(image=reference), verbose=verbose)
-    answer = await cri.call(cri.images.ImageStatus(request), f'image status for "{reference}"')
-    if not answer.HasField("image"):
+    response = await cri.call(cri.images.ImageStatus(request), f'image status for "{reference}"')
+    if not response.HasField("image"):
         raise CtlError(f'no such image "{reference}" present')
-    return answer
+    return response
 
 
 @cri_command(cri, "pull")
@@ -162,7 +162,7 @@ def credentials(creds: str = "", auth: str = "", username: str = "") -> Any:
     from protos.cri import runtime_pb2 as pb
 
     if bool(creds) + bool(auth) + bool(username) > 1:
-        raise CtlError("--creds, --auth and --username exclude each other")
+        raise CtlError("--creds, --auth and --username are mutually exclusive")
     if auth:
         return pb.AuthConfig(auth=auth)
     user, colon, password = (creds or username).partition(":")
@@ -198,17 +198,17 @@ async def pull_image(
 @cli.option("-q", "--prune", is_flag=True, help="Remove all unused images that are not pinned.")
 async def rmi(cri: Cri, ids: tuple[str, ...], every: bool, prune: bool) -> None:
     """Remove one or more images, with all their tags."""
-    chosen = list(ids)
+    selected = list(ids)
     if every or prune:
-        used = await _used(cri) if prune else set()
-        chosen += [i.id for i in await find_images(cri) if i.id not in used and not (prune and i.pinned)]
+        used = await _used_image_ids(cri) if prune else set()
+        selected += [i.id for i in await find_images(cri) if i.id not in used and not (prune and i.pinned)]
     elif not ids:
-        raise CtlError("no image: name one, or all with --all, or unused ones with --prune")
-    for image_id in dict.fromkeys(chosen):
+        raise CtlError("no image selected: specify one, or use --all or --prune")
+    for image_id in dict.fromkeys(selected):
         await _remove(cri, image_id)
 
 
-async def _used(cri: Cri) -> set[str]:
+async def _used_image_ids(cri: Cri) -> set[str]:
     from ctl.cri.selection import id_of_image
 
     containers = await find_containers(cri, every=True)
@@ -231,11 +231,11 @@ async def imagefsinfo(cri: Cri, form: str) -> None:
     """Return image filesystem info."""
     from protos.cri import runtime_pb2 as pb
 
-    answer = await cri.call(cri.images.ImageFsInfo(pb.ImageFsInfoRequest()), "getting image filesystem info")
+    response = await cri.call(cri.images.ImageFsInfo(pb.ImageFsInfoRequest()), "getting image filesystem info")
     if form != "table":
-        return show.print_data({"status": show.to_dict(answer)}, form)
-    for whose, filesystems in (("Container", answer.container_filesystems), ("Image", answer.image_filesystems)):
-        cli.echo(f"{whose} Filesystem ")
+        return show.print_data({"status": show.to_dict(response)}, form)
+    for kind, filesystems in (("Container", response.container_filesystems), ("Image", response.image_filesystems)):
+        cli.echo(f"{kind} Filesystem ")
         for number, filesystem in enumerate(filesystems):
             show.print_fields(
                 [

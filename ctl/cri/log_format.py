@@ -1,4 +1,4 @@
-"""Selects and formats the entries of CRI's log files, as crictl and docker do. Pure, but for the clock."""
+"""Filters and formats the entries of CRI log files, as crictl and docker do. Pure, except for the clock."""
 
 import re
 import time
@@ -13,7 +13,7 @@ from knarr.units import duration_s
 
 
 def parse_line(line: bytes) -> Entry:
-    """Parse one line. Raises CtlError if its format is wrong."""
+    """Parse one line. Raises CtlError if it is malformed."""
     if (entry := parse(line.rstrip(b"\n"))) is None:
         raise CtlError(f"not a CRI log line: {line[:80]!r}")
     return entry
@@ -37,16 +37,15 @@ def parse_since(text: str) -> float:
     with suppress(ValueError):
         return time.time() - duration_s(text)
     try:
-        moment = datetime.fromisoformat(text.replace("Z", "+00:00"))
+        parsed = datetime.fromisoformat(text.replace("Z", "+00:00"))
     except ValueError:
         raise CtlError(f'--since "{text}" is neither a time (2026-01-31T12:00:00Z) nor a duration (42m)') from None
-    return moment.timestamp()
+    return parsed.timestamp()
 
 
 @dataclass
 class Printer:
-    """Selects and formats the entries to show: from a time on, of one stream, with timestamps, up to a number of
-    bytes."""
+    """Filters log entries by start time and stream, and formats them with optional timestamps, up to a byte limit."""
 
     since: float = 0.0
     stream: str = ""

@@ -1,4 +1,4 @@
-"""``logs``: prints a container's log file, whose path the runtime knows."""
+"""``logs``: prints a container's log file, at the path that the runtime reports."""
 
 import asyncio
 from pathlib import Path
@@ -22,8 +22,8 @@ FOLLOW_S = 0.2
 @cli.option("-f", "--follow", is_flag=True, help="Follow log output.")
 @cli.option("-p", "--previous", is_flag=True, help="Print the log of the previous attempt.")
 @cli.option("-r", "--reopen", is_flag=True, help="Make the runtime reopen the log file first.")
-@cli.option("--tail", type=int, default=-1, metavar="N", help="Only the last N lines; -1 is all.")
-@cli.option("--limit-bytes", type=int, default=-1, metavar="N", help="At most N bytes; -1 is no limit.")
+@cli.option("--tail", type=int, default=-1, metavar="N", help="Show only the last N lines; -1 is all.")
+@cli.option("--limit-bytes", type=int, default=-1, metavar="N", help="Show at most N bytes; -1 is no limit.")
 @cli.option(
     "--since", default="", metavar="TIME", help="Show logs since a time (2026-01-31T12:00:00Z) or duration (42m)."
 )
@@ -52,7 +52,7 @@ async def logs(
         raise CtlError(f"{path} does not exist: the container has not started, or its log was removed") from None
     reader.seek_tail(tail)
     _print(printer, reader)
-    while follow and printer.room and await _runs(cri, container_id):
+    while follow and printer.room and await _is_running(cri, container_id):
         _print(printer, reader)
         await asyncio.sleep(FOLLOW_S)
     _print(printer, reader)
@@ -65,7 +65,7 @@ async def _reopen(cri: Cri, container_id: str) -> None:
     await cri.call(rpc, "reopening container logs")
 
 
-async def _runs(cri: Cri, container_id: str) -> bool:
+async def _is_running(cri: Cri, container_id: str) -> bool:
     from protos.cri import runtime_pb2 as pb
 
     return (await status_of(cri, container_id)).status.state == pb.CONTAINER_RUNNING

@@ -25,11 +25,11 @@ TOP_COLUMNS = ("POD", "CONTAINER", "CPU %", "MEM", "LIMIT", "SWAP", "PIDS", "ID"
 @cli.argument("container_id", metavar="CONTAINER-ID")
 @options.output(formats=("table", "json", "yaml"))
 async def diff(cri: Cri, container_id: str, form: str) -> None:
-    """List what a container added (A), changed (C) and deleted (D) in the root that its image gave it."""
+    """List the files that a container added (A), changed (C) and deleted (D) in its root file system."""
     from knarr.linux.changes import changes_in
 
-    answer = await status_of(cri, container_id, verbose=True)
-    upper, lowers, mounts = _layers(info_of(answer), answer.status)
+    response = await status_of(cri, container_id, verbose=True)
+    upper, lowers, mounts = _layers(info_of(response), response.status)
     differences = changes_in({"upper": upper, "lower": lowers, "mounts": mounts})
     if form != "table":
         show.print_data({"changes": [{"kind": kind, "path": path} for kind, path in differences]}, form)
@@ -37,9 +37,9 @@ async def diff(cri: Cri, container_id: str, form: str) -> None:
         cli.echo("".join(f"{kind} {path}\n" for kind, path in differences), nl=False)
 
 
-def info_of(answer: Any) -> dict[str, Any]:
+def info_of(response: Any) -> dict[str, Any]:
     """The JSON under ``info`` of a verbose status."""
-    info = json.loads(answer.info.get("info", "{}"))
+    info = json.loads(response.info.get("info", "{}"))
     return info if isinstance(info, dict) else {}
 
 
@@ -51,7 +51,7 @@ def _layers(info: dict[str, Any], status: Any) -> tuple[str, Sequence[str], list
         return spec["upper"], spec["lower"], [*mounts, *spec.get("mounts", [])]
     layers = machine.root_layers(int(info.get("pid") or 0))
     if layers is None or not layers[0]:
-        raise CtlError(f'container "{status.id}": its layers can only be seen while it runs, on this machine')
+        raise CtlError(f'container "{status.id}": its layers are only visible while it is running on this host')
     return *layers, [*mounts, *({"target": m["destination"]} for m in info.get("runtimeSpec", {}).get("mounts", []))]
 
 
@@ -60,12 +60,12 @@ def _layers(info: dict[str, Any], status: Any) -> tuple[str, Sequence[str], list
 @cli.option("--once", is_flag=True, help="Print once, and exit.")
 @cli.option("--sort-by", type=cli.choice("cpu", "memory"), default="cpu", help="Sort by this, largest first.")
 async def top(cri: Cri, delay: float, once: bool, sort_by: str) -> None:
-    """Show what each container uses, live, until Ctrl-C."""
+    """Display live resource usage of containers, until Ctrl-C."""
     before = await _sample(cri)
     while True:
         await asyncio.sleep(delay)
         now = await _sample(cri)
-        rows = [_use(before[name], one) for name, one in now.items() if name in before]
+        rows = [_use(before[name], stats) for name, stats in now.items() if name in before]
         rows.sort(key=lambda row: -(row[0] if sort_by == "cpu" else row[1]))
         text = show.table([TOP_COLUMNS, *(row[2] for row in rows)])
         cli.echo(("" if once else CLEAR_SCREEN) + text, nl=False)
@@ -78,7 +78,7 @@ async def _sample(cri: Cri) -> dict[str, Any]:
     from protos.cri import runtime_pb2 as pb
 
     rpc = cri.runtime.ListContainerStats(pb.ListContainerStatsRequest())
-    return {one.attributes.id: one for one in (await cri.call(rpc, "listing container stats")).stats}
+    return {stats.attributes.id: stats for stats in (await cri.call(rpc, "listing container stats")).stats}
 
 
 def _use(old: Any, new: Any) -> tuple[float, int, tuple[str, ...]]:
@@ -99,14 +99,14 @@ def _use(old: Any, new: Any) -> tuple[float, int, tuple[str, ...]]:
 def _cgroup_of_id(container_id: str) -> str:
     """The path, in its hierarchy, of the cgroup that is named after the container; empty if it is not found."""
     for hierarchy in (machine.CGROUPS, machine.CGROUPS / "memory", machine.CGROUPS / "unified"):
-        for place in (*hierarchy.glob(f"*/{container_id}"), *hierarchy.glob(f"*/*/{container_id}")):
-            return str(place.relative_to(hierarchy))
+        for path in (*hierarchy.glob(f"*/{container_id}"), *hierarchy.glob(f"*/*/{container_id}")):
+            return str(path.relative_to(hierarchy))
     return ""
 
 
 @dataclass
 class Branch:
-    """A line of the tree, and the lines below it."""
+    """A line of the tree, and its children."""
 
     text: str
     below: list["Branch"] = field(default_factory=list)
@@ -115,9 +115,9 @@ class Branch:
 @cri_command(cri, "tree")
 @cli.argument("ids", nargs=-1, metavar="[POD-ID...]")
 async def tree(cri: Cri, ids: tuple[str, ...]) -> None:
-    """Draw pods with their namespaces, cgroups, containers, mounts and processes."""
-    chosen = ids or [pod.id for pod in await find_pods(cri)]
-    for pod_id in chosen:
+    """Show a tree of pods with their namespaces, cgroups, containers, mounts and processes."""
+    selected = ids or [pod.id for pod in await find_pods(cri)]
+    for pod_id in selected:
         cli.echo("".join(f"{line}\n" for line in draw(await _pod(cri, pod_id))), nl=False)
 
 
@@ -134,10 +134,10 @@ async def _pod(cri: Cri, pod_id: str) -> Branch:
     from protos.cri import runtime_pb2 as pb
 
     request = pb.PodSandboxStatusRequest(pod_sandbox_id=pod_id, verbose=True)
-    answer = await cri.call(cri.runtime.PodSandboxStatus(request), f'getting the pod sandbox status of "{pod_id}"')
-    status, pid = answer.status, int(info_of(answer).get("pid") or 0)
+    response = await cri.call(cri.runtime.PodSandboxStatus(request), f'getting the pod sandbox status of "{pod_id}"')
+    status, pid = response.status, int(info_of(response).get("pid") or 0)
     name = f"{status.metadata.namespace}/{status.metadata.name}"
-    addresses = [ip for ip in (status.network.ip, *(more.ip for more in status.network.additional_ips)) if ip]
+    addresses = [ip for ip in (status.network.ip, *(extra.ip for extra in status.network.additional_ips)) if ip]
     branch = Branch(
         f"pod {name}  {show.short_id(status.id)}  {POD_STATES[status.state]}  {' '.join(addresses)}".rstrip()
     )
@@ -145,22 +145,22 @@ async def _pod(cri: Cri, pod_id: str) -> Branch:
     if pid:
         branch.below.append(Branch(f"process {pid}  {_command(pid)}"))
         branch.below.append(Branch(f"namespaces  {_words(shared)}"))
-    wanted = pb.ContainerFilter(pod_sandbox_id=status.id)
-    rpc = cri.runtime.ListContainers(pb.ListContainersRequest(filter=wanted))
+    container_filter = pb.ContainerFilter(pod_sandbox_id=status.id)
+    rpc = cri.runtime.ListContainers(pb.ListContainersRequest(filter=container_filter))
     for container in (await cri.call(rpc, "listing containers")).containers:
         branch.below.append(await _container(cri, container.id, shared))
     return branch
 
 
 async def _container(cri: Cri, container_id: str, shared: dict[str, str]) -> Branch:
-    answer = await status_of(cri, container_id, verbose=True)
-    status, pid = answer.status, int(info_of(answer).get("pid") or 0)
+    response = await status_of(cri, container_id, verbose=True)
+    status, pid = response.status, int(info_of(response).get("pid") or 0)
     state = STATES[status.state] + (f" ({status.exit_code})" if status.finished_at else "")
     branch = Branch(f"container {status.metadata.name}  {show.short_id(status.id)}  {state}  {status.image.image}")
     if pid:
-        own = {kind: inode for kind, inode in machine.namespaces(pid).items() if shared.get(kind) != inode}
+        private = {kind: inode for kind, inode in machine.namespaces(pid).items() if shared.get(kind) != inode}
         cgroup = machine.cgroup_of(pid)
-        branch.below += [Branch(f"namespaces  {_words(own)}"), Branch(f"cgroup  {cgroup}")]
+        branch.below += [Branch(f"namespaces  {_words(private)}"), Branch(f"cgroup  {cgroup}")]
     if status.mounts:
         branch.below.append(Branch("mounts", [Branch(_mount(mount)) for mount in status.mounts]))
     if pid:

@@ -1,6 +1,6 @@
-"""Reads facts about a container's processes from /proc and /sys.
+"""Reads a container's processes, namespaces and cgroups from /proc and /sys.
 
-This works with any runtime on this machine: it only needs the ``pid`` in the runtime's verbose status.
+This works with any runtime on this host: it only needs the ``pid`` in the runtime's verbose status.
 """
 
 import os
@@ -16,11 +16,11 @@ def namespaces(pid: int) -> dict[str, str]:
     by_kind = {}
     for kind in NAMESPACES:
         try:
-            theirs, ours = (os.readlink(f"/proc/{who}/ns/{kind}") for who in (pid, "self"))  # noqa: PTH115
+            target, current = (os.readlink(f"/proc/{process}/ns/{kind}") for process in (pid, "self"))  # noqa: PTH115
         except OSError:
             continue
-        if theirs != ours:
-            by_kind[kind] = theirs.partition("[")[2].rstrip("]")
+        if target != current:
+            by_kind[kind] = target.partition("[")[2].rstrip("]")
     return by_kind
 
 
@@ -54,14 +54,14 @@ def _process(pid: int) -> tuple[int, int, str] | None:
 
 
 def root_layers(pid: int) -> tuple[str, list[str]] | None:
-    """(upper, lowers from top to bottom) of the process's root; None if that is no overlay, or the process is gone."""
+    """(upper, lowers from top to bottom) of the process's root; None if it is not an overlay or the process exited."""
     try:
         lines = Path(f"/proc/{pid}/mountinfo").read_text(errors="surrogateescape").splitlines()
     except OSError:
         return None
     for line in lines:
-        place, _, what = line.partition(" - ")
-        if place.split()[4] == "/" and what.split()[0] == "overlay":
-            options = dict(option.partition("=")[::2] for option in what.split()[-1].split(","))
+        mount, _, filesystem = line.partition(" - ")
+        if mount.split()[4] == "/" and filesystem.split()[0] == "overlay":
+            options = dict(option.partition("=")[::2] for option in filesystem.split()[-1].split(","))
             return options.get("upperdir", ""), options.get("lowerdir", "").split(":")
     return None

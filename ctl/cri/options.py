@@ -55,7 +55,7 @@ def warn_of_listing(form: str, quiet: bool, verbose: bool) -> None:
         warn_ignored("with --quiet", {"--verbose": verbose})
 
 
-quiet_ids = cli.option("-q", "--quiet", is_flag=True, help="Only IDs.")
+quiet_ids = cli.option("-q", "--quiet", is_flag=True, help="Show only IDs.")
 quiet_info = cli.option("-q", "--quiet", is_flag=True, help="Do not show verbose information.")
 verbose = cli.option("-v", "--verbose", is_flag=True, help="Show every field.")
 no_trunc = cli.option("--no-trunc", is_flag=True, help="Show output without truncating the ID.")
@@ -65,8 +65,8 @@ by_namespace = cli.option("--namespace", default="", metavar="REGEX", help="Filt
 by_label = cli.option("--label", "labels", multiple=True, metavar="KEY=VALUE", help="Filter by label.")
 by_pod = cli.option("-p", "--pod", default="", metavar="ID", help="Filter by pod id.")
 by_image = cli.option("--image", default="", metavar="IMAGE", help="Filter by container image.")
-latest = cli.option("-l", "--latest", is_flag=True, help="Only the most recently created.")
-last = cli.option("-n", "--last", type=int, default=0, metavar="N", help="Only the last N created; 0 is no limit.")
+latest = cli.option("-l", "--latest", is_flag=True, help="Show only the most recently created.")
+last = cli.option("-n", "--last", type=int, default=0, metavar="N", help="Show only the last N created; 0 is no limit.")
 watch = cli.option("-w", "--watch", is_flag=True, help="Repeat continuously.")
 seconds = cli.option("-s", "--seconds", type=float, default=1.0, help="Sample duration for CPU usage in seconds.")
 runtime_handler = cli.option("-r", "--runtime", default="", metavar="HANDLER", help="Runtime handler to use.")

@@ -85,32 +85,34 @@ async def inspectp(cri: Cri, ids: tuple[str, ...], form: str, quiet: bool, **fil
     from protos.cri import runtime_pb2 as pb
 
     options.warn_of_filters(ids, filters)
-    chosen = ids or [pod.id for pod in await find_pods(cri, **filters)]
-    if not chosen:
-        raise CtlError("no pod: name one, or change the filters")
+    selected = ids or [pod.id for pod in await find_pods(cri, **filters)]
+    if not selected:
+        raise CtlError("no pod selected: specify one, or change the filters")
     statuses = []
-    for pod_id in chosen:
+    for pod_id in selected:
         request = pb.PodSandboxStatusRequest(pod_sandbox_id=pod_id, verbose=not quiet)
-        answer = await cri.call(cri.runtime.PodSandboxStatus(request), f'getting the pod sandbox status of "{pod_id}"')
+        response = await cri.call(
+            cri.runtime.PodSandboxStatus(request), f'getting the pod sandbox status of "{pod_id}"'
+        )
         if form == "table":
-            _print_status(answer)
+            _print_status(response)
         else:
-            status = {**show.to_dict(answer.status), "createdAt": show.timestamp(answer.status.created_at)}
-            statuses.append({"status": status, **show.info_of(answer.info)})
+            status = {**show.to_dict(response.status), "createdAt": show.timestamp(response.status.created_at)}
+            statuses.append({"status": status, **show.info_of(response.info)})
     if statuses:
         show.print_statuses(statuses, form)
 
 
-def _print_status(answer: Any) -> None:
+def _print_status(response: Any) -> None:
     from protos.cri import runtime_pb2 as pb
 
-    fields = _fields(answer.status)
-    fields[5] = ("Status", pb.PodSandboxState.Name(answer.status.state))
-    addresses: list[tuple[str, object]] = [("IP Addresses", answer.status.network.ip)]
-    addresses += [("Additional IP", extra.ip) for extra in answer.status.network.additional_ips]
+    fields = _fields(response.status)
+    fields[5] = ("Status", pb.PodSandboxState.Name(response.status.state))
+    addresses: list[tuple[str, object]] = [("IP Addresses", response.status.network.ip)]
+    addresses += [("Additional IP", extra.ip) for extra in response.status.network.additional_ips]
     show.print_fields([*fields[:7], *addresses, *fields[7:9]])
-    if answer.info:
-        show.print_fields([("Info", dict(answer.info))])
+    if response.info:
+        show.print_fields([("Info", dict(response.info))])
 
 
 @cri_command(cri, "runp")
@@ -142,15 +144,15 @@ async def stopp(cri: Cri, ids: tuple[str, ...]) -> None:
 
 @cri_command(cri, "rmp")
 @cli.argument("ids", nargs=-1, metavar="POD-ID...")
-@cli.option("-f", "--force", is_flag=True, help="Stop them first if they run.")
+@cli.option("-f", "--force", is_flag=True, help="Stop running pods first.")
 @cli.option("-a", "--all", "every", is_flag=True, help="Remove all pods.")
 async def rmp(cri: Cri, ids: tuple[str, ...], force: bool, every: bool) -> None:
     """Remove one or more pods."""
     refuse_with("IDs", {"--all": every and ids})
-    chosen = [pod.id for pod in await find_pods(cri)] if every else ids
-    if not chosen and not every:
-        raise CtlError("no pod: name one, or all with --all")
-    await for_each(chosen, lambda pod_id: _remove(cri, pod_id, force))
+    selected = [pod.id for pod in await find_pods(cri)] if every else ids
+    if not selected and not every:
+        raise CtlError("no pod selected: specify one, or use --all")
+    await for_each(selected, lambda pod_id: _remove(cri, pod_id, force))
 
 
 async def _remove(cri: Cri, pod_id: str, force: bool) -> None:

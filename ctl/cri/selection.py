@@ -33,12 +33,12 @@ async def find_pods(
     """The pods that match all filters, newest first. Raises CtlError."""
     from protos.cri import runtime_pb2 as pb
 
-    wanted = pb.PodSandboxFilter(id=by_id, label_selector=labels_of(labels))
+    pod_filter = pb.PodSandboxFilter(id=by_id, label_selector=labels_of(labels))
     if state:
-        wanted.state.MergeFrom(pb.PodSandboxStateValue(state=f"SANDBOX_{state.upper()}"))
-    answer = await cri.call(cri.runtime.ListPodSandbox(pb.ListPodSandboxRequest(filter=wanted)), "listing pods")
-    named, spaced = _regex(name), _regex(namespace)
-    pods = [p for p in answer.items if named.search(p.metadata.name) and spaced.search(p.metadata.namespace)]
+        pod_filter.state.MergeFrom(pb.PodSandboxStateValue(state=f"SANDBOX_{state.upper()}"))
+    response = await cri.call(cri.runtime.ListPodSandbox(pb.ListPodSandboxRequest(filter=pod_filter)), "listing pods")
+    name_re, namespace_re = _regex(name), _regex(namespace)
+    pods = [p for p in response.items if name_re.search(p.metadata.name) and namespace_re.search(p.metadata.namespace)]
     return _newest(pods, latest, last)
 
 
@@ -61,12 +61,16 @@ async def find_containers(
     from protos.cri import runtime_pb2 as pb
 
     warn_ignored("with --latest or --last", {"--state": state and (latest or last)})
-    wanted = pb.ContainerFilter(id=by_id, pod_sandbox_id=pod, label_selector=labels_of(labels))
+    container_filter = pb.ContainerFilter(id=by_id, pod_sandbox_id=pod, label_selector=labels_of(labels))
     if not (latest or last or (every and not state)):
-        wanted.state.MergeFrom(pb.ContainerStateValue(state=f"CONTAINER_{(state or 'running').upper()}"))
-    answer = await cri.call(cri.runtime.ListContainers(pb.ListContainersRequest(filter=wanted)), "listing containers")
-    named, spaced = _regex(name), _regex(namespace)
-    containers = [c for c in answer.containers if named.search(c.metadata.name) and spaced.search(namespace_of(c))]
+        container_filter.state.MergeFrom(pb.ContainerStateValue(state=f"CONTAINER_{(state or 'running').upper()}"))
+    response = await cri.call(
+        cri.runtime.ListContainers(pb.ListContainersRequest(filter=container_filter)), "listing containers"
+    )
+    name_re, namespace_re = _regex(name), _regex(namespace)
+    containers = [
+        c for c in response.containers if name_re.search(c.metadata.name) and namespace_re.search(namespace_of(c))
+    ]
     if image:
         image_id = await id_of_image(cri, image)
         containers = [c for c in containers if image_id in (c.image_id, await id_of_image(cri, c.image.image))]

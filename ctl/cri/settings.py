@@ -21,7 +21,7 @@ class Settings:
     runtime_endpoint: str = ""
     image_endpoint: str = ""
     timeout: int = 0
-    """Seconds to wait for a runtime. With 0, fail as soon as none answers."""
+    """Seconds to wait for a runtime. With 0, fail immediately if it is unreachable."""
     debug: bool = False
     pull_image_on_create: bool = False
     disable_pull_on_run: bool = False
@@ -31,7 +31,7 @@ class Settings:
     def set(self, key: str, text: str) -> "Settings":
         """A copy with one key changed. Raises CtlError for an unknown key or a value of the wrong kind."""
         if key not in KEYS:
-            raise CtlError(f"no configuration option named {key}: there are {', '.join(KEYS)}")
+            raise CtlError(f"no configuration option named {key}: valid options are {', '.join(KEYS)}")
         return replace(self, **{KEYS[key]: _value(key, text, getattr(self, KEYS[key]))})
 
     def rows(self) -> dict[str, str]:
@@ -43,7 +43,7 @@ KEYS = {field.name.replace("_", "-"): field.name for field in fields(Settings)}
 
 
 def read(path: Path) -> Settings:
-    """The settings of a file. Raises CtlError with path and key; FileNotFoundError as it is."""
+    """Read a settings file. Raises CtlError with path and key, and FileNotFoundError."""
     import yaml
 
     try:
@@ -60,7 +60,7 @@ def parse(data: Any, path: Path) -> Settings:
     if data in (None, ""):
         return Settings()
     if not isinstance(data, Mapping):
-        raise CtlError(f"{path}: keys and values are expected, such as runtime-endpoint: unix:///run/knarr/cri.sock")
+        raise CtlError(f"{path}: expected keys and values, such as runtime-endpoint: unix:///run/knarr/cri.sock")
     settings = Settings()
     for key, value in data.items():
         try:
@@ -84,21 +84,21 @@ def write(path: Path, settings: Settings) -> None:
 def changed(text: str, rows: Mapping[str, str]) -> str:
     """The YAML text with these values. An existing key keeps its line, others are appended."""
     for key, value in rows.items():
-        written = value if value and not value.startswith(tuple("'\"#&*!|>%@`{[")) else repr(value)
+        scalar = value if value and not value.startswith(tuple("'\"#&*!|>%@`{[")) else repr(value)
         line = re.compile(rf"^(['\"]?){key}\1[ \t]*:[^\n#]*?(?=[ \t]+#|[ \t]*$)", re.M)
         if line.search(text):
-            text = line.sub(lambda match, k=key, w=written: f"{k}: {w}", text)  # type: ignore[misc]
+            text = line.sub(lambda match, k=key, w=scalar: f"{k}: {w}", text)  # type: ignore[misc]
         else:
-            text += ("" if not text or text.endswith("\n") else "\n") + f"{key}: {written}\n"
+            text += ("" if not text or text.endswith("\n") else "\n") + f"{key}: {scalar}\n"
     return text
 
 
-def _value(key: str, text: str, like: object) -> Any:
-    if isinstance(like, bool):
+def _value(key: str, text: str, current: object) -> Any:
+    if isinstance(current, bool):
         if text.lower() not in TRUE + FALSE:
             raise CtlError(f"{key} must be true or false, not {text!r}")
         return text.lower() in TRUE
-    if isinstance(like, int):
+    if isinstance(current, int):
         if not re.fullmatch(r"[+-]?\d+", text):
             raise CtlError(f"{key} must be a number, not {text!r}")
         return int(text)

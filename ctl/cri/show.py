@@ -48,10 +48,10 @@ def timestamp(nanoseconds: int) -> str:
     if nanoseconds == 0:
         return "0001-01-01T00:00:00Z"
     seconds, fraction = divmod(nanoseconds, 1_000_000_000)
-    moment = datetime.fromtimestamp(seconds).astimezone()
+    local = datetime.fromtimestamp(seconds).astimezone()
     digits = f".{fraction:09d}".rstrip("0").rstrip(".")
-    zone = moment.strftime("%z")
-    return f"{moment:%Y-%m-%dT%H:%M:%S}{digits}" + ("Z" if zone == "+0000" else f"{zone[:3]}:{zone[3:]}")
+    zone = local.strftime("%z")
+    return f"{local:%Y-%m-%dT%H:%M:%S}{digits}" + ("Z" if zone == "+0000" else f"{zone[:3]}:{zone[3:]}")
 
 
 def moment(nanoseconds: int) -> str:
@@ -78,11 +78,11 @@ def fields_set(message: Any) -> dict[str, Any]:
 
 
 def info_of(info: Mapping[str, str]) -> dict[str, Any]:
-    """A verbose answer's ``info`` map: each value is JSON, or plain text."""
-    return {key: _parsed(value) for key, value in info.items()}
+    """Parse a verbose response's ``info`` map: each value is JSON, or plain text."""
+    return {key: _parse_value(value) for key, value in info.items()}
 
 
-def _parsed(value: str) -> Any:
+def _parse_value(value: str) -> Any:
     try:
         return json.loads(value)
     except ValueError:

@@ -40,20 +40,20 @@ async def stats(
     """List container(s) resource usage statistics."""
     from protos.cri import runtime_pb2 as pb
 
-    wanted = pb.ContainerStatsFilter(id=container or by_id, pod_sandbox_id=pod, label_selector=labels_of(labels))
+    stats_filter = pb.ContainerStatsFilter(id=container or by_id, pod_sandbox_id=pod, label_selector=labels_of(labels))
 
     async def sample() -> list[Any]:
-        rpc = cri.runtime.ListContainerStats(pb.ListContainerStatsRequest(filter=wanted))
-        return sorted((await cri.call(rpc, "listing container stats")).stats, key=lambda one: one.attributes.id)
+        rpc = cri.runtime.ListContainerStats(pb.ListContainerStatsRequest(filter=stats_filter))
+        return sorted((await cri.call(rpc, "listing container stats")).stats, key=lambda item: item.attributes.id)
 
-    def row(one: Any, percent: float) -> tuple[str, ...]:
-        layer = one.writable_layer
-        sizes = (one.memory.working_set_bytes.value, layer.used_bytes.value, one.swap.swap_usage_bytes.value)
+    def row(item: Any, percent: float) -> tuple[str, ...]:
+        layer = item.writable_layer
+        sizes = (item.memory.working_set_bytes.value, layer.used_bytes.value, item.swap.swap_usage_bytes.value)
         memory, disk, swap = map(show.human_size, sizes)
-        name, inodes = one.attributes.metadata.name, str(layer.inodes_used.value)
-        return (show.short_id(one.attributes.id), name, f"{percent:.2f}", memory, disk, inodes, swap)
+        name, inodes = item.attributes.metadata.name, str(layer.inodes_used.value)
+        return (show.short_id(item.attributes.id), name, f"{percent:.2f}", memory, disk, inodes, swap)
 
-    await _display(sample, lambda one: one, CONTAINER_COLUMNS, row, every, seconds, watch, form)
+    await _display(sample, lambda item: item, CONTAINER_COLUMNS, row, every, seconds, watch, form)
 
 
 @cri_command(cri, "statsp")
@@ -69,17 +69,17 @@ async def statsp(
     """List pod statistics."""
     from protos.cri import runtime_pb2 as pb
 
-    wanted = pb.PodSandboxStatsFilter(id=pod or by_id, label_selector=labels_of(labels))
+    stats_filter = pb.PodSandboxStatsFilter(id=pod or by_id, label_selector=labels_of(labels))
 
     async def sample() -> list[Any]:
-        rpc = cri.runtime.ListPodSandboxStats(pb.ListPodSandboxStatsRequest(filter=wanted))
-        return sorted((await cri.call(rpc, "listing pod sandbox stats")).stats, key=lambda one: one.attributes.id)
+        rpc = cri.runtime.ListPodSandboxStats(pb.ListPodSandboxStatsRequest(filter=stats_filter))
+        return sorted((await cri.call(rpc, "listing pod sandbox stats")).stats, key=lambda item: item.attributes.id)
 
-    def row(one: Any, percent: float) -> tuple[str, ...]:
-        memory = show.human_size(one.linux.memory.working_set_bytes.value)
-        return (one.attributes.metadata.name, show.short_id(one.attributes.id), f"{percent:.2f}", memory)
+    def row(item: Any, percent: float) -> tuple[str, ...]:
+        memory = show.human_size(item.linux.memory.working_set_bytes.value)
+        return (item.attributes.metadata.name, show.short_id(item.attributes.id), f"{percent:.2f}", memory)
 
-    await _display(sample, lambda one: one.linux, POD_COLUMNS, row, False, seconds, watch, form)
+    await _display(sample, lambda item: item.linux, POD_COLUMNS, row, False, seconds, watch, form)
 
 
 async def _display(
@@ -97,12 +97,12 @@ async def _display(
     while True:
         before = await sample()
         if form != "table":
-            show.print_data({"stats": [show.to_dict(one) for one in before]}, form)
+            show.print_data({"stats": [show.to_dict(item) for item in before]}, form)
         else:
             await asyncio.sleep(seconds)
-            earlier = {one.attributes.id: usage(one) for one in before}
-            pairs = [(one, earlier[one.attributes.id]) for one in await sample() if one.attributes.id in earlier]
-            rows = [row(one, cpu_percent(old, usage(one))) for one, old in pairs if every or _is_used(usage(one))]
+            earlier = {item.attributes.id: usage(item) for item in before}
+            pairs = [(item, earlier[item.attributes.id]) for item in await sample() if item.attributes.id in earlier]
+            rows = [row(item, cpu_percent(old, usage(item))) for item, old in pairs if every or _is_used(usage(item))]
             cli.echo((CLEAR_SCREEN if watch else "") + show.table([columns, *rows]), nl=False)
         if not watch:
             return
@@ -116,9 +116,9 @@ def _is_used(usage: Any) -> bool:
 def cpu_percent(old: Any, new: Any) -> float:
     """Usage between two samples in percent of one CPU. Raises CtlError if the runtime did not measure in between."""
     used = new.cpu.usage_core_nano_seconds.value - old.cpu.usage_core_nano_seconds.value
-    passed = new.cpu.timestamp - old.cpu.timestamp
-    if passed == 0:
+    elapsed = new.cpu.timestamp - old.cpu.timestamp
+    if elapsed == 0:
         if new.cpu.usage_core_nano_seconds.value == 0:
             return 0.0
-        raise CtlError("cpu stat is not updated during sample: choose a longer one with --seconds")
-    return 100.0 * used / passed
+        raise CtlError("cpu stat is not updated during sample: increase --seconds")
+    return 100.0 * used / elapsed

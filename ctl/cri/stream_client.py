@@ -25,7 +25,7 @@ class StreamTLS:
 
     def __init__(self, tls_ca: str = "", tls_cert: str = "", tls_key: str = "", tls_sni: str = "localhost") -> None:
         if bool(tls_cert) != bool(tls_key) or (tls_ca and not tls_cert):
-            raise CtlError("--tls-cert and --tls-key go together; --tls-ca needs both")
+            raise CtlError("--tls-cert and --tls-key must be used together; --tls-ca needs both")
         self.server_name = tls_sni
         if tls_cert:
             self.context = default_context(cafile=tls_ca or None)
@@ -48,16 +48,16 @@ async def connected(url: str, protocols: tuple[str, ...], tls: StreamTLS) -> Asy
 
 
 async def join_command(url: str, stdin: bool, tty: bool, tls: StreamTLS) -> int:
-    """Connect our standard streams to an exec or attach; returns the command's exit code.
+    """Connect ctl's standard streams to an exec or attach; returns the command's exit code.
 
     Raises CtlError if the stream breaks, or the runtime reports an error other than an exit code.
     """
     async with connected(url, (V5, V4), tls) as ws:
         with raw_terminal(0 if tty and stdin else -1):
-            return await _carry(ws, stdin, tty)
+            return await _copy_streams(ws, stdin, tty)
 
 
-async def _carry(ws: WebSocket, stdin: bool, tty: bool) -> int:
+async def _copy_streams(ws: WebSocket, stdin: bool, tty: bool) -> int:
     senders = [asyncio.create_task(_send_input(ws))] if stdin else []
     if tty:
         senders.append(asyncio.create_task(_send_sizes(ws)))
@@ -110,24 +110,24 @@ async def forward_connection(
     async with connected(url, (V5, V4), tls) as ws:
         sending = asyncio.create_task(_send_connection(ws, reader))
         try:
-            complaint = await _receive_connection(ws, writer)
+            error = await _receive_connection(ws, writer)
         finally:
             sending.cancel()
             await asyncio.gather(sending, return_exceptions=True)
-    if complaint:
-        raise CtlError(complaint)
+    if error:
+        raise CtlError(error)
 
 
 async def _send_connection(ws: WebSocket, reader: asyncio.StreamReader) -> None:
     while chunk := await reader.read(RAW_CHUNK_BYTES):
         await ws.send(b"\0" + chunk)
-    if ws.protocol == V5:  # v4 cannot signal this; in both, the answer may still follow
+    if ws.protocol == V5:  # v4 cannot signal this; in both, the response may still follow
         await ws.send(CLOSE_STDIN)
 
 
 async def _receive_connection(ws: WebSocket, writer: asyncio.StreamWriter) -> str:
     seen: set[int] = set()
-    complaint = b""
+    error = b""
     async for message in ws:
         channel, payload = message[0], message[1:]
         if channel not in seen:  # each channel's first message is the port's number
@@ -137,5 +137,5 @@ async def _receive_connection(ws: WebSocket, writer: asyncio.StreamWriter) -> st
             writer.write(payload)
             await writer.drain()
         else:
-            complaint += payload
-    return complaint.decode(errors="replace")
+            error += payload
+    return error.decode(errors="replace")

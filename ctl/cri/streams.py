@@ -18,8 +18,8 @@ from ctl.parsing.flags import warn_ignored
 tls_flags = cli.options(
     cli.option("--tls-sni", "--tls-server-name", default="localhost", metavar="NAME", help="Server name to verify."),
     cli.option("--tls-ca", default="", metavar="FILE", help="CA of the streaming server."),
-    cli.option("--tls-cert", default="", metavar="FILE", help="Client certificate for it."),
-    cli.option("--tls-key", default="", metavar="FILE", help="Client key for it."),
+    cli.option("--tls-cert", default="", metavar="FILE", help="Client certificate for the streaming server."),
+    cli.option("--tls-key", default="", metavar="FILE", help="Client key for the streaming server."),
 )
 transport = cli.option(
     *("-r", "--transport"),
@@ -64,21 +64,21 @@ async def exec_(
     transport: object,
     **filters: Any,
 ) -> None:
-    """Run a command in a running container, and end with its exit code. With filters, in all that match."""
-    _warn_of_transport(transport)
+    """Run a command in a running container, or in all that match the filters, and exit with its exit code."""
+    _warn_ignored_transport(transport)
     if sync:
         warn_ignored("with --sync", {"--tty": tty, "--interactive": interactive})
     else:
         warn_ignored("without --sync", {"--timeout": timeout, "--parallel": parallel})
     tls = StreamTLS(tls_ca, tls_cert, tls_key, tls_sni)
-    chosen, command = await _targets(cri, words, filters)
+    selected, command = await _targets(cri, words, filters)
     if parallel and sync:
-        codes = await asyncio.gather(*(_exec_sync(cri, one, command, timeout) for one in chosen))
+        codes = await asyncio.gather(*(_exec_sync(cri, container_id, command, timeout) for container_id in selected))
         if any(codes) and not ignore_errors:
             raise Failure(next(filter(None, codes)))
         return
     code = 0
-    for container_id in chosen:
+    for container_id in selected:
         if any(filters.values()) and not quiet:
             cli.echo(f"{container_id}:")
         if sync:
@@ -89,7 +89,7 @@ async def exec_(
             raise Failure(code)
 
 
-def _warn_of_transport(transport: object) -> None:
+def _warn_ignored_transport(transport: object) -> None:
     warn_ignored("in ctl, which always uses WebSocket", {"--transport=spdy": transport == "spdy"})
 
 
@@ -100,7 +100,7 @@ async def _targets(cri: Cri, words: tuple[str, ...], filters: dict[str, Any]) ->
             raise CtlError("no container matches the filters")
         return ids, list(words)
     if len(words) < 2:
-        raise CtlError("a container and a command are needed: ctl cri exec CONTAINER-ID COMMAND [ARG...]")
+        raise CtlError("a container and a command are required: ctl cri exec CONTAINER-ID COMMAND [ARG...]")
     return [words[0]], list(words[1:])
 
 
@@ -108,11 +108,11 @@ async def _exec_sync(cri: Cri, container_id: str, command: list[str], timeout_s:
     from protos.cri import runtime_pb2 as pb
 
     request = pb.ExecSyncRequest(container_id=container_id, cmd=command, timeout=timeout_s)
-    answer = await cri.call(cri.runtime.ExecSync(request), f"executing command in container {container_id}")
-    sys.stdout.buffer.write(answer.stdout)
+    response = await cri.call(cri.runtime.ExecSync(request), f"executing command in container {container_id}")
+    sys.stdout.buffer.write(response.stdout)
     sys.stdout.flush()
-    sys.stderr.buffer.write(answer.stderr)
-    return answer.exit_code
+    sys.stderr.buffer.write(response.stderr)
+    return response.exit_code
 
 
 async def _exec(cri: Cri, container_id: str, command: list[str], stdin: bool, tty: bool, tls: StreamTLS) -> int:
@@ -120,13 +120,13 @@ async def _exec(cri: Cri, container_id: str, command: list[str], stdin: bool, tt
 
     _require_terminal(stdin, tty)
     request = pb.ExecRequest(container_id=container_id, cmd=command, tty=tty, stdin=stdin, stdout=True, stderr=not tty)
-    answer = await cri.call(cri.runtime.Exec(request), f"executing command in container {container_id}")
-    return await join_command(answer.url, stdin, tty, tls)
+    response = await cri.call(cri.runtime.Exec(request), f"executing command in container {container_id}")
+    return await join_command(response.url, stdin, tty, tls)
 
 
 def _require_terminal(stdin: bool, tty: bool) -> None:
     if stdin and tty and not os.isatty(0):
-        raise CtlError("-t with -i needs a terminal, and standard input is none: leave -t out")
+        raise CtlError("-t with -i needs a terminal, but standard input is not one: omit -t")
 
 
 @cri_command(cri, "attach")
@@ -141,9 +141,9 @@ async def attach(cri: Cri, container_id: str, tty: bool, stdin: bool, transport:
 
     _require_terminal(stdin, tty)
     request = pb.AttachRequest(container_id=container_id, tty=tty, stdin=stdin, stdout=True, stderr=not tty)
-    answer = await cri.call(cri.runtime.Attach(request), f"attaching to container {container_id}")
-    _warn_of_transport(transport)
-    if code := await join_command(answer.url, stdin, tty, StreamTLS(**tls)):
+    response = await cri.call(cri.runtime.Attach(request), f"attaching to container {container_id}")
+    _warn_ignored_transport(transport)
+    if code := await join_command(response.url, stdin, tty, StreamTLS(**tls)):
         raise Failure(code)
 
 
@@ -156,12 +156,12 @@ async def port_forward(cri: Cri, pod_id: str, ports: tuple[str, ...], transport:
     """Forward local ports to a pod, until Ctrl-C."""
     from protos.cri import runtime_pb2 as pb
 
-    _warn_of_transport(transport)
-    trust = StreamTLS(**tls)
+    _warn_ignored_transport(transport)
+    stream_tls = StreamTLS(**tls)
     status = cri.runtime.PodSandboxStatus(pb.PodSandboxStatusRequest(pod_sandbox_id=pod_id))
     # If there is no such pod, fail now and not at the first connection.
     await cri.call(status, f"forwarding to pod {pod_id}")
-    servers = [server for port in ports for server in await _listen(cri, pod_id, *parse_port(port), trust)]
+    servers = [server for port in ports for server in await _listen(cri, pod_id, *parse_port(port), stream_tls)]
     try:
         await asyncio.Event().wait()
     finally:
@@ -175,9 +175,9 @@ def parse_port(text: str) -> tuple[int, int]:
     try:
         numbers = (int(local or 0) if colon else int(remote), int(remote))
     except ValueError:
-        raise CtlError(f'"{text}" is no port pair: [LOCAL_PORT:]REMOTE_PORT is expected') from None
+        raise CtlError(f'"{text}" is not a port pair: expected [LOCAL_PORT:]REMOTE_PORT') from None
     if not (0 <= numbers[0] < 65536 and 0 < numbers[1] < 65536):
-        raise CtlError(f'"{text}": a port is a number from 1 to 65535')
+        raise CtlError(f'"{text}": a port must be a number from 1 to 65535')
     return numbers
 
 
@@ -188,8 +188,8 @@ async def _listen(cri: Cri, pod_id: str, local: int, remote: int, tls: StreamTLS
         cli.echo(f"Handling connection for {port}")
         try:
             request = pb.PortForwardRequest(pod_sandbox_id=pod_id, port=[remote])
-            answer = await cri.call(cri.runtime.PortForward(request), f"forwarding to pod {pod_id}")
-            await forward_connection(answer.url, reader, writer, tls)
+            response = await cri.call(cri.runtime.PortForward(request), f"forwarding to pod {pod_id}")
+            await forward_connection(response.url, reader, writer, tls)
         except (CtlError, ConnectionError) as err:  # the other connections continue
             cli.echo(f"error: {err}", err=True)
         except asyncio.CancelledError:  # by Ctrl-C; Python 3.11 would print a traceback

@@ -1,4 +1,4 @@
-"""``ctl image``: docker's image verbs on the node runtime. Each command is imported when it is used."""
+"""``ctl image``: docker's image commands on the node runtime. Each command is imported when it is used."""
 
 from ctl.image.group import image
 

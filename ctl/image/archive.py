@@ -1,4 +1,4 @@
-"""``ctl image save`` and ``load``: images in files."""
+"""``ctl image save`` and ``load``: write and read image archives."""
 
 import contextlib
 import sys
@@ -36,7 +36,7 @@ async def save(images: "ImagesStub", names: tuple[str, ...], output: str | None,
     kind = pb.SaveRequest.DOCKER_ARCHIVE if form == "docker" else pb.SaveRequest.OCI_ARCHIVE
     stream = images.Save(pb.SaveRequest(images=names, format=kind, referrers=referrers))
     if output is None and sys.stdout.isatty():
-        raise CtlError("an archive is nothing for a terminal: use -o FILE, or redirect")
+        raise CtlError("refusing to write an archive to a terminal: use -o FILE, or redirect")
     await (write_layout(stream, Path(str(output))) if form == "oci-dir" else write_stream(stream, output or "-"))
 
 
@@ -46,15 +46,15 @@ async def save(images: "ImagesStub", names: tuple[str, ...], output: str | None,
 async def load(images: "ImagesStub", source: str | None, quiet: bool) -> list[str]:
     """Read images from a tar archive of docker, podman, skopeo or ``ctl image save``."""
     if source is None and sys.stdin.isatty():
-        raise CtlError("an archive is nothing to type: use -i FILE, or redirect")
-    with contextlib.ExitStack() as opened:
+        raise CtlError("refusing to read an archive from a terminal: use -i FILE, or redirect")
+    with contextlib.ExitStack() as stack:
         if source and Path(source).is_dir():
             pieces: Iterable[bytes] = tar_directory(Path(source), Ignore())
         else:
-            file = opened.enter_context(Path(source).open("rb")) if source else sys.stdin.buffer  # noqa: ASYNC230
+            file = stack.enter_context(Path(source).open("rb")) if source else sys.stdin.buffer  # noqa: ASYNC230
             pieces = iter(lambda: file.read(CHUNK_BYTES), b"")
-        answer = await images.Load(pb.Chunk(data=data) for data in joined(pieces))
-    for name in answer.images if not quiet else ():
+        response = await images.Load(pb.Chunk(data=data) for data in joined(pieces))
+    for name in response.images if not quiet else ():
         kind = "image ID" if name.startswith("sha256:") else "image"
         cli.echo(f"Loaded {kind}: {familiar(name)}")
-    return [name for name in answer.images if not name.startswith("sha256:")]
+    return [name for name in response.images if not name.startswith("sha256:")]

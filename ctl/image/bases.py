@@ -1,4 +1,4 @@
-"""Copies the images that a Dockerfile begins with from other machines of the cluster, where they were built."""
+"""Copies a Dockerfile's base images from the other nodes of the cluster on which they were built."""
 
 import asyncio
 import tempfile
@@ -23,11 +23,11 @@ from protos.knarr.node_pb2 import ImageRequest
 from protos.knarr.node_pb2_grpc import NodeStub
 
 ANSWER_S = 5.0
-"""How long the cluster may take to list its nodes, and a node to say whether it has an image."""
+"""The timeout for listing the nodes, and for a node's response to whether it has an image."""
 
 
 async def fetch_bases(layout: Layout, images: Any, start: Any) -> None:
-    """Load the images of a build that this machine lacks and another has. The build pulls all others."""
+    """Load the base images that are missing on this node but exist on another. The build pulls all others."""
     for name in _bases(start):
         try:
             await images.Inspect(pb.InspectRequest(image=name))
@@ -40,7 +40,7 @@ async def fetch_bases(layout: Layout, images: Any, start: Any) -> None:
 
 
 def _bases(start: Any) -> list[str]:
-    """The images that a build uses. Pure. Empty if the Dockerfile is wrong: the build says why."""
+    """The images that a build uses. Pure. Empty if the Dockerfile is invalid: the build reports the error."""
     try:
         dockerfile = parser.parse(start.dockerfile)
         planned = plan.plan_build(read(dockerfile), dict(start.build_args), start.target, escape=dockerfile.escape)
@@ -53,9 +53,9 @@ async def _download(layout: Layout, name: str, archive: IO[bytes]) -> str:
     """Write the image to ``archive``, from the first node that has it. Returns that node; empty if none has."""
     try:
         nodes = await other_nodes(layout, read_settings(layout), timeout_s=ANSWER_S)
-    except (errors.ApiError, OSError):  # the cluster is down, or this user may not ask it
+    except (errors.ApiError, OSError):  # the cluster is down, or this user has no access to it
         return ""
-    for node in (each for each in nodes if condition_is(each.status.conditions, "Ready")):
+    for node in (node for node in nodes if condition_is(node.status.conditions, "Ready")):
         archive.seek(0)
         archive.truncate()
         async with open_channel(kubelet_of(node), layout.admin_tls()) as channel:

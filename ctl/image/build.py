@@ -40,7 +40,7 @@ _PROXY_KEYS = ("httpProxy", "httpsProxy", "ftpProxy", "noProxy", "allProxy")
 @cli.option("--build-arg", "build_args", multiple=True, metavar="NAME[=VALUE]", help="Value of an ARG.")
 @cli.option("--label", "labels", multiple=True, metavar="NAME[=VALUE]", help="A label for the image.")
 @cli.option("--target", default="", metavar="STAGE", help="Build only up to this stage.")
-@cli.option("--platform", default="", metavar="OS/ARCH[,...]", help="Platforms to build for [this machine's].")
+@cli.option("--platform", default="", metavar="OS/ARCH[,...]", help="Platforms to build for [the host's].")
 @cli.option("--no-cache", is_flag=True, help="Do not use the cache.")
 @cli.option("--pull", is_flag=True, help="Always pull newer versions of base images.")
 @cli.option(
@@ -61,7 +61,7 @@ _PROXY_KEYS = ("httpProxy", "httpsProxy", "ftpProxy", "noProxy", "allProxy")
     "--network",
     type=cli.choice("default", "none", "host"),
     default="default",
-    help="Network of RUN [a pod's own]; host also allows RUN --network=host.",
+    help="Network mode of RUN [an isolated pod network]; host also allows RUN --network=host.",
 )
 @cli.option("--add-host", "hosts", multiple=True, metavar="NAME=ADDRESS", help="Add to /etc/hosts of RUN; repeatable.")
 @cli.option(
@@ -76,14 +76,14 @@ _PROXY_KEYS = ("httpProxy", "httpsProxy", "ftpProxy", "noProxy", "allProxy")
     "--on-error",
     type=cli.choice("fail", "shell"),
     default="fail",
-    help="When a RUN fails: end, or open a shell in what it left, with its environment and directory.",
+    help="When a RUN fails: exit, or open a shell in the failed step, with its environment and directory.",
 )
 @cli.option(
     "--progress",
     "style",
     type=cli.choice("auto", "plain", "tty"),
     default="auto",
-    help="Lines that change in place, or one after the other [auto: by whether it is a terminal].",
+    help="Progress output: tty updates lines in place, plain appends them [auto: tty on a terminal].",
 )
 @cli.option("--explain", is_flag=True, help="Explain for each step that runs why it was not cached.")
 @cli.option("--iidfile", type=cli.PATH, metavar="FILE", help="Write the image ID to FILE.")
@@ -101,7 +101,7 @@ _PROXY_KEYS = ("httpProxy", "httpsProxy", "ftpProxy", "noProxy", "allProxy")
 @cli.option(
     "--cache-from", multiple=True, metavar="SOURCE", help="Accepted for compatibility; only the local cache is used."
 )
-@cli.option("--cache-to", multiple=True, metavar="PLACE", help="Accepted, as --cache-from.")
+@cli.option("--cache-to", multiple=True, metavar="PLACE", help="Accepted for compatibility, like --cache-from.")
 @cli.Implied("--provenance", type=cli.choice("false"), help="Accepted for compatibility; images get no attestations.")
 @cli.Implied("--sbom", type=cli.choice("false"), help="Accepted for compatibility; images get no SBOM.")
 @cli.option("-q", "--quiet", is_flag=True, help="Print only the image ID.")
@@ -134,21 +134,21 @@ async def build(
 ) -> tuple[str, ...]:
     """Build an image from the Dockerfile and the files of DIR.
 
-    DIR is sent to the runtime, except the files that its .dockerignore names. Instead of DIR, you can name a tar
-    archive (- reads it from stdin), its URL, or a git repository, where REF is a branch, tag or commit and FOLDER a
-    directory. A Dockerfile on stdin or at a URL is built without files.
+    DIR is sent to the runtime, except the files that its .dockerignore excludes. Instead of DIR, you can specify a tar
+    archive (- reads it from stdin), its URL, or a git repository, where REF is a branch, tag or commit and SUBDIR a
+    directory. A Dockerfile on stdin or at a URL is built without a context.
 
     \b
         ctl image build -t kubia examples/kubia
-        ctl image build -t site https://git.example/site.git#REF:FOLDER
+        ctl image build -t site https://git.example/site.git#REF:SUBDIR
     """
     if on_error == "shell":
         _require_terminal()
     for flag, path in (("--iidfile", iidfile), ("--metadata-file", metadata_file)):
         if path and not path.parent.is_dir():
             raise CtlError(f"{flag} {path}: there is no directory {path.parent}")
-    wanted = [parse_output(text) for text in outputs]
-    push = push or any(output.push for output in wanted)
+    parsed_outputs = [parse_output(text) for text in outputs]
+    push = push or any(output.push for output in parsed_outputs)
     if push and not tags:
         raise CtlError("--push needs a name to push to: add --tag REGISTRY/NAME")
     start = pb.BuildStart(
@@ -161,7 +161,7 @@ async def build(
         logins={registry: pb.Auth(**vars(login)) for registry, login in all_logins().items()},
         **options,
     )
-    to_stdout = any(output.path == "-" for output in wanted)
+    to_stdout = any(output.path == "-" for output in parsed_outputs)
     warn_ignored("in ctl: builds use only the cache of this node", {"--cache-from": cache_from, "--cache-to": cache_to})
     steps = steps_on(sys.stderr if to_stdout else sys.stdout, style, quiet, explain)
     with ExitStack() as opened:
@@ -178,10 +178,10 @@ async def build(
         iidfile.write_text(result)
     if metadata_file:
         metadata_file.write_text(await _metadata(images, result, tags))
-    for output in wanted:
+    for output in parsed_outputs:
         await write_output(images, output, result, tags)
     if not to_stdout:
-        _announce(result, tags, quiet)
+        _print_result(result, tags, quiet)
     for tag in tags if push else ():
         await _push(images, tag, quiet or to_stdout)
     return tags
@@ -189,7 +189,7 @@ async def build(
 
 @contextmanager
 def named_dockerfile(name: str | None) -> Iterator[None]:
-    """Let errors begin with the name of the file that ``--file`` gave, instead of ``Dockerfile``."""
+    """Prefix errors with the file name from ``--file`` instead of ``Dockerfile``."""
     try:
         yield
     except CallFailed as err:
@@ -204,7 +204,7 @@ async def follow(images: "ImagesStub", start: "BuildStart", chunks: Iterator[byt
     try:
         async for progress in images.Build(_requests(start, chunks)):
             if progress.status == "shell":
-                _be_in_shell(progress.text)
+                _attach_shell(progress.text)
                 continue
             steps.show(progress)
             result = progress.result or result
@@ -216,9 +216,9 @@ async def follow(images: "ImagesStub", start: "BuildStart", chunks: Iterator[byt
 async def _push(images: "ImagesStub", tag: str, quiet: bool) -> None:
     """Push the image to the registry of a name."""
     login = find_login(tag)
-    shown = Transfer(quiet=quiet)
+    display = Transfer(quiet=quiet)
     async for progress in images.Push(pb.PushRequest(image=tag, auth=pb.Auth(**vars(login)) if login else None)):
-        shown.show(progress)
+        display.show(progress)
         if progress.result and not quiet:
             cli.echo(f"{tag}: digest: {progress.result}")
 
@@ -241,20 +241,20 @@ async def _metadata(images: "ImagesStub", image_id: str, tags: tuple[str, ...]) 
 
 def _require_terminal() -> None:
     if not (os.isatty(0) and os.isatty(1)):
-        raise CtlError("--on-error=shell needs a terminal: run it from one, or leave the flag away")
+        raise CtlError("--on-error=shell needs a terminal: run it from one, or omit the flag")
 
 
-def _be_in_shell(url: str) -> None:
-    """Connect the terminal to the shell of a failed step until the shell ends."""
+def _attach_shell(url: str) -> None:
+    """Connect the terminal to the shell of a failed step until the shell exits."""
     import asyncio
 
     from ctl.cri.stream_client import StreamTLS, join_command
 
-    cli.echo("You are in what the failed step left; nothing of it is kept. 'exit' ends the build.", err=True)
+    cli.echo("You are in a shell in the failed step; changes are discarded. 'exit' ends the build.", err=True)
     asyncio.run(join_command(url, True, True, StreamTLS()))
 
 
-def _announce(image_id: str, tags: tuple[str, ...], quiet: bool) -> None:
+def _print_result(image_id: str, tags: tuple[str, ...], quiet: bool) -> None:
     if quiet:
         cli.echo(image_id)
         return
@@ -274,7 +274,7 @@ def _build_arg(text: str) -> tuple[str, str]:
     """``NAME=VALUE``; ``NAME`` alone takes the environment's value. Raises CtlError when there is none."""
     name, equals, value = text.partition("=")
     if not equals and name not in os.environ:
-        raise CtlError(f"--build-arg {name}: give it a value, {name}=VALUE; the environment has no {name} either")
+        raise CtlError(f"--build-arg {name}: {name} is not set in the environment; use {name}=VALUE")
     return name, value if equals else os.environ[name]
 
 
@@ -289,7 +289,7 @@ def read_secret(text: str) -> tuple[str, bytes]:
         raise CtlError(f"--secret {text}: write id=NAME,src=FILE or id=NAME,env=VARIABLE")
     if variable:
         if variable not in os.environ:
-            raise CtlError(f"--secret {text}: the environment has no {variable}")
+            raise CtlError(f"--secret {text}: {variable} is not set in the environment")
         return name, os.environ[variable].encode("utf-8", "surrogateescape")
     try:
         return name, Path(source or name).read_bytes()
@@ -305,11 +305,11 @@ def read_agent(text: str) -> tuple[str, str]:
         raise CtlError(
             f"--ssh {text}: there is no SSH_AUTH_SOCK in the environment: start an agent, or write ID=SOCKET"
         )
-    place = Path(path).absolute()
-    if place.is_socket():
-        return name, str(place)
-    hint = ": keys are for an agent: ssh-add them, and name its socket" if place.is_file() else ""
-    raise CtlError(f"--ssh {text}: {path} is no socket{hint}")
+    socket_path = Path(path).absolute()
+    if socket_path.is_socket():
+        return name, str(socket_path)
+    hint = ": add keys to an agent with ssh-add, and specify its socket" if socket_path.is_file() else ""
+    raise CtlError(f"--ssh {text}: {path} is not a socket{hint}")
 
 
 def _pair(text: str) -> tuple[str, str]:
@@ -342,7 +342,7 @@ def _open_context(context: str, dockerfile: str | None, start: "BuildStart", ope
 
 def _from_repository(path: Path, dockerfile: str | None, start: "BuildStart") -> Iterator[bytes]:
     """All files of a repository's directory. .dockerignore is ignored, because it is for files in a working directory.
-    The runtime reads the Dockerfile, so that a symbolic link in its place cannot show a file of this machine."""
+    The runtime reads the Dockerfile, so that a symbolic link in its place cannot expose a file on this host."""
     if dockerfile == "-":
         start.dockerfile = sys.stdin.buffer.read()
     else:
@@ -376,7 +376,7 @@ def _requests(start: "BuildStart", chunks: Iterator[bytes]) -> "Iterator[BuildRe
         yield pb.BuildRequest(context=data)
 
 
-@image_command("from-host", short_help="Make an image of programs of this host.")
+@image_command("from-host", short_help="Create an image from programs on this host.")
 @cli.argument("programs", nargs=-1, required=True, metavar="PROGRAM...")
 @cli.option("-t", "--tag", required=True, metavar="NAME[:TAG]", help="Name and tag of the image.")
 @cli.option("--include", multiple=True, metavar="PATH", help="Additional file or directory to copy; repeatable.")
@@ -384,10 +384,10 @@ def _requests(start: "BuildStart", chunks: Iterator[bytes]) -> "Iterator[BuildRe
 async def from_host(
     images: "ImagesStub", programs: tuple[str, ...], tag: str, include: tuple[str, ...], quiet: bool
 ) -> tuple[str, ...]:
-    """Make an image of programs of this host, without any registry.
+    """Create an image from programs on this host, without a registry.
 
-    Copies each PROGRAM, the shared libraries it loads and, for Python, the standard library; a shell and tar come
-    along. The image is named by --tag and runs the first PROGRAM.
+    Copies each PROGRAM, the shared libraries it loads and, for Python, the standard library. A shell and tar are also
+    included. The image is named by --tag and runs the first PROGRAM.
 
     \b
         ctl image from-host python3 --tag python:host
@@ -404,7 +404,7 @@ async def from_host(
     async for progress in images.FromHost(request):
         steps.show(progress)
         result = progress.result or result
-    _announce(result, (tag,), quiet)
+    _print_result(result, (tag,), quiet)
     return (tag,)
 
 

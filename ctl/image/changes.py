@@ -1,4 +1,4 @@
-"""The option that gives a new image further Dockerfile instructions."""
+"""The ``--change`` option, which applies Dockerfile instructions to a new image."""
 
 from ctl.parsing import cli
 

@@ -13,8 +13,8 @@ def find_dockerfile(context: Path, name: str | None) -> Path:
     path = Path(name) if name else context / DOCKERFILE
     if name and not path.exists() and (context / name).exists():
         return context / name
-    small = path.with_name(DOCKERFILE.lower())
-    return small if path.name == DOCKERFILE and not path.exists() and small.exists() else path
+    lowercase = path.with_name(DOCKERFILE.lower())
+    return lowercase if path.name == DOCKERFILE and not path.exists() and lowercase.exists() else path
 
 
 def read_dockerfile(context: Path, name: str | None) -> bytes:
@@ -23,16 +23,16 @@ def read_dockerfile(context: Path, name: str | None) -> bytes:
     try:
         return path.read_bytes()
     except IsADirectoryError:
-        raise CtlError(f"{path} is a directory; name the Dockerfile in it with -f") from None
+        raise CtlError(f"{path} is a directory; specify the Dockerfile in it with -f") from None
     except OSError as err:
-        hint = "; is this the right directory? -f names another file" if not name else ""
+        hint = "; is this the right directory? -f specifies another file" if not name else ""
         raise CtlError(f"cannot read the Dockerfile {path}: {err.strerror}{hint}") from None
 
 
 def read_ignore(context: Path, dockerfile: str | None) -> Ignore:
     """The rules of ``<Dockerfile>.dockerignore``, else of ``.dockerignore``, else none. Raises CtlError, BuildError."""
-    named = find_dockerfile(context, dockerfile)
-    for path in (named.with_name(named.name + DOCKERIGNORE), context / DOCKERIGNORE):
+    dockerfile_path = find_dockerfile(context, dockerfile)
+    for path in (dockerfile_path.with_name(dockerfile_path.name + DOCKERIGNORE), context / DOCKERIGNORE):
         try:
             return Ignore.read(path.read_bytes(), path)
         except (FileNotFoundError, NotADirectoryError):

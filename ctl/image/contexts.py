@@ -1,4 +1,4 @@
-"""``ctl image build --build-context NAME=...``: further sources of files, each an image during the build."""
+"""``ctl image build --build-context NAME=...``: additional build contexts, each provided as an image."""
 
 import secrets
 from collections.abc import AsyncIterator, Iterator
@@ -23,18 +23,18 @@ _NAME = "build-context"
 
 @asynccontextmanager
 async def named_contexts(images: "ImagesStub", texts: tuple[str, ...]) -> AsyncIterator[dict[str, str]]:
-    """The image for each NAME. Temporary images, made from files, are removed at the end. Raises CtlError."""
+    """Yield the image for each NAME. Temporary images, built from files, are removed on exit. Raises CtlError."""
     references, temporary_tags = {}, []
     try:
         for text in texts:
-            name, place = parse_context(text)
-            if is_image(place):
-                references[name] = place.removeprefix(IMAGE)
+            name, source = parse_context(text)
+            if is_image(source):
+                references[name] = source.removeprefix(IMAGE)
                 continue
             # a unique name, since other builds may have the same files
             temporary_tags.append(f"{_NAME}:{secrets.token_hex(16)}")
             with ExitStack() as opened:
-                references[name] = await _image_of(images, _open(place, opened), temporary_tags[-1])
+                references[name] = await _image_of(images, _open(source, opened), temporary_tags[-1])
         yield references
     finally:
         for tag in temporary_tags:
@@ -43,32 +43,32 @@ async def named_contexts(images: "ImagesStub", texts: tuple[str, ...]) -> AsyncI
 
 
 def parse_context(text: str) -> tuple[str, str]:
-    """Split ``NAME=PLACE``. Names are case-insensitive. Raises CtlError."""
-    name, _, place = text.partition("=")
-    if not name or not place:
+    """Split ``NAME=SOURCE``. Names are case-insensitive. Raises CtlError."""
+    name, _, source = text.partition("=")
+    if not name or not source:
         raise CtlError(f"--build-context {text}: write NAME=DIR, NAME=URL or NAME=IMAGE")
-    return name.lower().removesuffix(":latest"), place
+    return name.lower().removesuffix(":latest"), source
 
 
-def is_image(place: str) -> bool:
-    """Whether a place is the name of an image. Raises CtlError for a directory that does not exist."""
-    if place.startswith(IMAGE):
+def is_image(source: str) -> bool:
+    """Whether a source is an image name. Raises CtlError for a directory that does not exist."""
+    if source.startswith(IMAGE):
         return True
-    if Path(place).exists() or remote.is_url(place) or remote.is_repository(place):
+    if Path(source).exists() or remote.is_url(source) or remote.is_repository(source):
         return False
-    if place.startswith((".", "/", "~")) or "://" in place:
-        raise CtlError(f"--build-context: there is no directory {place}")
+    if source.startswith((".", "/", "~")) or "://" in source:
+        raise CtlError(f"--build-context: there is no directory {source}")
     return True
 
 
-def _open(place: str, opened: ExitStack) -> Iterator[bytes]:
-    """The files of a place as a tar stream, valid until ``opened`` closes."""
-    path = Path(place)
+def _open(source: str, opened: ExitStack) -> Iterator[bytes]:
+    """The files of a source as a tar stream, valid until ``opened`` closes."""
+    path = Path(source)
     if path.is_dir():
         return tar_directory(path, read_ignore(path, None))
-    if not path.exists() and remote.is_repository(place):
-        return tar_directory(remote.clone(place, opened), Ignore())
-    file = opened.enter_context(path.open("rb")) if path.exists() else remote.download(place, opened)
+    if not path.exists() and remote.is_repository(source):
+        return tar_directory(remote.clone(source, opened), Ignore())
+    file = opened.enter_context(path.open("rb")) if path.exists() else remote.download(source, opened)
     return iter(lambda: file.read(CHUNK_BYTES), b"")
 
 

@@ -49,27 +49,27 @@ def find_login(name: str) -> Login | None:
         login = _find(path, read_config(path), repository)
         if login is not None:
             return login
-    return _of_caller(repository)
+    return _sudo_user_login(repository)
 
 
 def all_logins() -> dict[str, Login]:
     """All logins, by registry (``docker.io``) or a part of one (``quay.io/team``), because a build may need any.
 
-    Logins that a helper does not return are left out. Raises CtlError for a file that cannot be read.
+    Logins that a helper does not return are omitted. Raises CtlError for a file that cannot be read.
     """
     logins: dict[str, Login] = {}
     for path in login_files():
         config = read_config(path)
         for key in {*_table(config, "auths"), *_table(config, "credHelpers")}:
-            where = place_of(key)
+            scope = place_of(key)
             try:
-                login = None if where in logins else _find(path, config, where)
+                login = None if scope in logins else _find(path, config, scope)
             except CtlError:  # if the login is needed, the registry will ask for it
                 continue
             if login:
-                logins[where] = login
-    for where, login in [*logins.items()]:  # docker also uses a login for one part of a registry for the other parts
-        logins.setdefault(where.partition("/")[0], login)
+                logins[scope] = login
+    for scope, login in [*logins.items()]:  # docker also uses a login for one part of a registry for the other parts
+        logins.setdefault(scope.partition("/")[0], login)
     return logins
 
 
@@ -80,13 +80,13 @@ def login_files() -> list[str]:
     runtime = environment.get("XDG_RUNTIME_DIR")
     config = environment.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
     podman = [f"{runtime}/containers" if runtime else f"/run/containers/{os.getuid()}", f"{config}/containers"]
-    chosen = environment.get("REGISTRY_AUTH_FILE")
-    return [*([chosen] if chosen else []), docker, *(f"{directory}/auth.json" for directory in podman)]
+    explicit = environment.get("REGISTRY_AUTH_FILE")
+    return [*([explicit] if explicit else []), docker, *(f"{directory}/auth.json" for directory in podman)]
 
 
-def _of_caller(repository: str) -> Login | None:
-    """The login of the user who called ctl with sudo, since root usually has none. Never run a helper program that this
-    user's file names."""
+def _sudo_user_login(repository: str) -> Login | None:
+    """The login of the user who called ctl with sudo, since root usually has none. Never runs a credential helper
+    that this user's file specifies."""
     user = os.environ.get("SUDO_USER", "")
     home = os.path.expanduser(f"~{user}") if user and os.getuid() == 0 and "/" not in user else ""
     path = f"{home}/.docker/config.json"
@@ -113,7 +113,7 @@ def read_config(path: str) -> dict[str, Any]:
     except ValueError as err:
         raise CtlError(f"cannot read the logins in {path}: {err}") from err
     if not isinstance(config, dict):
-        raise CtlError(f"cannot read the logins in {path}: it is no JSON object")
+        raise CtlError(f"cannot read the logins in {path}: it is not a JSON object")
     return config
 
 
@@ -137,20 +137,20 @@ def place_of(key: str) -> str:
     rest = key.strip().removeprefix("https://").removeprefix("http://")
     host, _, path = rest.partition("/")
     host, path = host.lower(), path.strip("/")
-    is_whole = rest != key.strip() or path in ("", "v1", "v2")
-    return (_HUB if host in _HUB_HOSTS else host) + ("" if is_whole else f"/{path}")
+    is_whole_host = rest != key.strip() or path in ("", "v1", "v2")
+    return (_HUB if host in _HUB_HOSTS else host) + ("" if is_whole_host else f"/{path}")
 
 
 def _entries(table: dict[str, Any], repository: str) -> Iterator[str]:
     """The keys that match a repository, the most specific first. Then the keys for other parts of its host, which
     docker uses, too."""
     host = repository.partition("/")[0]
-    places = {key: place_of(key) for key in table if key not in _HUB_SESSION_KEYS}
-    for key in sorted(places, key=lambda key: -len(places[key])):
-        if f"{repository}/".startswith(f"{places[key]}/"):
+    scopes = {key: place_of(key) for key in table if key not in _HUB_SESSION_KEYS}
+    for key in sorted(scopes, key=lambda key: -len(scopes[key])):
+        if f"{repository}/".startswith(f"{scopes[key]}/"):
             yield key
-    for key, place in places.items():
-        if place.partition("/")[0] == host and not f"{repository}/".startswith(f"{place}/"):
+    for key, scope in scopes.items():
+        if scope.partition("/")[0] == host and not f"{repository}/".startswith(f"{scope}/"):
             yield key
 
 
@@ -159,7 +159,7 @@ def _find(path: str, config: dict[str, Any], repository: str) -> Login | None:
     entry either."""
     failure = None
     try:
-        login = _ask_helper(config, repository)
+        login = _find_with_helper(config, repository)
     except CtlError as err:
         login, failure = None, err
     auths = _table(config, "auths")
@@ -172,7 +172,7 @@ def _find(path: str, config: dict[str, Any], repository: str) -> Login | None:
     return login
 
 
-def _ask_helper(config: dict[str, Any], repository: str) -> Login | None:
+def _find_with_helper(config: dict[str, Any], repository: str) -> Login | None:
     helper, key = helper_for(config, repository)
     if not helper:
         return None
@@ -209,16 +209,16 @@ def _decode(auth: str) -> str:
 
 def ask(helper: str, registry: str) -> Login | None:
     """Ask a helper for a login; None if it has none. Raises CtlError."""
-    code, answer = run_helper(helper, "get", registry)
+    code, output = run_helper(helper, "get", registry)
     if code:
         return None  # the helper has none
     import json
 
     try:
-        login = json.loads(answer)
+        login = json.loads(output)
         username, secret = str(login["Username"]), str(login["Secret"])
     except (ValueError, KeyError, TypeError) as err:
-        raise CtlError(f"docker-credential-{helper} gave no login for {registry}") from err
+        raise CtlError(f"docker-credential-{helper} returned no login for {registry}") from err
     if not username and not secret:
         return None
     return Login(identity_token=secret) if username == _TOKEN_USER else Login(username, secret)
@@ -230,9 +230,9 @@ def run_helper(helper: str, verb: str, text: str) -> tuple[int, bytes]:
 
     program = f"docker-credential-{helper}"
     if "/" in helper:
-        raise CtlError(f"config.json names the helper {program}, which is no program's name")
+        raise CtlError(f"config.json names the helper {program}, which is not a valid program name")
     try:
-        done = subprocess.run([program, verb], input=text.encode(), capture_output=True, check=False)
+        result = subprocess.run([program, verb], input=text.encode(), capture_output=True, check=False)
     except OSError as err:
         raise CtlError(f"docker's config.json names the helper {program}, which cannot be run: {err.strerror}") from err
-    return done.returncode, done.stdout
+    return result.returncode, result.stdout

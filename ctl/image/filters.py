@@ -16,22 +16,22 @@ if TYPE_CHECKING:
 KEYS = ("dangling", "reference", "label", "before", "since", "until")
 
 
-async def matching(images: "ImagesStub", listed: Sequence["Image"], filters: Sequence[str]) -> list["Image"]:
-    """The images of ``listed`` that match all filters. With a ``reference`` filter, they have only the matching names.
-    Raises CtlError."""
-    wanted: dict[str, list[str]] = {}
+async def matching(images: "ImagesStub", candidates: Sequence["Image"], filters: Sequence[str]) -> list["Image"]:
+    """The images of ``candidates`` that match all filters. With a ``reference`` filter, they keep only the matching
+    names. Raises CtlError."""
+    parsed: dict[str, list[str]] = {}
     for text in filters:
         key, equals, value = text.partition("=")
         if key not in KEYS or not equals:
-            fail(f"invalid filter '{text}': KEY=VALUE is expected, KEY one of {', '.join(KEYS)}")
-        wanted.setdefault(key, []).append(value)
+            fail(f"invalid filter '{text}': expected KEY=VALUE, where KEY is one of {', '.join(KEYS)}")
+        parsed.setdefault(key, []).append(value)
 
     async def find(name: str) -> "Image":
         return (await images.Inspect(pb.InspectRequest(image=name))).image
 
     try:
         return await dockers.matching(
-            listed, wanted, find, min(map(parse_since, wanted.get("until", ())), default=None)
+            candidates, parsed, find, min(map(parse_since, parsed.get("until", ())), default=None)
         )
     except ImageInputError as err:
         fail(str(err))

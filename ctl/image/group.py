@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     Names = Sequence[str] | None
 
 image = cli.Group(
-    "Build, tag, push, pull and inspect images: docker's verbs, on this node's runtime.",
+    "Build, tag, push, pull and inspect images on this node's runtime, with docker's commands.",
     {
         "build": "ctl.image.build:build",
         "from-host": "ctl.image.build:from_host",
@@ -48,11 +48,11 @@ def filter_option(*names: str) -> cli.Parameter:
 def image_command(
     name: str, is_listing: bool = False, with_cluster: bool = False, **attributes: Any
 ) -> Callable[[Callable[..., Coroutine[Any, Any, Names]]], cli.Command]:
-    """Make ``async def f(images, ...)`` a command; ``images`` is a client of a running runtime.
+    """Register ``async def f(images, ...)`` as a command; ``images`` is a client of a running runtime.
 
-    If no runtime answers, start that of the state directory (see ``Context.ensure_runtime``). The command runs without
-    an event loop, so that it starts faster (see ``knarr.rpc.calls``). Copy the images whose names ``f`` returns to the
-    cluster's other nodes.
+    If no runtime is running, the state directory's is started (see ``Context.ensure_runtime``). The command runs
+    without an event loop, so that it starts faster (see ``knarr.rpc.calls``). The images whose names ``f`` returns are
+    replicated to the cluster's other nodes.
 
     ``with_cluster``: ``f`` also gets the command's context, as ``cluster``.
     """

@@ -62,22 +62,22 @@ async def ls(
     """List images, newest first, then artifacts."""
     if any(char in reference for char in "*?["):
         reference, filters = "", (f"reference={reference}", *filters)
-    listed = list((await images.List(pb.ListRequest(reference=reference))).images)
+    found = list((await images.List(pb.ListRequest(reference=reference))).images)
     if filters:
         from ctl.image.filters import matching
 
-        listed = await matching(images, listed, filters)
+        found = await matching(images, found, filters)
     if artifacts:
-        listed = [image for image in listed if image.artifact_type]
+        found = [image for image in found if image.artifact_type]
     if quiet:
         warn_ignored("with --quiet", {"--format": form, "--digests": digests})
-        ids = dict.fromkeys(short(image.id, no_trunc) for image in listed)
+        ids = dict.fromkeys(short(image.id, no_trunc) for image in found)
         cli.echo("".join(f"{image_id}\n" for image_id in ids), nl=False)
         return
-    left_out = {"Digest"} if not digests else set()
-    left_out |= {"ArtifactType"} if not artifacts else set()
-    columns = {name: heading for name, heading in _COLUMNS.items() if name not in left_out}
-    cli.echo(shown([row for image in listed for row in _rows(image, no_trunc)], form, columns), nl=False)
+    hidden = {"Digest"} if not digests else set()
+    hidden |= {"ArtifactType"} if not artifacts else set()
+    columns = {name: heading for name, heading in _COLUMNS.items() if name not in hidden}
+    cli.echo(shown([row for image in found for row in _rows(image, no_trunc)], form, columns), nl=False)
 
 
 def _rows(image: "Image", full: bool) -> Iterator[dict[str, str]]:
@@ -118,46 +118,46 @@ def at(created_s: int) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S %z %Z", time.localtime(created_s))
 
 
-@image_command("inspect", short_help="Show all about images, as JSON.")
+@image_command("inspect", short_help="Display details of images, as JSON.")
 @cli.argument("names", nargs=-1, required=True, metavar="IMAGE...")
 @cli.option("-f", "--format", "form", default="", metavar="TEMPLATE", help="json, or a Go template.")
 async def inspect(images: "ImagesStub", names: tuple[str, ...], form: str) -> None:
-    """Show all about images, as JSON: docker's fields, and the OCI manifest."""
-    answers = [await images.Inspect(pb.InspectRequest(image=name)) for name in names]
-    documents = [_document(answer) for answer in answers]
+    """Display details of images as JSON: docker's fields, and the OCI manifest."""
+    responses = [await images.Inspect(pb.InspectRequest(image=name)) for name in names]
+    documents = [_document(response) for response in responses]
     text = shown(documents, form, {}) if form else json.dumps(documents, indent=4, ensure_ascii=False)
     cli.echo(text, nl=not form, raw=True)
 
 
-def _document(answer: Any) -> dict[str, Any]:
-    if answer.image.artifact_type:
-        return _artifact_document(answer)
+def _document(response: Any) -> dict[str, Any]:
+    if response.image.artifact_type:
+        return _artifact_document(response)
     from cri_runtime.images.dockers import document_of
 
-    document = document_of(answer)
+    document = document_of(response)
     config = {**zero.IMAGE_CONFIG, **document["Config"]}
-    return {**zero.IMAGE, **document, "Config": config, "Manifest": json.loads(answer.manifest)}
+    return {**zero.IMAGE, **document, "Config": config, "Manifest": json.loads(response.manifest)}
 
 
-def _artifact_document(answer: Any) -> dict[str, Any]:
+def _artifact_document(response: Any) -> dict[str, Any]:
     return {
-        "Id": answer.image.id,
-        "RepoTags": [familiar(name) for name in answer.image.repo_tags],
-        "RepoDigests": [familiar(name) for name in answer.image.repo_digests],
-        "ArtifactType": answer.image.artifact_type,
-        "Size": answer.image.size_bytes,
-        "Manifest": json.loads(answer.manifest),
+        "Id": response.image.id,
+        "RepoTags": [familiar(name) for name in response.image.repo_tags],
+        "RepoDigests": [familiar(name) for name in response.image.repo_digests],
+        "ArtifactType": response.image.artifact_type,
+        "Size": response.image.size_bytes,
+        "Manifest": json.loads(response.manifest),
     }
 
 
-@image_command("history", short_help="Show what made an image's layers.")
+@image_command("history", short_help="Show the history of an image.")
 @cli.argument("name", metavar="IMAGE")
 @cli.option("-q", "--quiet", is_flag=True, help="Show only IDs.")
 @cli.option("-H", "--human", is_flag=True, default=True, help="Print sizes and dates in a readable format [true].")
 @_format
 @_no_trunc
 async def history(images: "ImagesStub", name: str, quiet: bool, human: bool, form: str, no_trunc: bool) -> None:
-    """Show what made an image's layers, newest first."""
+    """Show the history of an image's layers, newest first."""
     entries = (await images.History(pb.HistoryRequest(image=name))).entries
     if quiet:
         warn_ignored("with --quiet", {"--format": form})

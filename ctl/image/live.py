@@ -32,7 +32,7 @@ class LiveSteps:
         self._drawn = 0
 
     def show(self, progress: Any) -> None:
-        """Take one message of the stream."""
+        """Process one progress message."""
         step = self._steps.get(progress.id)
         match progress.status:
             # This begins a stage, which has no "ended" message.
@@ -43,11 +43,11 @@ class LiveSteps:
             case "cached" if step:
                 step.cached = True
             case "missed" if self._explain:
-                return self._draw(f"    [{progress.id}] done anew: {progress.text}")
+                return self._draw(f"    [{progress.id}] cache miss: {progress.text}")
             case "ended" if step:
                 del self._steps[progress.id]
-                how = "CACHED" if step.cached else f"{progress.text}s"
-                return self._draw(f" => [{progress.id}] {step.text}", how)
+                outcome = "CACHED" if step.cached else f"{progress.text}s"
+                return self._draw(f" => [{progress.id}] {step.text}", outcome)
             case "output" if step:
                 step.tail.append(_plain(progress.text))
             case "failed":
@@ -58,7 +58,7 @@ class LiveSteps:
         self._draw()
 
     def close(self) -> None:
-        """End the display: the output stays, and the cursor is below it."""
+        """Close the display, leaving the output on the screen and the cursor below it."""
         self._drawn = 0
         self._steps.clear()
 
@@ -83,7 +83,7 @@ def _plain(text: str) -> str:
 
 
 def _row(text: str, right: str, columns: int) -> str:
-    """A text cut to one row of the screen."""
-    room = max(columns - 1 - (len(right) + 1 if right else 0), 1)
+    """Truncate a text to one row of the screen."""
+    width = max(columns - 1 - (len(right) + 1 if right else 0), 1)
     text = _plain(text.replace("\n", " "))
-    return f"{text[:room]} {right}" if right else text[:room]
+    return f"{text[:width]} {right}" if right else text[:width]

@@ -12,25 +12,25 @@ from ctl.image.credentials import HUB_KEY, Login, helper_for, login_files, place
 from knarr.files import replacing
 
 
-def keep(place: str, login: Login) -> str:
+def keep(scope: str, login: Login) -> str:
     """Store a login for a registry or a part of one. Returns the file that now has the password unencrypted, or "" if a
     credential helper stores it. Raises CtlError."""
-    path, key = login_files()[0], _key(place)
-    helper, name = helper_for(read_config(path), place)
+    path, key = login_files()[0], _key(scope)
+    helper, name = helper_for(read_config(path), scope)
     entry: dict[str, str] = {}
     if helper:
         secret = {"ServerURL": name, "Username": login.username, "Secret": login.password}
-        code, answer = run_helper(helper, "store", json.dumps(secret))
+        code, output = run_helper(helper, "store", json.dumps(secret))
         if code:
             raise CtlError(
-                f"docker-credential-{helper} does not keep the login: {answer.decode(errors='replace').strip()}"
+                f"docker-credential-{helper} failed to store the login: {output.decode(errors='replace').strip()}"
             )
     else:
         entry["auth"] = base64.b64encode(f"{login.username}:{login.password}".encode()).decode()
 
     def add(config: dict[str, Any]) -> None:
         auths = config["auths"] = dict(config.get("auths") or {})
-        for old in [old for old in auths if place_of(old) == place]:
+        for old in [old for old in auths if place_of(old) == scope]:
             del auths[old]
         auths[key] = entry
 
@@ -38,29 +38,31 @@ def keep(place: str, login: Login) -> str:
     return "" if helper else path
 
 
-def forget(place: str) -> tuple[bool, list[str]]:
-    """Remove a login that :func:`keep` stored. Returns whether there was one, and the other files that still have one.
+def forget(scope: str) -> tuple[bool, list[str]]:
+    """Remove a login that :func:`store_login` stored. Returns whether there was one, and other files that have one.
 
     Raises CtlError.
     """
     path, *others = login_files()
     config = read_config(path)
-    keys = [key for key in config.get("auths") or {} if place_of(key) == place]
-    helper, name = helper_for(config, place)
+    keys = [key for key in config.get("auths") or {} if place_of(key) == scope]
+    helper, name = helper_for(config, scope)
     erased = bool(helper) and run_helper(helper, "get", name)[0] == 0 and run_helper(helper, "erase", name)[0] == 0
     if keys:
         _change(path, lambda config: [config["auths"].pop(key, None) for key in keys])
-    left = [other for other in others if any(place_of(key) == place for key in read_config(other).get("auths") or {})]
-    return bool(keys) or erased, left
+    remaining = [
+        other for other in others if any(place_of(key) == scope for key in read_config(other).get("auths") or {})
+    ]
+    return bool(keys) or erased, remaining
 
 
-def _key(place: str) -> str:
+def _key(scope: str) -> str:
     """The key under which all tools find the entry."""
-    return HUB_KEY if place == "docker.io" else place
+    return HUB_KEY if scope == "docker.io" else scope
 
 
 def _change(path: str, change: Callable[[dict[str, Any]], object]) -> None:
-    """Replace a file with logins atomically. It keeps its owner, and nobody else may read it."""
+    """Replace a file with logins atomically. It keeps its owner, and only the owner can read it."""
     config = read_config(path)
     change(config)
     file = Path(path).resolve()  # it may be a symbolic link, for example into a repository of settings
@@ -72,4 +74,4 @@ def _change(path: str, change: Callable[[dict[str, Any]], object]) -> None:
             out.flush()
             os.fchown(out.fileno(), owner.st_uid, owner.st_gid)
     except OSError as err:
-        raise CtlError(f"cannot keep logins in {path}: {err.strerror or err}") from err
+        raise CtlError(f"cannot store logins in {path}: {err.strerror or err}") from err

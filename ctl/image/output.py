@@ -40,12 +40,12 @@ def parse_output(text: str) -> Output:
     if kind not in TYPES or fields:
         raise CtlError(f"--output {text}: write type={'|'.join(TYPES)},dest=PATH, or just a directory")
     if kind == "local" and path in ("", "-"):
-        raise CtlError(f"--output {text}: say where the directory is with dest=DIR")
+        raise CtlError(f"--output {text}: specify the directory with dest=DIR")
     if kind in ("image", "registry"):
         return Output("image", "", push)
     path = path or "-"
     if path == "-" and sys.stdout.isatty():
-        raise CtlError(f"--output {text}: an archive is nothing for a terminal: say dest=FILE, or redirect")
+        raise CtlError(f"--output {text}: refusing to write an archive to a terminal: use dest=FILE, or redirect")
     return Output(kind, path)
 
 
@@ -112,15 +112,15 @@ async def _unpack(stream: Any, target: Path) -> None:
 def _extract(spool: Any, target: Path) -> None:
     target.mkdir(parents=True, exist_ok=True)
     with tarfile.open(fileobj=spool) as tar:
-        # The names are from our own export. They have no ``..`` and no path through a link, but links may have any
-        # target.
+        # The names come from the runtime's own export. They have no ``..`` and no path through a link, but links may
+        # have any target.
         tar.extraction_filter = lambda entry, path: entry
         for entry in tar:
-            place = target / entry.name
+            dest = target / entry.name
             if entry.isdev():
                 continue  # skip devices
-            if place.is_symlink() or (place.exists() and place.is_dir() != entry.isdir()):
-                shutil.rmtree(place) if place.is_dir() and not place.is_symlink() else place.unlink()
+            if dest.is_symlink() or (dest.exists() and dest.is_dir() != entry.isdir()):
+                shutil.rmtree(dest) if dest.is_dir() and not dest.is_symlink() else dest.unlink()
             tar.extract(entry, target, numeric_owner=True)
 
 

@@ -1,4 +1,4 @@
-"""``ctl image import``: an image of one layer, made of an archive of files such as ``ctl container export`` writes."""
+"""``ctl image import``: creates a single-layer image from a tar archive, such as ``ctl container export`` writes."""
 
 import sys
 from contextlib import ExitStack
@@ -17,16 +17,16 @@ if TYPE_CHECKING:
     from protos.knarr.images_pb2_grpc import ImagesStub
 
 
-@image_command("import", short_help="Make an image of an archive of files.")
+@image_command("import", short_help="Create an image from a tar archive.")
 @cli.argument("source", metavar="FILE|URL|-")
 @cli.argument("tag", default="", metavar="[NAME[:TAG]]")
 @changes_option
 @cli.option("-m", "--message", default="", help="Comment for the history of the image.")
-@cli.option("--platform", default="", metavar="OS/ARCH", help="Platform of the image [this machine's].")
+@cli.option("--platform", default="", metavar="OS/ARCH", help="Platform of the image [the host's].")
 async def import_(
     images: "ImagesStub", source: str, tag: str, changes: tuple[str, ...], message: str, platform: str
 ) -> tuple[str, ...]:
-    """Make an image of an archive of files, and print its id.
+    """Create an image from a tar archive of a file system, and print its ID.
 
     The image has one layer and no command, unless --change sets one. 'ctl image load' reads archives of images.
 
@@ -51,5 +51,5 @@ def _open(source: str, opened: ExitStack) -> IO[bytes]:
         except OSError as err:
             raise CtlError(f"cannot read {source}: {err.strerror}") from err
     if sys.stdin.isatty():
-        raise CtlError("an archive is nothing to type: name a file, or redirect")
+        raise CtlError("refusing to read an archive from a terminal: specify a file, or redirect")
     return sys.stdin.buffer

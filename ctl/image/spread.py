@@ -1,4 +1,4 @@
-"""Copies images to the nodes of a cluster that have missed them."""
+"""Replicates images to the nodes of a cluster that do not have them yet."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -12,13 +12,13 @@ async def catch_up(endpoint: str, others: Sequence[str], pull_records: Path | No
     """Copy the named images of ``endpoint`` to ``others``, if they lack them or have another image of that name.
 
     ``pull_records``: the directory in which the node's kubelet marks the images that it pulled with a pod's secret.
-    These stay where they are, because every pod could use a copy. Raises CtlError.
+    These are not replicated, because every pod could use a copy. Raises CtlError.
     """
     private = {f"sha256:{path.stem}" for path in pull_records.glob("*.private")} if pull_records else set()
-    ours = {name: image for name, image in (await _named(endpoint)).items() if image not in private}
+    local = {name: image for name, image in (await _named(endpoint)).items() if image not in private}
     for other in others:
-        theirs = await _named(other)
-        if names := [name for name, image in ours.items() if theirs.get(name) not in (image, "")]:
+        remote = await _named(other)
+        if names := [name for name, image in local.items() if remote.get(name) not in (image, "")]:
             try:
                 with WordedErrors(endpoint):
                     await spread(endpoint, [other], names)
@@ -27,7 +27,7 @@ async def catch_up(endpoint: str, others: Sequence[str], pull_records: Path | No
 
 
 async def _named(endpoint: str) -> dict[str, str]:
-    """The images' ids by name; without ids for another runtime than ours."""
+    """The image IDs by name. The IDs are empty for an external runtime."""
     if not is_ours(endpoint):
         from knarr import containerd
 
@@ -39,5 +39,5 @@ async def _named(endpoint: str) -> dict[str, str]:
             [*names, *(name.removeprefix("docker.io/").removeprefix("library/") for name in names)], ""
         )
     with WordedErrors(endpoint):
-        listed = (await images_at(endpoint).List(pb.ListRequest())).images
-    return {name: image.id for image in listed if not image.artifact_type for name in image.repo_tags}
+        images = (await images_at(endpoint).List(pb.ListRequest())).images
+    return {name: image.id for image in images if not image.artifact_type for name in image.repo_tags}

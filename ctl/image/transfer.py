@@ -46,16 +46,16 @@ def _repository(name: str) -> str:
 
 async def _follow(stream: Any, quiet: bool) -> str:
     """Show the progress of a transfer until it ends; returns its result."""
-    shown, result = Transfer(quiet=quiet), ""
+    display, result = Transfer(quiet=quiet), ""
     async for progress in stream:
-        shown.show(progress)
+        display.show(progress)
         result = progress.result or result
     return result
 
 
-@image_command("pull", short_help="Fetch an image from a registry.")
+@image_command("pull", short_help="Download an image from a registry.")
 @cli.argument("name", metavar="NAME[:TAG|@DIGEST]")
-@cli.option("--platform", default="", metavar="OS/ARCH", help="Platform of the image [this machine's].")
+@cli.option("--platform", default="", metavar="OS/ARCH", help="Platform of the image [the host's].")
 @cli.option("--all-platforms", is_flag=True, help="Pull all platforms of the image.")
 @_referrers
 @_credentials
@@ -63,7 +63,7 @@ async def _follow(stream: Any, quiet: bool) -> str:
 async def pull(
     images: ImagesStub, name: str, platform: str, all_platforms: bool, referrers: bool, creds: str, quiet: bool
 ) -> None:
-    """Fetch an image or artifact from the registry that its name begins with (docker.io when with none)."""
+    """Download an image or artifact from the registry in its name (docker.io by default)."""
     request = pb.PullRequest(
         image=name,
         platform=platform,
@@ -73,40 +73,40 @@ async def pull(
     )
     image_id = await _follow(images.Pull(request), quiet)
     if not quiet:
-        answer = await images.Inspect(pb.InspectRequest(image=image_id))
-        digests = [digest.rpartition("@")[2] for digest in answer.image.repo_digests]
+        response = await images.Inspect(pb.InspectRequest(image=image_id))
+        digests = [digest.rpartition("@")[2] for digest in response.image.repo_digests]
         cli.echo("".join(f"Digest: {digest}\n" for digest in sorted(set(digests))), nl=False)
     cli.echo(name)
 
 
-@image_command("push", short_help="Send an image to a registry.")
+@image_command("push", short_help="Upload an image to a registry.")
 @cli.argument("name", metavar="NAME[:TAG]")
 @cli.argument("target", default="", metavar="[TARGET]")
-@cli.option("-a", "--all-tags", is_flag=True, help="Push all tags of the repository NAME that are here.")
+@cli.option("-a", "--all-tags", is_flag=True, help="Push all local tags of the repository NAME.")
 @_referrers
 @_credentials
 @_quiet
 async def push(
     images: ImagesStub, name: str, target: str, all_tags: bool, referrers: bool, creds: str, quiet: bool
 ) -> None:
-    """Send an image or artifact to the registry of its name, or to TARGET; only what the registry lacks is sent."""
-    names = await _tagged(images, name, target) if all_tags else [name]
+    """Upload an image or artifact to the registry in its name, or to TARGET. Existing layers are skipped."""
+    names = await _list_tags(images, name, target) if all_tags else [name]
     if not quiet:
         cli.echo(f"The push refers to repository [{_repository(target or name)}]")
     auth = auth_for(target or name, creds)
-    for each in names:
-        request = pb.PushRequest(image=each, target=target, auth=auth, referrers=referrers)
+    for reference in names:
+        request = pb.PushRequest(image=reference, target=target, auth=auth, referrers=referrers)
         digest = await _follow(images.Push(request), quiet)
-        cli.echo(f"{target or each}" if quiet else f"{target or each}: digest: {digest}")
+        cli.echo(f"{target or reference}" if quiet else f"{target or reference}: digest: {digest}")
 
 
-async def _tagged(images: ImagesStub, name: str, target: str) -> list[str]:
+async def _list_tags(images: ImagesStub, name: str, target: str) -> list[str]:
     """All names of images with the repository ``name``. Raises CtlError if there are none."""
     if target or _repository(name) != familiar(name):
         fail("--all-tags takes the name of a repository, without a tag or TARGET")
-    listed = (await images.List(pb.ListRequest())).images
-    tags = sorted(tag for image in listed for tag in image.repo_tags if _repository(tag) == familiar(name))
-    return tags or fail(f"no image of the repository {name} is here; pull, build or tag one first")
+    local = (await images.List(pb.ListRequest())).images
+    tags = sorted(tag for image in local for tag in image.repo_tags if _repository(tag) == familiar(name))
+    return tags or fail(f"no local image in the repository {name}; pull, build or tag one first")
 
 
 @image_command("referrers", short_help="List signatures, SBOMs and other artifacts of an image.")
@@ -126,9 +126,9 @@ async def referrers(images: ImagesStub, name: str, artifact_type: str, remote: b
     request = pb.ReferrersRequest(image=name, artifact_type=artifact_type, remote=remote, auth=auth)
     descriptors = (await images.Referrers(request)).referrers
     if form == "json":
-        cli.echo(json.dumps([_document(each) for each in descriptors], indent=4, ensure_ascii=False))
+        cli.echo(json.dumps([_document(referrer) for referrer in descriptors], indent=4, ensure_ascii=False))
         return
-    rows = [[each.digest, each.artifact_type, human_size(each.size_bytes, 3)] for each in descriptors]
+    rows = [[referrer.digest, referrer.artifact_type, human_size(referrer.size_bytes, 3)] for referrer in descriptors]
     cli.echo(render(["DIGEST", "ARTIFACT TYPE", "SIZE"], rows), nl=False)
 
 
