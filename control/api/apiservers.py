@@ -1,6 +1,6 @@
-"""The list of the cluster's API servers, and what else ``ctl`` publishes for all machines."""
+"""The ConfigMap in which ``ctl`` publishes the API server addresses and other settings for all hosts."""
 
 NAMESPACE, NAME, KEY = "kube-system", "knarr-cluster", "apiservers"
-"""The ConfigMap with the list, and its key: addresses of the gRPC API, a line each."""
+"""The ConfigMap, and the key that lists the addresses of the gRPC API, one per line."""
 LAN = "load-balancer-range"
-"""The key with the range for load balancers, once somebody has changed it, and the name of each machine's copy."""
+"""The key for the load balancer address range, present once a user has changed it. Also names each host's copy."""

@@ -1,4 +1,4 @@
-"""Which volumes must be attached to a node before it can mount them, and the names by which everybody knows them. Pure.
+"""Which volumes must be attached to a node before it can mount them, and the names of their attachments. Pure.
 
 Source: Kubernetes' documentation for developers of CSI drivers, "Skip Attach"; the names are those of its controller.
 """
@@ -10,10 +10,10 @@ from protos.k8s import core_v1_pb2 as core
 from protos.k8s.storage_v1_pb2 import CSIDriver
 
 OURS = re.compile(r"csi-[0-9a-f]{64}")
-"""The names of VolumeAttachments that the controller makes. Others belong to whoever made them."""
+"""Matches the names of VolumeAttachments that the controller creates. Other attachments belong to their creator."""
 ON_NODE = "kubernetes.io/csi/"
 OUT_OF_SERVICE = "node.kubernetes.io/out-of-service"
-"""A taint: the node is switched off for good, so it uses no volumes."""
+"""The taint of a node that is permanently shut down, and therefore uses no volumes."""
 
 
 def attachment_name(driver: str, handle: str, node: str) -> str:
@@ -22,21 +22,21 @@ def attachment_name(driver: str, handle: str, node: str) -> str:
 
 
 def name_on_node(driver: str, handle: str) -> str:
-    """The name of a volume in the status of a node, which lists those that are attached and those in use."""
+    """The name of a volume in a node's ``status.volumesAttached`` and ``status.volumesInUse``."""
     return f"{ON_NODE}{driver}^{handle}"
 
 
 def attachment_of(name: str, node: str) -> str:
-    """The name of the VolumeAttachment of a volume that a node's status names; "" if it is of no storage driver."""
-    driver, sign, handle = name.removeprefix(ON_NODE).partition("^")
-    return attachment_name(driver, handle, node) if sign and name.startswith(ON_NODE) else ""
+    """The VolumeAttachment name for a volume listed in a node's status; "" if it is not a CSI volume."""
+    driver, separator, handle = name.removeprefix(ON_NODE).partition("^")
+    return attachment_name(driver, handle, node) if separator and name.startswith(ON_NODE) else ""
 
 
 def needs_attachment(driver: CSIDriver | None) -> bool:
-    """Whether the driver attaches its volumes. It does unless its CSIDriver says otherwise."""
+    """Whether the driver attaches its volumes. True unless its CSIDriver sets ``attachRequired: false``."""
     return driver is None or not driver.spec.HasField("attachRequired") or driver.spec.attachRequired
 
 
 def is_exclusive(volume: core.PersistentVolume) -> bool:
-    """Whether only one node at a time may have the volume."""
+    """Whether the volume can be attached to only one node at a time."""
     return not {"ReadWriteMany", "ReadOnlyMany"} & set(volume.spec.accessModes)

@@ -8,7 +8,7 @@ from cryptography.exceptions import InvalidSignature
 
 
 def covers(candidate: str, known: str) -> bool:
-    """Whether the PEM ``candidate`` can replace ``known``: the same CA signed it for itself, for at least as long."""
+    """Whether the PEM ``candidate`` can replace ``known``: self-signed by the same CA, and valid at least as long."""
     if candidate == known:
         return True
     try:

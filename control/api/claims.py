@@ -16,9 +16,9 @@ NO_PROVISIONER = "kubernetes.io/no-provisioner"
 
 DEFAULT_CLASS = "storageclass.kubernetes.io/is-default-class"
 SELECTED_NODE = "volume.kubernetes.io/selected-node"
-"""Annotation of a claim: the node of its first pod, written by the scheduler. The node must reach the volume."""
+"""Claim annotation: the node of its first pod, set by the scheduler. The volume must be accessible from that node."""
 PROVISIONERS = ("volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner")
-"""Annotations of a claim: who makes its volume. Provisioners look at one or the other."""
+"""Claim annotations that name the provisioner of its volume. Provisioners check one or the other."""
 PROVISIONER = PROVISIONERS[0]
 PROVISIONED_BY = "pv.kubernetes.io/provisioned-by"
 BOUND = "pv.kubernetes.io/bind-completed"
@@ -47,7 +47,7 @@ def used_by(pod: core.Pod) -> list[str]:
 
 
 def ownership_error(pod: core.Pod, claim: core.PersistentVolumeClaim) -> str:
-    """Why the pod must not use the claim: it has the name for an ephemeral volume, but another owner. Otherwise ""."""
+    """An error if the claim has the name of one of the pod's ephemeral volumes but another owner; otherwise ""."""
     ephemeral = (name_for(pod, volume) for volume in pod.spec.volumes if volume.volumeSource.HasField("ephemeral"))
     is_owned = any(owner.controller and owner.uid == pod.metadata.uid for owner in claim.metadata.ownerReferences)
     if is_owned or claim.metadata.name not in ephemeral:
@@ -101,12 +101,15 @@ def selected_node(claim: core.PersistentVolumeClaim) -> str:
 
 
 def node_of(volume: core.PersistentVolume) -> str:
-    """The node on whose disk ``NODE_DISK`` has made the volume; "" for other volumes."""
+    """The node on whose disk ``NODE_DISK`` created the volume; "" for other volumes."""
     is_local = volume.spec.persistentVolumeSource.HasField("local")
     if not is_local or volume.metadata.annotations.get(PROVISIONED_BY) != NODE_DISK:
         return ""
     terms = volume.spec.nodeAffinity.required.nodeSelectorTerms
-    match [[(each.key, each.operator, *each.values) for each in term.matchExpressions] for term in terms]:
+    match [
+        [(expression.key, expression.operator, *expression.values) for expression in term.matchExpressions]
+        for term in terms
+    ]:
         case [[(key, "In", str(node))]] if key == HOSTNAME:
             return node
     return ""
@@ -118,7 +121,7 @@ def is_bound(claim: core.PersistentVolumeClaim) -> bool:
 
 
 def waits_for_pod(storage_class: StorageClass | None) -> bool:
-    """Whether claims of the class are bound only once a pod that uses them is placed."""
+    """Whether claims of the class are bound only once a pod that uses them is scheduled."""
     return storage_class is not None and storage_class.volumeBindingMode == "WaitForFirstConsumer"
 
 
@@ -128,7 +131,7 @@ def has_provisioner(storage_class: StorageClass | None) -> bool:
 
 
 def is_provisioned_elsewhere(storage_class: StorageClass | None) -> bool:
-    """Whether volumes of the class come from a provisioner that is no part of knarr."""
+    """Whether volumes of the class come from an external provisioner."""
     return storage_class is not None and storage_class.provisioner not in ("", NO_PROVISIONER, NODE_DISK)
 
 
@@ -138,45 +141,47 @@ def keys_used_by(pod: core.Pod) -> list[str]:
 
 
 def belongs_to(volume: core.PersistentVolume, claim: core.PersistentVolumeClaim) -> bool:
-    """Whether the volume is bound to the claim, or reserved for one of its name."""
+    """Whether the volume is bound to the claim, or reserved for a claim with that name."""
     reference = volume.spec.claimRef
-    named = (reference.namespace, reference.name) == (claim.metadata.namespace, claim.metadata.name)
-    return named and reference.uid in ("", claim.metadata.uid)
+    name_matches = (reference.namespace, reference.name) == (claim.metadata.namespace, claim.metadata.name)
+    return name_matches and reference.uid in ("", claim.metadata.uid)
 
 
 def misfit(volume: core.PersistentVolume, claim: core.PersistentVolumeClaim) -> str:
-    """Why the claim cannot have the volume; "" if it can: the volume is free, and meets all requirements."""
-    spec, wish = volume.spec, claim.spec
+    """Why the claim cannot bind to the volume; "" if the volume is available and meets all requirements."""
+    spec, requested = volume.spec, claim.spec
     if volume.metadata.HasField("deletionTimestamp"):
         return "it is being deleted"
     if spec.HasField("claimRef") and not belongs_to(volume, claim):
         return f"it belongs to claim {spec.claimRef.namespace}/{spec.claimRef.name}"
     if has_data_source(claim) and not belongs_to(volume, claim):
         return "it was not populated from the claim's data source"
-    if spec.storageClassName != wish.storageClassName:
-        return f"its storage class is {spec.storageClassName or 'none'}, not {wish.storageClassName or 'none'}"
-    if spec.volumeAttributesClassName != wish.volumeAttributesClassName and not belongs_to(volume, claim):
+    if spec.storageClassName != requested.storageClassName:
+        return f"its storage class is {spec.storageClassName or 'none'}, not {requested.storageClassName or 'none'}"
+    if spec.volumeAttributesClassName != requested.volumeAttributesClassName and not belongs_to(volume, claim):
         return f"its volume attributes class is {spec.volumeAttributesClassName or 'none'}"
-    if (spec.volumeMode or "Filesystem") != (wish.volumeMode or "Filesystem"):
+    if (spec.volumeMode or "Filesystem") != (requested.volumeMode or "Filesystem"):
         return f"its mode is {spec.volumeMode or 'Filesystem'}"
-    if not set(wish.accessModes) <= set(spec.accessModes):
-        return f"it cannot be used as {', '.join(sorted(set(wish.accessModes) - set(spec.accessModes)))}"
-    if size(spec.capacity) < size(wish.resources.requests):
+    if not set(requested.accessModes) <= set(spec.accessModes):
+        return f"it cannot be used as {', '.join(sorted(set(requested.accessModes) - set(spec.accessModes)))}"
+    if size(spec.capacity) < size(requested.resources.requests):
         return f"it is too small: {spec.capacity['storage'].string or '0'}"
-    if not selectors.from_message(wish.selector).matches(volume.metadata.labels):
+    if not selectors.from_message(requested.selector).matches(volume.metadata.labels):
         return "its labels do not match the claim's selector"
     return ""
 
 
 def fits(volume: core.PersistentVolume, claim: core.PersistentVolumeClaim) -> bool:
-    """Whether the claim can have the volume."""
+    """Whether the claim can bind to the volume."""
     return not misfit(volume, claim)
 
 
 def best(claim: core.PersistentVolumeClaim, volumes: Iterable[core.PersistentVolume]) -> core.PersistentVolume | None:
     """The volume for the claim: one that is reserved for it, or else the smallest that fits."""
-    fitting = [volume for volume in volumes if fits(volume, claim)]
-    return min(fitting, key=lambda v: (not belongs_to(v, claim), size(v.spec.capacity), v.metadata.name), default=None)
+    candidates = [volume for volume in volumes if fits(volume, claim)]
+    return min(
+        candidates, key=lambda v: (not belongs_to(v, claim), size(v.spec.capacity), v.metadata.name), default=None
+    )
 
 
 def size(amounts: Mapping[str, Quantity]) -> int:

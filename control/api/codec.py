@@ -18,15 +18,15 @@ MAGIC = b"k8s\0"
 
 
 def to_envelope(message: Message, more: bytes = b"") -> bytes:
-    """The object as Kubernetes stores and sends protobuf: ``k8s\\0``, then runtime.Unknown with type and bytes.
+    """Encode an object in Kubernetes' protobuf format: ``k8s\\0``, then runtime.Unknown with the type and bytes.
 
-    ``more``: encoded fields, which are added to those of ``message``.
+    ``more`` holds encoded fields to append to those of ``message``.
     """
-    named = type_name(message)
-    if named is None:
+    type_meta = type_name(message)
+    if type_meta is None:
         raise UnknownKind(f"{message.DESCRIPTOR.full_name} has no apiVersion and kind")
     unknown = Unknown(raw=message.SerializeToString(deterministic=True) + more, contentEncoding="", contentType="")
-    unknown.typeMeta.apiVersion, unknown.typeMeta.kind = named
+    unknown.typeMeta.apiVersion, unknown.typeMeta.kind = type_meta
     return MAGIC + unknown.SerializeToString(deterministic=True)
 
 
@@ -36,13 +36,13 @@ def from_envelope(data: bytes, message: type[Any] | None = None) -> Any:
         raise DecodeError([("", "not a Kubernetes protobuf body: it does not start with k8s\\0")])
     try:
         unknown = Unknown.FromString(data[len(MAGIC) :])
-        named = unknown.typeMeta.kind
-        cls = message_type(unknown.typeMeta.apiVersion, named) if named else message
+        kind_name = unknown.typeMeta.kind
+        cls = message_type(unknown.typeMeta.apiVersion, kind_name) if kind_name else message
         if cls is None:
             raise DecodeError([("kind", "required: the protobuf body names no type")])
         return cls.FromString(unknown.raw)
     except ProtobufError as err:
-        raise DecodeError([("", f"the protobuf body is damaged: {err}")]) from err
+        raise DecodeError([("", f"the protobuf body is corrupt: {err}")]) from err
     except UnknownKind as err:
         raise DecodeError([("kind", str(err))]) from err
 

@@ -48,11 +48,11 @@ def compare(type_: Type, old: Any, new: Any) -> Changes:
             elif "atomic" in (old_type.kind, new_type.kind):
                 removed[key], changed[key] = _all_fields(type_, key, previous), _all_fields(type_, key, value)
             else:
-                below = compare(new_type, previous, value)
-                if below.changed:
-                    changed[key] = below.changed
-                if below.removed:
-                    removed[key] = below.removed
+                nested = compare(new_type, previous, value)
+                if nested.changed:
+                    changed[key] = nested.changed
+                if nested.removed:
+                    removed[key] = nested.removed
     return Changes(changed, removed)
 
 
@@ -136,26 +136,26 @@ def _layout(cls: type[Any]) -> _Layout:
         key = f"f:{field.json}"
         layout.fields[cls.DESCRIPTOR.fields_by_name[field.name]] = key, field
         if field.inline:
-            layout.empty.update(_inlined(getattr(blank, field.name)))
+            layout.empty.update(_inline_members(getattr(blank, field.name)))
         elif field.always:
             layout.empty[key] = None if field.pointer or field.repeated or field.map else getattr(blank, field.name)
     return layout
 
 
 def _members(message: Any) -> dict[str, Any]:
-    """The members that ``encode`` would write, with their values as protobuf has them."""
+    """The members that ``encode`` would write, with their protobuf values."""
     empty, fields = _layout(message.__class__)
     members = empty.copy()
     for descriptor, value in message.ListFields():
         key, field = fields[descriptor]
         if field.inline:
-            members |= _inlined(value)
+            members |= _inline_members(value)
         elif field.always or field.pointer or (encode(value) if isinstance(value, Message) else value):
             members[key] = value
     return members
 
 
-def _inlined(message: Any) -> dict[str, Any]:
+def _inline_members(message: Any) -> dict[str, Any]:
     if fields_of(message.DESCRIPTOR).special:  # the content of a custom object
         return {f"f:{name}": value for name, value in (encode(message) or {}).items()}
     return _members(message)

@@ -27,10 +27,10 @@ NAMED = {
 EVERY = "@every "
 """Begins a schedule that is a duration, such as ``@every 90m``."""
 STAR = re.compile(r"[*?](/\+?0*1)?")
-"""A term of the days or weekdays that lets the other field decide alone. A step above 1 is no such term."""
+"""A day or weekday term that leaves the match to the other field. A term with a step above 1 does not."""
 NEVER: frozenset[int] = frozenset()
 HORIZON_S = 5 * 366 * 86400
-"""How far ahead to search for the next start. Some dates, such as 30 February, never come."""
+"""How far ahead to search for the next start. Some dates, such as 30 February, never occur."""
 
 
 class CronError(ValueError):
@@ -70,7 +70,7 @@ FIELDS = (
 
 @dataclass(frozen=True)
 class Schedule:
-    """The numbers that each field allows, in the time zone ``zone`` (None: the machine's time zone)."""
+    """The numbers that each field allows, in the time zone ``zone`` (None: the host's time zone)."""
 
     minutes: frozenset[int]
     hours: frozenset[int]
@@ -80,7 +80,7 @@ class Schedule:
     either_day: bool
     zone: tzinfo | None = None
     every_s: int = 0
-    """The time from one start to the next, for a schedule that is a duration and nothing else."""
+    """The interval between starts, for an ``@every`` schedule."""
 
     def next_after(self, instant: float) -> int | None:
         """The first start after ``instant``, both in seconds since 1970; None if there is none in five years."""
@@ -138,7 +138,7 @@ def parse(text: str, zone: str = "") -> Schedule:
 
 
 def _duration(text: str) -> int:
-    """The seconds of ``@every DURATION``, one at least."""
+    """The seconds of ``@every DURATION``, at least one."""
     duration = text.removeprefix(EVERY)
     try:
         return max(1, parse_duration(duration) // 10**9)

@@ -21,13 +21,13 @@ PRIVATE = "k8s.io.api.core.v1.Secret"
 """The type whose values must not appear in errors, since errors go to terminals, logs and events."""
 TYPE = ("apiVersion", "kind")
 FAULTS_MAX = 100
-"""How many errors, and how many unknown fields, of one document are reported."""
+"""The maximum number of errors, and of unknown fields, reported for one document."""
 SCHEMA_LEVELS = 40
 """How many schemas are nested as messages. Protobuf's parsers refuse more than 100 levels, and a schema takes two."""
 
 
 class DecodeError(ValueError):
-    """The JSON is not an object of its kind. ``errors`` lists every fault as (path, sentence)."""
+    """The JSON is not a valid object of its kind. ``errors`` lists every error as (path, message)."""
 
     def __init__(self, errors: Sequence[tuple[str, str]]) -> None:
         super().__init__("; ".join(f"{path}: {text}" if path else text for path, text in errors))
@@ -41,12 +41,12 @@ def from_json(
     typed: Callable[[str], str | None] | None = None,
     kind: Kind | None = None,
 ) -> Any:
-    """The object that ``data`` describes, of the type its apiVersion and kind name.
+    """Decode ``data`` into an object of the type that its apiVersion and kind name.
 
     Args:
         data: the decoded JSON or YAML document. null members count as absent.
         message: the expected class. With it, apiVersion and kind are optional, but must match if present.
-        unknown: a list that receives unknown fields as (path, sentence). Without it they are errors.
+        unknown: a list that receives unknown fields as (path, message). Without it they are errors.
         typed: returns the scalar at a path as the user typed it, for errors that suggest a correction.
         kind: the kind of the object, whose schema decides which fields a custom object keeps. It is looked up among
             the kinds that this process knows if it is not given.
@@ -56,20 +56,20 @@ def from_json(
     if not isinstance(data, dict):
         raise DecodeError([("", f"expected an object with apiVersion and kind, got {describe(data)}")])
     result = (message or _named_type(data))()
-    walk = _Decoder(unknown, typed)
+    decoder = _Decoder(unknown, typed)
     if message is not None:
-        walk.check_type(data, result, "")
-    walk.fill(result, data, "")
+        decoder.check_type(data, result, "")
+    decoder.fill(result, data, "")
     if fields_of(result.DESCRIPTOR).rest:
-        walk.prune(result, kind or by_class(type(result)))
-    if walk.errors:
-        raise DecodeError(walk.errors)
+        decoder.prune(result, kind or by_class(type(result)))
+    if decoder.errors:
+        raise DecodeError(decoder.errors)
     return result
 
 
 def _named_type(data: dict[str, JSON]) -> type[Any]:
     missing = [
-        (name, f"required: say which {name}, for example {example}")
+        (name, f"required: specify the {name}, for example {example}")
         for name, example in (("apiVersion", "v1"), ("kind", "Pod"))
         if not isinstance(data.get(name), str) or not data[name]
     ]
@@ -97,38 +97,38 @@ class _Decoder:
 
     def check_type(self, data: dict[str, JSON], target: Message, path: str) -> None:
         """Check that apiVersion and kind, if present, are those of ``target``."""
-        named = type_name(target)
-        for member, own in zip(TYPE, named or (), strict=False):
-            if member == "apiVersion" and named is not None and named[1] in EVERYWHERE:
+        type_meta = type_name(target)
+        for member, expected in zip(TYPE, type_meta or (), strict=False):
+            if member == "apiVersion" and type_meta is not None and type_meta[1] in EVERYWHERE:
                 continue
-            if data.get(member) not in (None, "", own):
-                self.fail(_join(path, member), f"expected {own} here, got {describe(data[member])}")
+            if data.get(member) not in (None, "", expected):
+                self.fail(_join(path, member), f"expected {expected} here, got {describe(data[member])}")
 
     def fill(self, target: Any, data: JSON, path: str) -> None:
         """Decode ``data`` into ``target``."""
-        facts = fields_of(target.DESCRIPTOR)
+        fields = fields_of(target.DESCRIPTOR)
         self.private = self.private or target.DESCRIPTOR.full_name == PRIVATE
-        if facts.special == "either":
-            one = next(field for field in facts.ordered if field.pointer is isinstance(data, dict))
-            self._field(target, one, data, path)
-        elif facts.special:
-            self._fill_special(facts.special, target, data, path)
+        if fields.special == "either":
+            variant = next(field for field in fields.ordered if field.pointer is isinstance(data, dict))
+            self._field(target, variant, data, path)
+        elif fields.special:
+            self._fill_special(fields.special, target, data, path)
         elif not isinstance(data, dict):
             self.fail(path, f"expected an object, got {describe(data)}")
         elif target.DESCRIPTOR.full_name == SCHEMA:
-            self._fill_schema(target, facts, data, path)
+            self._fill_schema(target, fields, data, path)
         else:
-            rest = {key: data[key] for key in data.keys() - facts.members.keys() - set(TYPE)} if facts.rest else {}
+            rest = {key: data[key] for key in data.keys() - fields.members.keys() - set(TYPE)} if fields.rest else {}
             if rest:
-                getattr(target, facts.rest).raw = canonical(rest)
+                getattr(target, fields.rest).raw = canonical(rest)
             for key in (key for key in data if key not in rest):
-                self._member(target, facts, str(key), data[key], path)
+                self._member(target, fields, str(key), data[key], path)
 
-    def _fill_schema(self, target: Any, facts: Fields, data: dict[str, JSON], path: str) -> None:
+    def _fill_schema(self, target: Any, fields: Fields, data: dict[str, JSON], path: str) -> None:
         """Decode a schema. A deeply nested one is folded into JSON text, which ``encode`` unfolds."""
         self.schemas += 1
         for key, value in data.items():
-            self._member(target, facts, str(key), value, path)
+            self._member(target, fields, str(key), value, path)
         if target.id == FOLDED:
             self.fail(_join(path, "id"), "id is not supported")
         elif self.schemas % SCHEMA_LEVELS == 0:
@@ -155,11 +155,11 @@ class _Decoder:
         except ValueError as err:
             self.fail(path, str(err))
 
-    def _member(self, target: Any, facts: Fields, key: str, value: JSON, path: str) -> None:
-        entry = facts.members.get(key)
+    def _member(self, target: Any, fields: Fields, key: str, value: JSON, path: str) -> None:
+        entry = fields.members.get(key)
         if entry is None:
             if len(self.unknown) < FAULTS_MAX and (key not in TYPE or not type_name(target)):
-                self.unknown.append((_join(path, key), _unknown(key, facts)))
+                self.unknown.append((_join(path, key), _unknown(key, fields)))
         elif value is not None:
             for inlined in entry[0]:
                 target = getattr(target, inlined)
@@ -188,11 +188,11 @@ class _Decoder:
             self.fail(path, f"expected an object, got {describe(value)}")
             return
         for key, item in value.items():
-            at = f"{path}[{key}]"
+            item_path = f"{path}[{key}]"
             if field.message:
-                self.fill(target[str(key)], item, at)
+                self.fill(target[str(key)], item, item_path)
             else:
-                decoded = self._scalar(field, "" if item is None else item, at)
+                decoded = self._scalar(field, "" if item is None else item, item_path)
                 if decoded is not None:
                     target[str(key)] = decoded
 
@@ -201,13 +201,13 @@ class _Decoder:
             self.fail(path, f"expected a list, got {describe(value)}")
             return
         for index, item in enumerate(value):
-            at = f"{path}[{index}]"
+            item_path = f"{path}[{index}]"
             if field.message:
                 inner = target.add()
                 is_value = fields_of(inner.DESCRIPTOR).special  # null may be a value, as in a schema's enum
-                self.fill(inner, {} if item is None and not is_value else item, at)
+                self.fill(inner, {} if item is None and not is_value else item, item_path)
             else:
-                decoded = self._scalar(field, item, at)
+                decoded = self._scalar(field, item, item_path)
                 if decoded is not None:
                     target.append(decoded)
 
@@ -221,7 +221,7 @@ class _Decoder:
             return None
 
     def _unquoted(self, value: int | float, path: str) -> str:
-        """The error for a number or boolean in a text field. It suggests quotes around what the user typed.
+        """The error for a number or boolean in a string field. It suggests quoting what the user typed.
 
         For the number 1.1 that was typed as 1.10, ``"1.1"`` would be wrong advice.
         """
@@ -241,7 +241,7 @@ def _text(value: JSON, scalar: str) -> str:
     raise ValueError(f"expected text, got {describe(value)}")
 
 
-def _flag(value: JSON, scalar: str) -> bool:
+def _boolean(value: JSON, scalar: str) -> bool:
     if isinstance(value, bool):
         return value
     raise ValueError(f"expected true or false, got {describe(value)}")
@@ -275,7 +275,7 @@ def _bytes(value: JSON, scalar: str) -> bytes:
 
 _SCALARS: dict[str, Any] = {
     "string": _text,
-    "bool": _flag,
+    "bool": _boolean,
     "int32": _integer,
     "int64": _integer,
     "double": _number,
@@ -283,9 +283,9 @@ _SCALARS: dict[str, Any] = {
 }
 
 
-def _unknown(key: str, facts: Fields) -> str:
-    same = [name for name in facts.members if name.lower() == key.lower()]
-    close = same or difflib.get_close_matches(key[:100], facts.members, n=1)
+def _unknown(key: str, fields: Fields) -> str:
+    same = [name for name in fields.members if name.lower() == key.lower()]
+    close = same or difflib.get_close_matches(key[:100], fields.members, n=1)
     return f"{UNKNOWN}, did you mean {close[0]}?" if close else UNKNOWN
 
 

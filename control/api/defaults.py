@@ -1,4 +1,4 @@
-"""Fill in Kubernetes' defaults for fields that a manifest leaves out. Pure and idempotent; changes objects in place.
+"""Fill in Kubernetes' defaults for fields that a manifest omits. Pure and idempotent; changes objects in place.
 
 Source: the API reference's "Defaults to", kubernetes/pkg/apis/*/v1/defaults.go.
 """
@@ -25,7 +25,7 @@ TOKEN_S = 3600
 INT32_MAX = 2**31 - 1
 RBAC = "rbac.authorization.k8s.io"
 
-# Scaling policies of an autoscaler whose ``behavior`` leaves them out: (type, value), each per 15 seconds.
+# Scaling policies of an autoscaler whose ``behavior`` omits them: (type, value), each per 15 seconds.
 SCALE_UP, SCALE_DOWN, SCALE_PERIOD_S = (("Pods", 4), ("Percent", 100)), (("Percent", 100),), 15
 
 
@@ -34,15 +34,15 @@ def set_defaults(obj: Any, kind: Kind | None = None) -> None:
     load((kind or by_message(obj)).defaults)(obj)
 
 
-def _unset(message: Any, **values: Any) -> None:
+def _set_if_empty(message: Any, **values: Any) -> None:
     """Set each field that is absent or empty."""
     for name, value in values.items():
         if not getattr(message, name):
             setattr(message, name, value)
 
 
-def _absent(message: Any, **values: Any) -> None:
-    """Set each field that is absent. An explicit zero stays."""
+def _set_if_absent(message: Any, **values: Any) -> None:
+    """Set each field that is absent. An explicit zero is kept."""
     for name, value in values.items():
         if not message.HasField(name):
             setattr(message, name, value)
@@ -52,7 +52,7 @@ def _absent(message: Any, **values: Any) -> None:
 
 
 def default_pod(pod: core.Pod) -> None:
-    """Fill in a pod's defaults. Those of requests and host ports are for pods only, not for templates."""
+    """Fill in a pod's defaults. Requests and host ports are defaulted only for pods, not for templates."""
     default_pod_spec(pod.spec)
     if pod.spec.terminationGracePeriodSeconds < 0:  # a template keeps its value
         pod.spec.terminationGracePeriodSeconds = 1
@@ -61,22 +61,22 @@ def default_pod(pod: core.Pod) -> None:
             if name not in container.resources.requests:
                 container.resources.requests[name].CopyFrom(limit)
         for port in container.ports if pod.spec.hostNetwork else ():
-            _unset(port, hostPort=port.containerPort)
+            _set_if_empty(port, hostPort=port.containerPort)
     if pod.spec.HasField("resources"):
         _default_pod_resources(pod)
-    _absent(pod.spec, enableServiceLinks=True)
+    _set_if_absent(pod.spec, enableServiceLinks=True)
 
 
 def _default_pod_resources(pod: core.Pod) -> None:
-    """A pod that states some resources for itself has requests for all that it limits, and limits of huge pages."""
+    """If a pod sets pod-level resources, default its huge page limits, and a request for each limited resource."""
     requests, limits = pod.spec.resources.requests, pod.spec.resources.limits
     if requests or limits:
-        for name, value in container_total(pod, lambda stated: stated.limits).items():
+        for name, value in container_total(pod, lambda resources: resources.limits).items():
             if name.startswith(HUGE_PAGES) and name not in requests and name not in limits:
                 limits[name].string = text_of(name, value)
     if not limits:
         return
-    for name, value in container_total(pod, lambda stated: stated.requests).items():
+    for name, value in container_total(pod, lambda resources: resources.requests).items():
         if name in RESOURCES and name not in requests:
             requests[name].string = text_of(name, value)
     for name, limit in limits.items():
@@ -86,29 +86,29 @@ def _default_pod_resources(pod: core.Pod) -> None:
 
 def default_pod_spec(spec: core.PodSpec) -> None:
     """Fill in the defaults of a pod's or pod template's spec."""
-    _unset(spec, restartPolicy="Always", dnsPolicy="ClusterFirst", schedulerName="default-scheduler")
-    _absent(spec, terminationGracePeriodSeconds=GRACE_S)
+    _set_if_empty(spec, restartPolicy="Always", dnsPolicy="ClusterFirst", schedulerName="default-scheduler")
+    _set_if_absent(spec, terminationGracePeriodSeconds=GRACE_S)
     if not spec.HasField("securityContext"):
         spec.securityContext.SetInParent()
-    if name := spec.serviceAccountName or spec.serviceAccount:  # the latter is an old name of the former
+    if name := spec.serviceAccountName or spec.serviceAccount:  # serviceAccount is a deprecated alias
         spec.serviceAccountName = spec.serviceAccount = name
     for container in [*spec.initContainers, *spec.containers]:
         _default_container(container)
-    for added in spec.ephemeralContainers:
-        _default_container(added.ephemeralContainerCommon)
+    for ephemeral in spec.ephemeralContainers:
+        _default_container(ephemeral.ephemeralContainerCommon)
     for volume in spec.volumes:
         _default_volume(volume)
 
 
 def _default_container(container: core.Container | core.EphemeralContainerCommon) -> None:
-    _unset(
+    _set_if_empty(
         container,
         imagePullPolicy=pull_policy(container.image),
         terminationMessagePath="/dev/termination-log",
         terminationMessagePolicy="File",
     )
     for port in container.ports:
-        _unset(port, protocol="TCP")
+        _set_if_empty(port, protocol="TCP")
     for name in ("livenessProbe", "readinessProbe", "startupProbe"):
         if container.HasField(name):
             _default_probe(getattr(container, name))
@@ -117,7 +117,7 @@ def _default_container(container: core.Container | core.EphemeralContainerCommon
             _default_http(getattr(container.lifecycle, name))
     for variable in container.env:
         if variable.valueFrom.HasField("fieldRef"):
-            _unset(variable.valueFrom.fieldRef, apiVersion="v1")
+            _set_if_empty(variable.valueFrom.fieldRef, apiVersion="v1")
 
 
 def pull_policy(image: str) -> str:
@@ -130,15 +130,15 @@ def pull_policy(image: str) -> str:
 
 
 def _default_probe(probe: core.Probe) -> None:
-    _unset(probe, timeoutSeconds=1, periodSeconds=10, successThreshold=1, failureThreshold=3)
+    _set_if_empty(probe, timeoutSeconds=1, periodSeconds=10, successThreshold=1, failureThreshold=3)
     _default_http(probe.handler)
     if probe.handler.HasField("grpc"):
-        _absent(probe.handler.grpc, service="")
+        _set_if_absent(probe.handler.grpc, service="")
 
 
 def _default_http(handler: Any) -> None:
     if handler.HasField("httpGet"):
-        _unset(handler.httpGet, path="/", scheme="HTTP")
+        _set_if_empty(handler.httpGet, path="/", scheme="HTTP")
 
 
 def _default_volume(volume: core.Volume) -> None:
@@ -147,37 +147,37 @@ def _default_volume(volume: core.Volume) -> None:
         source.emptyDir.SetInParent()
     for name in ("configMap", "secret", "downwardAPI", "projected"):
         if source.HasField(name):
-            _absent(getattr(source, name), defaultMode=FILE_MODE)
+            _set_if_absent(getattr(source, name), defaultMode=FILE_MODE)
     for projection in source.projected.sources:
         if projection.HasField("serviceAccountToken"):
-            _absent(projection.serviceAccountToken, expirationSeconds=TOKEN_S)
+            _set_if_absent(projection.serviceAccountToken, expirationSeconds=TOKEN_S)
         _default_fields(projection.downwardAPI.items)
     _default_fields(source.downwardAPI.items)
     if source.HasField("ephemeral"):
-        _absent(source.ephemeral.volumeClaimTemplate.spec, volumeMode="Filesystem")
+        _set_if_absent(source.ephemeral.volumeClaimTemplate.spec, volumeMode="Filesystem")
     if source.HasField("image"):
-        _unset(source.image, pullPolicy=pull_policy(source.image.reference))
+        _set_if_empty(source.image, pullPolicy=pull_policy(source.image.reference))
     _default_source(source)
 
 
 def _default_fields(files: Any) -> None:
     for file in files:
         if file.HasField("fieldRef"):
-            _unset(file.fieldRef, apiVersion="v1")
+            _set_if_empty(file.fieldRef, apiVersion="v1")
 
 
 def _default_source(source: Any) -> None:
-    """Fill in what volumes of pods and persistent volumes have in common."""
+    """Fill in the defaults that pod volumes and persistent volumes share."""
     if source.HasField("hostPath"):
-        _absent(source.hostPath, type="")
+        _set_if_absent(source.hostPath, type="")
     if source.HasField("iscsi"):
-        _unset(source.iscsi, iscsiInterface="default")
+        _set_if_empty(source.iscsi, iscsiInterface="default")
     if source.HasField("rbd"):
-        _unset(source.rbd, pool="rbd", user="admin", keyring="/etc/ceph/keyring")
+        _set_if_empty(source.rbd, pool="rbd", user="admin", keyring="/etc/ceph/keyring")
     if source.HasField("azureDisk"):
-        _absent(source.azureDisk, cachingMode="ReadWrite", fsType="ext4", readOnly=False, kind="Shared")
+        _set_if_absent(source.azureDisk, cachingMode="ReadWrite", fsType="ext4", readOnly=False, kind="Shared")
     if source.HasField("scaleIO"):
-        _unset(source.scaleIO, storageMode="ThinProvisioned", fsType="xfs")
+        _set_if_empty(source.scaleIO, storageMode="ThinProvisioned", fsType="xfs")
 
 
 def default_pod_template(template: core.PodTemplate) -> None:
@@ -195,14 +195,14 @@ def default_replication_controller(rc: core.ReplicationController) -> None:
         rc.spec.selector.update(labels)
     if not rc.metadata.labels:
         rc.metadata.labels.update(labels)
-    _absent(rc.spec, replicas=1)
+    _set_if_absent(rc.spec, replicas=1)
     if rc.spec.HasField("template"):
         default_pod_spec(rc.spec.template.spec)
 
 
 def default_replica_set(obj: Any) -> None:
     """Fill in the defaults of a replica set."""
-    _absent(obj.spec, replicas=1)
+    _set_if_absent(obj.spec, replicas=1)
     default_pod_spec(obj.spec.template.spec)
 
 
@@ -213,8 +213,8 @@ def _percent(target: Any, text: str) -> None:
 def default_deployment(obj: Any) -> None:
     """Fill in the defaults of a deployment."""
     spec = obj.spec
-    _absent(spec, replicas=1, revisionHistoryLimit=10, progressDeadlineSeconds=600)
-    _unset(spec.strategy, type="RollingUpdate")
+    _set_if_absent(spec, replicas=1, revisionHistoryLimit=10, progressDeadlineSeconds=600)
+    _set_if_empty(spec.strategy, type="RollingUpdate")
     if spec.strategy.type == "RollingUpdate":
         for name in ("maxUnavailable", "maxSurge"):
             if not spec.strategy.rollingUpdate.HasField(name):
@@ -225,8 +225,8 @@ def default_deployment(obj: Any) -> None:
 def default_daemon_set(obj: Any) -> None:
     """Fill in the defaults of a daemon set."""
     spec = obj.spec
-    _absent(spec, revisionHistoryLimit=10)
-    _unset(spec.updateStrategy, type="RollingUpdate")
+    _set_if_absent(spec, revisionHistoryLimit=10)
+    _set_if_empty(spec.updateStrategy, type="RollingUpdate")
     if spec.updateStrategy.type == "RollingUpdate":
         rolling = spec.updateStrategy.rollingUpdate
         for name, value in (("maxUnavailable", 1), ("maxSurge", 0)):
@@ -239,17 +239,17 @@ def default_daemon_set(obj: Any) -> None:
 def default_stateful_set(obj: Any) -> None:
     """Fill in the defaults of a stateful set."""
     spec = obj.spec
-    _absent(spec, replicas=1, revisionHistoryLimit=10)
-    _unset(spec, podManagementPolicy="OrderedReady")
+    _set_if_absent(spec, replicas=1, revisionHistoryLimit=10)
+    _set_if_empty(spec, podManagementPolicy="OrderedReady")
     if not spec.updateStrategy.type:
         spec.updateStrategy.type = "RollingUpdate"
         spec.updateStrategy.rollingUpdate.SetInParent()
     if spec.updateStrategy.type == "RollingUpdate" and spec.updateStrategy.HasField("rollingUpdate"):
-        _absent(spec.updateStrategy.rollingUpdate, partition=0)
-    _unset(spec.persistentVolumeClaimRetentionPolicy, whenDeleted="Retain", whenScaled="Retain")
+        _set_if_absent(spec.updateStrategy.rollingUpdate, partition=0)
+    _set_if_empty(spec.persistentVolumeClaimRetentionPolicy, whenDeleted="Retain", whenScaled="Retain")
     for claim in spec.volumeClaimTemplates:
         default_claim(claim)
-        _unset(claim.status, phase="Pending")
+        _set_if_empty(claim.status, phase="Pending")
     default_pod_spec(spec.template.spec)
 
 
@@ -258,9 +258,9 @@ def default_job(job: batch.Job) -> None:
     spec = job.spec
     if not spec.HasField("completions") and not spec.HasField("parallelism"):
         spec.completions = 1
-    _absent(spec, parallelism=1, suspend=False, completionMode="NonIndexed", manualSelector=False)
-    _absent(spec, backoffLimit=INT32_MAX if spec.HasField("backoffLimitPerIndex") else 6)
-    _unset(spec, podReplacementPolicy="Failed" if spec.HasField("podFailurePolicy") else "TerminatingOrFailed")
+    _set_if_absent(spec, parallelism=1, suspend=False, completionMode="NonIndexed", manualSelector=False)
+    _set_if_absent(spec, backoffLimit=INT32_MAX if spec.HasField("backoffLimitPerIndex") else 6)
+    _set_if_empty(spec, podReplacementPolicy="Failed" if spec.HasField("podFailurePolicy") else "TerminatingOrFailed")
     _default_job_spec(spec)
     if not job.metadata.labels:
         job.metadata.labels.update(spec.template.metadata.labels)
@@ -268,16 +268,16 @@ def default_job(job: batch.Job) -> None:
 
 def default_cron_job(job: batch.CronJob) -> None:
     """Fill in the defaults of a cron job."""
-    _unset(job.spec, concurrencyPolicy="Allow")
-    _absent(job.spec, suspend=False, successfulJobsHistoryLimit=3, failedJobsHistoryLimit=1)
+    _set_if_empty(job.spec, concurrencyPolicy="Allow")
+    _set_if_absent(job.spec, suspend=False, successfulJobsHistoryLimit=3, failedJobsHistoryLimit=1)
     _default_job_spec(job.spec.jobTemplate.spec)
 
 
 def _default_job_spec(spec: batch.JobSpec) -> None:
-    """Fill in the defaults that the job template of a CronJob gets too. Other defaults are for created jobs only."""
+    """Fill in the defaults that also apply to a CronJob's job template. The others apply only to created Jobs."""
     for rule in spec.podFailurePolicy.rules:
         for pattern in rule.onPodConditions:
-            _unset(pattern, status="True")
+            _set_if_empty(pattern, status="True")
     default_pod_spec(spec.template.spec)
 
 
@@ -287,37 +287,37 @@ def _default_job_spec(spec: batch.JobSpec) -> None:
 def default_service(service: core.Service) -> None:
     """Fill in the defaults of a service."""
     spec = service.spec
-    _unset(spec, sessionAffinity="None", type="ClusterIP")
+    _set_if_empty(spec, sessionAffinity="None", type="ClusterIP")
     if spec.sessionAffinity == "None":
         spec.ClearField("sessionAffinityConfig")
     if spec.sessionAffinity == "ClientIP":
-        _absent(spec.sessionAffinityConfig.clientIP, timeoutSeconds=AFFINITY_S)
+        _set_if_absent(spec.sessionAffinityConfig.clientIP, timeoutSeconds=AFFINITY_S)
     for port in spec.ports:
-        _unset(port, protocol="TCP")
+        _set_if_empty(port, protocol="TCP")
         if not port.targetPort.intVal and not port.targetPort.strVal:
             port.targetPort.type, port.targetPort.intVal = 0, port.port
     if spec.type in ("NodePort", "LoadBalancer") or (spec.type == "ClusterIP" and spec.externalIPs):
-        _unset(spec, externalTrafficPolicy="Cluster")
+        _set_if_empty(spec, externalTrafficPolicy="Cluster")
     if spec.type == "LoadBalancer":
-        _absent(spec, allocateLoadBalancerNodePorts=True)
+        _set_if_absent(spec, allocateLoadBalancerNodePorts=True)
     if spec.type in ("ClusterIP", "NodePort", "LoadBalancer"):
-        _absent(spec, internalTrafficPolicy="Cluster")
+        _set_if_absent(spec, internalTrafficPolicy="Cluster")
 
 
 def default_endpoints(endpoints: core.Endpoints) -> None:
-    """Fill in the defaults of an endpoints."""
+    """Fill in the defaults of an Endpoints object."""
     for subset in endpoints.subsets:
         for port in subset.ports:
-            _unset(port, protocol="TCP")
+            _set_if_empty(port, protocol="TCP")
 
 
 def default_endpoint_slice(obj: Any) -> None:
     """Fill in the defaults of an endpoint slice."""
     for port in obj.ports:
-        _absent(port, name="", protocol="TCP")
+        _set_if_absent(port, name="", protocol="TCP")
 
 
-# -- the rest ----------------------------------------------------------------------------------------------------
+# -- other kinds -------------------------------------------------------------------------------------------------
 
 
 def default_secret(secret: core.Secret) -> None:
@@ -325,7 +325,7 @@ def default_secret(secret: core.Secret) -> None:
     for key, text in secret.stringData.items():
         secret.data[key] = text.encode()
     secret.ClearField("stringData")
-    _unset(secret, type="Opaque")
+    _set_if_empty(secret, type="Opaque")
 
 
 def default_namespace(namespace: core.Namespace) -> None:
@@ -336,70 +336,72 @@ def default_namespace(namespace: core.Namespace) -> None:
 
 
 def default_claim(claim: core.PersistentVolumeClaim) -> None:
-    """Fill in the defaults of a claim."""
-    _absent(claim.spec, volumeMode="Filesystem")
+    """Fill in the defaults of a PersistentVolumeClaim."""
+    _set_if_absent(claim.spec, volumeMode="Filesystem")
 
 
 def default_volume_object(volume: core.PersistentVolume) -> None:
-    """Fill in the defaults of a volume object."""
-    _unset(volume.spec, persistentVolumeReclaimPolicy="Retain")
+    """Fill in the defaults of a PersistentVolume."""
+    _set_if_empty(volume.spec, persistentVolumeReclaimPolicy="Retain")
     _default_source(volume.spec.persistentVolumeSource)
-    _absent(volume.spec, volumeMode="Filesystem")
+    _set_if_absent(volume.spec, volumeMode="Filesystem")
 
 
 def default_storage_class(storage_class: StorageClass) -> None:
     """Fill in the defaults of a storage class."""
-    _unset(storage_class, reclaimPolicy="Delete", volumeBindingMode="Immediate")
+    _set_if_empty(storage_class, reclaimPolicy="Delete", volumeBindingMode="Immediate")
 
 
 def default_storage_driver(driver: CSIDriver) -> None:
-    """Fill in the defaults of a storage driver."""
+    """Fill in the defaults of a CSIDriver."""
     off = ("podInfoOnMount", "storageCapacity", "requiresRepublish", "seLinuxMount")
-    _absent(driver.spec, attachRequired=True, fsGroupPolicy="ReadWriteOnceWithFSType", **dict.fromkeys(off, False))
+    _set_if_absent(
+        driver.spec, attachRequired=True, fsGroupPolicy="ReadWriteOnceWithFSType", **dict.fromkeys(off, False)
+    )
     if not driver.spec.volumeLifecycleModes:
         driver.spec.volumeLifecycleModes.append("Persistent")
 
 
 def default_resource_claim(claim: resource.ResourceClaim) -> None:
-    """Fill in the defaults of a claim of devices."""
+    """Fill in the defaults of a ResourceClaim."""
     _default_device_claim(claim.spec.devices)
 
 
 def default_resource_claim_template(template: resource.ResourceClaimTemplate) -> None:
-    """Fill in the defaults of a template for claims of devices."""
+    """Fill in the defaults of a ResourceClaimTemplate."""
     _default_device_claim(template.spec.spec.devices)
 
 
 def _default_device_claim(claim: resource.DeviceClaim) -> None:
-    wanted_ones: list[Any] = [request.exactly for request in claim.requests if request.HasField("exactly")]
-    wanted_ones += [each for request in claim.requests for each in request.firstAvailable]
-    for wanted in wanted_ones:
-        _unset(wanted, allocationMode="ExactCount")
-        if wanted.allocationMode == "ExactCount":
-            _unset(wanted, count=1)
-        for toleration in wanted.tolerations:
-            _unset(toleration, operator="Equal")
+    device_requests: list[Any] = [request.exactly for request in claim.requests if request.HasField("exactly")]
+    device_requests += [subrequest for request in claim.requests for subrequest in request.firstAvailable]
+    for device_request in device_requests:
+        _set_if_empty(device_request, allocationMode="ExactCount")
+        if device_request.allocationMode == "ExactCount":
+            _set_if_empty(device_request, count=1)
+        for toleration in device_request.tolerations:
+            _set_if_empty(toleration, operator="Equal")
 
 
 def default_flow_schema(schema: flowcontrol.FlowSchema) -> None:
     """Fill in the defaults of a flow schema."""
-    _unset(schema.spec, matchingPrecedence=1000)
+    _set_if_empty(schema.spec, matchingPrecedence=1000)
 
 
 def default_priority_level(level: flowcontrol.PriorityLevelConfiguration) -> None:
     """Fill in the defaults of a priority level."""
     spec = level.spec
     if spec.type == "Exempt":
-        _absent(spec.exempt, nominalConcurrencyShares=0, lendablePercent=0)
+        _set_if_absent(spec.exempt, nominalConcurrencyShares=0, lendablePercent=0)
     if spec.HasField("limited"):
-        _absent(spec.limited, nominalConcurrencyShares=30, lendablePercent=0)
+        _set_if_absent(spec.limited, nominalConcurrencyShares=30, lendablePercent=0)
         if spec.limited.limitResponse.HasField("queuing"):
-            _unset(spec.limited.limitResponse.queuing, queues=64, handSize=8, queueLengthLimit=50)
+            _set_if_empty(spec.limited.limitResponse.queuing, queues=64, handSize=8, queueLengthLimit=50)
 
 
 def default_priority_class(priority_class: PriorityClass) -> None:
     """Fill in the defaults of a priority class."""
-    _unset(priority_class, preemptionPolicy="PreemptLowerPriority")
+    _set_if_empty(priority_class, preemptionPolicy="PreemptLowerPriority")
 
 
 def default_limit_range(limits: core.LimitRange) -> None:
@@ -419,33 +421,33 @@ def default_network_policy(policy: Any) -> None:
         spec.policyTypes.extend(["Ingress", "Egress"] if spec.egress else ["Ingress"])
     for rule in [*spec.ingress, *spec.egress]:
         for port in rule.ports:
-            _absent(port, protocol="TCP")
+            _set_if_absent(port, protocol="TCP")
 
 
 def default_ingress_class(class_: Any) -> None:
     """Fill in the defaults of an ingress class."""
     if class_.spec.HasField("parameters"):
-        _absent(class_.spec.parameters, scope="Cluster")
+        _set_if_absent(class_.spec.parameters, scope="Cluster")
 
 
 def default_api_service(service: Any) -> None:
     """Fill in the defaults of an API service."""
     if service.spec.HasField("service"):
-        _absent(service.spec.service, port=443)
+        _set_if_absent(service.spec.service, port=443)
 
 
 def default_binding(binding: Any) -> None:
-    """Fill in the defaults of a binding."""
-    _unset(binding.roleRef, apiGroup=RBAC)
+    """Fill in the defaults of a RoleBinding or ClusterRoleBinding."""
+    _set_if_empty(binding.roleRef, apiGroup=RBAC)
     for subject in binding.subjects:
         if subject.kind in ("User", "Group"):
-            _unset(subject, apiGroup=RBAC)
+            _set_if_empty(subject, apiGroup=RBAC)
 
 
 def default_autoscaler(scaler: autoscaling.HorizontalPodAutoscaler) -> None:
     """Fill in the defaults of an autoscaler."""
     spec = scaler.spec
-    _absent(spec, minReplicas=1)
+    _set_if_absent(spec, minReplicas=1)
     if not spec.metrics:
         metric = spec.metrics.add(type="Resource")
         metric.resource.name = "cpu"
@@ -455,20 +457,20 @@ def default_autoscaler(scaler: autoscaling.HorizontalPodAutoscaler) -> None:
 
 
 def default_behavior(behavior: autoscaling.HorizontalPodAutoscalerBehavior) -> None:
-    """Fill in the scaling policies that an autoscaler's ``behavior`` leaves out."""
-    _absent(behavior.scaleUp, stabilizationWindowSeconds=0)
+    """Fill in the scaling policies that an autoscaler's ``behavior`` omits."""
+    _set_if_absent(behavior.scaleUp, stabilizationWindowSeconds=0)
     for rules, policies in ((behavior.scaleUp, SCALE_UP), (behavior.scaleDown, SCALE_DOWN)):
-        _absent(rules, selectPolicy="Max")
+        _set_if_absent(rules, selectPolicy="Max")
         if not rules.policies:
             for type_, value in policies:
                 rules.policies.add(type=type_, value=value, periodSeconds=SCALE_PERIOD_S)
 
 
 def default_definition(definition: CustomResourceDefinition) -> None:
-    """Fill in the defaults of a definition."""
+    """Fill in the defaults of a CustomResourceDefinition."""
     names = definition.spec.names
-    _unset(names, singular=names.kind.lower(), listKind=f"{names.kind}List" if names.kind else "")
+    _set_if_empty(names, singular=names.kind.lower(), listKind=f"{names.kind}List" if names.kind else "")
     conversion = definition.spec.conversion
-    _unset(conversion, strategy="None")
+    _set_if_empty(conversion, strategy="None")
     if conversion.webhook.clientConfig.HasField("service"):
-        _absent(conversion.webhook.clientConfig.service, port=443)
+        _set_if_absent(conversion.webhook.clientConfig.service, port=443)

@@ -1,4 +1,4 @@
-"""Claims of devices (resource.k8s.io): what scheduler, controllers and kubelet know of them. Pure.
+"""ResourceClaim helpers (resource.k8s.io) that the scheduler, controllers and kubelet share. Pure.
 
 Source: Kubernetes' page "Dynamic Resource Allocation".
 """
@@ -11,37 +11,37 @@ if TYPE_CHECKING:
     from protos.k8s.resource_v1_pb2 import ResourceClaim, ResourceClaimConsumerReference
 
 PROTECTION = "resource.kubernetes.io/delete-protection"
-"""Finalizer of a claim that has devices."""
+"""The finalizer of a claim that has allocated devices."""
 POD_CLAIM = "resource.kubernetes.io/pod-claim-name"
-"""Annotation of a claim that was made from a template: the name that its pod has for it."""
+"""Annotation of a claim that was created from a template: its name in the pod's ``spec.resourceClaims``."""
 ADMIN_ACCESS = "resource.kubernetes.io/admin-access"
 """Label of namespaces whose claims may have access to devices in use."""
 
 
 def claim_names(pod: core.Pod) -> dict[str, str]:
-    """The names of the pod's claims by the names that the pod has for them.
+    """Map each name in the pod's ``spec.resourceClaims`` to the name of its ResourceClaim.
 
-    A claim that is still to be made from its template has the name "", and one that is not needed is left out.
+    A claim that has not been created from its template yet maps to "". A claim that is not needed is omitted.
     """
-    statuses = {each.name: each for each in pod.status.resourceClaimStatuses}
+    statuses = {status.name: status for status in pod.status.resourceClaimStatuses}
     names = {}
-    for wanted in pod.spec.resourceClaims:
-        if wanted.resourceClaimName:
-            names[wanted.name] = wanted.resourceClaimName
-        elif wanted.name not in statuses:
-            names[wanted.name] = ""
-        elif statuses[wanted.name].resourceClaimName:
-            names[wanted.name] = statuses[wanted.name].resourceClaimName
+    for pod_claim in pod.spec.resourceClaims:
+        if pod_claim.resourceClaimName:
+            names[pod_claim.name] = pod_claim.resourceClaimName
+        elif pod_claim.name not in statuses:
+            names[pod_claim.name] = ""
+        elif statuses[pod_claim.name].resourceClaimName:
+            names[pod_claim.name] = statuses[pod_claim.name].resourceClaimName
     return names
 
 
 def lacks_claims(pod: core.Pod) -> bool:
-    """Whether a claim of the pod is still to be made from its template. Until then, the pod gets no node."""
+    """Whether a claim of the pod has yet to be created from its template. Until then, the pod is not scheduled."""
     return bool(pod.spec.resourceClaims) and "" in claim_names(pod).values()
 
 
 def reference_to(pod: core.Pod) -> "ResourceClaimConsumerReference":
-    """The pod as it stands in the ``reservedFor`` of a claim."""
+    """The pod's entry for a claim's ``reservedFor``."""
     from protos.k8s.resource_v1_pb2 import ResourceClaimConsumerReference
 
     return ResourceClaimConsumerReference(resource="pods", name=pod.metadata.name, uid=pod.metadata.uid)
@@ -53,8 +53,8 @@ def is_reserved(claim: "ResourceClaim", pod: core.Pod) -> bool:
 
 
 def misplaced(claim: "ResourceClaim", pod: core.Pod) -> str:
-    """Why the pod cannot have a claim that was made from a template; "" if it can."""
+    """An error if the claim was created from a template for another pod; otherwise ""."""
     owners = claim.metadata.ownerReferences
     if claim.metadata.annotations.get(POD_CLAIM) and all(owner.uid != pod.metadata.uid for owner in owners):
-        return f'resourceclaim "{claim.metadata.name}" was made for another pod'
+        return f'resourceclaim "{claim.metadata.name}" was created for another pod'
     return ""

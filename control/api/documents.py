@@ -15,8 +15,8 @@ from control.api.decode import FAULTS_MAX, DecodeError, from_json
 from control.api.encode import to_json
 from control.api.scalars import JSON, describe
 
-_BETWEEN = re.compile(r"(?:\s+|---(?=\s|$))*")
-"""The separators that may stand between JSON documents."""
+_SEPARATORS = re.compile(r"(?:\s+|---(?=\s|$))*")
+"""The separators that are allowed between JSON documents."""
 
 
 def yaml_documents(text: str, duplicates: list[str] | None = None) -> list[JSON]:
@@ -41,7 +41,7 @@ def _json_documents(text: str) -> list[JSON] | None:
     """The documents of JSON text, or None if it is not JSON (it may be YAML). Raises DecodeError for duplicate keys."""
     decoder = json.JSONDecoder(object_pairs_hook=_unique)
     documents: list[JSON] = []
-    at = _end(_BETWEEN, text, 0)
+    at = _end(_SEPARATORS, text, 0)
     while at < len(text):
         try:
             data, at = decoder.raw_decode(text, at)
@@ -50,8 +50,8 @@ def _json_documents(text: str) -> list[JSON] | None:
         except (ValueError, RecursionError):
             return None
         documents.append(data)
-        at = _end(_BETWEEN, text, at)
-    _expect_characters(documents, text)
+        at = _end(_SEPARATORS, text, at)
+    _check_surrogates(documents, text)
     return documents
 
 
@@ -60,7 +60,7 @@ def _end(pattern: re.Pattern[str], text: str, at: int) -> int:
     return match.end() if match else at
 
 
-def _expect_characters(data: JSON, text: str | bytes) -> None:
+def _check_surrogates(data: JSON, text: str | bytes) -> None:
     """Raise DecodeError for an unpaired surrogate: JSON can write it as an escape, but UTF-8 cannot encode it."""
     if (b"\\ud" if isinstance(text, bytes) else "\\ud") not in text.lower():  # type: ignore[operator]
         return
@@ -68,7 +68,9 @@ def _expect_characters(data: JSON, text: str | bytes) -> None:
         json.dumps(data, ensure_ascii=False).encode()
     except UnicodeEncodeError as err:
         half = f"\\u{ord(err.object[err.start]):04x}"
-        raise DecodeError([("", f"{half} is half of a character: the other half is missing")]) from err
+        raise DecodeError(
+            [("", f"{half} is an unpaired surrogate: the other half of the character is missing")]
+        ) from err
 
 
 def typed_in(text: str) -> Callable[[int, str], str | None]:
@@ -134,10 +136,10 @@ def from_yaml_documents(text: str, doubtful: list[str] | None = None) -> list[An
 def parse_manifests(text: str, doubtful: list[str] | None = None) -> list[Manifest]:
     """The objects in YAML or JSON text. A ``kind: List`` is replaced by its items.
 
-    ``doubtful`` receives a sentence for each unknown or duplicate field; without it they are errors. Raises DecodeError
-    with the errors of all documents. If there are several, each path begins with ``document N:``.
+    ``doubtful`` receives a warning for each unknown or duplicate field; without it they are errors. Raises DecodeError
+    with the errors of all documents. If there are several documents, each path begins with ``document N:``.
     """
-    documents = [item for data in yaml_documents(text, doubtful) for item in _flattened(data)]
+    documents = [item for data in yaml_documents(text, doubtful) for item in _flatten(data)]
     manifests, errors = [], []
     typed = typed_in(text)
     for number, data in enumerate(documents, 1):
@@ -146,8 +148,8 @@ def parse_manifests(text: str, doubtful: list[str] | None = None) -> list[Manife
             obj = from_json(data, unknown=unknown, typed=partial(typed, number - 1))
             manifests.append(Manifest(obj, data, tuple(path for path, _ in unknown or ())))
         except DecodeError as err:
-            lead = [f"document {number}"] if len(documents) > 1 else []
-            errors += [(": ".join(filter(None, (*lead, path))), fault) for path, fault in err.errors]
+            prefix = [f"document {number}"] if len(documents) > 1 else []
+            errors += [(": ".join(filter(None, (*prefix, path))), message) for path, message in err.errors]
     if errors:
         raise DecodeError(errors)
     if doubtful is not None:
@@ -155,10 +157,10 @@ def parse_manifests(text: str, doubtful: list[str] | None = None) -> list[Manife
     return manifests
 
 
-def _flattened(data: JSON) -> list[JSON]:
+def _flatten(data: JSON) -> list[JSON]:
     """The non-empty items of a list; any other object by itself.
 
-    The name of the kind is not enough to tell: one that ends in ``List`` is a list only if it has ``items``.
+    The kind's name is not sufficient: a kind that ends in ``List`` is a list only if it has ``items``.
     """
     if not isinstance(data, dict) or not str(data.get("kind", "")).endswith("List") or "items" not in data:
         return [data]
@@ -173,8 +175,8 @@ def _flattened(data: JSON) -> list[JSON]:
 def parse_json(text: str | bytes, duplicates: list[str] | None = None) -> JSON:
     """Parse JSON text. Raises DecodeError for bad syntax and for duplicate keys.
 
-    ``duplicates`` is a list that receives a sentence for each duplicate key. With it they are no errors, and the last
-    value counts.
+    ``duplicates`` is a list that receives a warning for each duplicate key. If it is given, duplicates are not errors,
+    and the last value wins.
     """
     try:
         data = json.loads(text, object_pairs_hook=_unique if duplicates is None else _last)
@@ -182,14 +184,14 @@ def parse_json(text: str | bytes, duplicates: list[str] | None = None) -> JSON:
         if isinstance(err, DecodeError):
             raise
         raise DecodeError([("", f"not JSON: {err}")]) from err
-    _expect_characters(data, text)
+    _check_surrogates(data, text)
     if duplicates is not None:
         duplicates += [f'duplicate field "{path}"' for path in islice(_repeated_in(data, ""), FAULTS_MAX)]
     return data
 
 
 class _Repeated(dict[str, JSON]):
-    """A JSON object in whose text the keys ``repeated`` occur more than once."""
+    """A JSON object whose source text has the keys ``repeated`` more than once."""
 
     repeated: Collection[str] = ()
 
@@ -210,17 +212,17 @@ def _repeated_in(data: JSON, path: str) -> Iterator[str]:
             yield from _repeated_in(item, f"{path}[{index}]")
     elif isinstance(data, dict):
         for key, value in data.items():
-            at = f"{path}.{key}" if path else key
+            child_path = f"{path}.{key}" if path else key
             if isinstance(data, _Repeated) and key in data.repeated:
-                yield at
-            yield from _repeated_in(value, at)
+                yield child_path
+            yield from _repeated_in(value, child_path)
 
 
 def _unique(pairs: list[tuple[str, JSON]]) -> dict[str, JSON]:
     result = dict(pairs)
     if len(result) != len(pairs):
-        twice = next(key for key, count in Counter(key for key, _ in pairs).items() if count > 1)
-        raise DecodeError([(twice, "duplicate field")])
+        duplicate = next(key for key, count in Counter(key for key, _ in pairs).items() if count > 1)
+        raise DecodeError([(duplicate, "duplicate field")])
     return result
 
 

@@ -12,7 +12,7 @@ from control.api.kinds import type_name
 from control.api.scalars import ENCODE, JSON
 
 TYPED = "volumeClaimTemplates"
-"""The one list whose items, in Go, say their apiVersion and kind."""
+"""The only list whose items include their apiVersion and kind in Go."""
 SCHEMA, FOLDED = "k8s.io.api.apiextensions.v1.JSONSchemaProps", "\0folded"
 """The one message that contains itself. With the ``id`` FOLDED, its ``example`` has the whole schema as JSON."""
 
@@ -23,13 +23,13 @@ def to_json(message: Message) -> dict[str, JSON]:
     Empty fields are omitted if Go omits them, else written as Go writes them: null, "", 0, false or {}.
     Raises ValueError for a value that has no JSON form (a year past 9999, an invalid quantity).
     """
-    named = type_name(message)
-    head = {"apiVersion": named[0], "kind": named[1]} if named else {}
+    type_meta = type_name(message)
+    head = {"apiVersion": type_meta[0], "kind": type_meta[1]} if type_meta else {}
     return {**head, **encode(message)}
 
 
 def neat(message: Message) -> dict[str, Any]:
-    """The JSON object without managedFields, which are for programs."""
+    """The JSON object without managedFields, which are meant for programs."""
     data = to_json(message)
     data.get("metadata", {}).pop("managedFields", None)
     return data
@@ -37,16 +37,16 @@ def neat(message: Message) -> dict[str, Any]:
 
 def encode(message: Any) -> Any:
     """The JSON value of a message, without apiVersion and kind."""
-    facts = fields_of(message.DESCRIPTOR)
-    if facts.special == "either":
-        return _either(facts.ordered, message)
-    if facts.special:
-        return ENCODE[facts.special](message)
+    fields = fields_of(message.DESCRIPTOR)
+    if fields.special == "either":
+        return _either(fields.ordered, message)
+    if fields.special:
+        return ENCODE[fields.special](message)
     result: dict[str, JSON] = {}
     present = {field.name for field, _ in message.ListFields()}
     if "id" in present and message.id == FOLDED and message.DESCRIPTOR.full_name == SCHEMA:
         return json.loads(message.example.raw)
-    for field in facts.ordered:
+    for field in fields.ordered:
         if field.name not in present and not field.always:
             continue
         if field.inline:

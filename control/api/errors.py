@@ -1,24 +1,24 @@
-"""Errors of API requests: one class per reason of Kubernetes, shared by server and client.
+"""API errors: one class per Kubernetes status reason, shared by server and client.
 
 ApiError
-├── BadRequest          400  the request cannot be read
+├── BadRequest          400  the request is malformed
 ├── Unauthorized        401  the client has no valid identity
 ├── Forbidden           403  the client may not do this, or the object's state does not allow it
 ├── NotFound            404
 ├── MethodNotAllowed    405  the kind does not have this verb
 ├── AlreadyExists       409  on create
-├── Conflict            409  changed meanwhile, or a precondition failed: read again and retry
+├── Conflict            409  modified concurrently, or a precondition failed: read again and retry
 ├── Expired             410  the resource version is too old: list again
-├── TooLarge            413  the body, or the object that it makes, exceeds a limit
+├── TooLarge            413  the body, or the resulting object, exceeds a limit
 ├── UnsupportedMediaType 415 the type of the body or patch is not accepted
-├── Invalid             422  the object breaks its kind's rules; ``causes`` name the fields
+├── Invalid             422  the object fails validation; ``causes`` name the fields
 ├── TooManyRequests     429  refused for now, for example by a disruption budget: retry later
 ├── InternalError       500
 ├── NotImplementedYet   501  this version does not have the verb
 ├── Unavailable         503  the server or its store cannot be reached: retry
-└── Timeout             504  no answer in time; the request may have taken effect
+└── Timeout             504  no response in time; the request may have taken effect
 
-This module knows no transport: control/apiserver/rpc/wire.py and control/client/wire.py map errors to gRPC.
+This module is transport-independent: control/apiserver/rpc/wire.py and control/client/wire.py map errors to gRPC.
 """
 
 from collections.abc import Sequence
@@ -30,7 +30,7 @@ from control.api.kind import Kind
 
 @dataclass(frozen=True)
 class Cause:
-    """One reason of an Invalid or BadRequest: which field, what is wrong."""
+    """One cause of an Invalid or BadRequest error: the field, and what is wrong with it."""
 
     reason: str
     message: str
@@ -66,7 +66,7 @@ class ApiError(Exception):
 
 
 class BadRequest(ApiError):
-    """The request cannot be read: an unknown field, a wrong type, a selector that does not parse."""
+    """The request is malformed, for example an unknown field, a wrong type, or a selector that does not parse."""
 
     code, reason = 400, "BadRequest"
 
@@ -96,7 +96,7 @@ class MethodNotAllowed(ApiError):
 
 
 class AlreadyExists(ApiError):
-    """An object of this name is there already."""
+    """An object with this name already exists."""
 
     code, reason = 409, "AlreadyExists"
 
@@ -121,7 +121,7 @@ class Expired(ApiError):
 
 
 class TooLarge(ApiError):
-    """The body, or the object that it makes, exceeds a limit; the message names the limit."""
+    """The body, or the resulting object, exceeds a limit; the message names the limit."""
 
     code, reason = 413, "RequestEntityTooLarge"
 
@@ -133,7 +133,7 @@ class UnsupportedMediaType(ApiError):
 
 
 class Invalid(ApiError):
-    """The object breaks its kind's rules; ``details.causes`` has one entry per field."""
+    """The object fails validation; ``details.causes`` has one entry per field."""
 
     code, reason = 422, "Invalid"
 
@@ -163,7 +163,7 @@ class Unavailable(ApiError):
 
 
 class Timeout(ApiError):
-    """No answer in time; a write may or may not have happened."""
+    """No response in time; a write may or may not have happened."""
 
     code, reason = 504, "Timeout"
 
@@ -208,7 +208,7 @@ NAMESPACE_TERMINATING = "NamespaceTerminating"
 
 
 def is_in_vain(err: ApiError) -> bool:
-    """Whether a controller need not try again, because the namespace is being deleted."""
+    """Whether retrying is pointless, because the namespace is being deleted."""
     return any(cause.reason == NAMESPACE_TERMINATING for cause in err.details.causes)
 
 
@@ -217,5 +217,5 @@ def invalid(kind: Kind, name: str, causes: Sequence[Cause]) -> Invalid:
     texts = list(dict.fromkeys(f"{cause.field}: {cause.message}" for cause in causes))
     message = texts[0] if len(texts) == 1 else "[" + ", ".join(texts) + "]"
     details = Details(name=name, group=kind.group, kind=kind.kind, causes=tuple(causes))
-    named = f"{kind.kind}.{kind.group}" if kind.group else kind.kind
-    return Invalid(f'{named} "{name}" is invalid: {message}', details)
+    qualified_kind = f"{kind.kind}.{kind.group}" if kind.group else kind.kind
+    return Invalid(f'{qualified_kind} "{name}" is invalid: {message}', details)

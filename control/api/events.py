@@ -1,4 +1,4 @@
-"""Events: how one is made, and the reasons by which components tell each other something, besides telling people."""
+"""Build events, and define the event reasons that other components read."""
 
 from typing import Any
 
@@ -6,13 +6,13 @@ from control.api.kinds import by_message
 from protos.k8s import core_v1_pb2 as core
 
 REFUSED = "ConnectionRefused"
-"""The reason of the event with which a proxy reports that no pod of a service took a connection."""
+"""A proxy found that no pod of a service accepted a connection."""
 LISTEN_FAILED = "ListenFailed"
 """A proxy cannot open a port of the Service of the Ingresses or of a Gateway."""
 LISTENING = "Listening"
 """A proxy has opened a port for which it had reported ListenFailed."""
 FIRST_CONNECTION = "FirstConnection"
-"""A proxy has made the first connection to a pod; ``eventTime`` is when. ``ctl trace`` shows it."""
+"""A proxy has opened the first connection to a pod, at ``eventTime``. ``ctl trace`` shows it."""
 SCHEDULED = "Scheduled"
 """The scheduler has chosen a node for a pod."""
 
@@ -36,7 +36,7 @@ def reference_to(obj: Any, field_path: str = "") -> core.ObjectReference:
 def event_about(
     reference: core.ObjectReference, type_: str, reason: str, message: str, at: float, component: str
 ) -> core.Event:
-    """The first event of its kind: ``component`` says something about an object at time ``at``."""
+    """Build the first occurrence of an event that ``component`` reports about an object at time ``at``."""
     event = core.Event(involvedObject=reference, type=type_, reason=reason, message=message, count=1)
     event.metadata.namespace = reference.namespace or "default"
     event.metadata.name = f"{reference.name}.{int(at * 1e9):x}"
@@ -46,6 +46,6 @@ def event_about(
 
 
 def scheduled(pod: core.Pod, node: str, at: float) -> core.Event:
-    """The event that says which node the scheduler has chosen for ``pod``."""
+    """Build the event that reports which node the scheduler has chosen for ``pod``."""
     message = f"Successfully assigned {pod.metadata.namespace}/{pod.metadata.name} to {node}"
     return event_about(reference_to(pod), "Normal", SCHEDULED, message, at, pod.spec.schedulerName)

@@ -1,7 +1,7 @@
 """The JSON form of every protobuf field, from protos/fields.tsv, which has a block of lines for each message.
 
 The table is generated from the comments of the .proto files. It is read once; the fields of a message are resolved on
-first use. The descriptions of messages and fields are a second table, which is read only when one is asked for.
+first use. The descriptions of messages and fields are in a second table, which is read only on demand.
 """
 
 from dataclasses import dataclass
@@ -25,8 +25,8 @@ class Field:
     ``scalar`` is the type of the field or its elements: string, bool, int32, int64, double or bytes. It is empty for
     messages, whose full name is ``message``. ``inline``: the members of the message appear in the parent.
 
-    ``always``: JSON has the member though the field is not set. ``pointer``: the field may be zero and set, or unset.
-    Other fields are the same whether zero or unset, and omitted then if they are not ``always`` there.
+    ``always``: JSON has the member even if the field is not set. ``pointer``: the field distinguishes zero from unset.
+    Other fields treat zero and unset alike, and are then omitted unless ``always`` is set.
 
     ``strategy`` and ``merge_key`` belong to strategic merge patches, ``list_type`` to server-side apply: atomic, set or
     ``map:`` and its keys for lists; map-atomic, map-granular or struct-granular for others.
@@ -83,11 +83,11 @@ def fields_of(descriptor: Descriptor) -> Fields:
 
 def descriptions() -> dict[str, str]:
     """The comments of messages and fields, by their full names. Each call reads the table, so no process keeps it."""
-    lines = _generated(TABLE.with_name("descriptions.tsv")).splitlines()
+    lines = _read_table(TABLE.with_name("descriptions.tsv")).splitlines()
     return dict(line.split("\t") for line in lines)
 
 
-def _generated(table: Path) -> str:
+def _read_table(table: Path) -> str:
     """The text of a table. Raises RuntimeError if it was not generated."""
     try:
         return table.read_text(encoding="utf-8")
@@ -97,9 +97,9 @@ def _generated(table: Path) -> str:
 
 @cache
 def _blocks() -> dict[str, tuple[str, str]]:
-    """For each message the encoding of the whole, and the lines of its fields."""
+    """For each message, its special encoding and the lines of its fields."""
     blocks = {}
-    for block in _generated(TABLE).removesuffix("\n").split("\n\n"):
+    for block in _read_table(TABLE).removesuffix("\n").split("\n\n"):
         head, _, rows = block.partition("\n")
         name, _, special = head.partition("\t")
         blocks[name] = (special, rows)
@@ -124,17 +124,17 @@ def _resolve(descriptor: Any) -> Fields:
     return Fields("", ordered, members, rest)
 
 
-def _field(message: Any, name: str, json: str, written: str, strategy: str, merge_key: str, list_type: str) -> Field:
-    """The field of a line of the table."""
+def _field(message: Any, name: str, json: str, presence: str, strategy: str, merge_key: str, list_type: str) -> Field:
+    """Build a Field from a line of the table."""
     proto = message.fields_by_name[name]
     is_map = proto.message_type is not None and proto.message_type.GetOptions().map_entry
     value = proto.message_type.fields_by_name["value"] if is_map else proto
     return Field(
         name=name,
         json=json,
-        inline=written == "inline",
-        always=written in ("always", "null", "inline"),
-        pointer=written in ("pointer", "null"),
+        inline=presence == "inline",
+        always=presence in ("always", "null", "inline"),
+        pointer=presence in ("pointer", "null"),
         scalar=SCALARS.get(value.type, ""),
         message=value.message_type.full_name if value.message_type else "",
         repeated=proto.is_repeated and not is_map,

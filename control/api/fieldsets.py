@@ -22,7 +22,7 @@ def has(node: Tree) -> bool:
 def is_well_formed(value: object) -> bool:
     """Whether a JSON value has the form of a set: objects all the way down."""
     nodes = [value]
-    for node in nodes:  # the list grows meanwhile
+    for node in nodes:  # the list grows during iteration
         if not isinstance(node, dict):
             return False
         nodes += node.values()
@@ -44,10 +44,10 @@ def difference(one: Tree, other: Tree) -> Tree:
         if key not in other:
             result[key] = node
             continue
-        below = difference(_below(node), _below(other[key]))
-        itself = has(node) and not has(other[key])
-        if itself or below:
-            result[key] = _node(itself, below)
+        children = difference(_below(node), _below(other[key]))
+        is_member = has(node) and not has(other[key])
+        if is_member or children:
+            result[key] = _node(is_member, children)
     return result
 
 
@@ -55,17 +55,17 @@ def intersection(one: Tree, other: Tree) -> Tree:
     """The fields that are in both sets."""
     result: Tree = {}
     for key in one.keys() & other.keys():
-        below = intersection(_below(one[key]), _below(other[key]))
-        itself = has(one[key]) and has(other[key])
-        if itself or below:
-            result[key] = _node(itself, below)
+        children = intersection(_below(one[key]), _below(other[key]))
+        is_member = has(one[key]) and has(other[key])
+        if is_member or children:
+            result[key] = _node(is_member, children)
     return result
 
 
-def paths(tree: Tree, before: str = "") -> Iterator[str]:
+def paths(tree: Tree, prefix: str = "") -> Iterator[str]:
     """Every field in readable form: ``.spec.containers[name="web"].image``."""
     for key, node in sorted(tree.items()):
-        path = before + _text(key)
+        path = prefix + _text(key)
         if has(node):
             yield path
         yield from paths(_below(node), path)
@@ -75,8 +75,8 @@ def _below(node: Tree) -> Tree:
     return {key: inner for key, inner in node.items() if key != SELF} if SELF in node else node
 
 
-def _node(itself: bool, below: Tree) -> Tree:
-    return {SELF: {}, **below} if itself and below else below
+def _node(is_member: bool, children: Tree) -> Tree:
+    return {SELF: {}, **children} if is_member and children else children
 
 
 def _text(key: str) -> str:

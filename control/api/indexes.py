@@ -1,6 +1,6 @@
 """Sets of a Job's completion indexes, as its status and success policy write them: ``0,3-5,9``. Pure.
 
-A set is a tuple of sorted ranges that do not touch, since a job may have a billion indexes with few gaps.
+A set is a tuple of sorted, non-adjacent ranges, because a job may have a billion indexes with few gaps.
 """
 
 import re
@@ -10,11 +10,11 @@ Indexes = tuple[range, ...]
 
 
 class IndexesError(ValueError):
-    """Not a set of indexes; the message says what is wrong."""
+    """The text is not a valid set of indexes."""
 
 
 def parse(text: str, completions: int) -> Indexes:
-    """Read a set of indexes below ``completions``. Raises IndexesError, with the messages of Kubernetes."""
+    """Parse a set of indexes below ``completions``. Raises IndexesError, with the messages of Kubernetes."""
     ranges: list[range] = []
     for term in text.split(",") if text else ():
         limits = term.split("-")
@@ -41,11 +41,11 @@ def _index(text: str, completions: int) -> int:
 def merge(ranges: Iterable[range]) -> Indexes:
     """The union of ranges that may overlap."""
     merged: list[range] = []
-    for one in sorted(ranges, key=lambda one: one.start):
-        if merged and one.start <= merged[-1].stop:
-            merged[-1] = range(merged[-1].start, max(merged[-1].stop, one.stop))
+    for span in sorted(ranges, key=lambda span: span.start):
+        if merged and span.start <= merged[-1].stop:
+            merged[-1] = range(merged[-1].start, max(merged[-1].stop, span.stop))
         else:
-            merged.append(one)
+            merged.append(span)
     return tuple(merged)
 
 
@@ -56,7 +56,7 @@ def single(numbers: Iterable[int]) -> list[range]:
 
 def below(indexes: Indexes, completions: int) -> Indexes:
     """The indexes less than ``completions``, which may have been reduced since."""
-    return tuple(range(one.start, min(one.stop, completions)) for one in indexes if one.start < completions)
+    return tuple(range(span.start, min(span.stop, completions)) for span in indexes if span.start < completions)
 
 
 def count(indexes: Indexes) -> int:
@@ -66,7 +66,7 @@ def count(indexes: Indexes) -> int:
 
 def has(indexes: Indexes, number: int | None) -> bool:
     """Whether ``number`` is in the set."""
-    return any(number in one for one in indexes)
+    return any(number in span for span in indexes)
 
 
 def common(one: Indexes, other: Indexes) -> int:
@@ -77,23 +77,23 @@ def common(one: Indexes, other: Indexes) -> int:
 def first_common(one: Indexes, other: Indexes) -> int | None:
     """The lowest index that is in both sets."""
     stop = 0
-    for each in sorted((*one, *other), key=lambda each: each.start):
-        if each.start < stop:
-            return each.start
-        stop = max(stop, each.stop)
+    for span in sorted((*one, *other), key=lambda span: span.start):
+        if span.start < stop:
+            return span.start
+        stop = max(stop, span.stop)
     return None
 
 
 def missing(indexes: Indexes, completions: int) -> Iterator[int]:
     """The numbers below ``completions`` that are not in the set, in order."""
     begin = 0
-    for one in (*indexes, range(completions, completions)):
-        yield from range(begin, min(one.start, completions))
-        begin = one.stop
+    for span in (*indexes, range(completions, completions)):
+        yield from range(begin, min(span.start, completions))
+        begin = span.stop
 
 
 def text(indexes: Indexes) -> str:
     """The set as Kubernetes writes it: ranges of three or more with a hyphen."""
     return ",".join(
-        f"{one.start}-{one.stop - 1}" if len(one) > 2 else ",".join(map(str, one)) for one in indexes if one
+        f"{span.start}-{span.stop - 1}" if len(span) > 2 else ",".join(map(str, span)) for span in indexes if span
     )

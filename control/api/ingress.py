@@ -1,4 +1,4 @@
-"""Which ingresses the cluster's own proxies serve, and at which service. Controller and proxies share this."""
+"""Which Ingresses knarr's proxies serve, and at which Service. Shared by the controller and the proxies."""
 
 from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache
@@ -20,7 +20,7 @@ TLS_SECRET = "kubernetes.io/tls"
 """The type of the secrets that hold certificates of ingresses."""
 
 NAMESPACE, NAME = "kube-system", "ingress"
-"""The service whose addresses lead to all ingresses. It has no selector: the proxy on each node answers by itself."""
+"""The Service whose addresses serve all Ingresses. It has no selector: the proxy on each node handles the requests."""
 
 
 def is_served(ingress: Ingress, classes: Mapping[str, IngressClass]) -> bool:
@@ -31,12 +31,12 @@ def is_served(ingress: Ingress, classes: Mapping[str, IngressClass]) -> bool:
 
 def secrets_of(ingress: Ingress) -> set[tuple[str, str]]:
     """The name and the type of each Secret that the proxies read to serve an Ingress."""
-    named = {(auth_secret_name(ingress), AUTH_SECRET), *((tls.secretName, TLS_SECRET) for tls in ingress.spec.tls)}
-    return {(name, type_) for name, type_ in named if name}
+    references = {(auth_secret_name(ingress), AUTH_SECRET), *((tls.secretName, TLS_SECRET) for tls in ingress.spec.tls)}
+    return {(name, type_) for name, type_ in references if name}
 
 
 def certificate_faults(ingress: Ingress, secret_of: Callable[[str], Secret | None]) -> Iterator[tuple[str, str]]:
-    """The name of each secret in ``spec.tls`` that the proxies cannot use, and why. ``secret_of`` takes a key."""
+    """Yield (name, problem) for each secret in ``spec.tls`` that the proxies cannot use. ``secret_of`` takes a key."""
     for name in dict.fromkeys(entry.secretName for entry in ingress.spec.tls if entry.secretName):
         if problem := certificate_problem(secret_of(f"{ingress.metadata.namespace}/{name}")):
             yield name, problem

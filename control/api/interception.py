@@ -30,10 +30,10 @@ def default_mutating_webhooks(configuration: MutatingWebhookConfiguration) -> No
 
 
 def default_rules(rules: Any) -> None:
-    """Without a scope, a rule is for objects with and without a namespace."""
-    for each in rules:
-        if not each.rule.HasField("scope"):
-            each.rule.scope = "*"
+    """Default the scope of each rule to both namespaced and cluster-scoped objects."""
+    for entry in rules:
+        if not entry.rule.HasField("scope"):
+            entry.rule.scope = "*"
 
 
 def default_policy(policy: Any) -> None:
@@ -55,4 +55,4 @@ def _default_match(match: Any) -> None:
     if not match.HasField("matchPolicy"):
         match.matchPolicy = "Equivalent"
     for rules in (match.resourceRules, match.excludeResourceRules):
-        default_rules([each.ruleWithOperations for each in rules])
+        default_rules([entry.ruleWithOperations for entry in rules])

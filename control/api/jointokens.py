@@ -1,4 +1,4 @@
-"""Bootstrap tokens, with which machines join a cluster: secrets, signatures and the hash of the CA. Pure.
+"""Bootstrap tokens, with which hosts join a cluster: Secrets, signatures and the CA hash. Pure.
 
 Source: Kubernetes' reference "Authenticating with Bootstrap Tokens"; kubeadm's reference, "Token-based discovery".
 """
@@ -20,7 +20,7 @@ TOKEN = re.compile(r"([a-z0-9]{6})\.([a-z0-9]{16})")
 ALPHABET = string.ascii_lowercase + string.digits
 GROUP = "system:bootstrappers"
 INFO, INFO_NAMESPACE, KUBECONFIG = "cluster-info", "kube-public", "kubeconfig"
-"""The ConfigMap that everybody may read, its namespace, and its key with address and CA of the cluster."""
+"""The publicly readable ConfigMap, its namespace, and the key that holds the cluster's address and CA."""
 SIGNATURE = "jws-kubeconfig-"
 """Prefix of the keys in that ConfigMap with a signature for each token."""
 
@@ -43,12 +43,12 @@ def parse(text: str) -> Token | None:
 
 
 def make() -> Token:
-    """A new token."""
+    """Generate a new token."""
     return Token(*("".join(secrets.choice(ALPHABET) for _ in range(length)) for length in (6, 16)))
 
 
 def to_secret(token: Token, expires_s: int | None, description: str = "") -> Secret:
-    """The secret that makes a token valid until ``expires_s`` (seconds since 1970), or for ever."""
+    """The Secret that makes a token valid until ``expires_s`` (Unix time), or forever."""
     secret = Secret(type=TYPE)
     secret.metadata.name, secret.metadata.namespace = PREFIX + token.id, NAMESPACE
     texts = {"token-id": token.id, "token-secret": token.secret, "description": description}
@@ -66,7 +66,7 @@ def _text(secret: Secret, key: str) -> str:
 
 
 def expires_at(secret: Secret) -> int | None:
-    """When a token expires, in seconds since 1970. None: never. 0 if its expiration cannot be read."""
+    """When a token expires, in Unix time. None if it never does; 0 if its expiration cannot be parsed."""
     if not (text := _text(secret, "expiration")):
         return None
     try:
@@ -78,22 +78,22 @@ def expires_at(secret: Secret) -> int | None:
 def token_of(secret: Secret, usage: str, now_s: float) -> Token | None:
     """The valid token in a secret, for a usage (``signing`` or ``authentication``). None if it has none."""
     token = parse(f"{_text(secret, 'token-id')}.{_text(secret, 'token-secret')}")
-    end = expires_at(secret)
+    expires_s = expires_at(secret)
     if token is None or secret.type != TYPE or secret.metadata.name != PREFIX + token.id:
         return None
-    if _text(secret, f"usage-bootstrap-{usage}") != "true" or (end is not None and end <= now_s):
+    if _text(secret, f"usage-bootstrap-{usage}") != "true" or (expires_s is not None and expires_s <= now_s):
         return None
     return token
 
 
 def groups_of(secret: Secret) -> tuple[str, ...]:
-    """The groups of those who authenticate with a token."""
+    """The groups of clients that authenticate with a token."""
     extra = (group.strip() for group in _text(secret, "auth-extra-groups").split(","))
     return (GROUP, *(group for group in extra if group.startswith(f"{GROUP}:")))
 
 
 def sign(text: str, token: Token) -> str:
-    """The JSON Web Signature of ``text``, without its content, by a token."""
+    """Sign ``text`` with a token. Returns a JSON Web Signature with detached content."""
     head = json.dumps({"alg": "HS256", "kid": token.id}, separators=(",", ":"))
     signed = f"{_url64(head.encode())}.{_url64(text.encode())}"
     digest = hmac.digest(token.secret.encode(), signed.encode(), "sha256")
@@ -105,10 +105,10 @@ def is_signed(text: str, signature: str, token: Token) -> bool:
     head, _, rest = signature.partition(".")
     digest = hmac.digest(token.secret.encode(), f"{head}.{_url64(text.encode())}".encode(), "sha256")
     try:
-        names = json.loads(base64.urlsafe_b64decode(head + "=" * (-len(head) % 4)))
+        header = json.loads(base64.urlsafe_b64decode(head + "=" * (-len(head) % 4)))
     except ValueError:
         return False
-    return names == {"alg": "HS256", "kid": token.id} and hmac.compare_digest(rest, f".{_url64(digest)}")
+    return header == {"alg": "HS256", "kid": token.id} and hmac.compare_digest(rest, f".{_url64(digest)}")
 
 
 def _url64(data: bytes) -> str:
@@ -116,8 +116,10 @@ def _url64(data: bytes) -> str:
 
 
 def hash_of_ca(pem: bytes) -> str:
-    """``sha256:...`` of a certificate's public key, by which a joining machine recognizes the cluster. Raises
-    ValueError."""
+    """``sha256:...`` of a certificate's public key, which a joining host uses to verify the cluster.
+
+    Raises ValueError.
+    """
     from cryptography import x509
     from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 

@@ -133,12 +133,12 @@ def _split(template: str) -> Iterator[tuple[bool, str]]:
             return
         if start > at:
             yield False, template[at:start]
-        end = _matching(template, start, "{", "}")
+        end = _closing_bracket(template, start, "{", "}")
         yield True, template[start + 1 : end].strip()
         at = end + 1
 
 
-def _matching(text: str, start: int, opening: str, closing: str) -> int:
+def _closing_bracket(text: str, start: int, opening: str, closing: str) -> int:
     """Index of the bracket that closes the one at ``start``. Raises JSONPathError."""
     depth, at = 0, start
     while at < len(text):
@@ -165,7 +165,7 @@ def _string_end(text: str, start: int) -> int:
 
 
 def _expressions(action: str) -> Iterator[Node]:
-    """The nodes of an action, which is a series of paths and quoted texts separated by spaces."""
+    """The nodes of an action, which is a series of paths and quoted strings separated by spaces."""
     at = 0
     while at < len(action):
         if action[at].isspace():
@@ -183,7 +183,7 @@ def _expressions(action: str) -> Iterator[Node]:
 def _path_end(text: str, start: int) -> int:
     at = start
     while at < len(text) and not text[at].isspace() and text[at] not in "\"'":
-        at = _matching(text, at, "[", "]") + 1 if text[at] == "[" else at + (2 if text[at] == "\\" else 1)
+        at = _closing_bracket(text, at, "[", "]") + 1 if text[at] == "[" else at + (2 if text[at] == "\\" else 1)
     return at
 
 
@@ -212,7 +212,7 @@ def _parse_step(text: str, at: int) -> tuple[Step | None, int]:
     if text.startswith("..", at):
         return _descend, at + (1 if text[at + 2 : at + 3] not in ("[", "") else 2)
     if text[at] == "[":
-        end = _matching(text, at, "[", "]")
+        end = _closing_bracket(text, at, "[", "]")
         return _bracket(text[at + 1 : end].strip()), end + 1
     start = at + (text[at] == ".")
     if text.startswith("*", start):
@@ -327,12 +327,12 @@ _COMPARE: dict[str, Callable[[Any, Any], bool]] = {
 def _filter(text: str) -> Step:
     if not (text.startswith("(") and text.endswith(")")):
         raise JSONPathError(f"jsonpath: a filter is written [?(...)], not [?{text}]")
-    holds = _condition(text[1:-1].strip())
+    predicate = _condition(text[1:-1].strip())
     return lambda values, root: [
         item
         for value in values
         for item in (_children(value) if isinstance(value, (list, dict)) else ())
-        if holds(item, root)
+        if predicate(item, root)
     ]
 
 
@@ -347,10 +347,10 @@ def _condition(text: str) -> Callable[[Any, Any], bool]:
         exists = _operand(text)
         return lambda item, root: bool(exists(item, root))
     left, right, compare = _operand(match[1]), _operand(match[3]), _COMPARE[match[2]]
-    return lambda item, root: any(_safely(compare, a, b) for a in left(item, root) for b in right(item, root))
+    return lambda item, root: any(_try_compare(compare, a, b) for a in left(item, root) for b in right(item, root))
 
 
-def _safely(compare: Callable[[Any, Any], bool], a: Any, b: Any) -> bool:
+def _try_compare(compare: Callable[[Any, Any], bool], a: Any, b: Any) -> bool:
     try:
         return compare(a, b)
     except TypeError:
@@ -369,7 +369,7 @@ def _operand(text: str) -> Callable[[Any, Any], list[Any]]:
     try:
         number = json.loads(text)
     except ValueError:
-        raise JSONPathError(f"jsonpath: cannot read {text!r} in a filter") from None
+        raise JSONPathError(f"jsonpath: cannot parse {text!r} in a filter") from None
     return lambda item, root: [number]
 
 

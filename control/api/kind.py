@@ -1,4 +1,4 @@
-"""A kind of object: its names, and the functions that validate, complete and show its objects.
+"""The Kind class: the names of a kind, and the functions that default, validate and print its objects.
 
 ``control/api/groups`` declares the built-in kinds. Their functions are named there as ``module:function``, like entry
 points, and imported on first use, so that a command loads only what it needs.
@@ -12,11 +12,11 @@ from pkgutil import resolve_name
 from typing import Any, Protocol
 
 STORED, MEASURED, ANSWERED = "stored", "measured", "answered"
-"""Where objects come from: the store, measurements of the nodes, or the server's answer to a create request."""
+"""Where objects come from: the store, measurements of the nodes, or the server's response to a create request."""
 
 
 class Custom(Protocol):
-    """The attributes that only custom kinds have; ``control.api.custom.definitions`` makes them."""
+    """The attributes that only custom kinds have; ``control.api.custom.definitions`` implements them."""
 
     @property
     def definition(self) -> str: ...
@@ -50,30 +50,30 @@ class Kind:
         package: the package of its protobuf messages.
         storage_path: the directory below ``/registry/`` where Kubernetes stores its objects, if not the plural.
         custom: the attributes that only custom kinds have, None for built-in kinds.
-        source: STORED, MEASURED or ANSWERED.
-        stored_as: the apiVersion in which its objects are stored, if it is another. The kind there has the same name.
-            All its parts apply; validations that this kind names come first.
+        source: STORED, MEASURED or REVIEW.
+        stored_as: the apiVersion in which its objects are stored, if different. The stored kind has the same name, and
+            all its functions apply; this kind's own validations run first.
         to_stored, from_stored: ``(obj)`` returns an object in the other version.
         stored_as_json: whether Kubernetes stores its objects as JSON instead of protobuf.
         expires: whether the store deletes its objects after a time, as it does with events.
         deprecated: the warning in every response about objects of the kind.
-        defaults: ``(obj)`` fills in the fields that a manifest leaves out.
-        names: ``(text)`` returns what is wrong with a name; the usual rule is that of DNS subdomains.
-        validation: ``(obj, faults)`` reports what is wrong with an object.
-        create_validation: ``(obj, faults)`` reports what an object may have, but not from the beginning.
-        update_validation: ``(new, old, faults)`` reports what an update may not change.
-        status_validation: ``(new, old, faults)`` reports what is wrong with a write of the status.
-        status_is_checked: whether ``validation`` and ``update_validation`` check writes of the status instead.
-        on_create: ``(obj)`` sets what belongs to the server in a new object, after its status was dropped.
+        defaults: ``(obj)`` fills in the fields that a manifest omits.
+        names: ``(text)`` returns the validation errors of a name; the default rule is that of DNS subdomains.
+        validation: ``(obj, errors)`` validates an object.
+        create_validation: ``(obj, errors)`` reports values that are allowed only after creation.
+        update_validation: ``(new, old, errors)`` reports changes that an update may not make.
+        status_validation: ``(new, old, errors)`` validates a status update.
+        status_is_checked: whether ``validation`` and ``update_validation`` validate status updates instead.
+        on_create: ``(obj)`` sets the server-owned fields of a new object, after its status was dropped.
         on_update: ``(new, old)`` does so for an update, after the old status was restored.
-        on_status: ``(new, old, now)`` does so for a write of the status.
-        completion: ``async (registry, obj)`` sets what a new object takes from objects of other kinds, and returns
-            what it relied on, a ``Basis``. For an ANSWERED kind it answers the object.
-        settlement: ``async (registry, new, old)`` sets what depends on other objects of the kind, such as an address.
-            They do not change until ``new`` is stored. ``old`` is None for a new object, ``new`` for a deleted one.
-            Returns the companions: objects to write or delete in the same transaction.
-        contested: ``(obj)`` returns the part that the settlement decides on. The settlement is not called while that
-            stays the same, nor for a new object where it is "".
+        on_status: ``(new, old, now)`` does so for a status update.
+        completion: ``async (registry, obj)`` sets the fields of a new object that depend on objects of other kinds,
+            and returns what it relied on, a ``Basis``. For a REVIEW kind it fills in the result.
+        settlement: ``async (registry, new, old)`` allocates what depends on other objects of the kind, such as an
+            address. Those objects do not change until ``new`` is stored. ``old`` is None for a new object, ``new`` for
+            a deleted one. Returns the companions: objects to write or delete in the same transaction.
+        contested: ``(obj)`` returns the part that ``settlement`` allocates. ``settlement`` is not called while that
+            part is unchanged, nor for a new object where it is "".
         warnings: ``(new, is_new)`` yields warnings about a valid object that is probably a mistake.
         fields: a mapping of the names that field selectors may use to functions that return the value.
         columns: the columns of ``ctl get``, as ``NAME|READY|+IP=status.podIP``; ``printers/model.py`` has the syntax.
@@ -152,8 +152,7 @@ class Kind:
 
 @cache
 def load(reference: str) -> Any:
-    """Import the object that a kind names as ``module:name``. For "" it is a function that does nothing and returns
-    ()."""
+    """Import the object that a kind names as ``module:name``. For "", return a no-op function that returns ()."""
     return resolve_name(reference) if reference else _nothing
 
 
@@ -163,12 +162,12 @@ def _nothing(*args: object) -> tuple[()]:
 
 @cache
 def message_class(full_name: str) -> type[Any]:
-    """The protobuf class with a full name. Its module is imported only now: a command needs one or two of many."""
+    """The protobuf class with a full name. Its module is imported lazily, because a command needs only one or two."""
     package, _, name = full_name.rpartition(".")
     message: type[Any] = getattr(import_module(f"protos.k8s.{'_'.join(package.split('.')[-2:])}_pb2"), name)
     return message
 
 
 def label_of(kind: Kind) -> str:
-    """The singular with its group, as messages have it: ``pod``, ``deployment.apps``."""
+    """The singular with its group, as used in messages: ``pod``, ``deployment.apps``."""
     return f"{kind.singular}.{kind.group}" if kind.group else kind.singular

@@ -21,9 +21,9 @@ KINDS = tuple(kind for kind in SERVED if kind.source == _STORED and not kind.sto
 VERSIONS = tuple(kind for kind in SERVED if kind.stored_as)
 """Other versions of built-in kinds: the same objects, converted."""
 MEASURED = tuple(kind for kind in SERVED if kind.source == _MEASURED)
-"""Kinds that are not stored: the apiserver asks the nodes for measurements whenever a client reads the objects."""
+"""Kinds that are not stored: the apiserver collects measurements from the nodes whenever a client reads them."""
 REVIEWS = tuple(kind for kind in SERVED if kind.source == ANSWERED)
-"""Queries that are not stored: the response to a create request has the answer in the object's status."""
+"""Queries that are not stored: the response to a create request has the result in the object's status."""
 
 META = "k8s.io.apimachinery.pkg.apis.meta.v1"
 
@@ -52,7 +52,7 @@ _TYPES = {
 }
 """The full name of the protobuf message for each (apiVersion, kind)."""
 _TYPE_NAMES = {full_name: name for name, full_name in _TYPES.items()}
-"""The reverse. It grows by the messages of custom kinds, which keep their names for as long as the process runs."""
+"""The reverse mapping. Messages of custom kinds are added, and keep their names for the life of the process."""
 
 
 VERBS = ["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"]
@@ -68,13 +68,13 @@ def verbs_of(kind: Kind) -> list[str]:
 
 
 class UnknownKind(LookupError):
-    """No kind has this name; the message says which names come close."""
+    """No kind has this name; the message suggests similar names."""
 
 
 class Kinds:
     """The built-in kinds, and the custom kinds that were defined here.
 
-    A built-in kind keeps its names if a custom kind has the same.
+    A built-in kind takes precedence over a custom kind with the same name.
 
     Attributes:
         ask: called with an unknown name before UnknownKind is raised. It may look up the kind and ``define`` it.
@@ -88,7 +88,7 @@ class Kinds:
         self._index()
 
     def _index(self) -> None:
-        """Rebuild what the lookups read. The first kind with a name has it, so the built-in ones come first."""
+        """Rebuild the lookup tables. The first kind with a name wins, so built-in kinds come first."""
         kinds = self.served()[::-1]
         self._by_kind = {(kind.api_version, kind.kind): kind for kind in kinds}
         self._by_path = {(kind.group, kind.version, kind.plural): kind for kind in kinds}
@@ -99,7 +99,7 @@ class Kinds:
 
     def define(self, definition: str, kinds: Sequence[Kind]) -> None:
         """Replace the kinds of a CustomResourceDefinition, one per version. Without ``kinds``, remove them."""
-        others = {name: each for name, each in self._defined.items() if name != definition}
+        others = {name: versions for name, versions in self._defined.items() if name != definition}
         self._defined = (others | {definition: tuple(kinds)}) if kinds else others  # a thread may read the old one
         for kind in kinds:
             _TYPE_NAMES[_full_name(kind)] = kind.api_version, kind.kind
@@ -118,7 +118,7 @@ class Kinds:
         """All kinds, in each version."""
         return (*SERVED, *(kind for kinds in self._defined.values() for kind in kinds))
 
-    # -- finding -------------------------------------------------------------------------------------------------
+    # -- lookups -------------------------------------------------------------------------------------------------
 
     def by_kind(self, api_version: str, kind: str) -> Kind:
         """The kind named by a manifest's apiVersion and kind. Raises UnknownKind."""
@@ -135,7 +135,7 @@ class Kinds:
         """The kind of a protobuf class or object. Raises UnknownKind."""
         kind = self.by_class(message)
         if kind is None:
-            raise UnknownKind(f"{message.DESCRIPTOR.full_name} is not an object that this server keeps")
+            raise UnknownKind(f"{message.DESCRIPTOR.full_name} is not an object that this server stores")
         return kind
 
     def by_class(self, message: type[Any] | Message) -> Kind | None:

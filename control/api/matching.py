@@ -1,4 +1,4 @@
-"""Which requests a webhook or an admission policy is for: operations, resources, selectors of labels. Pure."""
+"""Match requests against the rules and label selectors of a webhook or admission policy. Pure."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -13,7 +13,7 @@ EXEMPT = "admissionregistration.k8s.io"
 
 @dataclass(frozen=True)
 class Resource:
-    """The resource that a request is about. ``subresource`` may be empty."""
+    """The resource that a request targets. ``subresource`` may be empty."""
 
     group: str
     version: str
@@ -23,23 +23,23 @@ class Resource:
 
 
 def concerns(rules: Iterable[RuleWithOperations], operation: str, resource: Resource) -> bool:
-    """Whether any rule is for an operation (CREATE, UPDATE, DELETE, CONNECT) on a resource."""
-    return any(_concerns(rule, operation, resource) for rule in rules)
+    """Whether any rule matches an operation (CREATE, UPDATE, DELETE, CONNECT) on a resource."""
+    return any(_matches_rule(rule, operation, resource) for rule in rules)
 
 
-def _concerns(rule: RuleWithOperations, operation: str, resource: Resource) -> bool:
+def _matches_rule(rule: RuleWithOperations, operation: str, resource: Resource) -> bool:
     scope = "Namespaced" if resource.namespaced else "Cluster"
     return (
-        _has(rule.operations, operation)
-        and _has(rule.rule.apiGroups, resource.group)
-        and _has(rule.rule.apiVersions, resource.version)
+        _matches_value(rule.operations, operation)
+        and _matches_value(rule.rule.apiGroups, resource.group)
+        and _matches_value(rule.rule.apiVersions, resource.version)
         and rule.rule.scope in ("", "*", scope)
         and any(_names(pattern, resource) for pattern in rule.rule.resources)
     )
 
 
-def _has(wanted: Iterable[str], value: str) -> bool:
-    return any(each in ("*", value) for each in wanted)
+def _matches_value(patterns: Iterable[str], value: str) -> bool:
+    return any(pattern in ("*", value) for pattern in patterns)
 
 
 def _names(pattern: str, resource: Resource) -> bool:
@@ -53,19 +53,21 @@ def _names(pattern: str, resource: Resource) -> bool:
 
 
 def selects(hook: Any, objects: Iterable[Any], namespace_labels: Mapping[str, str] | None) -> bool:
-    """Whether the selectors of a webhook or policy choose a request.
+    """Whether the selectors of a webhook or policy match a request.
 
-    ``objects`` are the new and the old object: one of them must match. ``namespace_labels`` are None for objects that
-    are in no namespace, which every ``namespaceSelector`` chooses.
+    ``objects`` are the new and the old object: one of them must match. ``namespace_labels`` is None for cluster-scoped
+    objects, which match every ``namespaceSelector``.
     """
-    if namespace_labels is not None and not _chooses(hook.namespaceSelector, namespace_labels):
+    if namespace_labels is not None and not _matches_labels(hook.namespaceSelector, namespace_labels):
         return False
-    return any(_chooses(hook.objectSelector, obj.metadata.labels) for obj in objects) or _is_open(hook.objectSelector)
+    return any(_matches_labels(hook.objectSelector, obj.metadata.labels) for obj in objects) or _is_empty(
+        hook.objectSelector
+    )
 
 
-def _chooses(selector: Any, labels: Mapping[str, str]) -> bool:
-    return _is_open(selector) or selectors.from_message(selector).matches(labels)
+def _matches_labels(selector: Any, labels: Mapping[str, str]) -> bool:
+    return _is_empty(selector) or selectors.from_message(selector).matches(labels)
 
 
-def _is_open(selector: Any) -> bool:
+def _is_empty(selector: Any) -> bool:
     return not selector.matchLabels and not selector.matchExpressions

@@ -75,7 +75,7 @@ def condition_is(conditions: Iterable[Any], type_: str, status: str = "True") ->
 
 
 def set_condition(conditions: Any, type_: str, status: str, reason: str = "", message: str = "") -> bool:
-    """Set one condition in a repeated field, keeping lastTransitionTime while the status stays. True if changed."""
+    """Set one condition in a repeated field. lastTransitionTime changes only with the status. True if changed."""
     condition = find_condition(conditions, type_)
     if condition is not None and (condition.status, condition.reason, condition.message) == (status, reason, message):
         return False
@@ -111,13 +111,13 @@ def labels_of(obj: Any) -> Mapping[str, str]:
 
 
 def equal(one: Any, other: Any) -> bool:
-    """Whether two messages have the same JSON form. So an absent value equals an explicit zero, as in Go."""
+    """Whether two messages have the same JSON form. An absent value therefore equals an explicit zero, as in Go."""
     if one == other:
         return True
-    facts = fields_of(one.DESCRIPTOR)
-    if facts.special:
+    fields = fields_of(one.DESCRIPTOR)
+    if fields.special:
         return bool(encode(one) == encode(other))
-    return all(_same(field, one, other) for field in facts.ordered)
+    return all(_same(field, one, other) for field in fields.ordered)
 
 
 def same_content(one: Any, other: Any) -> bool:
@@ -128,7 +128,7 @@ def same_content(one: Any, other: Any) -> bool:
 
 
 def _same(field: Field, one: Any, other: Any) -> bool:
-    """Whether a field means the same in two messages."""
+    """Whether a field is equivalent in two messages."""
     left, right = getattr(one, field.name), getattr(other, field.name)
     if left == right and not field.pointer:
         return True

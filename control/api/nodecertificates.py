@@ -1,4 +1,4 @@
-"""Requests for the certificates of a node: one with which it calls the API, one with which its kubelet answers.
+"""Certificate requests of a node: a client certificate for the API, and a serving certificate for its kubelet.
 
 Source: Kubernetes' reference "Certificates and Certificate Signing Requests", signers.
 """
@@ -21,7 +21,7 @@ GROUP, PREFIX = "system:nodes", "system:node:"
 
 
 def make_key() -> "ec.EllipticCurvePrivateKey":
-    """A new private key."""
+    """Generate a private key."""
     from cryptography.hazmat.primitives.asymmetric import ec
 
     return ec.generate_private_key(ec.SECP256R1())
@@ -58,7 +58,7 @@ def request_for(
 def self_signed(
     node: str, key: "ec.EllipticCurvePrivateKey", hosts: Sequence[str], begin: "datetime", end: "datetime"
 ) -> bytes:
-    """A serving certificate, in PEM, for clusters that do not sign those of kubelets."""
+    """A self-signed serving certificate, in PEM, for clusters that do not sign kubelet serving certificates."""
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes
     from cryptography.hazmat.primitives.serialization import Encoding
@@ -71,7 +71,7 @@ def self_signed(
 
 
 def host_name(text: str) -> "x509.GeneralName":
-    """The name or address of a host, as certificates have it."""
+    """The name or address of a host as a subject alternative name."""
     from cryptography import x509
 
     try:
@@ -81,14 +81,18 @@ def host_name(text: str) -> "x509.GeneralName":
 
 
 def is_for(certificate: "x509.Certificate", host: str) -> bool:
-    """Whether a server may answer at ``host`` with the certificate."""
+    """Whether the certificate is valid for ``host``."""
     from cryptography import x509
 
-    names = (each.value for each in certificate.extensions if isinstance(each.value, x509.SubjectAlternativeName))
-    return any(host_name(host) in each for each in names)
+    names = (
+        extension.value
+        for extension in certificate.extensions
+        if isinstance(extension.value, x509.SubjectAlternativeName)
+    )
+    return any(host_name(host) in alt_names for alt_names in names)
 
 
 def refusal(request: CertificateSigningRequest) -> str:
     """Why a request was denied or has failed. Empty if it was not."""
-    ends = (each for each in request.status.conditions if each.type in ("Denied", "Failed"))
-    return next((each.message or each.reason for each in ends), "")
+    failures = (condition for condition in request.status.conditions if condition.type in ("Denied", "Failed"))
+    return next((condition.message or condition.reason for condition in failures), "")

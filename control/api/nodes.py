@@ -1,35 +1,35 @@
-"""Which machine a node is on, since one may play several nodes, and whose kubelet it runs. Pure."""
+"""Node labels and annotations: which host a node runs on (a host may run several), and whose kubelet it uses. Pure."""
 
 from protos.k8s.core_v1_pb2 import Node
 
 MACHINE = "knarr.dev/machine"
-"""Annotation of a node: the address of its machine, if other machines cannot reach the node's own."""
+"""Node annotation: the address of its host, if other hosts cannot reach the node's own address."""
 RELEASE = "knarr.dev/release"
-"""Annotation of a node: the version of knarr that its machine runs."""
+"""Node annotation: the version of knarr that its host runs."""
 TUNNEL = "knarr.dev/wireguard"
-"""Annotation of a node: the public key of its machine and the port, as ``KEY:PORT``, if traffic is encrypted."""
+"""Node annotation: the public key and port of its host, as ``KEY:PORT``, if traffic is encrypted."""
 RESTRICTED = "knarr.dev/restricted"
-"""Annotation of a node: its kubelet and proxy need no more than the node authorizer gives. A node cannot remove it."""
+"""Node annotation: its kubelet and proxy need only what the node authorizer grants. A node cannot remove it."""
 LEFT = "knarr.dev/left"
-"""Annotation of a node: its machine has left the cluster. A node may not delete itself, so a controller does."""
+"""Node annotation: its host has left the cluster. A node may not delete itself, so a controller deletes it."""
 ROOTLESS = "knarr.dev/rootless"
-"""Label of a node that runs without root. Its machine routes no packets for its pods, so others use the tunnel."""
+"""Label of a rootless node. Its host does not route packets for its pods, so other nodes use the tunnel."""
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
-"""Label of the nodes whose machines are control planes, as with kubeadm."""
+"""Label of the nodes on control plane hosts, as with kubeadm."""
 
 HOLLOW = "knarr.dev/hollow"
 """Label and taint of nodes that run no containers (``control/hollow``)."""
 
 LEASE_NAMESPACE = "kube-node-lease"
 UPGRADE_LEASE = ("kube-system", "knarr-upgrade")
-"""Namespace and name of the Lease that a machine holds while it is upgraded."""
+"""Namespace and name of the Lease that a host holds while it is being upgraded."""
 
 OURS = "-knarr"
-"""The end of the version that our kubelets report."""
+"""The suffix of the version that knarr's kubelets report."""
 
 
 def is_ours(node: Node) -> bool:
-    """Whether the node's kubelet is ours and speaks gRPC: it has told no version, or one of ours."""
+    """Whether the node runs knarr's kubelet, which speaks gRPC: it reports a knarr version, or no version yet."""
     version = node.status.nodeInfo.kubeletVersion
     return not version or version.endswith(OURS)
 
@@ -40,19 +40,23 @@ def is_unrestricted(node: Node) -> bool:
 
 
 def administered_taints(node: Node) -> list[str]:
-    """The keys of the taints that people have set. A node that has some cannot have itself deleted (``LEFT``), because
-    it could come back without them."""
+    """The keys of the taints that administrators have set.
+
+    A node with such taints cannot request its own deletion (``LEFT``), because it could rejoin without them.
+    """
     keys = (taint.key for taint in node.spec.taints)
     return [key for key in keys if not key.startswith("node.kubernetes.io/") or key.endswith("/out-of-service")]
 
 
 def release_of(node: Node) -> str:
-    """The version of knarr that the node's machine runs; that of its kubelet if it is another's. Empty for a version of
-    ours that does not tell."""
+    """The version of knarr on the node's host, or the kubelet version for a third-party kubelet.
+
+    Empty for knarr releases that do not report their version.
+    """
     return node.metadata.annotations.get(RELEASE) or ("" if is_ours(node) else node.status.nodeInfo.kubeletVersion)
 
 
 def machine_of(node: Node) -> str:
-    """The address at which other machines reach the node's machine. Empty if the node has told none."""
+    """The address at which other hosts reach the node's host. Empty if the node has not reported one."""
     internal = (address.address for address in node.status.addresses if address.type == "InternalIP")
     return node.metadata.annotations.get(MACHINE) or next(internal, "")

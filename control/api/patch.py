@@ -18,11 +18,11 @@ from control.api.scalars import JSON, describe
 DIRECTIVE, RETAIN = "$patch", "$retainKeys"
 ORDER, DELETE_PRIMITIVES = "$setElementOrder/", "$deleteFromPrimitiveList/"
 OPERATIONS_MAX, COPIED_BYTES_MAX = 10_000, 3 << 20
-"""Kubernetes' limits of a JSON patch: the number of its operations, and how much all its copies may add."""
+"""Kubernetes' limits for a JSON patch: the number of operations, and the total bytes that copies may add."""
 
 
 class PatchError(ValueError):
-    """The patch cannot be applied. ``path`` says where."""
+    """The patch cannot be applied at ``path``."""
 
     def __init__(self, path: str, text: str) -> None:
         super().__init__(f"{path}: {text}" if path else text)
@@ -30,7 +30,7 @@ class PatchError(ValueError):
 
 
 class MalformedPatch(PatchError):
-    """The patch itself is invalid, whatever the target."""
+    """The patch itself is invalid, regardless of the target."""
 
 
 # -- RFC 7386 ----------------------------------------------------------------------------------------------------
@@ -53,7 +53,7 @@ def merge(target: JSON, patch: JSON) -> JSON:
 
 
 def apply_operations(target: JSON, operations: JSON) -> JSON:
-    """RFC 6902: the operations in order, all or none. ``replace`` also adds a member that is missing.
+    """RFC 6902: apply the operations in order, all or none. ``replace`` also adds a missing member.
 
     Raises MalformedPatch, or PatchError for a missing path or a failed test.
     """
@@ -61,123 +61,123 @@ def apply_operations(target: JSON, operations: JSON) -> JSON:
         raise MalformedPatch("", f"a JSON patch is a list of operations, got {describe(operations)}")
     result, copier = copy.deepcopy(target), _Copier()
     for index, operation in enumerate(operations):
-        result = _operate(result, operation, f"operation {index}", copier)
+        result = _apply_operation(result, operation, f"operation {index}", copier)
     return result
 
 
 class _Copier:
-    """Makes the copies of one patch. Each can double the document, so their total size has a limit."""
+    """Copies values for one patch. Each copy can double the document, so their total size is limited."""
 
     def __init__(self) -> None:
         self._bytes = 0
 
-    def copy(self, value: JSON, where: str) -> JSON:
+    def copy(self, value: JSON, context: str) -> JSON:
         text = json.dumps(value, separators=(",", ":"), ensure_ascii=False)
         self._bytes += len(text)
         if self._bytes > COPIED_BYTES_MAX:
             size = f"the accumulated size increase of copy is {self._bytes}, exceeding the limit {COPIED_BYTES_MAX}"
-            raise PatchError(where, f"Unable to complete the copy, {size}")
+            raise PatchError(context, f"Unable to complete the copy, {size}")
         return json.loads(text)
 
 
-def _operate(document: JSON, operation: JSON, at: str, copier: _Copier) -> JSON:
+def _apply_operation(document: JSON, operation: JSON, at: str, copier: _Copier) -> JSON:
     if not isinstance(operation, dict) or not isinstance(operation.get("path"), str):
         raise MalformedPatch(at, "an operation is an object with op and path")
     op, path = operation.get("op"), operation["path"]
-    where = f"{at} ({op} {path})"
+    context = f"{at} ({op} {path})"
     if op == "add":
-        return _add(document, path, copy.deepcopy(_operand(operation, "value", where)), where)
+        return _add(document, path, copy.deepcopy(_operand(operation, "value", context)), context)
     if op == "remove":
-        return _remove(document, path, where)[0]
+        return _remove(document, path, context)[0]
     if op == "replace":
-        return _replace(document, path, copy.deepcopy(_operand(operation, "value", where)), where)
+        return _replace(document, path, copy.deepcopy(_operand(operation, "value", context)), context)
     if op == "move":
-        document, value = _remove(document, _operand(operation, "from", where), where)
-        return _add(document, path, value, where)
+        document, value = _remove(document, _operand(operation, "from", context), context)
+        return _add(document, path, value, context)
     if op == "copy":
-        return _add(document, path, copier.copy(_find(document, operation.get("from"), where), where), where)
+        return _add(document, path, copier.copy(_find(document, operation.get("from"), context), context), context)
     if op == "test":
-        return _test(document, path, _operand(operation, "value", where), where)
+        return _test(document, path, _operand(operation, "value", context), context)
     raise MalformedPatch(at, f"unknown op {op!r}: use add, remove, replace, move, copy or test")
 
 
-def _operand(operation: dict[str, JSON], name: str, where: str) -> Any:
+def _operand(operation: dict[str, JSON], name: str, context: str) -> Any:
     if name not in operation:
-        raise MalformedPatch(where, f"the operation needs {name}")
+        raise MalformedPatch(context, f"the operation needs {name}")
     return operation[name]
 
 
-def _tokens(pointer: JSON, where: str) -> list[str]:
+def _tokens(pointer: JSON, context: str) -> list[str]:
     if not isinstance(pointer, str) or (pointer and not pointer.startswith("/")):
-        raise MalformedPatch(where, f"{pointer!r} is not a JSON pointer: it starts with /")
+        raise MalformedPatch(context, f"{pointer!r} is not a JSON pointer: it starts with /")
     return [token.replace("~1", "/").replace("~0", "~") for token in pointer.split("/")[1:]]
 
 
-def _index(token: str, items: list[JSON], where: str, end: int = 0) -> int:
+def _index(token: str, items: list[JSON], context: str, end: int = 0) -> int:
     """The index in ``items`` that ``token`` names. ``end`` 1 also allows the index after the last item."""
     is_number = token.isascii() and token.isdigit() and (token == "0" or not token.startswith("0"))
     if not is_number or len(token) > 18 or int(token) >= len(items) + end:
-        raise PatchError(where, f"there is no element {token!r} in a list of {len(items)}")
+        raise PatchError(context, f"there is no element {token!r} in a list of {len(items)}")
     return int(token)
 
 
-def _child(parent: JSON, token: str, where: str) -> JSON:
+def _child(parent: JSON, token: str, context: str) -> JSON:
     if isinstance(parent, list):
-        return parent[_index(token, parent, where)]
+        return parent[_index(token, parent, context)]
     if isinstance(parent, dict) and token in parent:
         return parent[token]
-    raise PatchError(where, f"the path does not exist: there is no {token!r}")
+    raise PatchError(context, f"the path does not exist: there is no {token!r}")
 
 
-def _find(document: JSON, pointer: JSON, where: str) -> JSON:
-    for token in _tokens(pointer, where):
-        document = _child(document, token, where)
+def _find(document: JSON, pointer: JSON, context: str) -> JSON:
+    for token in _tokens(pointer, context):
+        document = _child(document, token, context)
     return document
 
 
-def _parent(document: JSON, pointer: JSON, where: str) -> tuple[JSON, str]:
-    *path, last = _tokens(pointer, where)
+def _parent(document: JSON, pointer: JSON, context: str) -> tuple[JSON, str]:
+    *path, last = _tokens(pointer, context)
     for token in path:
-        document = _child(document, token, where)
+        document = _child(document, token, context)
     return document, last
 
 
-def _add(document: JSON, pointer: JSON, value: JSON, where: str) -> JSON:
+def _add(document: JSON, pointer: JSON, value: JSON, context: str) -> JSON:
     if pointer == "":
         return value
-    parent, last = _parent(document, pointer, where)
+    parent, last = _parent(document, pointer, context)
     if isinstance(parent, list):
-        parent.insert(len(parent) if last == "-" else _index(last, parent, where, end=1), value)
+        parent.insert(len(parent) if last == "-" else _index(last, parent, context, end=1), value)
     elif isinstance(parent, dict):
         parent[last] = value
     else:
-        raise PatchError(where, "the parent of the path is neither an object nor a list")
+        raise PatchError(context, "the parent of the path is neither an object nor a list")
     return document
 
 
-def _remove(document: JSON, pointer: JSON, where: str) -> tuple[JSON, JSON]:
+def _remove(document: JSON, pointer: JSON, context: str) -> tuple[JSON, JSON]:
     if pointer == "":
         return None, document
-    parent, last = _parent(document, pointer, where)
-    value = _child(parent, last, where)
-    del parent[_index(last, parent, where) if isinstance(parent, list) else last]
+    parent, last = _parent(document, pointer, context)
+    value = _child(parent, last, context)
+    del parent[_index(last, parent, context) if isinstance(parent, list) else last]
     return document, value
 
 
-def _replace(document: JSON, pointer: JSON, value: JSON, where: str) -> JSON:
+def _replace(document: JSON, pointer: JSON, value: JSON, context: str) -> JSON:
     if pointer == "":
         return value
-    parent, last = _parent(document, pointer, where)
+    parent, last = _parent(document, pointer, context)
     if not isinstance(parent, dict):  # Kubernetes adds a member that is missing
-        _child(parent, last, where)
-    parent[_index(last, parent, where) if isinstance(parent, list) else last] = value
+        _child(parent, last, context)
+    parent[_index(last, parent, context) if isinstance(parent, list) else last] = value
     return document
 
 
-def _test(document: JSON, pointer: JSON, value: JSON, where: str) -> JSON:
-    actual = _find(document, pointer, where)
+def _test(document: JSON, pointer: JSON, value: JSON, context: str) -> JSON:
+    actual = _find(document, pointer, context)
     if actual != value or isinstance(actual, bool) is not isinstance(value, bool):
-        raise PatchError(where, f"test failed: the value is {describe(actual)}")
+        raise PatchError(context, f"test failed: the value is {describe(actual)}")
     return document
 
 
@@ -187,7 +187,7 @@ def _test(document: JSON, pointer: JSON, value: JSON, where: str) -> JSON:
 def strategic(target: JSON, patch: JSON, descriptor: Descriptor | None) -> JSON:
     """Kubernetes' strategic merge of ``patch`` into ``target``, the JSON of a message of ``descriptor``.
 
-    Without a descriptor (a map of text, embedded JSON) it merges like RFC 7386. Raises MalformedPatch.
+    Without a descriptor (a map of strings, embedded JSON) it merges like RFC 7386. Raises MalformedPatch.
     """
     return _merge_object(target, patch, descriptor, "")
 
@@ -227,7 +227,7 @@ def _merge_member(
     elif isinstance(value, list) and field is not None and "merge" in field.strategy:
         before = result.get(key) or []
         order = patch.get(ORDER + key) or [item for item in value if not (isinstance(item, dict) and DIRECTIVE in item)]
-        result[key] = _ordered(_merge_list(before, value, field, path), before, order, field.merge_key)
+        result[key] = _reorder(_merge_list(before, value, field, path), before, order, field.merge_key)
     elif isinstance(value, dict):
         is_replaced = field is not None and "replace" in field.strategy
         merged = _merge_object(None if is_replaced else result.get(key), value, field_descriptor(field), path)
@@ -245,7 +245,7 @@ def _order_untouched(result: dict[str, JSON], patch: dict[str, JSON], descriptor
         name = key.removeprefix(ORDER)
         field = find_field(descriptor, name)
         if key.startswith(ORDER) and name not in patch and field is not None and isinstance(result.get(name), list):
-            result[name] = _ordered(result[name], result[name], order, field.merge_key)
+            result[name] = _reorder(result[name], result[name], order, field.merge_key)
 
 
 def _without(items: list[JSON], others: list[JSON]) -> list[JSON]:
@@ -259,43 +259,43 @@ def _merge_list(target: list[JSON], patch: list[JSON], field: Field, path: str) 
         return target + _without(patch, target)
     if any(isinstance(item, dict) and item.get(DIRECTIVE) == "replace" for item in patch):
         return [copy.deepcopy(item) for item in patch if not (isinstance(item, dict) and DIRECTIVE in item)]
-    result, places = dict(enumerate(target)), defaultdict[str, list[int]](list)
+    result, positions = dict(enumerate(target)), defaultdict[str, list[int]](list)
     for at, old in result.items():
-        places[repr(_identity(old, key))].append(at)
+        positions[repr(_identity(old, key))].append(at)
     for end, item in enumerate(patch, len(target)):
         if not isinstance(item, dict) or key not in item:
             raise MalformedPatch(path, f"an element of this list needs its merge key {key}")
-        same = places[repr(_identity(item, key))]
+        matches = positions[repr(_identity(item, key))]
         if item.get(DIRECTIVE) == "delete":
-            while same:
-                del result[same.pop()]
-        elif same:
-            result[same[0]] = _merge_object(
-                result[same[0]], item, field_descriptor(field), f"{path}[{key}={item[key]}]"
+            while matches:
+                del result[matches.pop()]
+        elif matches:
+            result[matches[0]] = _merge_object(
+                result[matches[0]], item, field_descriptor(field), f"{path}[{key}={item[key]}]"
             )
         else:
             result[end] = _merge_object({}, item, field_descriptor(field), path)
-            same.append(end)
+            matches.append(end)
     return [*result.values()]
 
 
-def _ordered(items: list[JSON], original: list[JSON], order: JSON, key: str) -> list[JSON]:
+def _reorder(items: list[JSON], original: list[JSON], order: JSON, key: str) -> list[JSON]:
     """Sort the ``items`` that ``order`` names, and merge the other items into them.
 
-    Of two items that ``original`` has, one named and one not, the first there stays first. A new item that ``order``
-    names comes before the other items that are still to be merged.
+    If ``original`` has both a named and an unnamed item, they keep their relative order. A new item that ``order``
+    names comes before the unnamed items that have not been merged yet.
     """
     if not isinstance(order, list):
         return items
     ids = [entry.get(key) if key and isinstance(entry, dict) else entry for entry in order]
     rank = {repr(value): at for at, value in enumerate(ids)}
-    places = {repr(_identity(item, key)): at for at, item in enumerate(original)}
+    positions = {repr(_identity(item, key)): at for at, item in enumerate(original)}
     name = lambda item: repr(_identity(item, key))  # noqa: E731
     named = deque(sorted((item for item in items if name(item) in rank), key=lambda item: rank[name(item)]))
     others = deque(item for item in items if name(item) not in rank)
     result: list[JSON] = []
     while named and others:
-        left, right = places.get(name(others[0])), places.get(name(named[0]))
+        left, right = positions.get(name(others[0])), positions.get(name(named[0]))
         comes_first = left is not None and right is not None and left < right
         result.append((others if comes_first else named).popleft())
     return [*result, *named, *others]

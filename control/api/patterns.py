@@ -1,4 +1,4 @@
-"""Regular expressions that users write, with RE2's syntax and meaning, as in Kubernetes.
+"""User-supplied regular expressions, with RE2's syntax and semantics, as in Kubernetes.
 
 RE2 never backtracks: a search takes at most the size of the compiled pattern times the length of the text. No timer can
 interrupt its C code, so this module bounds both before it calls the library.
@@ -10,7 +10,7 @@ from typing import Any
 from knarr.offload import leave_loop
 
 LENGTH_MAX, UNICODE_CLASSES_MAX = 1 << 16, 200
-"""The most characters of a pattern, and the most ``\\p`` classes in it. Each class stands for hundreds of ranges."""
+"""The maximum length of a pattern, and number of ``\\p`` classes in it. Each class expands to hundreds of ranges."""
 STEPS_IN_LOOP, STEPS_MAX = 10**6, 2 * 10**9
 """Bounds of pattern size times text length. A step takes about five nanoseconds at worst."""
 
@@ -21,7 +21,7 @@ class PatternError(ValueError):
 
 def regex(pattern: str) -> Any:
     """The compiled pattern, with the methods of ``re.Pattern``. Raises PatternError."""
-    compiled = _compiled(pattern)
+    compiled = _compile(pattern)
     if isinstance(compiled, str):
         raise PatternError(compiled)
     return compiled
@@ -31,15 +31,15 @@ def is_found(compiled: Any, text: str) -> bool:
     """Whether a part of ``text`` matches. Raises PatternError if the search could take many seconds."""
     steps = compiled.programsize * len(text)
     if steps > STEPS_MAX:
-        raise PatternError(f"a text of {len(text)} characters is too long for such a large pattern")
+        raise PatternError(f"a string of {len(text)} characters is too long for such a large pattern")
     if steps > STEPS_IN_LOOP:
         leave_loop()
     return compiled.search(text) is not None
 
 
 @lru_cache(maxsize=512)
-def _compiled(pattern: str) -> Any:
-    """The compiled pattern, or the text of the error."""
+def _compile(pattern: str) -> Any:
+    """Return the compiled pattern, or an error message."""
     import re2
 
     if len(pattern) > LENGTH_MAX or pattern.lower().count("\\p") > UNICODE_CLASSES_MAX:

@@ -1,4 +1,4 @@
-"""The Pod Security Standards: what makes a pod break the levels ``baseline`` and ``restricted``. Pure.
+"""The Pod Security Standards: check a pod against the ``baseline`` and ``restricted`` levels. Pure.
 
 Source: Kubernetes' page "Pod Security Standards".
 """
@@ -54,9 +54,9 @@ class Standard(NamedTuple):
 
 
 def standard_of(labels: Mapping[str, str], mode: str) -> Standard:
-    """The standard that a namespace's labels give to a mode. Without its own level, ``warn`` has that of ``enforce``.
+    """The standard that a namespace's labels set for a mode. ``warn`` defaults to the level of ``enforce``.
 
-    A stored label that cannot be read stands for the strictest level and the latest version.
+    An invalid stored label is treated as the strictest level, or the latest version.
     """
     level, version = labels.get(LABEL + mode), labels.get(f"{LABEL}{mode}-version", "latest")
     if level is None:
@@ -65,7 +65,7 @@ def standard_of(labels: Mapping[str, str], mode: str) -> Standard:
 
 
 def validate_labels(new: Mapping[str, str], old: Mapping[str, str], faults: Faults) -> None:
-    """Report the levels and versions that are none, unless the namespace had them before."""
+    """Report invalid levels and versions, unless the namespace already had them."""
     for mode in MODES:
         level, version = LABEL + mode, f"{LABEL}{mode}-version"
         if level in new and new[level] != old.get(level) and new[level] not in LEVELS:
@@ -75,11 +75,11 @@ def validate_labels(new: Mapping[str, str], old: Mapping[str, str], faults: Faul
 
 
 def violations(spec: core.PodSpec, standard: Standard, annotations: Mapping[str, str]) -> list[str]:
-    """The settings of a pod that a standard forbids, in Kubernetes' words."""
+    """The settings of a pod that a standard forbids, with Kubernetes' messages."""
     if standard.level == "privileged":
         return []
     checks = [*BASELINE, *(RESTRICTED if standard.level == "restricted" else ())]
-    waived = [_capabilities] if standard.level == "restricted" else []  # the stricter check of the field says more
+    waived = [_capabilities] if standard.level == "restricted" else []  # the restricted check supersedes it
     if not standard.is_since(34):
         waived.append(_probe_hosts)
     if spec.HasField("hostUsers") and not spec.hostUsers and standard.is_since(35):  # its root is not the node's
@@ -91,7 +91,7 @@ def violations(spec: core.PodSpec, standard: Standard, annotations: Mapping[str,
 
 def _named(containers: Iterable[Any]) -> str:
     """``container "a"`` or ``containers "a", "b"``."""
-    names = [f'"{each.name}"' for each in containers]
+    names = [f'"{container.name}"' for container in containers]
     return f"container{'s' if len(names) > 1 else ''} {', '.join(names)}"
 
 
@@ -104,50 +104,58 @@ def _host_namespaces(spec: core.PodSpec, containers: Containers) -> Iterator[str
 
 
 def _privileged(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
-    if bad := [each for each in containers if each.securityContext.privileged]:
+    if bad := [container for container in containers if container.securityContext.privileged]:
         yield f"privileged ({_named(bad)} must not set securityContext.privileged=true)"
 
 
 def _capabilities(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
-    bad = [each for each in containers if set(each.securityContext.capabilities.add) - DEFAULT_CAPABILITIES]
+    bad = [
+        container for container in containers if set(container.securityContext.capabilities.add) - DEFAULT_CAPABILITIES
+    ]
     if bad:
-        added = {name for each in bad for name in each.securityContext.capabilities.add} - DEFAULT_CAPABILITIES
-        shown = ", ".join(f'"{name}"' for name in sorted(added))
-        yield f"non-default capabilities ({_named(bad)} must not include {shown} in securityContext.capabilities.add)"
+        added = {
+            name for container in bad for name in container.securityContext.capabilities.add
+        } - DEFAULT_CAPABILITIES
+        quoted = ", ".join(f'"{name}"' for name in sorted(added))
+        yield f"non-default capabilities ({_named(bad)} must not include {quoted} in securityContext.capabilities.add)"
 
 
 def _host_paths(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
-    if bad := [f'"{each.name}"' for each in spec.volumes if each.volumeSource.HasField("hostPath")]:
+    if bad := [f'"{volume.name}"' for volume in spec.volumes if volume.volumeSource.HasField("hostPath")]:
         yield f"hostPath volumes (volume{'s' if len(bad) > 1 else ''} {', '.join(bad)})"
 
 
 def _host_ports(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
-    bad = [each for each in containers if any(port.hostPort for port in each.ports)]
+    bad = [container for container in containers if any(port.hostPort for port in container.ports)]
     if bad:
-        ports = sorted({port.hostPort for each in bad for port in each.ports if port.hostPort})
+        ports = sorted({port.hostPort for container in bad for port in container.ports if port.hostPort})
         word = f"hostPort{'s' if len(ports) > 1 else ''} {', '.join(map(str, ports))}"
         yield f"hostPort ({_named(bad)} {'use' if len(bad) > 1 else 'uses'} {word})"
 
 
 def _probe_hosts(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
-    """The kubelet calls these hosts from the node's network."""
+    """The kubelet connects to these hosts from the node's network."""
 
-    def hosts(each: Any) -> set[str]:
-        handlers = [probe.handler for probe in (each.livenessProbe, each.readinessProbe, each.startupProbe)]
-        handlers += [each.lifecycle.postStart, each.lifecycle.preStop]
-        return {f'"{action.host}"' for one in handlers for action in (one.httpGet, one.tcpSocket) if action.host}
+    def hosts(container: Any) -> set[str]:
+        handlers = [
+            probe.handler for probe in (container.livenessProbe, container.readinessProbe, container.startupProbe)
+        ]
+        handlers += [container.lifecycle.postStart, container.lifecycle.preStop]
+        return {
+            f'"{action.host}"' for handler in handlers for action in (handler.httpGet, handler.tcpSocket) if action.host
+        }
 
-    if bad := [each for each in containers if hosts(each)]:
-        used = sorted({host for each in bad for host in hosts(each)})
+    if bad := [container for container in containers if hosts(container)]:
+        used = sorted({host for container in bad for host in hosts(container)})
         word = f"probe or lifecycle host{'s' if len(used) > 1 else ''} {', '.join(used)}"
         yield f"probe or lifecycle host ({_named(bad)} {'use' if len(bad) > 1 else 'uses'} {word})"
 
 
 def _host_process(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
-    bad = [each for each in containers if each.securityContext.windowsOptions.hostProcess]
-    who = [*(["pod"] if spec.securityContext.windowsOptions.hostProcess else []), *([_named(bad)] if bad else [])]
-    if who:
-        yield f"hostProcess ({' and '.join(who)} must not set securityContext.windowsOptions.hostProcess=true)"
+    bad = [container for container in containers if container.securityContext.windowsOptions.hostProcess]
+    subjects = [*(["pod"] if spec.securityContext.windowsOptions.hostProcess else []), *([_named(bad)] if bad else [])]
+    if subjects:
+        yield f"hostProcess ({' and '.join(subjects)} must not set securityContext.windowsOptions.hostProcess=true)"
 
 
 def _apparmor_annotations(annotations: Mapping[str, str]) -> Iterator[str]:
@@ -160,33 +168,36 @@ def _apparmor_annotations(annotations: Mapping[str, str]) -> Iterator[str]:
 
 
 def _profiles(field: str, title: str) -> Callable[[core.PodSpec, Containers], Iterator[str]]:
-    """Neither the pod nor a container may switch off a protection."""
+    """Neither the pod nor a container may disable the profile."""
 
     def check(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
-        who = ["pod"] if getattr(spec.securityContext, field).type == "Unconfined" else []
-        bad = [each for each in containers if getattr(each.securityContext, field).type == "Unconfined"]
-        who += [_named(bad)] if bad else []
-        if who:
-            yield f'{title} ({" and ".join(who)} must not set securityContext.{field}.type to "Unconfined")'
+        subjects = ["pod"] if getattr(spec.securityContext, field).type == "Unconfined" else []
+        bad = [container for container in containers if getattr(container.securityContext, field).type == "Unconfined"]
+        subjects += [_named(bad)] if bad else []
+        if subjects:
+            yield f'{title} ({" and ".join(subjects)} must not set securityContext.{field}.type to "Unconfined")'
 
     return check
 
 
 def _proc_mount(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
-    if bad := [each for each in containers if each.securityContext.procMount not in ("", "Default")]:
+    if bad := [container for container in containers if container.securityContext.procMount not in ("", "Default")]:
         yield f'procMount ({_named(bad)} must not set securityContext.procMount to "Unmasked")'
 
 
 def _selinux(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
-    options = [spec.securityContext.seLinuxOptions, *(each.securityContext.seLinuxOptions for each in containers)]
-    types = [f'type "{each.type}"' for each in options if each.type not in SAFE_SELINUX]
-    types += [f"{name} may not be set" for name in ("user", "role") if any(getattr(each, name) for each in options)]
+    options = [
+        spec.securityContext.seLinuxOptions,
+        *(container.securityContext.seLinuxOptions for container in containers),
+    ]
+    types = [f'type "{option.type}"' for option in options if option.type not in SAFE_SELINUX]
+    types += [f"{name} may not be set" for name in ("user", "role") if any(getattr(option, name) for option in options)]
     if types:
         yield f"seLinuxOptions ({'; '.join(dict.fromkeys(types))})"
 
 
 def _sysctls(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
-    if bad := [each.name for each in spec.securityContext.sysctls if each.name not in SAFE_SYSCTLS]:
+    if bad := [sysctl.name for sysctl in spec.securityContext.sysctls if sysctl.name not in SAFE_SYSCTLS]:
         yield f"forbidden sysctls ({', '.join(bad)})"
 
 
@@ -194,24 +205,28 @@ def _sysctls(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
 
 
 def _escalation(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
-    def may(each: Any) -> bool:
-        context = each.securityContext
+    def can_escalate(container: Any) -> bool:
+        context = container.securityContext
         return not context.HasField("allowPrivilegeEscalation") or bool(context.allowPrivilegeEscalation)
 
-    if bad := [each for each in containers if may(each)]:
+    if bad := [container for container in containers if can_escalate(container)]:
         yield (
             f"allowPrivilegeEscalation != false ({_named(bad)} must set securityContext.allowPrivilegeEscalation=false)"
         )
 
 
-def _few_capabilities(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
-    keeps = [each for each in containers if "ALL" not in each.securityContext.capabilities.drop]
-    adds = [each for each in containers if set(each.securityContext.capabilities.add) - {"NET_BIND_SERVICE"}]
-    problems = [f'{_named(keeps)} must set securityContext.capabilities.drop=["ALL"]'] if keeps else []
+def _restricted_capabilities(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
+    missing_drop = [container for container in containers if "ALL" not in container.securityContext.capabilities.drop]
+    adds = [
+        container for container in containers if set(container.securityContext.capabilities.add) - {"NET_BIND_SERVICE"}
+    ]
+    problems = [f'{_named(missing_drop)} must set securityContext.capabilities.drop=["ALL"]'] if missing_drop else []
     if adds:
-        added = {name for each in adds for name in each.securityContext.capabilities.add} - {"NET_BIND_SERVICE"}
-        shown = ", ".join(f'"{name}"' for name in sorted(added))
-        problems.append(f"{_named(adds)} must not include {shown} in securityContext.capabilities.add")
+        added = {name for container in adds for name in container.securityContext.capabilities.add} - {
+            "NET_BIND_SERVICE"
+        }
+        quoted = ", ".join(f'"{name}"' for name in sorted(added))
+        problems.append(f"{_named(adds)} must not include {quoted} in securityContext.capabilities.add")
     if problems:
         yield f"unrestricted capabilities ({'; '.join(problems)})"
 
@@ -224,43 +239,43 @@ def _volume_types(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
 
 
 def _non_root(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
-    usual = spec.securityContext.runAsNonRoot
+    pod_default = spec.securityContext.runAsNonRoot
 
-    def may(each: Any) -> bool:
-        own = each.securityContext
-        return not (own.runAsNonRoot if own.HasField("runAsNonRoot") else usual)
+    def can_run_as_root(container: Any) -> bool:
+        context = container.securityContext
+        return not (context.runAsNonRoot if context.HasField("runAsNonRoot") else pod_default)
 
-    if bad := [each for each in containers if may(each)]:
-        who = f"pod or {_named(bad)}" if not usual else _named(bad)
-        yield f"runAsNonRoot != true ({who} must set securityContext.runAsNonRoot=true)"
+    if bad := [container for container in containers if can_run_as_root(container)]:
+        subjects = f"pod or {_named(bad)}" if not pod_default else _named(bad)
+        yield f"runAsNonRoot != true ({subjects} must set securityContext.runAsNonRoot=true)"
 
 
 def _root_user(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
     def is_root(context: Any) -> bool:
         return bool(context.HasField("runAsUser") and context.runAsUser == 0)
 
-    bad = [each for each in containers if is_root(each.securityContext)]
-    who = [*(["pod"] if is_root(spec.securityContext) else []), *([_named(bad)] if bad else [])]
-    if who:
-        yield f"runAsUser=0 ({' and '.join(who)} must not set runAsUser=0)"
+    bad = [container for container in containers if is_root(container.securityContext)]
+    subjects = [*(["pod"] if is_root(spec.securityContext) else []), *([_named(bad)] if bad else [])]
+    if subjects:
+        yield f"runAsUser=0 ({' and '.join(subjects)} must not set runAsUser=0)"
 
 
 def _seccomp(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
-    good = ("RuntimeDefault", "Localhost")
-    usual = spec.securityContext.seccompProfile.type in good
+    allowed = ("RuntimeDefault", "Localhost")
+    pod_default = spec.securityContext.seccompProfile.type in allowed
     bad = [
-        each
-        for each in containers
+        container
+        for container in containers
         if not (
-            each.securityContext.seccompProfile.type in good
-            if each.securityContext.HasField("seccompProfile")
-            else usual
+            container.securityContext.seccompProfile.type in allowed
+            if container.securityContext.HasField("seccompProfile")
+            else pod_default
         )
     ]
     if bad:
-        who = f"pod or {_named(bad)}" if not usual else _named(bad)
-        wanted = 'must set securityContext.seccompProfile.type to "RuntimeDefault" or "Localhost"'
-        yield f"seccompProfile ({who} {wanted})"
+        subjects = f"pod or {_named(bad)}" if not pod_default else _named(bad)
+        requirement = 'must set securityContext.seccompProfile.type to "RuntimeDefault" or "Localhost"'
+        yield f"seccompProfile ({subjects} {requirement})"
 
 
 Check = Callable[[core.PodSpec, Containers], Iterator[str]]
@@ -278,4 +293,4 @@ BASELINE: tuple[Check, ...] = (
     _profiles("seccompProfile", "seccompProfile"),
     _host_process,
 )
-RESTRICTED: tuple[Check, ...] = (_volume_types, _escalation, _few_capabilities, _non_root, _root_user, _seccomp)
+RESTRICTED: tuple[Check, ...] = (_volume_types, _escalation, _restricted_capabilities, _non_root, _root_user, _seccomp)

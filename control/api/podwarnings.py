@@ -51,15 +51,15 @@ def of_pod(metadata: Any, spec: core.PodSpec, path: str = "") -> Iterator[str]:
     yield from _placement(spec, at)
     yield from _named(annotations, metadata.annotations, OLD_ANNOTATIONS)
     yield from _volumes(spec, at)
-    yield from _repeated(f"{at}.hostAliases", "ip", [alias.ip for alias in spec.hostAliases])
+    yield from _duplicates(f"{at}.hostAliases", "ip", [alias.ip for alias in spec.hostAliases])
     secrets = [secret.name for secret in spec.imagePullSecrets]
-    yield from _repeated(f"{at}.imagePullSecrets", "name", secrets)
+    yield from _duplicates(f"{at}.imagePullSecrets", "name", secrets)
     yield from (f'{at}.imagePullSecrets[{i}].name: invalid empty name ""' for i, name in enumerate(secrets) if not name)
     yield from fractions(f"{at}.overhead", spec.overhead, BYTES)
     if SECCOMP_POD in metadata.annotations and not spec.securityContext.HasField("seccompProfile"):
         yield f"{annotations}[{SECCOMP_POD}]: {SECCOMP}"
-    for place, container in _containers(spec, at):
-        yield from _container(place, container, spec, metadata.annotations, annotations)
+    for container_path, container in _containers(spec, at):
+        yield from _container(container_path, container, spec, metadata.annotations, annotations)
     yield from _ports([*_containers(spec, at)])
     if spec.terminationGracePeriodSeconds < 0:
         yield f"{at}.terminationGracePeriodSeconds: must be >= 0; negative values are invalid and will be treated as 1"
@@ -70,21 +70,21 @@ def _containers(spec: core.PodSpec, at: str) -> Iterator[tuple[str, Any]]:
         yield f"{at}.initContainers[{index}]", container
     for index, container in enumerate(spec.containers):
         yield f"{at}.containers[{index}]", container
-    for index, added in enumerate(spec.ephemeralContainers):
-        yield f"{at}.ephemeralContainers[{index}]", added.ephemeralContainerCommon
+    for index, ephemeral in enumerate(spec.ephemeralContainers):
+        yield f"{at}.ephemeralContainers[{index}]", ephemeral.ephemeralContainerCommon
 
 
 def _named(at: str, present: Iterable[str], old: Mapping[str, str]) -> Iterator[str]:
     known = set(present)
-    return (f"{at}[{name}]: {why}" for name, why in old.items() if name in known)
+    return (f"{at}[{name}]: {message}" for name, message in old.items() if name in known)
 
 
-def _repeated(at: str, member: str, values: list[str]) -> Iterator[str]:
+def _duplicates(at: str, member: str, values: list[str]) -> Iterator[str]:
     return (f'{at}[{i}].{member}: duplicate {member} "{v}"' for i, v in enumerate(values) if v in values[:i])
 
 
 def fractions(at: str, resources: Mapping[str, Any], names: Iterable[str]) -> Iterator[str]:
-    """Warn of byte amounts that are not whole numbers: ``100m`` is a tenth of a byte."""
+    """Warn about byte amounts that are not integers: ``100m`` is a tenth of a byte."""
     for name in names:
         if name in resources and quantity.parse(resources[name].string).denominator != 1:
             yield f'{at}[{name}]: fractional byte value "{resources[name].string}" is invalid, must be an integer'
@@ -97,30 +97,30 @@ def _placement(spec: core.PodSpec, at: str) -> Iterator[str]:
     yield from _named(f"{at}.nodeSelector", spec.nodeSelector, OLD_LABELS)
     node, required = f"{at}.affinity.nodeAffinity", spec.affinity.nodeAffinity
     for index, term in enumerate(required.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms):
-        place = f"{node}.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms[{index}]"
-        yield from old_labels_of_term(place, term)
+        path = f"{node}.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms[{index}]"
+        yield from old_labels_of_term(path, term)
     for index, preferred in enumerate(required.preferredDuringSchedulingIgnoredDuringExecution):
-        place = f"{node}.preferredDuringSchedulingIgnoredDuringExecution[{index}].preference"
-        yield from old_labels_of_term(place, preferred.preference)
+        path = f"{node}.preferredDuringSchedulingIgnoredDuringExecution[{index}].preference"
+        yield from old_labels_of_term(path, preferred.preference)
     for index, spread in enumerate(spec.topologySpreadConstraints):
-        place = f"{at}.topologySpreadConstraints[{index}]"
+        path = f"{at}.topologySpreadConstraints[{index}]"
         if spread.topologyKey in OLD_LABELS:
-            yield f"{place}.topologyKey: {spread.topologyKey} is {OLD_LABELS[spread.topologyKey]}"
+            yield f"{path}.topologyKey: {spread.topologyKey} is {OLD_LABELS[spread.topologyKey]}"
         if not spread.HasField("labelSelector"):
-            yield f"{place}.labelSelector: {NO_SELECTOR}"
+            yield f"{path}.labelSelector: {NO_SELECTOR}"
     for name in ("podAffinity", "podAntiAffinity"):
-        terms, place = getattr(spec.affinity, name), f"{at}.affinity.{name}"
+        terms, path = getattr(spec.affinity, name), f"{at}.affinity.{name}"
         for index, term in enumerate(terms.requiredDuringSchedulingIgnoredDuringExecution):
             if not term.HasField("labelSelector"):
-                yield f"{place}.requiredDuringSchedulingIgnoredDuringExecution[{index}].labelSelector: {NO_SELECTOR}"
+                yield f"{path}.requiredDuringSchedulingIgnoredDuringExecution[{index}].labelSelector: {NO_SELECTOR}"
         for index, weighted in enumerate(terms.preferredDuringSchedulingIgnoredDuringExecution):
             if not weighted.podAffinityTerm.HasField("labelSelector"):
-                where = f"{place}.preferredDuringSchedulingIgnoredDuringExecution[{index}].podAffinityTerm"
-                yield f"{where}.labelSelector: {NO_SELECTOR}"
+                term_path = f"{path}.preferredDuringSchedulingIgnoredDuringExecution[{index}].podAffinityTerm"
+                yield f"{term_path}.labelSelector: {NO_SELECTOR}"
 
 
 def old_labels_of_term(at: str, term: core.NodeSelectorTerm) -> Iterator[str]:
-    """Warn of deprecated node labels."""
+    """Warn about deprecated node labels."""
     for index, expression in enumerate(term.matchExpressions):
         if expression.key in OLD_LABELS:
             yield f"{at}.matchExpressions[{index}].key: {expression.key} is {OLD_LABELS[expression.key]}"
@@ -153,23 +153,23 @@ def _container(
 
 
 def _ports(containers: list[tuple[str, Any]]) -> Iterator[str]:
-    """Warn of ports and port names that are declared more than once, and of a hostIP without hostPort."""
-    every = [(f"{at}.ports[{i}]", port) for at, container in containers for i, port in enumerate(container.ports)]
+    """Warn about ports and port names that are declared more than once, and about a hostIP without hostPort."""
+    ports = [(f"{at}.ports[{i}]", port) for at, container in containers for i, port in enumerate(container.ports)]
     names: dict[str, str] = {}
-    for index, (at, port) in enumerate(every):
+    for index, (at, port) in enumerate(ports):
         if port.hostIP and not port.hostPort:
-            shown = f"Name:{port.name} HostPort:0 ContainerPort:{port.containerPort} Protocol:{port.protocol}"
-            yield f"{at}: hostIP set without hostPort: {{{shown} HostIP:{port.hostIP}}}"
-        for where, other in every[:index]:
-            if clash := _clash(port, other):
-                yield f"{at}: {clash} port definition with {where}"
-    for at, port in every:
+            port_text = f"Name:{port.name} HostPort:0 ContainerPort:{port.containerPort} Protocol:{port.protocol}"
+            yield f"{at}: hostIP set without hostPort: {{{port_text} HostIP:{port.hostIP}}}"
+        for other_path, other in ports[:index]:
+            if conflict := _port_conflict(port, other):
+                yield f"{at}: {conflict} port definition with {other_path}"
+    for at, port in ports:
         if port.name and (first := names.setdefault(port.name, at)) != at:
             rule = f"services and probes that select ports by name will use {first}"
             yield f'{at}: duplicate port name "{port.name}" with {first}, {rule}'
 
 
-def _clash(port: core.ContainerPort, other: core.ContainerPort) -> str:
+def _port_conflict(port: core.ContainerPort, other: core.ContainerPort) -> str:
     if (other.containerPort, other.protocol) != (port.containerPort, port.protocol):
         return ""
     if (port.hostIP, port.hostPort) == (other.hostIP, other.hostPort):
@@ -194,17 +194,17 @@ class _Path(NamedTuple):
 
     def overlaps(self, other: "_Path") -> bool:
         """Whether both paths are equal, or one is a parent directory of the other."""
-        mine, theirs = f"{self.path}/", f"{other.path}/"
-        return bool(self.path and other.path) and (mine.startswith(theirs) or theirs.startswith(mine))
+        prefix, other_prefix = f"{self.path}/", f"{other.path}/"
+        return bool(self.path and other.path) and (prefix.startswith(other_prefix) or other_prefix.startswith(prefix))
 
 
 def _volumes(spec: core.PodSpec, at: str) -> Iterator[str]:
     for index, volume in enumerate(spec.volumes):
-        source, place = volume.volumeSource, f"{at}.volumes[{index}]"
-        yield from (f"{place}.{SHOWN.get(n, n)}: {why}" for n, why in OLD_VOLUMES.items() if source.HasField(n))
+        source, path = volume.volumeSource, f"{at}.volumes[{index}]"
+        yield from (f"{path}.{SHOWN.get(n, n)}: {message}" for n, message in OLD_VOLUMES.items() if source.HasField(n))
         if source.ephemeral.HasField("volumeClaimTemplate"):
             claim = source.ephemeral.volumeClaimTemplate.spec
-            yield from of_claim_spec(claim, f"{place}.ephemeral.volumeClaimTemplate.spec")
+            yield from of_claim_spec(claim, f"{path}.ephemeral.volumeClaimTemplate.spec")
     for volume in spec.volumes:
         source = volume.volumeSource
         for title, items in (

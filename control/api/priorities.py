@@ -14,19 +14,21 @@ SYSTEM = {"system-cluster-critical": 2 * USER_MAX, "system-node-critical": 2 * U
 
 def default_class(classes: Iterable[PriorityClass]) -> PriorityClass | None:
     """The class for pods that name none. If several are marked as default, the one with the lowest value."""
-    return min((one for one in classes if one.globalDefault), key=lambda one: one.value, default=None)
+    return min((class_ for class_ in classes if class_.globalDefault), key=lambda class_: class_.value, default=None)
 
 
-def assign(spec: core.PodSpec, chosen: PriorityClass | None) -> None:
-    """Write the priority of class ``chosen`` (None: 0) to a pod's spec. Raises ValueError if the spec has another."""
-    value = chosen.value if chosen is not None else 0
+def assign(spec: core.PodSpec, priority_class: PriorityClass | None) -> None:
+    """Write the priority of ``priority_class`` (None: 0) to a pod's spec. Raises ValueError if the spec has another."""
+    value = priority_class.value if priority_class is not None else 0
     if spec.HasField("priority") and spec.priority != value:
         raise ValueError(
             f"the integer value of priority ({spec.priority}) must not be provided in pod spec; priority admission "
             f"controller computed {value} from the given PriorityClass name"
         )
     spec.priority = value
-    if chosen is not None:
-        spec.priorityClassName = chosen.metadata.name
+    if priority_class is not None:
+        spec.priorityClassName = priority_class.metadata.name
     if not spec.preemptionPolicy:
-        spec.preemptionPolicy = (chosen.preemptionPolicy if chosen is not None else "") or "PreemptLowerPriority"
+        spec.preemptionPolicy = (
+            priority_class.preemptionPolicy if priority_class is not None else ""
+        ) or "PreemptLowerPriority"

@@ -9,13 +9,13 @@ RESOURCES = ("cpu", "memory")
 
 
 def qos_class(pod: Pod) -> str:
-    """The class that follows from the requests and limits of the pod, or of all containers if the pod states none."""
+    """The class that follows from the requests and limits of the pod, or of all containers if the pod sets none."""
     spec = pod.spec
     containers = (*spec.initContainers, *spec.containers)
-    stated = [spec.resources] if spec.HasField("resources") else [container.resources for container in containers]
-    if not any(map(_amounts, stated)):
+    requirements = [spec.resources] if spec.HasField("resources") else [container.resources for container in containers]
+    if not any(map(_amounts, requirements)):
         return "BestEffort"
-    return "Guaranteed" if all(map(_is_guaranteed, stated)) else "Burstable"
+    return "Guaranteed" if all(map(_is_guaranteed, requirements)) else "Burstable"
 
 
 def _amounts(resources: ResourceRequirements) -> list[Fraction]:

@@ -17,11 +17,11 @@ BINARY = {"": 0, "Ki": 10, "Mi": 20, "Gi": 30, "Ti": 40, "Pi": 50, "Ei": 60}
 MAX = Fraction(2**63 - 1)
 NANO = Fraction(1, 10**9)
 KNOWN = 2048
-"""How many quantities are remembered: the objects of a cluster have the same few again and again."""
+"""The number of cached quantities. The objects of a cluster reuse the same few values."""
 
 
 class QuantityError(ValueError):
-    """Not a quantity; the message says what one looks like."""
+    """The value is not a valid quantity."""
 
 
 class Stringy(Protocol):

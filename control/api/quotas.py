@@ -1,6 +1,6 @@
 """Resource quotas: how much objects use, and whether another object still fits. Pure.
 
-Amounts are whole numbers, millicores for cpu. Source: Kubernetes' page on quotas and its admission plugin.
+Amounts are integers, millicores for cpu. Source: Kubernetes' page on quotas and its admission plugin.
 """
 
 from collections import Counter
@@ -18,7 +18,7 @@ from protos.k8s import core_v1_pb2 as core
 MEASURED = ("Pod", "Service", "PersistentVolumeClaim", "ResourceClaim")
 """Kinds that use more entries of a quota than their object count."""
 ALL_DEVICES = 32
-"""The number of devices that a request for all devices counts as: the most that a claim can have."""
+"""The number of devices that a request for all devices counts as: the maximum that a claim can have."""
 MUST_BE_STATED = ("cpu", "memory")
 CLAIM_SCOPE = "VolumeAttributesClass"
 """The only scope that selects claims. All others select pods."""
@@ -38,7 +38,7 @@ Usage = Iterable[tuple[tuple[Scopes, str], int]]
 def usage_of(obj: Any) -> Usage:
     """The amounts that an object of a MEASURED kind uses of any quota."""
     scopes = _scopes(obj)
-    return [((scopes, name), value) for name, value in _taken(obj, KNOWN)]
+    return [((scopes, name), value) for name, value in _object_usage(obj, KNOWN)]
 
 
 def usage_by_count(kind: Kind, count: int) -> Usage:
@@ -55,33 +55,33 @@ def used(quota: core.ResourceQuota, usage: Usage) -> Amounts:
     return total
 
 
-def status_of(quota: core.ResourceQuota, taken: Amounts) -> core.ResourceQuotaStatus:
+def status_of(quota: core.ResourceQuota, used_amounts: Amounts) -> core.ResourceQuotaStatus:
     """The status to report."""
     status = core.ResourceQuotaStatus(hard=quota.spec.hard)
-    for name, value in taken.items():
+    for name, value in used_amounts.items():
         status.used[name].string = text_of(_unit(name), value)
     return status
 
 
 def refusal(quota: core.ResourceQuota, obj: Any, others: Usage, kinds: Kinds = KNOWN, old: Any | None = None) -> str:
-    """Why ``obj`` may not be created beside ``others``, or replace ``old``, which is part of them; "" if it may."""
+    """Why ``obj`` may not be added to ``others``, or replace ``old``, which is among them; "" if it fits the quota."""
     if not _covers(quota, _scopes(obj)):
         return ""
-    if old is None and (missing := _unstated(quota, obj)):
+    if old is None and (missing := _unspecified(quota, obj)):
         return f"failed quota: {quota.metadata.name}: must specify {'; '.join(missing)}"
     hard = {name: amount(_unit(name), value.string) for name, value in quota.spec.hard.items()}
-    before = dict(_taken(old, kinds)) if old is not None and _covers(quota, _scopes(old)) else {}
-    growth = {name: value - before.get(name, 0) for name, value in _taken(obj, kinds)}
-    asked = {name: value for name, value in growth.items() if name in hard and value > 0}
-    taken = used(quota, others)
-    over = sorted(name for name in asked if taken[name] + asked[name] > hard[name])
+    before = dict(_object_usage(old, kinds)) if old is not None and _covers(quota, _scopes(old)) else {}
+    growth = {name: value - before.get(name, 0) for name, value in _object_usage(obj, kinds)}
+    requested = {name: value for name, value in growth.items() if name in hard and value > 0}
+    used_amounts = used(quota, others)
+    over = sorted(name for name in requested if used_amounts[name] + requested[name] > hard[name])
     if not over:
         return ""
-    shown = (
+    details = (
         f"{title}: " + ",".join(f"{name}={text_of(_unit(name), values[name])}" for name in over)
-        for title, values in (("requested", asked), ("used", taken), ("limited", hard))
+        for title, values in (("requested", requested), ("used", used_amounts), ("limited", hard))
     )
-    return f"exceeded quota: {quota.metadata.name}, {', '.join(shown)}"
+    return f"exceeded quota: {quota.metadata.name}, {', '.join(details)}"
 
 
 def _unit(name: str) -> str:
@@ -89,12 +89,12 @@ def _unit(name: str) -> str:
     return name.rpartition(".")[2]
 
 
-def _taken(obj: Any, kinds: Kinds) -> Iterator[tuple[str, int]]:
-    """(entry, amount) for each quota entry that ``obj`` uses. No entry comes twice."""
+def _object_usage(obj: Any, kinds: Kinds) -> Iterator[tuple[str, int]]:
+    """Yield (entry, amount) for each quota entry that ``obj`` uses. Each entry appears once."""
     kind = kinds.by_message(obj)
     yield from ((name, 1) for name in _counts(kind))
     if isinstance(obj, core.Pod):
-        yield from _taken_by_pod(obj)
+        yield from _pod_usage(obj)
     if isinstance(obj, core.Service):
         yield "services.loadbalancers", int(obj.spec.type == "LoadBalancer")
         if obj.spec.type in ("NodePort", "LoadBalancer"):
@@ -109,7 +109,7 @@ def _taken(obj: Any, kinds: Kinds) -> Iterator[tuple[str, int]]:
 
 
 def _count_devices(requests: Iterable[Any]) -> Counter[str]:
-    """The most devices of each class that the requests of a ResourceClaim can be allocated, by quota entry."""
+    """The maximum number of devices that the requests of a ResourceClaim can be allocated, by quota entry."""
     total: Counter[str] = Counter()
     for request in requests:
         largest: Counter[str] = Counter()
@@ -121,11 +121,11 @@ def _count_devices(requests: Iterable[Any]) -> Counter[str]:
 
 
 def _counts(kind: Kind) -> list[str]:
-    """The entries that count every object of a kind. The entry ``pods`` leaves out those that have finished."""
+    """The entries that count every object of a kind. The entry ``pods`` excludes terminated pods."""
     return [f"count/{kind.resource}", *([] if kind.group or kind.native == "Pod" else [kind.plural])]
 
 
-def _taken_by_pod(pod: core.Pod) -> Iterator[tuple[str, int]]:
+def _pod_usage(pod: core.Pod) -> Iterator[tuple[str, int]]:
     if meta.pod_is_finished(pod):
         return
     yield "pods", 1
@@ -136,18 +136,18 @@ def _taken_by_pod(pod: core.Pod) -> Iterator[tuple[str, int]]:
         yield f"limits.{name}", value
 
 
-def _unstated(quota: core.ResourceQuota, obj: Any) -> list[str]:
-    """The quota's entries for CPU and memory that some containers do not state, with the containers' names.
+def _unspecified(quota: core.ResourceQuota, obj: Any) -> list[str]:
+    """The quota's entries for CPU and memory that some containers do not specify, with the containers' names.
 
-    Containers of a pod with pod-level resources need not state any.
+    Containers of a pod with pod-level resources need not specify any.
     """
     if not isinstance(obj, core.Pod) or has_pod_level(obj):
         return []
     missing = []
     for name in sorted(name for name in quota.spec.hard if _unit(name) in MUST_BE_STATED):
         part = "limits" if name.startswith("limits.") else "requests"
-        silent = [c.name for c in obj.spec.containers if _unit(name) not in getattr(c.resources, part)]
-        missing += [f"{name} for: {','.join(silent)}"] if silent else []
+        container_names = [c.name for c in obj.spec.containers if _unit(name) not in getattr(c.resources, part)]
+        missing += [f"{name} for: {','.join(container_names)}"] if container_names else []
     return missing
 
 

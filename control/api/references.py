@@ -1,4 +1,4 @@
-"""The objects that a pod or a persistent volume names, which its node must read to run it. Pure."""
+"""The objects that a pod or a persistent volume references, which its node must read to run it. Pure."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -15,23 +15,23 @@ WITH_SECRET = ("iscsi", "rbd", "flexVolume", "cinder", "cephfs", "scaleIO", "sto
 
 def containers_of(spec: core.PodSpec) -> list[Any]:
     """The init containers, the containers and the ephemeral containers."""
-    ephemeral = (each.ephemeralContainerCommon for each in spec.ephemeralContainers)
+    ephemeral = (container.ephemeralContainerCommon for container in spec.ephemeralContainers)
     return [*spec.initContainers, *spec.containers, *ephemeral]
 
 
 def of_pod(pod: core.Pod) -> set[Reference]:
-    """The service account, secrets, config maps and claims that a pod names."""
+    """The service account, secrets, config maps and claims that a pod references."""
     spec = pod.spec
-    named = {
+    references = {
         ("serviceaccounts", spec.serviceAccountName),
         ("resourceclaims", pod.status.extendedResourceClaimStatus.resourceClaimName),
         *(("resourceclaims", name) for name in devices.claim_names(pod).values()),
         *(("persistentvolumeclaims", name) for name in claims.used_by(pod)),
-        *(("secrets", each.name) for each in spec.imagePullSecrets),
-        *(each for container in containers_of(spec) for each in _of_environment(container)),
-        *(each for volume in spec.volumes for each in _of_volume(volume)),
+        *(("secrets", secret.name) for secret in spec.imagePullSecrets),
+        *(reference for container in containers_of(spec) for reference in _of_environment(container)),
+        *(reference for volume in spec.volumes for reference in _of_volume(volume)),
     }
-    return {(plural, name) for plural, name in named if name}
+    return {(plural, name) for plural, name in references if name}
 
 
 def _of_environment(container: Any) -> Iterator[Reference]:
@@ -57,10 +57,10 @@ def _of_volume(volume: core.Volume) -> Iterator[Reference]:
 
 
 def secrets_of(volume: core.PersistentVolume) -> set[tuple[str, str]]:
-    """Namespace and name of the secrets that a node needs to mount a volume. Those of CSI controllers are left out."""
-    source, usual = volume.spec.persistentVolumeSource, volume.spec.claimRef.namespace
+    """Namespace and name of the secrets that a node needs to mount a volume. CSI controller secrets are excluded."""
+    source, default_namespace = volume.spec.persistentVolumeSource, volume.spec.claimRef.namespace
     secrets = [source.csi.nodeStageSecretRef, source.csi.nodePublishSecretRef, source.csi.nodeExpandSecretRef]
     secrets += [getattr(source, field).secretRef for field in WITH_SECRET]
-    named = {(each.namespace, each.name) for each in secrets}
-    named.add((source.azureFile.secretNamespace, source.azureFile.secretName))
-    return {(namespace or usual, name) for namespace, name in named if name}
+    references = {(secret.namespace, secret.name) for secret in secrets}
+    references.add((source.azureFile.secretNamespace, source.azureFile.secretName))
+    return {(namespace or default_namespace, name) for namespace, name in references if name}

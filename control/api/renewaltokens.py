@@ -1,4 +1,4 @@
-"""The bearer token of a node whose client certificate is outside its validity, so that TLS refuses it. Pure.
+"""The bearer token of a node whose client certificate is expired or not yet valid, so that TLS rejects it. Pure.
 
 A token is ``PREFIX``, the certificate in hexadecimal, a dot, and a short-lived JWT signed with the certificate's key.
 """

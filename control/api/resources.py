@@ -1,4 +1,4 @@
-"""The resources that a pod requests, in whole numbers: millicores of CPU, bytes, counts. Pure."""
+"""The resources that a pod requests, as integers: millicores of CPU, bytes, counts. Pure."""
 
 from collections.abc import Callable, Mapping
 from functools import lru_cache
@@ -8,13 +8,13 @@ from protos.k8s import core_v1_pb2 as core
 from protos.k8s.resource_pb2 import Quantity
 
 HUGE_PAGES = "hugepages-"
-"""How the names of these resources begin."""
+"""The name prefix of huge page resources."""
 Amounts = dict[str, int]
 """Resource name to amount: millicores for cpu, units (bytes, devices) for the rest."""
 
 UNSTATED_CPU_MILLI = 100
 UNSTATED_MEMORY_BYTES = 200 << 20
-"""The assumed requests of a container that states none. The scheduler uses them to score nodes, not to filter them."""
+"""The assumed requests of a container that sets none. The scheduler uses them to score nodes, not to filter them."""
 
 
 @lru_cache(8192)
@@ -24,7 +24,7 @@ def amount(name: str, text: str) -> int:
 
 
 def amounts(resources: Mapping[str, Quantity]) -> Amounts:
-    """A resource list in whole numbers."""
+    """A resource list as integers."""
     return {name: amount(name, value.string) for name, value in resources.items()}
 
 
@@ -39,8 +39,9 @@ def has_pod_level(pod: core.Pod) -> bool:
 
 
 def pod_requests(pod: core.Pod) -> Amounts:
-    """The resources that the pod needs: the sum of its containers, or the largest init container if that is more, and
-    the overhead of its runtime class. What the pod itself requests counts instead of the sum.
+    """The resources that the pod needs, including the overhead of its runtime class.
+
+    That is the sum of its containers, or the largest init container if that is more. Pod-level requests replace it.
 
     Init containers that keep running (restartPolicy Always) add to everything that starts after them.
     Source: Kubernetes resource requests of a pod, KEP-753.
@@ -60,12 +61,12 @@ def pod_limits(pod: core.Pod) -> Amounts:
 
 def enforced_limits(pod: core.Pod) -> Amounts:
     """The limits that bound the pod as a whole: its own, and the sum for a resource that every container limits."""
-    own = amounts(pod.spec.resources.limits)
+    pod_level = amounts(pod.spec.resources.limits)
     containers = [amounts(spec.resources.limits) for spec in (*pod.spec.initContainers, *pod.spec.containers)]
     return {
         name: value
         for name, value in pod_limits(pod).items()
-        if own.get(name) or all(limits.get(name) for limits in containers)
+        if pod_level.get(name) or all(limits.get(name) for limits in containers)
     }
 
 
@@ -74,34 +75,34 @@ def container_total(pod: core.Pod, part: Callable[[core.ResourceRequirements], M
     total: Amounts = {}
     for spec in pod.spec.containers:
         _add(total, amounts(part(spec.resources)))
-    beside: Amounts = {}
+    sidecars: Amounts = {}
     peak: Amounts = {}
     for spec in pod.spec.initContainers:
-        own = amounts(part(spec.resources))
+        current = amounts(part(spec.resources))
         if spec.restartPolicy == "Always":
-            _add(total, own)
-            _add(beside, own)
-            own = {}
-        _raise_to(peak, {name: own.get(name, 0) + beside.get(name, 0) for name in {*own, *beside}})
+            _add(total, current)
+            _add(sidecars, current)
+            current = {}
+        _raise_to(peak, {name: current.get(name, 0) + sidecars.get(name, 0) for name in {*current, *sidecars}})
     _raise_to(total, peak)
     return total
 
 
 def scoring_requests(pod: core.Pod) -> tuple[int, int]:
-    """(millicores, bytes) that the pod is expected to use: requests, and a guess for containers that state none."""
+    """(millicores, bytes) that the pod is expected to use: requests, or an estimate for containers that set none."""
     if pod.spec.resources.requests:
         total, count = pod_requests(pod), len(pod.spec.containers)
         return total.get("cpu", count * UNSTATED_CPU_MILLI), total.get("memory", count * UNSTATED_MEMORY_BYTES)
     cpu = memory = 0
     for spec in pod.spec.containers:
-        own = amounts(spec.resources.requests)
-        cpu += own.get("cpu", UNSTATED_CPU_MILLI)
-        memory += own.get("memory", UNSTATED_MEMORY_BYTES)
+        requests = amounts(spec.resources.requests)
+        cpu += requests.get("cpu", UNSTATED_CPU_MILLI)
+        memory += requests.get("memory", UNSTATED_MEMORY_BYTES)
     return cpu, memory
 
 
-def _add(total: Amounts, more: Amounts) -> None:
-    for name, value in more.items():
+def _add(total: Amounts, addition: Amounts) -> None:
+    for name, value in addition.items():
         total[name] = total.get(name, 0) + value
 
 

@@ -1,6 +1,6 @@
-"""The users whose certificates are revoked, and the nodes whose certificates perhaps should be. Pure.
+"""Certificate revocations by user name, and detection of nodes whose certificates may need to be revoked. Pure.
 
-A revocation ends all certificates of a name that were issued until then, so the name can get a new one.
+A revocation covers all certificates of a name that were issued up to that time, so the name can get a new one.
 """
 
 import json
@@ -8,18 +8,18 @@ from collections.abc import Mapping
 from functools import lru_cache
 
 NAMESPACE, NAME, KEY = "kube-system", "knarr-revoked", "users.json"
-"""The ConfigMap with the list, and its key: user names, each with a time in seconds since 1970."""
+"""The ConfigMap with the list, and its key: user names, each with a Unix time."""
 BACKDATED_S = 300
-"""How long before its issue a certificate of the cluster's CA begins to be valid."""
+"""How far the cluster's CA backdates the start of a certificate's validity."""
 RETURNED = "knarr.dev/returned"
-"""The annotation of a node that has registered with an old certificate: it was deleted before. It cannot remove it."""
+"""Annotation of a node that was deleted and has re-registered with an old certificate. The node cannot remove it."""
 JOIN_S = 900
-"""A node that joins registers within this time after it got its certificate."""
+"""A joining node registers within this time after it receives its certificate."""
 
 
 @lru_cache(maxsize=2)
 def parse(text: str) -> Mapping[str, int]:
-    """The time of each user's revocation. Empty if the text is no such list."""
+    """The time of each user's revocation. Empty if the text is malformed."""
     try:
         return {name: int(time) for name, time in json.loads(text).items()}
     except (ValueError, TypeError, AttributeError, OverflowError):

@@ -18,15 +18,15 @@ DEPTH_MAX = 1100
 """How deeply the JSON of an object may nest. A schema with 500 levels of properties fits."""
 TOO_DEEP = f"exceeded max depth: objects and lists may be nested {DEPTH_MAX} levels deep"
 
-# Every program that reads objects walks them by recursion, with up to seven calls for a level.
+# Every program that reads objects walks them recursively, with up to seven calls per level.
 sys.setrecursionlimit(max(sys.getrecursionlimit(), 8 * DEPTH_MAX))
 
 
 def describe(value: JSON) -> str:
-    """A JSON value as an error names it: ``the text "x"``, ``the number 3``, ``a list``."""
+    """Describe a JSON value for an error message: ``the string "x"``, ``the number 3``, ``a list``."""
     if isinstance(value, str):
-        shown = value if len(value) <= 40 else value[:37] + "..."
-        return f'the text "{shown}"'
+        preview = value if len(value) <= 40 else value[:37] + "..."
+        return f'the string "{preview}"'
     if isinstance(value, bool):
         return f"the boolean {str(value).lower()}"
     if isinstance(value, int | float):
@@ -34,10 +34,10 @@ def describe(value: JSON) -> str:
     return "null" if value is None else "a list" if isinstance(value, list) else "an object"
 
 
-def expect_text(value: JSON, what: str) -> str:
-    """Return ``value`` if it is text. Otherwise raise a ValueError that says that ``what`` was expected."""
+def expect_text(value: JSON, expected: str) -> str:
+    """Return ``value`` if it is a string. Otherwise raise a ValueError that names what was ``expected``."""
     if not isinstance(value, str):
-        raise ValueError(f"expected {what} as text, got {describe(value)}")
+        raise ValueError(f"expected {expected} as a string, got {describe(value)}")
     return value
 
 
@@ -86,11 +86,11 @@ def _decode_intorstring(value: JSON, message: Any) -> None:
     elif isinstance(value, int) and not isinstance(value, bool) and -MAX_INT32 <= value <= MAX_INT32:
         message.type, message.intVal = 0, value
     else:
-        raise ValueError(f"expected a number or text, got {describe(value)}")
+        raise ValueError(f"expected a number or a string, got {describe(value)}")
 
 
 def _encode_raw(message: Any) -> JSON:
-    return _embedded(message.raw)
+    return _parse_embedded(message.raw)
 
 
 def _decode_raw(value: JSON, message: Any) -> None:
@@ -98,7 +98,7 @@ def _decode_raw(value: JSON, message: Any) -> None:
 
 
 def _encode_fields_v1(message: Any) -> JSON:
-    return _embedded(message.Raw)
+    return _parse_embedded(message.Raw)
 
 
 def _decode_fields_v1(value: JSON, message: Any) -> None:
@@ -111,11 +111,11 @@ def _encode_verbs(message: Any) -> JSON:
 
 def _decode_verbs(value: JSON, message: Any) -> None:
     if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
-        raise ValueError(f"expected a list of texts, got {describe(value)}")
+        raise ValueError(f"expected a list of strings, got {describe(value)}")
     message.items.extend(value)
 
 
-def _embedded(raw: bytes) -> JSON:
+def _parse_embedded(raw: bytes) -> JSON:
     if not raw:
         return None
     try:
@@ -125,12 +125,16 @@ def _embedded(raw: bytes) -> JSON:
 
 
 def _compact(value: JSON, sort_keys: bool = False) -> bytes:
-    """JSON text. Raises RecursionError beyond DEPTH_MAX: what is stored must be readable with any stack."""
+    """Compact JSON. Raises RecursionError beyond DEPTH_MAX: stored data must be readable at any stack depth."""
     text = json.dumps(value, separators=(",", ":"), sort_keys=sort_keys, ensure_ascii=False).encode()
     if len(text) > 2 * DEPTH_MAX and text.count(b"{") + text.count(b"[") > DEPTH_MAX:
         level = [value]
         for _ in range(DEPTH_MAX):
-            inner = (item for each in level for item in (each.values() if isinstance(each, dict) else each))
+            inner = (
+                item
+                for container in level
+                for item in (container.values() if isinstance(container, dict) else container)
+            )
             level = [item for item in inner if isinstance(item, dict | list)]
         if level:
             raise RecursionError(TOO_DEEP)
@@ -138,7 +142,7 @@ def _compact(value: JSON, sort_keys: bool = False) -> bytes:
 
 
 def canonical(value: JSON) -> bytes:
-    """JSON text that is the same for equal values: members are sorted, whole numbers have no decimal point."""
+    """JSON text that is the same for equal values: members are sorted, and integers have no decimal point."""
     return _compact(_whole(value), sort_keys=True)
 
 

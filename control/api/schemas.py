@@ -38,7 +38,7 @@ SPECIALS: dict[str, Schema] = {
 ANYTHING: Schema = {"type": "object"}
 REFERENCE = "#/components/schemas/"
 REQUIRED = " Required."
-"""The end of the comment of a field that a manifest must have."""
+"""The suffix of the comment of a required field."""
 GVK = "x-kubernetes-group-version-kind"
 
 
@@ -51,7 +51,7 @@ def schemas_of(kinds: Iterable[Kind]) -> dict[str, Schema]:
 
 
 def name_of(kind: Kind) -> str:
-    """The schema name of a kind. That of a custom kind is made from its group: ``com.example.stable.v1.CronTab``."""
+    """The schema name of a kind. For a custom kind it is derived from the group: ``com.example.stable.v1.CronTab``."""
     if kind.custom is None:
         return _name(kind.message.DESCRIPTOR)
     return ".".join([*reversed(kind.group.split(".")), kind.version, kind.kind])
@@ -80,8 +80,8 @@ class _Schemas:
             self._add(kind.message.DESCRIPTOR)
             return
         schema = kind.custom.schema
-        everywhere = self._members(TypeMeta.DESCRIPTOR, PartialObjectMetadata.DESCRIPTOR)["properties"]
-        properties = schema.get("properties", {}) | everywhere
+        common = self._members(TypeMeta.DESCRIPTOR, PartialObjectMetadata.DESCRIPTOR)["properties"]
+        properties = schema.get("properties", {}) | common
         self.named[name_of(kind)] = {**schema, "properties": properties, GVK: [gvk_of(kind)]}
 
     def _add(self, message: Descriptor) -> Schema:
@@ -120,16 +120,16 @@ class _Schemas:
         value = self._add(class_of(field.message).DESCRIPTOR) if field.message else SCALARS[field.scalar]
         if field.map:
             return {"type": "object", "additionalProperties": value}
-        marks: Schema = {}
+        extensions: Schema = {}
         if field.strategy:
-            marks["x-kubernetes-patch-strategy"] = ",".join(field.strategy)
+            extensions["x-kubernetes-patch-strategy"] = ",".join(field.strategy)
         if field.merge_key:
-            marks["x-kubernetes-patch-merge-key"] = field.merge_key
+            extensions["x-kubernetes-patch-merge-key"] = field.merge_key
         if field.list_type:
             type_, _, keys = field.list_type.partition(":")
-            marks["x-kubernetes-list-type"] = type_
+            extensions["x-kubernetes-list-type"] = type_
             if keys:
-                marks["x-kubernetes-list-map-keys"] = keys.split(",")
+                extensions["x-kubernetes-list-map-keys"] = keys.split(",")
         if field.repeated:
-            return {"type": "array", "items": value, **marks}
-        return {"allOf": [value], **marks} if "$ref" in value else {**value, **marks}
+            return {"type": "array", "items": value, **extensions}
+        return {"allOf": [value], **extensions} if "$ref" in value else {**value, **extensions}

@@ -1,4 +1,4 @@
-"""Which fields a field selector may name, per kind, and their values. Names are Kubernetes'."""
+"""The fields that a field selector can use for each kind, and their values. The names are those of Kubernetes."""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -17,7 +17,7 @@ COMMON: Fields = {
 }
 
 
-def _flag(value: bool) -> str:
+def _format_bool(value: bool) -> str:
     return "true" if value else "false"
 
 
@@ -30,7 +30,7 @@ POD: Fields = {
     "spec.restartPolicy": lambda pod: pod.spec.restartPolicy,
     "spec.schedulerName": lambda pod: pod.spec.schedulerName,
     "spec.serviceAccountName": lambda pod: pod.spec.serviceAccountName,
-    "spec.hostNetwork": lambda pod: _flag(pod.spec.hostNetwork),
+    "spec.hostNetwork": lambda pod: _format_bool(pod.spec.hostNetwork),
     "status.phase": lambda pod: pod.status.phase,
     "status.podIP": lambda pod: pod.status.podIP,
     "status.nominatedNodeName": lambda pod: pod.status.nominatedNodeName,
@@ -47,7 +47,7 @@ EVENT: Fields = {
     "reportingComponent": lambda event: event.reportingComponent,
     "reportingController": lambda event: event.reportingComponent,
 }
-NODE: Fields = {"spec.unschedulable": lambda node: _flag(node.spec.unschedulable)}
+NODE: Fields = {"spec.unschedulable": lambda node: _format_bool(node.spec.unschedulable)}
 NAMESPACE: Fields = {"status.phase": lambda namespace: namespace.status.phase}
 SECRET: Fields = {"type": lambda secret: secret.type}
 SERVICE: Fields = {
@@ -61,13 +61,13 @@ VOLUME: Fields = {claims.NODE_FIELD: claims.node_of}
 ATTACHMENT: Fields = {"spec.nodeName": lambda attachment: attachment.spec.nodeName}
 CERTIFICATE_REQUEST: Fields = {"spec.signerName": lambda request: request.spec.signerName}
 RESOURCE_SLICE: Fields = {
-    "spec.nodeName": lambda piece: piece.spec.nodeName,
-    "spec.driver": lambda piece: piece.spec.driver,
+    "spec.nodeName": lambda resource_slice: resource_slice.spec.nodeName,
+    "spec.driver": lambda resource_slice: resource_slice.spec.driver,
 }
 JOB: Fields = {"status.successful": lambda job: str(job.status.succeeded)}
 
 
-def _known(kind: Kind) -> Fields:
+def _selectable_fields(kind: Kind) -> Fields:
     """The selectable fields of a kind. For a custom kind, its definition lists them."""
     if kind.custom is None:
         return {**COMMON, **(load(kind.fields) if kind.fields else {})}
@@ -88,9 +88,9 @@ def _at(path: str) -> Callable[[Any], str]:
 
 
 def parse_for(kind: Kind, text: str) -> FieldSelector:
-    """Parse a field selector for a kind. Raises SelectorError for a field that the kind does not offer."""
+    """Parse a field selector for a kind. Raises SelectorError for a field that the kind does not support."""
     selector = parse_fields(text)
-    known = _known(kind)
+    known = _selectable_fields(kind)
     for name, _, _ in selector.terms:
         if name not in known:
             raise SelectorError(_unknown(kind, name))
@@ -108,6 +108,6 @@ def _unknown(kind: Kind, name: str) -> str:
 
 
 def matches(kind: Kind, selector: FieldSelector, obj: Any) -> bool:
-    """Whether ``obj`` meets ``selector``."""
-    known = _known(kind)
+    """Whether ``obj`` matches ``selector``."""
+    known = _selectable_fields(kind)
     return all((known[name](obj) == value) is equal for name, equal, value in selector.terms)

@@ -98,7 +98,7 @@ def from_message(selector: LabelSelector) -> Selector:
     """The selector of a LabelSelector message; an empty one matches everything. Raises SelectorError."""
     equal = [Requirement(key, "In", frozenset([value])) for key, value in sorted(selector.matchLabels.items())]
     others = [
-        _checked(Requirement(item.key, item.operator, frozenset(item.values)), item.operator)
+        _check_operator(Requirement(item.key, item.operator, frozenset(item.values)), item.operator)
         for item in selector.matchExpressions
     ]
     return Selector((*equal, *others))
@@ -122,7 +122,7 @@ def covers(budget: PodDisruptionBudget, labels: Mapping[str, str]) -> bool:
     return budget_selector(budget).matches(labels)
 
 
-def _checked(requirement: Requirement, op: str) -> Requirement:
+def _check_operator(requirement: Requirement, op: str) -> Requirement:
     if op not in _OPERATORS:
         raise SelectorError(f"unknown operator {op!r} for key {requirement.key!r}: use In, NotIn, Exists, DoesNotExist")
     return requirement
@@ -135,13 +135,13 @@ def node_selector_matches(selector: NodeSelector, labels: Mapping[str, str], fie
     """
     return any(
         (term.matchExpressions or term.matchFields)
-        and _all_hold(term.matchExpressions, labels)
-        and _all_hold(term.matchFields, fields)
+        and _all_match(term.matchExpressions, labels)
+        and _all_match(term.matchFields, fields)
         for term in selector.nodeSelectorTerms
     )
 
 
-def _all_hold(items: Iterable[NodeSelectorRequirement], labels: Mapping[str, str]) -> bool:
+def _all_match(items: Iterable[NodeSelectorRequirement], labels: Mapping[str, str]) -> bool:
     return all(
         item.operator in _OPERATORS and Requirement(item.key, item.operator, frozenset(item.values)).matches(labels)
         for item in items
@@ -155,7 +155,7 @@ class FieldSelector:
     terms: tuple[tuple[str, bool, str], ...] = ()
 
     def matches(self, fields: Mapping[str, str]) -> bool:
-        """Whether ``fields`` meet every term; an absent field is empty text."""
+        """Whether ``fields`` match every term; an absent field counts as an empty string."""
         return all((fields.get(name, "") == value) is equal for name, equal, value in self.terms)
 
     def required(self, name: str) -> str | None:
@@ -169,7 +169,7 @@ def parse_fields(text: str) -> FieldSelector:
 
 
 def required_value(field_selector: str, field: str) -> str:
-    """The one value that a field selector allows for a field; "" if it allows others, or cannot be read."""
+    """The single value that a field selector allows for a field; "" if it allows others, or cannot be parsed."""
     try:
         return parse_fields(field_selector).required(field) or ""
     except SelectorError:

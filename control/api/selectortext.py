@@ -1,4 +1,4 @@
-"""Read the text of label and field selectors into terms, with Kubernetes' words for what cannot be read. Pure.
+"""Parse label and field selectors into terms, with Kubernetes' error messages. Pure.
 
 Source: apimachinery, labels/selector.go and fields/selector.go.
 """
@@ -19,14 +19,14 @@ LabelTerm = tuple[str, str, frozenset[str]]
 
 
 class SelectorError(ValueError):
-    """The selector cannot be read; the message shows where."""
+    """The selector cannot be parsed; the message shows where."""
 
 
 def label_terms(text: str) -> list[LabelTerm]:
     """The terms of a label selector. Raises SelectorError."""
     tokens, terms, at = [*TOKEN.findall(text), ""], list[LabelTerm](), 0
     while tokens[at]:
-        if not _begins(tokens[at]):
+        if not _starts_term(tokens[at]):
             raise SelectorError(f"found '{tokens[at]}', expected: !, identifier, or 'end of string'")
         try:
             term, at = _label_term(tokens, at)
@@ -38,7 +38,7 @@ def label_terms(text: str) -> list[LabelTerm]:
         if tokens[at] != ",":
             raise SelectorError(f"found '{tokens[at]}', expected: ',' or 'end of string'")
         at += 1
-        if not _begins(tokens[at]):
+        if not _starts_term(tokens[at]):
             raise SelectorError(f"found '{tokens[at]}', expected: identifier after ','")
     return terms
 
@@ -47,13 +47,13 @@ def _is_name(token: str) -> bool:
     return bool(token) and token[0] not in SYMBOLS
 
 
-def _begins(token: str) -> bool:
-    """Whether a term can begin so."""
+def _starts_term(token: str) -> bool:
+    """Whether a term can start with this token."""
     return token == "!" or _is_name(token)
 
 
 def _label_term(tokens: list[str], at: int) -> tuple[LabelTerm, int]:
-    """The term that begins at a token, and where it ends."""
+    """Parse the term that starts at a token. Returns it and the index of the next token."""
     is_absent = tokens[at] == "!"
     at += is_absent
     key = tokens[at]
@@ -78,40 +78,40 @@ def _label_term(tokens: list[str], at: int) -> tuple[LabelTerm, int]:
 
 
 def _values(tokens: list[str], at: int) -> tuple[set[str], int]:
-    """The values in brackets that begin at a token, and where they end. Nothing between two commas is a value, too."""
+    """Parse a list of values in parentheses. Returns them and the index of the next token. A value may be empty."""
     if tokens[at] != "(":
         raise SelectorError(f"found '{tokens[at]}' expected: '('")
     if tokens[at + 1] not in (")", ",") and not _is_name(tokens[at + 1]):
         raise SelectorError(f"found '{tokens[at + 1]}', expected: ',', ')' or identifier")
-    values, before = set[str](), "("
-    while before != ")":
+    values, previous = set[str](), "("
+    while previous != ")":
         at += 1
         token = tokens[at]
-        if _is_name(token) and not _is_name(before):
+        if _is_name(token) and not _is_name(previous):
             values.add(token)
         elif token not in (",", ")"):
-            wanted = "',' or ')'" if _is_name(before) else "',', or identifier"
-            raise SelectorError(f"found '{token}', expected: {wanted}")
-        elif not _is_name(before):
+            expected = "',' or ')'" if _is_name(previous) else "',', or identifier"
+            raise SelectorError(f"found '{token}', expected: {expected}")
+        elif not _is_name(previous):
             values.add("")
-        before = token
+        previous = token
     return values, at + 1
 
 
 def field_terms(text: str) -> list[tuple[str, bool, str]]:
     """The terms of a field selector as (field, equal, value). Raises SelectorError."""
     if len(text) > FIELDS_LENGTH_MAX:
-        raise SelectorError(f"invalid selector: a field selector may have {FIELDS_LENGTH_MAX} characters")
+        raise SelectorError(f"invalid selector: a field selector may have at most {FIELDS_LENGTH_MAX} characters")
     terms = []
     for part in filter(str.strip, FIELD_PART.findall(text)):
         match = FIELD_TERM.fullmatch(part)
         if match is None:
             raise SelectorError(f"invalid selector: '{text}'; can't understand '{part}'")
-        terms.append((match[1].strip(), match[2] != "!=", _unescaped(match[3].strip())))
+        terms.append((match[1].strip(), match[2] != "!=", _unescape(match[3].strip())))
     return terms
 
 
-def _unescaped(value: str) -> str:
+def _unescape(value: str) -> str:
     if stray := re.search(r"\\(?![\\,=]).?", re.sub(r"\\[\\,=]", "  ", value)):
         raise SelectorError(f"invalid field selector: invalid escape sequence: {stray[0]}")
     if "=" in re.sub(r"\\[\\,=]", "  ", value):

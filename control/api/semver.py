@@ -1,4 +1,4 @@
-"""Semantic versions, such as ``1.2.3-rc.1``, as lists whose order is that of the versions. Pure. Source: semver.org."""
+"""Parse semantic versions, such as ``1.2.3-rc.1``, into lists that sort in version order. Pure. Source: semver.org."""
 
 import re
 from typing import Any
@@ -10,6 +10,8 @@ def parse(text: str) -> list[Any]:
     """A version as a list. Raises ValueError."""
     match = VERSION.fullmatch(text)
     if match is None:
-        raise ValueError(f"{text!r} is no semantic version such as 1.2.3")
-    early = [[0, int(part), ""] if part.isdigit() else [1, 0, part] for part in (match[4] or "").split(".") if part]
-    return [*(int(match[number]) for number in (1, 2, 3)), 0 if early else 1, early]
+        raise ValueError(f"{text!r} is not a semantic version such as 1.2.3")
+    prerelease = [
+        [0, int(part), ""] if part.isdigit() else [1, 0, part] for part in (match[4] or "").split(".") if part
+    ]
+    return [*(int(match[number]) for number in (1, 2, 3)), 0 if prerelease else 1, prerelease]

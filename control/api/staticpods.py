@@ -1,4 +1,4 @@
-"""Static pods, which a kubelet reads from files, and their mirrors: the objects that show them in the API. Pure.
+"""Static pods, which a kubelet reads from files, and the mirror pods that represent them in the API. Pure.
 
 Source: Kubernetes' task "Create static Pods"; the annotations are in its reference "Well-Known Labels, Annotations and
 Taints".
@@ -7,16 +7,16 @@ Taints".
 from protos.k8s.core_v1_pb2 import Pod
 
 SOURCE, HASH = "kubernetes.io/config.source", "kubernetes.io/config.hash"
-"""Annotations of a static pod: where the kubelet has it from (``file``), and the hash of its manifest."""
+"""Annotations of a static pod: its source (``file``), and the hash of its manifest."""
 MIRROR = "kubernetes.io/config.mirror"
-"""Annotation of a mirror: the hash of its static pod."""
+"""Annotation of a mirror pod: the hash of its static pod."""
 
 
 def is_mirror(pod: Pod) -> bool:
-    """Whether an object of the API only shows a static pod."""
+    """Whether the pod is a mirror pod, which only represents a static pod in the API."""
     return MIRROR in pod.metadata.annotations
 
 
 def is_static(pod: Pod) -> bool:
-    """Whether a kubelet has the pod from a file."""
+    """Whether a kubelet has read the pod from a file."""
     return pod.metadata.annotations.get(SOURCE, "api") != "api" and not is_mirror(pod)

@@ -3,7 +3,7 @@
 from control.api.errors import AlreadyExists, ApiError, Cause, Details, Expired, InternalError
 from protos.k8s.meta_v1_pb2 import Status, StatusCause
 
-BY_CODE = {each.code: each for each in ApiError.subclasses.values() if each is not AlreadyExists}
+BY_CODE = {class_.code: class_ for class_ in ApiError.subclasses.values() if class_ is not AlreadyExists}
 """409 without a reason is a Conflict, as in Kubernetes' clients."""
 
 
@@ -18,18 +18,18 @@ def to_status(err: ApiError) -> Status:
             StatusCause(reason=cause.reason, message=cause.message, field=cause.field) for cause in details.causes
         )
     if isinstance(err, Expired) and err.continue_token:
-        setattr(status.metadata, "continue", err.continue_token)  # a keyword of Python
+        setattr(status.metadata, "continue", err.continue_token)  # a Python keyword
     return status
 
 
 def from_status(status: Status) -> ApiError:
     """The error that a Status describes.
 
-    Its class follows from the reason or, as webhooks may give none or one of their own, from the code.
+    The reason selects the class. Webhooks may send no reason or a custom one; the code then selects it.
     """
-    sent = status.details
-    causes = tuple(Cause(cause.reason, cause.message, cause.field) for cause in sent.causes)
-    details = Details(sent.name, sent.group, sent.kind, sent.uid, causes, sent.retryAfterSeconds)
+    received = status.details
+    causes = tuple(Cause(cause.reason, cause.message, cause.field) for cause in received.causes)
+    details = Details(received.name, received.group, received.kind, received.uid, causes, received.retryAfterSeconds)
     if status.reason == Expired.reason:
         return Expired(status.message, details, getattr(status.metadata, "continue"))
     if status.reason in ApiError.subclasses:

@@ -1,7 +1,7 @@
-"""The structure of objects for field management: which parts have owners of their own. Pure.
+"""The structure of objects for field management: which parts are owned separately. Pure.
 
-Each member of an object or map has its own owners. So has each item of a set, and of a list whose items have keys.
-Everything else is atomic, that is, owned as a whole. fields.tsv describes built-in kinds, the schema custom kinds.
+Each member of an object or map has its own owners, as does each item of a set or of a list with keys. Everything else
+is atomic, that is, owned as a whole. fields.tsv describes built-in kinds, and the CRD's schema custom kinds.
 Source: structured-merge-diff, typed/; its schema of the Kubernetes API.
 """
 
@@ -65,16 +65,16 @@ ANY: Type = Type("any", lambda name: ANY)
 
 
 class BadItem(ValueError):
-    """An item of a list has no unique key. The message says why."""
+    """An item of a list has no unique key."""
 
 
 def of_kind(kind: Kind) -> Type:
     """The type of a kind's objects."""
-    own = of_message(kind.message.DESCRIPTOR)
+    message_type = of_message(kind.message.DESCRIPTOR)
     if kind.custom is None:
-        return own
-    said = of_schema(kind.custom.schema)
-    return Type("struct", lambda name: own.below(name) if name in META_MEMBERS else said.below(name))
+        return message_type
+    schema_type = of_schema(kind.custom.schema)
+    return Type("struct", lambda name: message_type.below(name) if name in META_MEMBERS else schema_type.below(name))
 
 
 @cache
@@ -137,7 +137,7 @@ def _unless_atomic(message: str) -> Any:
 
 
 def _parts(type_: Type, value: JSON) -> list[tuple[str, Type, JSON]]:
-    """The parts of a value that have owners of their own, as (path element, type, value). Raises BadItem."""
+    """The separately owned parts of a value, as (path element, type, value). Raises ItemKeyError."""
     if type_.kind in ("struct", "map"):
         return [(f"f:{name}", type_.below(name).of(item), item) for name, item in _members(value)]
     items = value if isinstance(value, list) else []
@@ -145,7 +145,7 @@ def _parts(type_: Type, value: JSON) -> list[tuple[str, Type, JSON]]:
 
 
 def item_key(type_: Type, item: JSON) -> str:
-    """The path element of an item of a set or list. Raises BadItem."""
+    """The path element of an item of a set or list. Raises ItemKeyError."""
     return f"v:{_compact(item)}" if type_.kind == "set" else f"k:{_compact(_keys(type_, item))}"
 
 
@@ -154,10 +154,10 @@ def _members(value: JSON) -> list[tuple[str, JSON]]:
 
 
 def _keys(type_: Type, item: JSON) -> dict[str, JSON]:
-    keys = {name: item.get(name, usual) for name, usual in type_.keys.items()} if isinstance(item, dict) else {}
+    keys = {name: item.get(name, default) for name, default in type_.keys.items()} if isinstance(item, dict) else {}
     missing = [name for name in type_.keys if keys.get(name) is None]
     if missing:
-        raise BadItem(f"an item of a list needs {' and '.join(missing)}, which tells it from the others")
+        raise BadItem(f"an item of a list needs {' and '.join(missing)}, which identifies it")
     return keys
 
 
@@ -171,18 +171,18 @@ def _whole(type_: Type, parts: list[JSON], keys: list[str]) -> JSON:
 
 
 def owned_by(type_: Type, value: JSON) -> Tree:
-    """The fields that a configuration sets. The client that applies it becomes their owner. Raises BadItem."""
+    """The fields that a configuration sets. The client that applies it becomes their owner. Raises ItemKeyError."""
     tree: Tree = {}
     for key, inner, item in _parts(type_, value):
         if key in tree and type_.kind == "list":
             raise BadItem(f"two items of a list have the same {' and '.join(type_.keys)}: {key.partition(':')[2]}")
-        below = {} if inner.kind == "atomic" else owned_by(inner, item)
-        tree[key] = {SELF: {}, **below} if below and type_.kind != "struct" else below
+        children = {} if inner.kind == "atomic" else owned_by(inner, item)
+        tree[key] = {SELF: {}, **children} if children and type_.kind != "struct" else children
     return tree
 
 
 def fit_to_type(type_: Type, fields: Tree) -> Tree:
-    """A field set for today's schema: the owner of a part of a value that has become atomic owns the whole value."""
+    """Adapt a field set to the current schema: whoever owned part of a value that is now atomic owns all of it."""
     fitted: Tree = {}
     for key, node in fields.items():
         inner = type_.below(key[2:]) if node else ATOM
@@ -195,32 +195,32 @@ def merge(type_: Type, live: JSON, config: JSON) -> JSON:
     if type_.kind == "atomic" or not live:
         return config
     old, new = _parts(type_, live), _parts(type_, config)
-    wanted, known = {key for key, _, _ in new}, {key: item for key, _, item in old}
+    desired, known = {key for key, _, _ in new}, {key: item for key, _, item in old}
     keys, parts = [], []
-    for key, inner, item in _in_order(old, new, wanted):
+    for key, inner, item in _in_order(old, new, desired):
         keys.append(key)
-        parts.append(merge(inner, known[key], item) if key in wanted and key in known else item)
+        parts.append(merge(inner, known[key], item) if key in desired and key in known else item)
     return _whole(type_, parts, keys)
 
 
-def _in_order(old: list[Any], new: list[Any], wanted: set[str]) -> list[Any]:
+def _in_order(old: list[Any], new: list[Any], desired: set[str]) -> list[Any]:
     """All parts of both values. The new ones keep their order; parts that only ``old`` has stay between them."""
     result, rest = [], iter(new)
     for part in old:
-        following = next(rest, None) if part[0] in wanted else part
+        following = next(rest, None) if part[0] in desired else part
         result += [following] if following else []  # ``old`` may have the same item twice, ``new`` only once
     return [*result, *rest]
 
 
-def remove(type_: Type, value: JSON, doomed: Tree) -> JSON:
-    """Remove the fields ``doomed`` from ``value``, and the parts that are empty afterwards.
+def remove(type_: Type, value: JSON, fields: Tree) -> JSON:
+    """Remove the ``fields`` from ``value``, and the parts that are empty afterwards.
 
     An item of a list or map is removed with everything in it. A member of an object that contains other fields is
     removed only when none of them is left.
     """
     keys, parts = [], []
     for key, inner, item in _parts(type_, value):
-        node = doomed.get(key)
+        node = fields.get(key)
         if node is not None:
             if inner.kind == "atomic" or (has(node) and type_.kind != "struct"):
                 continue

@@ -1,4 +1,4 @@
-"""Instants and ages as Kubernetes writes them: RFC 3339 in whole seconds or microseconds."""
+"""Timestamps and ages in Kubernetes' formats: RFC 3339 in whole seconds or microseconds."""
 
 import re
 import time
@@ -11,7 +11,7 @@ EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class TimeError(ValueError):
-    """Not an instant; the message says what one looks like."""
+    """The value is not a valid timestamp."""
 
 
 def now() -> Time:
@@ -45,7 +45,7 @@ def _text(seconds: int) -> str:
     try:
         return (EPOCH + timedelta(seconds=seconds)).replace(tzinfo=None).isoformat()
     except OverflowError as err:
-        raise TimeError(f"{seconds} seconds since 1970 is no year from 1 to 9999") from err
+        raise TimeError(f"{seconds} seconds since 1970 is outside the years 1 to 9999") from err
 
 
 def parse_rfc3339(text: str) -> tuple[int, int]:

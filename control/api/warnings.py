@@ -49,27 +49,27 @@ def _bare_finalizers(new: Any, old: Any | None) -> Iterator[str]:
         yield f'metadata.finalizers: "{name}": {advice}'
 
 
-def _label(name: str, why: str) -> Iterator[str]:
-    if faults := names.dns_label(name):
-        yield f"metadata.name: {why}; a DNS label is recommended: [{' '.join(faults)}]"
+def _name_warnings(name: str, reason: str) -> Iterator[str]:
+    if problems := names.dns_label(name):
+        yield f"metadata.name: {reason}; a DNS label is recommended: [{' '.join(problems)}]"
 
 
 def pod_warnings(pod: core.Pod, is_new: bool) -> Iterator[str]:
     """The warnings about a pod."""
     if is_new:
-        yield from _label(pod.metadata.name, IN_HOSTNAME)
+        yield from _name_warnings(pod.metadata.name, IN_HOSTNAME)
         yield from podwarnings.of_pod(pod.metadata, pod.spec)
 
 
 def template_warnings(owner: Any, is_new: bool) -> Iterator[str]:
-    """The warnings about a template."""
+    """The warnings about a workload's pod template."""
     yield from podwarnings.of_pod(owner.spec.template.metadata, owner.spec.template.spec, "spec.template.")
 
 
 def named_template_warnings(owner: Any, is_new: bool) -> Iterator[str]:
-    """The warnings about a named template."""
+    """The warnings about a workload's pod template, and about its name, which its pods' names include."""
     if is_new:
-        yield from _label(owner.metadata.name, IN_NAMES)
+        yield from _name_warnings(owner.metadata.name, IN_NAMES)
     yield from template_warnings(owner, is_new)
 
 
@@ -83,7 +83,7 @@ def stateful_set_warnings(owner: Any, is_new: bool) -> Iterator[str]:
 def cron_job_warnings(owner: Any, is_new: bool) -> Iterator[str]:
     """The warnings about a cron job."""
     if is_new:
-        yield from _label(owner.metadata.name, IN_NAMES)
+        yield from _name_warnings(owner.metadata.name, IN_NAMES)
     template = owner.spec.jobTemplate.spec.template
     yield from podwarnings.of_pod(template.metadata, template.spec, "spec.jobTemplate.spec.template.")
 

@@ -18,7 +18,7 @@ FLOAT = "tag:yaml.org,2002:float"
 VALUE, MERGE = "tag:yaml.org,2002:value", "tag:yaml.org,2002:merge"
 """The types that YAML 1.1 gives to ``=`` and ``<<``."""
 ALIASED_NODES_MAX, ALIASED_BYTES_MAX = 400_000, 3 << 20
-"""How much the aliases of one document may stand for."""
+"""The maximum number of nodes and bytes that the aliases of one document may expand to."""
 
 INVISIBLE = {
     "\u00a0": "a no-break space (U+00A0)",
@@ -29,19 +29,19 @@ INVISIBLE = {
 """Characters that look like a space when copied from a web page, but are letters to YAML."""
 _AFTER_COLON = rf"[\s-]*+[\w./-]+:[{''.join(INVISIBLE)}]"
 MISTAKES = {
-    r"\s*\t": "is indented with a tab: YAML takes blanks",
-    _AFTER_COLON: "has a no-break space after the colon: YAML takes a blank",
-    r"\s*```": "is the fence of a block in Markdown: take it out",
-    r"\s*//": "is a comment of another language: here they begin with #",
+    r"\s*\t": "is indented with a tab: YAML requires spaces",
+    _AFTER_COLON: "has a no-break space after the colon: YAML requires a regular space",
+    r"\s*```": "is a Markdown code fence: remove it",
+    r"\s*//": "is a comment in another language: YAML comments begin with #",
 }
 """Common mistakes: a pattern for the beginning of the line, and the error message."""
 
 
 class Loader(_Base):
-    """Reads YAML as Kubernetes does: times and ``=`` stay text, ``1:30`` is not ninety, duplicate keys are errors."""
+    """Parses YAML as Kubernetes does: times and ``=`` stay strings, ``1:30`` is not 90, duplicate keys are errors."""
 
     duplicates: list[str] | None = None
-    """Receives a sentence for each duplicate key, in Kubernetes' words. With it they are no errors."""
+    """Receives Kubernetes' warning for each duplicate key. If it is set, duplicates are not errors."""
 
     def construct_mapping(self, node: Any, deep: bool = False) -> dict[Any, Any]:
         """Override a method of yaml. Raises DecodeError with the line for duplicate keys and invisible characters."""
@@ -53,8 +53,10 @@ class Loader(_Base):
             if _is_misread(value_node):
                 raise DecodeError([(str(key), f"line {value_node.start_mark.line + 1} {MISTAKES[_AFTER_COLON]}")])
             if key and key[0] in INVISIBLE and not key_node.style:
-                fault = f"line {key_node.start_mark.line + 1} is indented with {INVISIBLE[key[0]]}: YAML takes blanks"
-                raise DecodeError([("", f"not YAML: {fault}")])
+                error = (
+                    f"line {key_node.start_mark.line + 1} is indented with {INVISIBLE[key[0]]}: YAML requires spaces"
+                )
+                raise DecodeError([("", f"not YAML: {error}")])
             if key in seen and key != "<<":
                 line = key_node.start_mark.line + 1
                 if self.duplicates is None:
@@ -65,7 +67,7 @@ class Loader(_Base):
 
 
 class _RedefiningComposer(yaml.composer.Composer):
-    """Lets a document define an anchor again, as YAML does: an alias means the latest. PyYAML's own refuse that."""
+    """Allows a document to redefine an anchor, as YAML does; an alias refers to the latest. PyYAML rejects this."""
 
     def __init__(self, stream: str) -> None:
         _Base.__init__(self, stream)
@@ -78,7 +80,7 @@ class _RedefiningComposer(yaml.composer.Composer):
 
 
 def _is_misread(node: Any) -> bool:
-    """Whether the node is text only because of a no-break space: ``note:\u00a0x``."""
+    """Whether the node is a string only because of a no-break space: ``note:\u00a0x``."""
     if not isinstance(node, yaml.ScalarNode) or node.style or node.value.isascii():
         return False
     return re.match(_AFTER_COLON, node.value) is not None
@@ -122,7 +124,7 @@ def load(text: str, loader: type[Any] = Loader, duplicates: list[str] | None = N
     except RecursionError:
         raise DecodeError([("", f"yaml: {TOO_DEEP}")]) from None
     except yaml.YAMLError as err:
-        raise DecodeError([("", f"not YAML: {_cause(err, text)}")]) from err
+        raise DecodeError([("", f"not YAML: {_error_message(err, text)}")]) from err
     except DecodeError:
         raise
     except (ValueError, KeyError, AttributeError) as err:  # the library's constructors, as for "!!int x"
@@ -132,22 +134,22 @@ def load(text: str, loader: type[Any] = Loader, duplicates: list[str] | None = N
 def _check_extent(text: str) -> None:
     """Raise DecodeError for a document that is nested too deeply, or that its aliases make too large.
 
-    The check reads events only. The library builds nodes by recursion in C, so a deep document would end the process.
-    As in Go's library, aliases may stand for 99 % of the nodes.
+    The check reads only events. The library builds nodes recursively in C, so a deep document would crash the process.
+    As in Go's library, aliases may account for 99 % of the nodes.
     """
     anchors: dict[str | None, tuple[int, int] | None] = {}  # the nodes and bytes of each; None until its end
     opened: list[tuple[str | None, int, int]] = []
     nodes = size = aliased_nodes = aliased_size = 0
     events: Any = yaml.parse(text, _Base)
     for event in events:
-        fault = ""
+        error = ""
         if isinstance(event, yaml.ScalarEvent):
             nodes, size = nodes + 1, size + len(event.value)
             anchors[event.anchor] = 1, len(event.value)
         elif isinstance(event, yaml.CollectionStartEvent):
             opened.append((event.anchor, nodes, size))
             nodes, anchors[event.anchor] = nodes + 1, None
-            fault = TOO_DEEP if len(opened) > DEPTH_MAX else ""
+            error = TOO_DEEP if len(opened) > DEPTH_MAX else ""
         elif isinstance(event, yaml.CollectionEndEvent):
             anchor, nodes_before, size_before = opened.pop()
             anchors[anchor] = nodes - nodes_before, size - size_before
@@ -155,17 +157,17 @@ def _check_extent(text: str) -> None:
             nodes = size = aliased_nodes = aliased_size = 0
         elif isinstance(event, yaml.AliasEvent):
             if (extent := anchors.get(event.anchor, (0, 0))) is None:
-                fault = f"anchor '{event.anchor}' value contains itself"
+                error = f"anchor '{event.anchor}' value contains itself"
             else:
                 nodes, size = nodes + extent[0], size + extent[1]
                 aliased_nodes, aliased_size = aliased_nodes + extent[0], aliased_size + extent[1]
                 if aliased_nodes > min(max(1000, 0.99 * nodes), ALIASED_NODES_MAX) or aliased_size > ALIASED_BYTES_MAX:
-                    fault = "document contains excessive aliasing"
-        if fault:
-            raise DecodeError([("", f"yaml: line {event.start_mark.line + 1}: {fault}")])
+                    error = "document contains excessive aliasing"
+        if error:
+            raise DecodeError([("", f"yaml: line {event.start_mark.line + 1}: {error}")])
 
 
-def _cause(err: yaml.YAMLError, text: str) -> str:
+def _error_message(err: yaml.YAMLError, text: str) -> str:
     """The error message, with the number of the line."""
     mark = getattr(err, "problem_mark", None)
     if mark is None:
@@ -173,9 +175,9 @@ def _cause(err: yaml.YAMLError, text: str) -> str:
     lines = text.split("\n")
     for number in (mark.line, mark.line - 1, 0):  # the mistake may be in a line before the error
         line = lines[number] if 0 <= number < len(lines) else ""
-        for pattern, fault in MISTAKES.items():
+        for pattern, message in MISTAKES.items():
             if re.match(pattern, line):
-                return f"line {number + 1} {fault}"
+                return f"line {number + 1} {message}"
     context = f" {while_}" if (while_ := getattr(err, "context", None)) else ""
     return f"line {mark.line + 1}, column {mark.column + 1}: {getattr(err, 'problem', None) or err}{context}"
 

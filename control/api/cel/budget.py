@@ -1,4 +1,4 @@
-"""Limits for expressions: Kubernetes' cost units, and processor time."""
+"""Limits for expressions: Kubernetes' cost units, and CPU time."""
 
 import time
 from collections.abc import Callable
@@ -12,18 +12,18 @@ T = TypeVar("T")
 EXPRESSION_COST_MAX, REQUEST_COST_MAX = 1_000_000, 10_000_000
 """Kubernetes' limits: for one expression, and for all that one schema or one policy runs for a request."""
 EXPRESSION_S_MAX, REQUEST_S_MAX = 0.15, 1.5
-"""The same in processor time. Some functions take much longer in Python than their cost says."""
+"""The same limits in CPU time. Some functions take much longer in Python than their cost suggests."""
 BASE_COSTS = {"list": 10, "map": 30, "struct": 40}
-"""The cost of making an empty one."""
+"""The cost of creating an empty value of each type."""
 STEP_COSTS = {"all": 3, "exists": 4, "exists_one": 2, "filter": 13, "transformMap": 3, "transformMapEntry": 2}
 STEP_COSTS |= dict.fromkeys(("map", "transformList", "sortBy"), 12)
-"""The most that a macro spends on an item, besides the cost of its body."""
+"""The maximum cost of a macro per item, excluding the cost of its body."""
 TICK_COST, TICK_S_MAX = 250, 0.01
-"""A budget reads the clock after this cost. A longer interval counts as TICK_S_MAX: it was the garbage collector's."""
+"""A budget reads the clock every TICK_COST units. Intervals are capped at TICK_S_MAX, to exclude garbage collection."""
 
 
 class Failed(Exception):
-    """An expression does not compile, or has no value. The message says why."""
+    """An expression failed to compile or to evaluate."""
 
 
 class TooCostly(Failed):
@@ -39,20 +39,20 @@ class Budget:
         self._next_tick, self._clock = TICK_COST, time.thread_time()
 
     def spend(self, cost: int) -> None:
-        """Count ``cost`` before the work is done. Raises TooCostly."""
+        """Charge ``cost`` before the work is done. Raises CostLimitExceeded."""
         self.cost += cost
         if self.cost > self._next_tick:
             self._tick()
 
     def _tick(self) -> None:
         before, self._clock = self._clock, time.thread_time()
-        self.seconds += min((self._clock - before) / _slowness(), TICK_S_MAX)
+        self.seconds += min((self._clock - before) / _time_scale(), TICK_S_MAX)
         if self.cost > REQUEST_COST_MAX or self.seconds > REQUEST_S_MAX:
             raise TooCostly("validation failed due to running out of cost budget")
         if self.cost > self._cost_max:
             raise TooCostly("operation cancelled: actual cost limit exceeded")
         if self.seconds > self._seconds_max:
-            raise TooCostly("operation cancelled: actual cost limit exceeded (processor time)")
+            raise TooCostly("operation cancelled: actual cost limit exceeded (CPU time)")
         self._next_tick = self.cost + TICK_COST
 
     def run(self, expression: Callable[..., T], *args: object) -> T:
@@ -63,15 +63,15 @@ class Budget:
         try:
             return expression(*args)
         except RecursionError:
-            raise Failed("expression recursion limit exceeded: nest less") from None
+            raise Failed("expression recursion limit exceeded: reduce the nesting") from None
         finally:
             _budget.reset(token)
             self._cost_max, self._seconds_max = self.cost + cost_left, self.seconds + seconds_left
 
 
 @cache
-def _slowness() -> float:
-    """By how much this machine's limits of time are longer. A slow machine must accept the same objects."""
+def _time_scale() -> float:
+    """The factor that scales the time limits on this host. A slow host must accept the same objects."""
     return max(1.0, min(repeat("sum(n for n in range(10_000))", number=1, timer=time.thread_time)) / 0.0004)
 
 
@@ -79,5 +79,5 @@ _budget: ContextVar[Budget] = ContextVar("budget")
 
 
 def spend(cost: int) -> None:
-    """Count ``cost`` for the running expression. Raises TooCostly."""
+    """Charge ``cost`` to the running expression. Raises CostLimitExceeded."""
     _budget.get().spend(cost)

@@ -1,6 +1,6 @@
-"""Check the types of an expression, and estimate the greatest cost of its evaluation.
+"""Type-check an expression, and estimate its maximum evaluation cost.
 
-Types carry the greatest length of their values, so one pass does both. Kubernetes assumes the worst where it loses
+Types carry the maximum length of their values, so one pass does both. Kubernetes assumes the worst case when it loses
 track of a length; this estimate is then lower. Source: cel-spec, "Gradual Type Checking".
 """
 
@@ -37,18 +37,18 @@ LITERALS = {
     "timestamp": timestamp,
     **dict.fromkeys(("matches", "find", "findAll"), patterns.regex),
 }
-"""The functions that parse an argument. The checker does it for them if the argument is a literal."""
+"""Functions that parse an argument. If the argument is a literal, the checker parses it in advance."""
 
 
 class Checked(NamedTuple):
-    """The type of an expression, and the greatest cost of its evaluation."""
+    """The type of an expression, and its maximum evaluation cost."""
 
     type: Type
     cost: int
 
 
 def check(text: str, variables: Scope) -> Checked:
-    """Check an expression. Raises Failed.
+    """Type-check an expression. Raises ExpressionError.
 
     An entry of ``variables`` whose name ends in ``{}`` is a type of objects that the expression may construct.
     """
@@ -60,7 +60,7 @@ def check(text: str, variables: Scope) -> Checked:
 
 
 class _Checker:
-    """Collects ``errors`` with their offsets. A part with an error counts as ``dyn``, so it causes no further ones."""
+    """Collects ``errors`` with their offsets. An invalid subexpression becomes ``dyn``, so errors do not cascade."""
 
     def __init__(self) -> None:
         self.errors: list[tuple[int, str]] = []
@@ -96,15 +96,15 @@ class _Checker:
     def _undeclared(self, node: Node) -> Type:
         return self._error(node, f"undeclared reference to '{node.value}' (in container '')")
 
-    def _expect(self, node: Node, wanted: Type, given: Type) -> dict[str, Type]:
-        """The types that ``A`` and ``B`` of ``wanted`` stand for."""
+    def _expect(self, node: Node, expected: Type, actual: Type) -> dict[str, Type]:
+        """Check ``actual`` against ``expected``, and return the bindings of the type parameters ``A`` and ``B``."""
         bound: dict[str, Type] = {}
-        if not binds(wanted, given, bound):
-            self._error(node, f"expected type '{wanted}' but found '{given}'")
+        if not binds(expected, actual, bound):
+            self._error(node, f"expected type '{expected}' but found '{actual}'")
         return {"A": DYN, "B": DYN} | bound
 
     def _test(self, node: Node, scope: Scope) -> int:
-        """The cost of a condition."""
+        """Check a condition, and return its cost."""
         type_, cost = self.check(node, scope)
         self._expect(node, BOOL, type_)
         return cost
@@ -143,14 +143,16 @@ class _Checker:
                 results.append(substituted(overload.result, bound, overload.size(*sizes)))
                 cost = max(cost, overload.cost(*sizes) if overload.cost else 1)
         if not results:
-            shown = [*map(str, types)]
-            receiver = f"{shown.pop(0)}." if node.kind == "method" else ""
-            applied = f"'{node.value}' applied to '{receiver}({', '.join(shown)})'"
+            type_names = [*map(str, types)]
+            receiver = f"{type_names.pop(0)}." if node.kind == "method" else ""
+            applied = f"'{node.value}' applied to '{receiver}({', '.join(type_names)})'"
             return Checked(self._error(node, f"found no matching overload for {applied}"), 0)
         if node.value in LITERALS and len(self.errors) == errors:
             self._check_literal(node.value, node.parts[min(1, len(args) - 1)])
         result = (
-            results[0] if results.count(results[0]) == len(results) else DYN.sized(max(each.size for each in results))
+            results[0]
+            if results.count(results[0]) == len(results)
+            else DYN.sized(max(candidate.size for candidate in results))
         )
         return Checked(result, cost + sum(arg.cost for arg in args))
 
@@ -178,31 +180,31 @@ class _Checker:
         for entry in node.parts:
             if node.kind == "map":
                 checked = self.check(entry.parts[0], scope)
-                key, cost = self._alike(entry.parts[0], key, checked.type), cost + checked.cost
+                key, cost = self._unify(entry.parts[0], key, checked.type), cost + checked.cost
             checked = self._entry_value(entry, scope)
-            value = DYN if node.value == "mixed" else self._alike(entry.parts[-1], value, checked.type)
+            value = DYN if node.value == "mixed" else self._unify(entry.parts[-1], value, checked.type)
             cost += checked.cost
         size = len(node.parts)
         return Checked(list_of(value, size) if node.kind == "list" else map_of(key, value, size), cost)
 
-    def _alike(self, node: Node, known: Type, given: Type) -> Type:
-        both = common(known, given)
-        if both is None or (OPEN not in (known, given) and known.name != given.name):
-            self._error(node, f"expected type '{known}' but found '{given}'")
+    def _unify(self, node: Node, known: Type, actual: Type) -> Type:
+        merged = common(known, actual)
+        if merged is None or (OPEN not in (known, actual) and known.name != actual.name):
+            self._error(node, f"expected type '{known}' but found '{actual}'")
             return known
-        return both
+        return merged
 
     def _struct(self, node: Node, scope: Scope) -> Checked:
-        """``JSONPatch{op: "add"}``. A type without ``fields`` has any field, and types below it: ``Object.spec``."""
+        """``JSONPatch{op: "add"}``. A type without ``fields`` allows any field, and nested types: ``Object.spec``."""
         head, dot, _ = node.value.partition(".")
         type_, cost = scope.get(f"{head}{{}}"), BASE_COSTS["struct"]
         if type_ is None or (dot and type_.fields):
             return Checked(self._undeclared(node), 0)
         for entry in node.parts:
-            name, given = entry.parts[0].value, self._entry_value(entry, scope)
-            wanted = type_.fields(name) if type_.fields else DYN
-            self._expect(entry, wanted or self._error(entry, f"undefined field '{name}'"), given.type)
-            cost += given.cost
+            name, actual = entry.parts[0].value, self._entry_value(entry, scope)
+            expected = type_.fields(name) if type_.fields else DYN
+            self._expect(entry, expected or self._error(entry, f"undefined field '{name}'"), actual.type)
+            cost += actual.cost
         return Checked(Type(node.value, fields=type_.fields or (lambda _: DYN)), cost)
 
     def _macro(self, node: Node, scope: Scope) -> Checked:
@@ -240,6 +242,6 @@ class _Checker:
         if container.name == "map":
             return container.params[:count]
         if not is_dynamic(container):
-            why = "cannot be range of a comprehension (must be list, map, or dynamic)"
-            self._error(node, f"expression of type '{container}' {why}")
+            detail = "cannot be range of a comprehension (must be list, map, or dynamic)"
+            self._error(node, f"expression of type '{container}' {detail}")
         return (DYN,) * count

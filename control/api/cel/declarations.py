@@ -1,4 +1,4 @@
-"""The variables of admission policies, webhooks and device selectors, and the checks of their expressions.
+"""Variable declarations and expression validation for admission policies, webhooks and device selectors.
 
 Source: the API references of ValidatingAdmissionPolicy, MutatingAdmissionPolicy, MatchCondition and CELDeviceSelector.
 """
@@ -90,7 +90,7 @@ def policy_scope(spec: Any, object_: Type = DYN, params: Type = DYN) -> dict[str
 
 
 def with_variables(scope: Scope, variables: Iterable[Any], faults: Faults) -> dict[str, Type]:
-    """Check the ``variables`` of a policy, and add them to a scope. Each can use those before it."""
+    """Check the ``variables`` of a policy, and add them to a scope. A variable can refer to earlier ones."""
     types: dict[str, Type] = {}
     scope = {**scope, "variables": Type("kubernetes.variables", fields=types.get)}
     for index, variable in enumerate(variables):
@@ -103,10 +103,10 @@ def validate_expression(text: str, purpose: str, scope: Scope, path: str, faults
     """Check an expression that has one of the purposes of ``RESULTS``. Returns its type."""
     if purpose == "message":
         scope = {name: type_ for name, type_ in scope.items() if not name.startswith("authorizer")}
-    checked, wanted = _checked(text, scope, path, faults), RESULTS[purpose]
-    if checked is not None and wanted and checked.type not in wanted:
-        shown = wanted[0] if len(wanted) == 1 else f"one of [{' '.join(map(str, wanted))}]"
-        faults.invalid(path, text, f"must evaluate to {shown} but got {checked.type}")
+    checked, expected = _try_check(text, scope, path, faults), RESULTS[purpose]
+    if checked is not None and expected and checked.type not in expected:
+        description = expected[0] if len(expected) == 1 else f"one of [{' '.join(map(str, expected))}]"
+        faults.invalid(path, text, f"must evaluate to {description} but got {checked.type}")
     return DYN if checked is None else checked.type
 
 
@@ -114,14 +114,14 @@ def validate_selector(text: str, path: str, faults: Faults) -> None:
     """Check the expression of a device selector."""
     if len(text.encode()) > SELECTOR_BYTES_MAX:
         faults.too_long(path, SELECTOR_BYTES_MAX)
-    elif checked := _checked(text, {"device": DEVICE}, path, faults):
+    elif checked := _try_check(text, {"device": DEVICE}, path, faults):
         if checked.type != BOOL and not is_dynamic(checked.type):
             faults.invalid(path, text, f"must evaluate to bool or the unknown type, not {checked.type}")
         elif checked.cost > EXPRESSION_COST_MAX:
             faults.forbidden(path, "too complex, exceeds cost limit")
 
 
-def _checked(text: str, scope: Scope, path: str, faults: Faults) -> Checked | None:
+def _try_check(text: str, scope: Scope, path: str, faults: Faults) -> Checked | None:
     if not text.strip():
         faults.required(path, "expression is not specified")
         return None

@@ -1,4 +1,4 @@
-"""The table of functions and operators. The checker, the estimate of costs and the evaluation all read it."""
+"""The table of functions and operators, shared by the type checker, the cost estimator and the evaluator."""
 
 import re
 from collections.abc import Callable
@@ -15,7 +15,7 @@ class Overload:
     """One signature of a function. The receiver of a method is its first parameter.
 
     ``cost`` computes Kubernetes' cost from the lengths of the arguments; without it the cost is 1. ``size`` computes
-    the greatest length of the result from theirs.
+    the maximum length of the result from the same lengths.
     """
 
     is_method: bool
@@ -67,7 +67,7 @@ def defines(
 
 
 def _types(text: str) -> tuple[Type, ...]:
-    """The types in a text such as ``int, map<string,A>``."""
+    """Parse a list of types such as ``int, map<string,A>``."""
     levels: list[list[Type]] = [[]]
     for word in re.findall(r"[\w.]+|[<>]", text):
         if word == "<":
@@ -81,7 +81,7 @@ def _types(text: str) -> tuple[Type, ...]:
 
 
 def succeeds(parse: Callable[..., object]) -> Callable[..., bool]:
-    """A function that says whether ``parse`` accepts its arguments."""
+    """Return a predicate that tests whether ``parse`` accepts its arguments."""
 
     def test(*args: Any) -> bool:
         try:

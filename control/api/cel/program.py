@@ -1,7 +1,7 @@
 """Evaluate expressions. Each node of the tree becomes a Python function of the variables.
 
-The evaluation chooses functions by the values of their arguments, and needs no types. So it also runs the expressions
-of stored objects that were never checked. Source: cel-spec, "Language Definition", Evaluation.
+The evaluator selects overloads by the runtime values of the arguments and needs no static types, so it also runs
+stored expressions that were never checked. Source: cel-spec, "Language Definition", Evaluation.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -26,14 +26,14 @@ SIZED = (str, bytes, list, dict)
 
 
 class Code(NamedTuple):
-    """A compiled node. Its caller counts ``cost``; ``run`` counts only what depends on values."""
+    """A compiled node. The caller charges ``cost``; ``run`` charges only the cost that depends on values."""
 
     run: Function
     cost: int
 
 
 def evaluate(text: str, variables: Mapping[str, Any], budget: Budget | None = None) -> Any:
-    """The value of an expression. Raises Failed, which is TooCostly if a limit was reached."""
+    """Evaluate an expression. Raises ExpressionError, or its subclass CostLimitExceeded."""
     try:
         return (budget or Budget()).run(_program(text), {**variables})
     except ValueError as err:
@@ -53,9 +53,9 @@ def message_of(text: str, variables: Mapping[str, Any], budget: Budget) -> str:
 @lru_cache(maxsize=2048)
 def _program(text: str) -> Function:
     try:
-        return _counted(parse(text), 1)
+        return _compile_metered(parse(text), 1)
     except RecursionError:
-        raise Failed("expression recursion limit exceeded: nest less") from None
+        raise Failed("expression recursion limit exceeded: reduce the nesting") from None
 
 
 def _compile(node: Node) -> Code:
@@ -64,10 +64,10 @@ def _compile(node: Node) -> Code:
     return COMPILERS[node.kind](node)
 
 
-def _counted(node: Node, more: int = 0) -> Function:
-    """The function of a node that may be skipped or repeated. It counts its own cost, and ``more``."""
+def _compile_metered(node: Node, extra_cost: int = 0) -> Function:
+    """Compile a node that may be skipped or repeated. The function charges its own cost, plus ``extra_cost``."""
     run, cost = _compile(node)
-    cost += more
+    cost += extra_cost
 
     def counted(scope: Scope) -> Any:
         spend(cost)
@@ -158,7 +158,7 @@ def _overload(name: str, is_method: bool, *classes: type) -> Overload:
 
 
 def _equality(left: Function, right: Function, if_equal: bool) -> Function:
-    """``==`` and ``!=`` without a look at the table. They are most of the calls in loops."""
+    """``==`` and ``!=`` without an overload lookup. They account for most calls in loops."""
 
     def compare(scope: Scope) -> bool:
         one, other = left(scope), right(scope)
@@ -172,7 +172,7 @@ def _equality(left: Function, right: Function, if_equal: bool) -> Function:
 
 
 def _or_else(node: Node) -> Code:
-    (receiver, cost), other = _compile(node.parts[0]), _counted(node.parts[1])
+    (receiver, cost), other = _compile(node.parts[0]), _compile_metered(node.parts[1])
 
     def run(scope: Scope) -> Any:
         optional = _optional(receiver(scope))
@@ -194,7 +194,7 @@ def _boolean(value: Any) -> bool:
 
 
 def _decide(decisive: bool, tests: Iterable[Function], scope: Scope) -> bool:
-    """``decisive`` if a test returns it, even if others fail. That is the rule of ``||`` and ``&&``."""
+    """Return ``decisive`` if any test does, even if other tests fail, as ``||`` and ``&&`` require."""
     error = None
     for test in tests:
         try:
@@ -209,12 +209,16 @@ def _decide(decisive: bool, tests: Iterable[Function], scope: Scope) -> bool:
 
 def _logic(node: Node) -> Code:
     first, cost = _compile(node.parts[0])
-    tests, decisive = [first, *map(_counted, node.parts[1:])], node.value == "||"
+    tests, decisive = [first, *map(_compile_metered, node.parts[1:])], node.value == "||"
     return Code(lambda scope: _decide(decisive, tests, scope), cost)
 
 
 def _choice(node: Node) -> Code:
-    (test, cost), then, otherwise = _compile(node.parts[0]), _counted(node.parts[1]), _counted(node.parts[2])
+    (test, cost), then, otherwise = (
+        _compile(node.parts[0]),
+        _compile_metered(node.parts[1]),
+        _compile_metered(node.parts[2]),
+    )
     return Code(lambda scope: then(scope) if _boolean(test(scope)) else otherwise(scope), cost)
 
 
@@ -258,15 +262,15 @@ def _map_of(pairs: Iterable[Any]) -> dict[Any, Any]:
 def _macro(node: Node) -> Code:
     (macro, names), (receiver, cost) = node.value, _compile(node.parts[0])
     if macro in ("bind", "optMap", "optFlatMap"):
-        return Code(_binding(macro, names[0], receiver, _counted(node.parts[-1])), cost + 1)
-    body = _counted(node.parts[-1], 1 if macro in ("filter", "exists_one") else STEP_COSTS[macro])
-    keeps = _counted(node.parts[1], 1) if len(node.parts) == 3 else None
+        return Code(_binding(macro, names[0], receiver, _compile_metered(node.parts[-1])), cost + 1)
+    body = _compile_metered(node.parts[-1], 1 if macro in ("filter", "exists_one") else STEP_COSTS[macro])
+    predicate = _compile_metered(node.parts[1], 1) if len(node.parts) == 3 else None
 
     def run(outer: Scope) -> Any:
         container, scope = receiver(outer), {**outer}
         steps = _steps(container, names, scope)
-        if keeps is not None:
-            steps = (step for step in steps if _boolean(keeps(scope)))
+        if predicate is not None:
+            steps = (step for step in steps if _boolean(predicate(scope)))
         match macro:
             case "all" | "exists":
                 return _decide(macro == "exists", (body for _ in steps), scope)

@@ -1,4 +1,4 @@
-"""The rules of schemas (``x-kubernetes-validations``): check them in a definition, and evaluate them for objects.
+"""CEL rules in schemas (``x-kubernetes-validations``): validate them in a CRD, and evaluate them for objects.
 
 Source: Kubernetes' page "Extend the Kubernetes API with CustomResourceDefinitions", Validation rules.
 """
@@ -22,14 +22,14 @@ from control.api.scalars import JSON
 from control.api.validation.faults import Faults
 
 SCHEMA_COST_MAX = 10 * REQUEST_COST_MAX
-"""The limit for the estimates of all rules of a schema. One rule may have a tenth of it."""
+"""The limit for the estimated cost of all rules of a schema. A single rule may use a tenth of it."""
 PATH_STEP = re.compile(r"\.([^.\[\]]+)|\['((?:[^'\\]|\\.)*)'\]")
 NO_FURTHER = "no further validation rules will be run"
 
 
 @lru_cache(maxsize=2048)
 def _names_in(rule: str) -> frozenset[str] | None:
-    """The variables that a rule uses. None if it cannot run: only definitions that nobody checked have such rules."""
+    """The variables that a rule uses. None if it cannot run, which happens only in a CRD that was never validated."""
     try:
         nodes = [*parse(rule).walk()]
     except Failed:
@@ -40,14 +40,14 @@ def _names_in(rule: str) -> frozenset[str] | None:
 
 
 def unread(schema: Schema, path: str = "") -> Iterator[str]:
-    """``path: rule`` for each rule that cannot run."""
+    """Yield ``path: rule`` for each rule that cannot run."""
     yield from (f"{path or '.'}: {rule['rule']}" for rule in schema.get(RULES, ()) if _names_in(rule["rule"]) is None)
-    for step, below in schemas_below(schema):
-        yield from unread(below, f"{path}.{step}")
+    for step, child in schemas_below(schema):
+        yield from unread(child, f"{path}.{step}")
 
 
 def _field_path(schema: Schema, text: str) -> str | None:
-    """A rule's ``fieldPath`` as errors show it. None if it leads to no field of the schema."""
+    """A rule's ``fieldPath`` as errors show it. None if it does not refer to a field of the schema."""
     path, at = "", 0
     while step := PATH_STEP.match(text, at):
         name, at = step[1] or re.sub(r"\\(.)", r"\1", step[2]), step.end()
@@ -63,11 +63,11 @@ def _field_path(schema: Schema, text: str) -> str | None:
 # -- definitions -------------------------------------------------------------------------------------------------
 
 
-class _Place(NamedTuple):
-    """A part of a schema.
+class _SchemaNode(NamedTuple):
+    """A node of a schema.
 
-    ``copies`` is how many values of it an object can have, None if the schema sets no limit. ``unordered`` is the path
-    of the outermost list around it whose items have no keys. The previous value of such an item is unknown.
+    ``copies`` is the maximum number of its values in an object, or None if unbounded. ``unordered`` is the path of the
+    outermost enclosing list whose items have no keys. The previous value of such an item is unknown.
     """
 
     schema: Schema
@@ -79,80 +79,82 @@ class _Place(NamedTuple):
 def validate_rules(schema: Schema, path: str, faults: Faults) -> None:
     """Report the rules of a structural schema that do not compile, or that could cost too much."""
     costs: dict[str, int] = {}
-    waiting = [_Place(as_resource(schema), path)]
-    while waiting:
-        place = waiting.pop()
-        for index, rule in enumerate(place.schema.get(RULES, ())):
-            costs |= _validate_rule(rule, f"{place.path}.{RULES}[{index}]", place, faults)
-        if "default" in place.schema and not faults.causes:
-            default = place.schema["default"]  # it must obey the rules, also as its own previous value
-            check_rules(default, default, place.schema, faults, f"{place.path}.default", ratchets=False)
-        waiting += reversed([*_places_below(place)])
-    for at, cost in costs.items():
+    stack = [_SchemaNode(as_resource(schema), path)]
+    while stack:
+        node = stack.pop()
+        for index, rule in enumerate(node.schema.get(RULES, ())):
+            costs |= _validate_rule(rule, f"{node.path}.{RULES}[{index}]", node, faults)
+        if "default" in node.schema and not faults.causes:
+            default = node.schema["default"]  # a default must satisfy the rules, also as its own previous value
+            check_rules(default, default, node.schema, faults, f"{node.path}.default", ratchets=False)
+        stack += reversed([*_child_nodes(node)])
+    for rule_path, cost in costs.items():
         if cost > REQUEST_COST_MAX:
-            faults.forbidden(at, _too_costly(f"estimated {at.rpartition('.')[2]} cost", cost / REQUEST_COST_MAX))
+            faults.forbidden(
+                rule_path, _cost_error(f"estimated {rule_path.rpartition('.')[2]} cost", cost / REQUEST_COST_MAX)
+            )
     if (total := sum(costs.values())) > SCHEMA_COST_MAX:
-        whole = "for entire OpenAPIv3 schema"
-        for at in sorted(costs, key=costs.__getitem__, reverse=True)[:4]:
-            if costs[at] >= SCHEMA_COST_MAX // 100:
-                faults.forbidden(at, f"contributed to estimated rule cost total exceeding cost limit {whole}")
-        faults.forbidden(path, _too_costly(f"{RULES} estimated rule cost total {whole}", total / SCHEMA_COST_MAX))
+        suffix = "for entire OpenAPIv3 schema"
+        for rule_path in sorted(costs, key=costs.__getitem__, reverse=True)[:4]:
+            if costs[rule_path] >= SCHEMA_COST_MAX // 100:
+                faults.forbidden(rule_path, f"contributed to estimated rule cost total exceeding cost limit {suffix}")
+        faults.forbidden(path, _cost_error(f"{RULES} estimated rule cost total {suffix}", total / SCHEMA_COST_MAX))
 
 
-def _places_below(place: _Place) -> Iterator[_Place]:
-    schema = place.schema
-    for step, below in schemas_below(schema):
-        most = {"items": schema.get("maxItems"), "additionalProperties": schema.get("maxProperties")}.get(step, 1)
-        count = None if place.copies is None or most is None else place.copies * most
+def _child_nodes(node: _SchemaNode) -> Iterator[_SchemaNode]:
+    schema = node.schema
+    for step, child in schemas_below(schema):
+        max_count = {"items": schema.get("maxItems"), "additionalProperties": schema.get("maxProperties")}.get(step, 1)
+        count = None if node.copies is None or max_count is None else node.copies * max_count
         is_unordered = step == "items" and schema.get(LIST_TYPE) != "map"
-        yield _Place(below, f"{place.path}.{step}", count, place.unordered or (place.path if is_unordered else ""))
+        yield _SchemaNode(child, f"{node.path}.{step}", count, node.unordered or (node.path if is_unordered else ""))
 
 
-def _validate_rule(rule: Schema, path: str, place: _Place, faults: Faults) -> dict[str, int]:
+def _validate_rule(rule: Schema, path: str, node: _SchemaNode, faults: Faults) -> dict[str, int]:
     """Returns the estimated costs of the rule's expressions, by their paths."""
-    self = type_of(place.schema, "selfType")
+    self = type_of(node.schema, "selfType")
     if self is None:
         faults.invalid(f"{path}.rule", rule["rule"], "a rule needs a schema with a type")
         return {}
-    if _field_path(place.schema, rule.get("fieldPath", "")) is None:
+    if _field_path(node.schema, rule.get("fieldPath", "")) is None:
         faults.invalid(f"{path}.fieldPath", rule["fieldPath"], "must be a valid path")
     variables = {"self": self, "oldSelf": optional_of(self) if rule.get("optionalOldSelf") else self}
     cost = _estimate(rule["rule"], variables, BOOL, f"{path}.rule", faults)
     if cost is None:
         return {}
-    count = REQUEST_BYTES_MAX // (bytes_min(place.schema) + 1) if place.copies is None else place.copies
+    count = REQUEST_BYTES_MAX // (bytes_min(node.schema) + 1) if node.copies is None else node.copies
     costs = {f"{path}.rule": cost * count}
     if text := rule.get("messageExpression"):
-        at = f"{path}.messageExpression"
-        costs[at] = _estimate(text, variables, STRING, at, faults) or 0
+        message_path = f"{path}.messageExpression"
+        costs[message_path] = _estimate(text, variables, STRING, message_path, faults) or 0
     if "oldSelf" not in (_names_in(rule["rule"]) or ()):
         if "optionalOldSelf" in rule:
-            why = "may not be set if oldSelf is not used in rule"
-            faults.invalid(f"{path}.optionalOldSelf", rule["optionalOldSelf"], why)
-    elif place.unordered:
-        why = f"oldSelf cannot be used on the uncorrelatable portion of the schema within {place.unordered}"
-        faults.invalid(f"{path}.rule", rule["rule"], why)
+            detail = "may not be set if oldSelf is not used in rule"
+            faults.invalid(f"{path}.optionalOldSelf", rule["optionalOldSelf"], detail)
+    elif node.unordered:
+        detail = f"oldSelf cannot be used on the uncorrelatable portion of the schema within {node.unordered}"
+        faults.invalid(f"{path}.rule", rule["rule"], detail)
     return costs
 
 
-def _estimate(text: str, variables: dict[str, Type], wanted: Type, path: str, faults: Faults) -> int | None:
-    """The cost of an expression, or None if it has a fault."""
-    field = "" if wanted == BOOL else "messageExpression "
+def _estimate(text: str, variables: dict[str, Type], expected: Type, path: str, faults: Faults) -> int | None:
+    """The cost of an expression, or None if it is invalid."""
+    field = "" if expected == BOOL else "messageExpression "
     try:
         type_, cost = check(text, variables)
     except Failed as err:
         faults.invalid(path, text, f"{field}compilation failed: {err}")
         return None
-    if type_ != wanted:
-        faults.invalid(path, text, f"{field or 'cel expression '}must evaluate to a {wanted}")
+    if type_ != expected:
+        faults.invalid(path, text, f"{field or 'cel expression '}must evaluate to a {expected}")
         return None
     return min(cost, 2**64)
 
 
-def _too_costly(what: str, factor: float) -> str:
-    shown = "more than 100" if factor > 100 else f"{factor:f}" if factor < 1.5 else f"{factor:.1f}"
+def _cost_error(subject: str, factor: float) -> str:
+    factor_text = "more than 100" if factor > 100 else f"{factor:f}" if factor < 1.5 else f"{factor:.1f}"
     remedy = "adding maxItems, maxProperties, and maxLength where arrays, maps, and strings are declared"
-    return f"{what} exceeds budget by factor of {shown}x (try simplifying the rule, or {remedy})"
+    return f"{subject} exceeds budget by factor of {factor_text}x (try simplifying the rule, or {remedy})"
 
 
 # -- objects -----------------------------------------------------------------------------------------------------
@@ -168,38 +170,38 @@ class _Value(NamedTuple):
     parent: "_Value | None" = None
 
     def is_ratcheted(self) -> bool:
-        """Whether the update leaves the value as it was. It may then break rules, which may be newer than it."""
+        """Whether the update leaves the value unchanged. It may then violate rules, which may have been added later."""
         if self.old is None:
             return self.parent is not None and self.parent.is_ratcheted()
         return is_unchanged(self.new, self.old, self.schema)
 
 
 def check_rules(new: JSON, old: JSON, schema: Schema, faults: Faults, path: str = "", ratchets: bool = True) -> None:
-    """Report the rules that an object breaks. ``old`` is its previous version, or None.
+    """Report the rules that an object violates. ``old`` is its previous version, or None.
 
-    If ``ratchets``, an unchanged value that breaks a rule without ``oldSelf`` causes only a warning.
+    If ``ratchets``, an unchanged value that violates a rule without ``oldSelf`` causes only a warning.
     """
-    budget, waiting = Budget(), [_Value(value_of(new, schema), value_of(old, schema), schema, path)]
-    while waiting:
-        value = waiting.pop()
+    budget, stack = Budget(), [_Value(value_of(new, schema), value_of(old, schema), schema, path)]
+    while stack:
+        value = stack.pop()
         for rule in value.schema.get(RULES, ()) if value.new is not None else ():
             try:
                 _check_rule(rule, value, budget, faults, ratchets)
             except TooCostly as err:
-                why = f"'{err}': {NO_FURTHER} due to call cost exceeds limit for rule: {_title(rule)}"
-                faults.invalid(value.path, value.schema.get("type", ""), why)
+                detail = f"'{err}': {NO_FURTHER} due to call cost exceeds limit for rule: {_title(rule)}"
+                faults.invalid(value.path, value.schema.get("type", ""), detail)
                 return
-        waiting += reversed([*_values_below(value)])
+        stack += reversed([*_child_values(value)])
 
 
-def _values_below(value: _Value) -> Iterator[_Value]:
+def _child_values(value: _Value) -> Iterator[_Value]:
     new, old, schema, path, _ = value
     if isinstance(new, dict):
         before, properties = old if isinstance(old, dict) else {}, schema.get("properties", {})
         for key, item in new.items():
-            if isinstance(below := properties.get(key, schema.get("additionalProperties")), dict):
-                at = f"{path}.{key}".removeprefix(".") if key in properties else f"{path}[{key}]"
-                yield _Value(item, before.get(key), below, at, value)
+            if isinstance(child := properties.get(key, schema.get("additionalProperties")), dict):
+                item_path = f"{path}.{key}".removeprefix(".") if key in properties else f"{path}[{key}]"
+                yield _Value(item, before.get(key), child, item_path, value)
     elif isinstance(new, list) and "items" in schema:
         for index, (item, previous) in enumerate(zip(new, old_items(new, old, schema), strict=True)):
             yield _Value(item, None if previous is ABSENT else previous, schema["items"], f"{path}[{index}]", value)
@@ -210,7 +212,7 @@ def _title(rule: Schema) -> str:
 
 
 def _check_rule(rule: Schema, value: _Value, budget: Budget, faults: Faults, ratchets: bool) -> None:
-    """Raises TooCostly."""
+    """Raises CostLimitExceeded."""
     names, old = _names_in(rule["rule"]), value.old
     if rule.get("optionalOldSelf"):
         old = NONE if old is None else Optional(old)
@@ -224,13 +226,13 @@ def _check_rule(rule: Schema, value: _Value, budget: Budget, faults: Faults, rat
         raise
     except Failed as err:
         mismatch = f"'{err}': call arguments did not match a supported operator, function or macro signature for"
-        why = mismatch if str(err) == NO_OVERLOAD else f"{err} evaluating"
-        faults.invalid(value.path, value.schema.get("type", ""), f"{why} rule: {_title(rule)}")
+        detail = mismatch if str(err) == NO_OVERLOAD else f"{err} evaluating"
+        faults.invalid(value.path, value.schema.get("type", ""), f"{detail} rule: {_title(rule)}")
         return
     message = message_of(rule.get("messageExpression", ""), variables, budget)
     message = message or f"{'' if rule.get('message') else 'failed rule: '}{_title(rule)}"
     path = (value.path + (_field_path(value.schema, rule.get("fieldPath", "")) or "")).removeprefix(".")
-    shown = value.new if isinstance(value.new, str | int | float) else None
+    scalar = value.new if isinstance(value.new, str | int | float) else None
     if ratchets and "oldSelf" not in names and value.is_ratcheted():
         faults = faults.tolerated
     match rule.get("reason"):
@@ -239,6 +241,6 @@ def _check_rule(rule: Schema, value: _Value, budget: Budget, faults: Faults, rat
         case "FieldValueRequired":
             faults.required(path, message)
         case "FieldValueDuplicate":
-            faults.duplicate(path, value.schema.get("type", "") if shown is None else shown)
+            faults.duplicate(path, value.schema.get("type", "") if scalar is None else scalar)
         case _:
-            faults.invalid(path, shown, message)
+            faults.invalid(path, scalar, message)

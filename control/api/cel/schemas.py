@@ -1,4 +1,4 @@
-"""Types and values of expressions for data that an OpenAPI schema describes.
+"""CEL types and values for data that an OpenAPI schema describes.
 
 Source: Kubernetes' page "Common Expression Language in Kubernetes", Type system integration.
 """
@@ -19,7 +19,7 @@ from control.api.validation.custom import INT_OR_STRING
 Schema = Mapping[str, Any]
 
 REQUEST_BYTES_MAX = 3 * 1024 * 1024
-"""This size limits the length of a string, list or map whose schema does not."""
+"""Bounds the length of a string, list or map whose schema sets no limit."""
 SCALARS = {"boolean": BOOL, "integer": INT, "number": DOUBLE}
 FORMATS: dict[str, tuple[Type, Callable[[str], Any]]] = {
     "byte": (BYTES, base64.b64decode),
@@ -35,14 +35,14 @@ NAMES = {"name": _TEXT, "generateName": _TEXT}
 
 
 def as_resource(schema: Schema) -> Schema:
-    """The schema of a whole object, with the fields that every object has."""
+    """Extend a schema with the fields that every top-level object has."""
     properties = schema.get("properties", {})
     metadata = {"type": "object", "properties": NAMES | properties.get("metadata", {}).get("properties", {})}
     return {**schema, "properties": {**HEAD, **properties, "metadata": metadata}}
 
 
 def type_of(schema: Schema, name: str, named: Mapping[str, Schema] | None = None) -> Type | None:
-    """The type of a schema's values; None if the schema gives them none. A ``$ref`` refers to one of ``named``."""
+    """The type of a schema's values; None if the schema has no type. A ``$ref`` refers to an entry of ``named``."""
     if reference := schema.get("$ref") or schema.get("allOf", [{}])[0].get("$ref"):
         name = reference.rpartition("/")[2]
         return type_of((named or {}).get(name, {}), name, named)
@@ -69,7 +69,7 @@ def type_of(schema: Schema, name: str, named: Mapping[str, Schema] | None = None
 
 
 def _length_max(schema: Schema) -> int:
-    """In bytes, of which a character has up to four."""
+    """The maximum length in bytes. A character takes up to four bytes."""
     format_ = schema.get("format")
     if format_ in FORMATS and format_ != "byte":
         return 12 if format_ == "date" else 32
@@ -79,7 +79,7 @@ def _length_max(schema: Schema) -> int:
 
 
 def bytes_min(schema: Schema) -> int:
-    """The length of the shortest JSON that fits a schema."""
+    """The length of the shortest JSON that matches a schema."""
     if schema.get(INT_OR_STRING):
         return 1
     properties = schema.get("properties", {})
@@ -89,7 +89,7 @@ def bytes_min(schema: Schema) -> int:
 
 
 def value_of(data: JSON, schema: Schema) -> Any:
-    """JSON as a value of the schema's type. Data that does not fit stays as it is: it may be older than the schema."""
+    """Convert JSON to a value of the schema's type. Mismatched data is left unchanged: it may predate the schema."""
     if isinstance(data, dict):
         properties, others = schema.get("properties", {}), schema.get("additionalProperties")
         others = others if isinstance(others, dict) else {}

@@ -62,26 +62,26 @@ class Node(NamedTuple):
 
     def walk(self) -> Iterator["Node"]:
         """This node and all below it."""
-        waiting = [self]
-        while waiting:
-            node = waiting.pop()
-            waiting += node.parts
+        stack = [self]
+        while stack:
+            node = stack.pop()
+            stack += node.parts
             yield node
 
 
 @lru_cache(maxsize=2048)
 def parse(text: str) -> Node:
-    """The tree of an expression. Raises Failed."""
+    """Parse an expression. Raises ExpressionError."""
     if len(text) > LENGTH_MAX:
         raise Failed(f"expression code point size exceeds limit: size: {len(text)}, limit {LENGTH_MAX}")
     try:
         return _Parser(text).whole()
     except RecursionError:
-        raise Failed("expression recursion limit exceeded: nest fewer brackets") from None
+        raise Failed("expression recursion limit exceeded: reduce the nesting of brackets") from None
 
 
 def located(text: str, at: int, message: str) -> str:
-    """An error with its line, and a mark below the offset ``at``."""
+    """Format an error with its source line, and a caret below the offset ``at``."""
     start = text.rfind("\n", 0, at) + 1
     line, number = text[start:].partition("\n")[0], text.count("\n", 0, at) + 1
     return f"ERROR: <input>:{number}:{at - start + 1}: {message}\n | {line}\n | {'.' * (at - start)}^"
@@ -116,15 +116,15 @@ class _Parser:
         )
         return word
 
-    def _takes(self, sign: str) -> bool:
-        return self._word == sign and bool(self._next())
+    def _accept(self, symbol: str) -> bool:
+        return self._word == symbol and bool(self._next())
 
-    def _expect(self, sign: str) -> None:
-        if not self._takes(sign):
-            raise self._unexpected(f"'{sign}'")
+    def _expect(self, symbol: str) -> None:
+        if not self._accept(symbol):
+            raise self._unexpected(f"'{symbol}'")
 
-    def _unexpected(self, wanted: str) -> Failed:
-        return self._error(self._at, f"Syntax error: mismatched input '{self._word}' expecting {wanted}")
+    def _unexpected(self, expected: str) -> Failed:
+        return self._error(self._at, f"Syntax error: mismatched input '{self._word}' expecting {expected}")
 
     def _error(self, at: int, message: str) -> Failed:
         return Failed(located(self._text, at, message))
@@ -137,23 +137,23 @@ class _Parser:
 
     def _expression(self) -> Node:
         node, at = self._binary(1), self._at
-        if not self._takes("?"):
+        if not self._accept("?"):
             return node
         then = self._binary(1)
         self._expect(":")
         return self._node("choice", at, None, node, then, self._expression())
 
-    def _binary(self, least: int) -> Node:
+    def _binary(self, min_precedence: int) -> Node:
         node = self._unary()
-        while (level := PRECEDENCE.get(self._word, 0)) >= least:
-            at, sign = self._at, self._next()
+        while (level := PRECEDENCE.get(self._word, 0)) >= min_precedence:
+            at, symbol = self._at, self._next()
             operands = [node, self._binary(level + 1)]
-            if sign in ("&&", "||"):
-                while self._takes(sign):
+            if symbol in ("&&", "||"):
+                while self._accept(symbol):
                     operands.append(self._binary(level + 1))
-                node = self._node("logic", at, sign, *operands)
+                node = self._node("logic", at, symbol, *operands)
             else:
-                node = self._node("call", at, "@in" if sign == "in" else f"_{sign}_", *operands)
+                node = self._node("call", at, "@in" if symbol == "in" else f"_{symbol}_", *operands)
         return node
 
     def _unary(self) -> Node:
@@ -167,16 +167,16 @@ class _Parser:
     def _member(self, node: Node) -> Node:
         while True:
             at = self._at
-            if self._takes("."):
-                kind = "maybe" if self._takes("?") else "select"
+            if self._accept("."):
+                kind = "maybe" if self._accept("?") else "select"
                 name = self._field()
                 is_call = kind == "select" and self._word == "("
                 node = self._method(node, name) if is_call else self._node(kind, at, name, node)
-            elif self._takes("["):
-                node = self._node("call", at, "_[?_]" if self._takes("?") else "_[_]", node, self._expression())
+            elif self._accept("["):
+                node = self._node("call", at, "_[?_]" if self._accept("?") else "_[_]", node, self._expression())
                 self._expect("]")
-            elif dotted(node) and self._takes("{"):
-                node = self._node("struct", at, dotted(node), *self._until("}", lambda: self._entry(self._label)))
+            elif dotted(node) and self._accept("{"):
+                node = self._node("struct", at, dotted(node), *self._parse_items("}", lambda: self._entry(self._label)))
             else:
                 return node
 
@@ -190,7 +190,7 @@ class _Parser:
 
     def _method(self, receiver: Node, name: str) -> Node:
         at, _ = self._at, self._next()
-        args, prefix = self._until(")", self._expression), dotted(receiver)
+        args, prefix = self._parse_items(")", self._expression), dotted(receiver)
         count = 1 if (prefix, name, len(args)) == ("cel", "bind", 3) else MACROS.get((name, len(args)), 0)
         if not count:
             if f"{prefix}.{name}" in OVERLOADS:
@@ -213,15 +213,15 @@ class _Parser:
             return Node("literal", at, self._string())
         if self._word in WORDS:
             return Node("literal", at, WORDS[self._next()])
-        if self._takes("("):
+        if self._accept("("):
             node = self._expression()
             self._expect(")")
             return node
-        if self._takes("["):
-            return self._node("list", at, "", *self._until("]", lambda: self._entry(None)))
-        if self._takes("{"):
-            return self._node("map", at, "", *self._until("}", lambda: self._entry(self._expression)))
-        self._takes(".")
+        if self._accept("["):
+            return self._node("list", at, "", *self._parse_items("]", lambda: self._entry(None)))
+        if self._accept("{"):
+            return self._node("map", at, "", *self._parse_items("}", lambda: self._entry(self._expression)))
+        self._accept(".")
         if self._kind != "name" or self._word == "in":
             raise self._unexpected("a value, a name or a bracket")
         name = self._next()
@@ -231,7 +231,7 @@ class _Parser:
 
     def _function(self, name: str) -> Node:
         at, _ = self._at, self._next()
-        args = self._until(")", self._expression)
+        args = self._parse_items(")", self._expression)
         if name != "has" or len(args) != 1:
             return self._node("call", at, name, *args)
         if args[0].kind != "select":
@@ -239,19 +239,19 @@ class _Parser:
         return args[0]._replace(kind="has", at=at)
 
     def _entry(self, read_key: Callable[[], Node] | None) -> Node:
-        is_optional = self._takes("?")
+        is_optional = self._accept("?")
         if read_key is None:
             return self._node("entry", self._at, is_optional, self._expression())
         key, at = read_key(), self._at
         self._expect(":")
         return self._node("entry", at, is_optional, key, self._expression())
 
-    def _until(self, end: str, read: Callable[[], T]) -> list[T]:
-        """Items between commas, and the closing bracket."""
+    def _parse_items(self, end: str, read: Callable[[], T]) -> list[T]:
+        """Parse comma-separated items, and the closing bracket."""
         items: list[T] = []
         while self._word != end or (items and end == ")"):
             items.append(read())
-            if not self._takes(","):
+            if not self._accept(","):
                 break
         self._expect(end)
         return items
@@ -274,14 +274,14 @@ class _Parser:
         width = 3 if quoted[:3] in ("'''", '"""') else 1
         body = quoted[width:-width].replace("\r\n", "\n").replace("\r", "\n")
         try:
-            data = body.encode() if is_raw else b"".join(_unescaped(part, is_bytes) for part in ESCAPE.finditer(body))
+            data = body.encode() if is_raw else b"".join(_unescape(part, is_bytes) for part in ESCAPE.finditer(body))
         except (KeyError, ValueError, OverflowError):
             raise self._error(at, "Syntax error: invalid escape sequence in a string") from None
         return data if is_bytes else data.decode()
 
 
-def _unescaped(part: re.Match[str], is_bytes: bool) -> bytes:
-    """The UTF-8 of an escape sequence, or of the text between two. Raises KeyError or ValueError."""
+def _unescape(part: re.Match[str], is_bytes: bool) -> bytes:
+    """Encode an escape sequence, or the text between two, as UTF-8. Raises KeyError or ValueError."""
     octal, byte, short, long, letter = part.groups()
     if octal or byte:
         code = int(octal, 8) if octal else int(byte, 16)

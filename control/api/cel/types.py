@@ -1,4 +1,4 @@
-"""The types of expressions, and which of them fit together. Source: cel-spec, "Gradual Type Checking"."""
+"""CEL types and their compatibility rules. Source: cel-spec, "Gradual Type Checking"."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
@@ -10,7 +10,7 @@ from control.api.cel.budget import spend
 class Type:
     """A type such as ``int`` or ``map(string, int)``. In signatures, ``A`` and ``B`` stand for any type.
 
-    ``size`` is the greatest length of a string, list or map, for the estimate of costs. Only objects have ``fields``,
+    ``size`` is the maximum length of a string, list or map, for cost estimation. Only objects have ``fields``,
     which returns the type of a field, or None if there is no such field.
     """
 
@@ -23,20 +23,20 @@ class Type:
         return _text(self, 5)
 
     def sized(self, size: int) -> "Type":
-        """The same type with another greatest length."""
+        """The same type with a different maximum length."""
         return replace(self, size=size)
 
 
 def _text(type_: Type, depth: int) -> str:
     if not type_.params:
         return "dyn" if type_ == OPEN else type_.name
-    return f"{type_.name}({', '.join(_text(each, depth - 1) for each in type_.params) if depth else '...'})"
+    return f"{type_.name}({', '.join(_text(param, depth - 1) for param in type_.params) if depth else '...'})"
 
 
 BOOL, INT, DOUBLE, STRING, BYTES = map(Type, ("bool", "int", "double", "string", "bytes"))
 TIMESTAMP, DURATION, NULL, DYN = map(Type, ("timestamp", "duration", "null", "dyn"))
 OPEN = Type("", size=0)
-"""The type of the items of ``[]``, which their use decides."""
+"""The item type of ``[]``, which is inferred from its use."""
 VARIABLES = ("A", "B")
 NEVER_NULL = ("bool", "int", "uint", "double", "string", "bytes", "list", "map", "type")
 
@@ -62,12 +62,12 @@ def object_of(name: str, /, **fields: Type) -> Type:
 
 
 def is_dynamic(type_: Type) -> bool:
-    """Whether only the evaluation shows the type."""
+    """Whether the type is known only at evaluation time."""
     return type_.name in ("dyn", "")
 
 
 def common(one: Type, other: Type) -> Type | None:
-    """The type that covers the values of both. None if they do not fit together."""
+    """The type that covers the values of both types. None if they are incompatible."""
     spend(1)
     if OPEN in (one, other):
         return other if one == OPEN else one
@@ -83,24 +83,24 @@ def common(one: Type, other: Type) -> Type | None:
     return None if None in params else Type(one.name, tuple(filter(None, params)), size, one.fields)
 
 
-def binds(wanted: Type, given: Type, bound: dict[str, Type]) -> bool:
-    """Whether an argument of type ``given`` fits a parameter. Adds what ``A`` and ``B`` stand for to ``bound``."""
-    if wanted.name in VARIABLES:
-        both = common(bound.get(wanted.name, OPEN), given)
-        bound[wanted.name] = both or given
-        return both is not None
-    if is_dynamic(given):
+def binds(expected: Type, actual: Type, bound: dict[str, Type]) -> bool:
+    """Whether ``actual`` is assignable to ``expected``. Records the bindings of ``A`` and ``B`` in ``bound``."""
+    if expected.name in VARIABLES:
+        merged = common(bound.get(expected.name, OPEN), actual)
+        bound[expected.name] = merged or actual
+        return merged is not None
+    if is_dynamic(actual):
         return True
-    if wanted.name != given.name:
-        return wanted == DYN or (given == NULL and wanted.name not in NEVER_NULL)
-    return all(binds(*pair, bound) for pair in zip(wanted.params, given.params, strict=True))
+    if expected.name != actual.name:
+        return expected == DYN or (actual == NULL and expected.name not in NEVER_NULL)
+    return all(binds(*pair, bound) for pair in zip(expected.params, actual.params, strict=True))
 
 
 def substituted(type_: Type, bound: dict[str, Type], size: int) -> Type:
-    """A type of a signature, with what ``A`` and ``B`` stand for. Its other parts get the greatest length ``size``."""
+    """Replace ``A`` and ``B`` in a type with their bindings. Its other parts get the maximum length ``size``."""
     if type_.name in VARIABLES:
         return bound.get(type_.name, OPEN)
-    params = tuple(substituted(each, bound, size) for each in type_.params)
+    params = tuple(substituted(param, bound, size) for param in type_.params)
     if type_.name == "optional_type":
         return optional_of(params[0])
     return Type(type_.name, params, size if type_.name in ("string", "bytes", "list", "map", "dyn") else 1)

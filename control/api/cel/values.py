@@ -1,7 +1,7 @@
 """The values of expressions, and their equality.
 
-Values are those of JSON in Python, ``bytes``, and the classes of this module and of the libraries. An operation that
-has no result raises ValueError.
+Values are Python's JSON values, ``bytes``, and instances of the classes in this module and in the libraries. An
+operation that has no result raises ValueError.
 """
 
 import base64
@@ -24,7 +24,7 @@ true false null in as break const continue else for function if import let loop 
 RESERVED = frozenset(_KEYWORDS.split())
 ESCAPED = re.compile(rf"__(underscores|dot|dash|slash)__|^__({'|'.join(RESERVED)})__$")
 TYPE_NAMES: dict[type, str] = {type(None): "null", str: "string", float: "double", dict: "map"}
-TYPE_NAMES |= {each: each.__name__ for each in (bool, int, bytes, list)}
+TYPE_NAMES |= {class_: class_.__name__ for class_ in (bool, int, bytes, list)}
 """The name of the type for each class of values."""
 
 
@@ -46,7 +46,7 @@ class Uint(int):
 @value_class("timestamp")
 @dataclass(frozen=True, order=True)
 class Timestamp:
-    """An instant, since 1970."""
+    """A point in time, in nanoseconds since the Unix epoch."""
 
     nanos: int
 
@@ -96,14 +96,14 @@ TYPE_VALUES = {
 
 @value_class("list")
 class KeyedList(list[Any]):
-    """A list whose order does not count: ``x-kubernetes-list-type`` is ``map``, or ``set`` if ``keys`` is empty."""
+    """An unordered list: ``x-kubernetes-list-type`` is ``map``, or ``set`` if ``keys`` is empty."""
 
     def __init__(self, items: Any, keys: tuple[str, ...]) -> None:
         super().__init__(items)
         self.keys = keys
 
     def by_key(self, items: list[Any]) -> dict[Hashable, Any]:
-        """``items`` by what identifies an item of this list."""
+        """Index ``items`` by the keys of this list."""
         return {
             identity([item.get(key) for key in self.keys] if self.keys and isinstance(item, dict) else item): item
             for item in items
@@ -112,7 +112,7 @@ class KeyedList(list[Any]):
 
 @value_class("map")
 class Computed(dict[str, Any]):
-    """A map that asks ``compute`` for each key that it lacks. ``compute`` raises KeyError if there is no such key."""
+    """A map that calls ``compute`` for each missing key. ``compute`` raises KeyError if there is no such key."""
 
     def __init__(self, compute: Callable[[str], Any]) -> None:
         self._compute = compute
@@ -122,21 +122,21 @@ class Computed(dict[str, Any]):
 
 
 def checked(number: int) -> int:
-    """The number, if it has 64 bits."""
+    """Return the number. Raises ValueError unless it fits in an int64."""
     if not INT_MIN <= number <= INT_MAX:
         raise ValueError("integer overflow")
     return number
 
 
 def unsigned(number: int) -> Uint:
-    """The number, if it has 64 bits and no sign."""
+    """Return the number as a Uint. Raises ValueError unless it fits in a uint64."""
     if not 0 <= number <= UINT_MAX:
         raise ValueError("unsigned integer overflow")
     return Uint(number)
 
 
 def equal(one: Any, other: Any) -> bool:
-    """``==``. Numbers of different types can be equal; unlike in Python, booleans are no numbers."""
+    """``==``. Numbers of different types can be equal; unlike in Python, booleans are not numbers."""
     if isinstance(one, list) and isinstance(other, list):
         if len(one) != len(other):
             return False
@@ -151,13 +151,13 @@ def equal(one: Any, other: Any) -> bool:
 
 
 def equal_item(one: Any, other: Any) -> bool:
-    """``==`` as one of many steps of a function, which has a cost."""
+    """``==`` for functions that compare many items. Each comparison has a cost."""
     spend(1 + len(one) // 1000 if isinstance(one, str | bytes) else 1)
     return equal(one, other)
 
 
 def identity(value: Any) -> Hashable:
-    """A key for dictionaries that equal values share."""
+    """A hashable key that is the same for equal values."""
     spend(1)
     if isinstance(value, list):
         return (frozenset if isinstance(value, KeyedList) else tuple)(map(identity, value))
@@ -169,7 +169,7 @@ def identity(value: Any) -> Hashable:
 
 
 def as_json(value: Any) -> Any:
-    """A copy of a value as JSON. Raises Failed."""
+    """A copy of a value as JSON. Raises ExpressionError."""
     spend(1 + (len(value) // 10 if isinstance(value, str | bytes) else 0))
     if isinstance(value, list):
         return [as_json(item) for item in value]
@@ -179,9 +179,9 @@ def as_json(value: Any) -> Any:
         return base64.b64encode(value).decode()
     if value is None or isinstance(value, str | int) or (isinstance(value, float) and math.isfinite(value)):
         return int(value) if type(value) is Uint else value
-    raise Failed(f"a value of the type {TYPE_NAMES[type(value)]} is no JSON: convert it with string()")
+    raise Failed(f"a value of the type {TYPE_NAMES[type(value)]} is not valid JSON: convert it with string()")
 
 
 def unescaped(field: str) -> str:
-    """The property that the name of a field stands for: ``max__dash__age`` is ``max-age``, ``__if__`` is ``if``."""
+    """Convert a field name to its property name: ``max__dash__age`` is ``max-age``, ``__if__`` is ``if``."""
     return ESCAPED.sub(lambda match: match[2] or SIGNS[match[1]], field)

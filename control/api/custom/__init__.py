@@ -1,8 +1,5 @@
-"""Custom kinds, which CustomResourceDefinitions define. Pure.
+"""Custom resources: the kinds that CustomResourceDefinitions define. Pure.
 
-Reading order: ``messages`` creates their protobuf classes. ``status`` accepts the names of a definition, and
-``definitions`` derives kinds from it. ``pruning`` drops fields that a schema does not define, ``defaulting`` fills in
-its defaults, ``settling`` does both. ``conversion`` is what a webhook is asked that converts between versions.
-``columns`` prints objects. Validation is in ``validation/custom.py``; ``correlation`` finds the values that an update
-leaves unchanged.
+Start with definitions.py, which derives kinds from a CRD. The other modules apply a schema's defaults, match the old
+and new values of an update, and build the requests to conversion webhooks.
 """

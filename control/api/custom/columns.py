@@ -1,4 +1,4 @@
-"""Custom objects as table rows. The definition gives the columns as JSONPaths; without any, the age is shown.
+"""Print custom objects as table rows. The CRD defines the columns as JSONPaths; the default column is the age.
 
 Source: apiextensions-apiserver, registry/customresource/tableconvertor.
 """

@@ -1,4 +1,4 @@
-"""The requests to a conversion webhook, and the checks of its answers. Pure.
+"""Build requests to a conversion webhook, and validate its responses. Pure.
 
 Source: Kubernetes' page "Versions in CustomResourceDefinitions".
 """
@@ -23,26 +23,26 @@ def version_of(kind: Kind, obj: Any) -> str:
 
 
 def document(kind: Kind, obj: Any) -> dict[str, Any]:
-    """The JSON object of any version of a custom kind, also of one that is not served."""
+    """The JSON form of an object of any version of a custom kind, including versions that are not served."""
     return {"apiVersion": version_of(kind, obj), "kind": kind.kind, **encode(obj)}
 
 
-def question(versions: Sequence[str], wanted: str, uid: str, objects: Sequence[Any]) -> dict[str, Any]:
-    """The ConversionReview that asks for ``objects`` in the apiVersion ``wanted``.
+def question(versions: Sequence[str], desired: str, uid: str, objects: Sequence[Any]) -> dict[str, Any]:
+    """Build the ConversionReview that requests ``objects`` in the apiVersion ``desired``.
 
     ``versions`` are those that the webhook understands.
     """
-    version = next((each for each in versions if each in REVIEWS), REVIEWS[0])
-    request = {"uid": uid, "desiredAPIVersion": wanted, "objects": list(objects)}
+    version = next((candidate for candidate in versions if candidate in REVIEWS), REVIEWS[0])
+    request = {"uid": uid, "desiredAPIVersion": desired, "objects": list(objects)}
     return {"apiVersion": f"{GROUP}/{version}", "kind": "ConversionReview", "request": request}
 
 
-def converted(review: Mapping[str, Any], answer: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """The objects in the answer to ``review``, in the order of the question. Raises ValueError."""
-    request, response = review["request"], answer.get("response")
+def converted(review: Mapping[str, Any], body: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Return the objects in the response to ``review``, in request order. Raises ValueError."""
+    request, response = review["request"], body.get("response")
     for name in ("apiVersion", "kind"):
-        if answer.get(name) != review[name]:
-            raise ValueError(f"expected a ConversionReview of {review['apiVersion']}, got {name} {answer.get(name)!r}")
+        if body.get(name) != review[name]:
+            raise ValueError(f"expected a ConversionReview of {review['apiVersion']}, got {name} {body.get(name)!r}")
     if not isinstance(response, dict):
         raise ValueError("expected a ConversionReview with a response")
     if response.get("uid") != request["uid"]:
@@ -54,22 +54,22 @@ def converted(review: Mapping[str, Any], answer: Mapping[str, Any]) -> list[dict
     if len(objects) != len(request["objects"]):
         raise ValueError(f"the webhook returned {len(objects)} objects, expected {len(request['objects'])}")
     return [
-        _checked(index, given, answered, request["desiredAPIVersion"])
-        for index, (given, answered) in enumerate(zip(request["objects"], objects, strict=True))
+        _validate_object(index, original, returned, request["desiredAPIVersion"])
+        for index, (original, returned) in enumerate(zip(request["objects"], objects, strict=True))
     ]
 
 
-def _checked(index: int, given: dict[str, Any], answered: Any, wanted: str) -> dict[str, Any]:
-    """A converted object with the metadata that it had. Raises ValueError."""
-    about = f"the webhook returned an invalid object at index {index}"
-    metadata = answered.get("metadata") if isinstance(answered, dict) else None
+def _validate_object(index: int, original: dict[str, Any], returned: Any, desired: str) -> dict[str, Any]:
+    """Validate a converted object, and restore its original metadata. Raises ValueError."""
+    prefix = f"the webhook returned an invalid object at index {index}"
+    metadata = returned.get("metadata") if isinstance(returned, dict) else None
     if not isinstance(metadata, dict):
-        raise ValueError(f"{about}: it has no metadata")
-    for name, value in (("apiVersion", wanted), ("kind", given["kind"])):
-        if answered.get(name) != value:
-            raise ValueError(f"{about}: {name} must be {value}, got {answered.get(name)!r}")
-    before = given["metadata"]
+        raise ValueError(f"{prefix}: it has no metadata")
+    for name, value in (("apiVersion", desired), ("kind", original["kind"])):
+        if returned.get(name) != value:
+            raise ValueError(f"{prefix}: {name} must be {value}, got {returned.get(name)!r}")
+    before = original["metadata"]
     for name in ("name", "namespace", "uid"):
         if (metadata.get(name) or "") != (before.get(name) or ""):
-            raise ValueError(f"{about}: metadata.{name} must not change, got {metadata.get(name)!r}")
-    return {**answered, "metadata": {**before, **{name: metadata.get(name) for name in CHANGEABLE}}}
+            raise ValueError(f"{prefix}: metadata.{name} must not change, got {metadata.get(name)!r}")
+    return {**returned, "metadata": {**before, **{name: metadata.get(name) for name in CHANGEABLE}}}

@@ -1,4 +1,4 @@
-"""Fill in the defaults that the schema of a custom kind has. A null counts as absent unless the schema allows null.
+"""Apply the defaults in the schema of a custom kind. A null counts as absent unless the schema allows null.
 
 Source: apiextensions-apiserver, schema/defaulting.
 """
@@ -11,7 +11,7 @@ from control.api.errors import TooLarge
 from control.api.scalars import JSON
 
 ADDED_BYTES_MAX = 3 << 20
-"""How much the defaults may add to one object. Each item of a long list may get a large default."""
+"""The most bytes that defaults may add to one object. Each item of a long list could get a large default."""
 
 
 def set_defaults(value: JSON, schema: dict[str, Any] | None) -> None:
@@ -32,14 +32,14 @@ def set_defaults(value: JSON, schema: dict[str, Any] | None) -> None:
 
 def _fill(value: JSON, schema: dict[str, Any], copy: Callable[[JSON], JSON]) -> None:
     if isinstance(value, dict):
-        for key, below in list(_known(value, schema)):
-            if value[key] is None and not below.get("nullable"):
+        for key, child in list(_known_members(value, schema)):
+            if value[key] is None and not child.get("nullable"):
                 del value[key]
-        for key, below in schema.get("properties", {}).items():
-            if below.get("default") is not None and key not in value:
-                value[key] = copy(below["default"])
-        for key, below in _known(value, schema):
-            _fill(value[key], below, copy)
+        for key, child in schema.get("properties", {}).items():
+            if child.get("default") is not None and key not in value:
+                value[key] = copy(child["default"])
+        for key, child in _known_members(value, schema):
+            _fill(value[key], child, copy)
     elif isinstance(value, list) and (items := schema.get("items")) is not None:
         for index, item in enumerate(value):
             if item is None and not items.get("nullable"):
@@ -47,10 +47,10 @@ def _fill(value: JSON, schema: dict[str, Any], copy: Callable[[JSON], JSON]) -> 
             _fill(value[index], items, copy)
 
 
-def _known(value: dict[str, JSON], schema: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
+def _known_members(value: dict[str, JSON], schema: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
     """The members of ``value`` that have a schema, each with its schema."""
     others = schema.get("additionalProperties")
     for key in value:
-        below = schema.get("properties", {}).get(key, others)
-        if isinstance(below, dict):
-            yield key, below
+        child = schema.get("properties", {}).get(key, others)
+        if isinstance(child, dict):
+            yield key, child

@@ -54,7 +54,7 @@ class Custom:
 
     @cached_property
     def unenforced(self) -> list[str]:
-        """A warning for each pattern that an earlier version stored, and that this one cannot compile."""
+        """A warning for each pattern that an earlier release stored, and that this release cannot compile."""
         return [
             f"{self.definition}: the pattern '{pattern}' of {path or 'the object'} is not enforced ({cause}): "
             "change it to RE2 syntax, or to a rule in x-kubernetes-validations"
@@ -68,9 +68,9 @@ def _invalid_patterns(schema: Mapping[str, Any], path: str) -> Iterator[tuple[st
             regex(schema["pattern"])
     except PatternError as err:
         yield path.removeprefix("."), schema["pattern"], err
-    for step, below in schemas_below(schema):
+    for step, child in schemas_below(schema):
         name = f".{step[len('properties[') : -1]}" if step.startswith("properties[") else "[*]"
-        yield from _invalid_patterns(below, path + name)
+        yield from _invalid_patterns(child, path + name)
     branches = [branch for word in ("allOf", "anyOf", "oneOf") for branch in schema.get(word, ())]
     for branch in (*branches, *([schema["not"]] if "not" in schema else ())):
         yield from _invalid_patterns(branch, path)
@@ -78,18 +78,18 @@ def _invalid_patterns(schema: Mapping[str, Any], path: str) -> Iterator[tuple[st
 
 def has_rules(schema: Mapping[str, Any]) -> bool:
     """Whether a schema has validation rules at any depth."""
-    waiting = [schema]
-    while waiting and RULES not in waiting[-1]:
-        waiting += [below for _, below in schemas_below(waiting.pop())]
-    return bool(waiting)
+    stack = [schema]
+    while stack and RULES not in stack[-1]:
+        stack += [child for _, child in schemas_below(stack.pop())]
+    return bool(stack)
 
 
 def schemas_below(schema: Mapping[str, Any]) -> Iterator[tuple[str, Mapping[str, Any]]]:
     """The schemas of the fields, items or values, each with its step in a path."""
-    yield from ((f"properties[{name}]", below) for name, below in schema.get("properties", {}).items())
+    yield from ((f"properties[{name}]", child) for name, child in schema.get("properties", {}).items())
     for name in ("items", "additionalProperties"):
-        if isinstance(below := schema.get(name), dict):
-            yield name, below
+        if isinstance(child := schema.get(name), dict):
+            yield name, child
 
 
 def kinds_of(definition: CustomResourceDefinition) -> tuple[Kind, ...]:
@@ -103,14 +103,14 @@ def kinds_of(definition: CustomResourceDefinition) -> tuple[Kind, ...]:
 def kind_of(definition: CustomResourceDefinition, version: CustomResourceDefinitionVersion) -> Kind:
     """The kind that one version of a definition defines."""
     spec, names = definition.spec, definition.status.acceptedNames
-    storage = next((each.name for each in spec.versions if each.storage), version.name)
+    storage = next((candidate.name for candidate in spec.versions if candidate.storage), version.name)
     message = message_class(message_name(spec.group, version.name, names.kind))
     webhook, classes = None, {}
     if spec.conversion.strategy == "Webhook":
         webhook = spec.conversion.webhook
         classes = {
-            f"{spec.group}/{each.name}": message_class(message_name(spec.group, each.name, names.kind))
-            for each in spec.versions
+            f"{spec.group}/{crd_version.name}": message_class(message_name(spec.group, crd_version.name, names.kind))
+            for crd_version in spec.versions
         }
     return Kind(
         group=spec.group,

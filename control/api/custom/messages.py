@@ -27,7 +27,7 @@ def message_name(group: str, version: str, kind: str) -> str:
 def message_class(name: str) -> type[Any]:
     """The protobuf class called ``name``, which ``message_name`` returned."""
     file = descriptor_pb2.FileDescriptorProto(name=f"{PACKAGE}/{name}.proto", package=PACKAGE)
-    file.dependency.extend(each.name for each in FILE.dependencies)
+    file.dependency.extend(dependency.name for dependency in FILE.dependencies)
     CustomObject.DESCRIPTOR.CopyToProto(file.message_type.add())
     file.message_type[0].name = name
     pool = descriptor_pool.Default()

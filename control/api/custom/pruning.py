@@ -29,21 +29,21 @@ def _prune(value: JSON, schema: dict[str, Any] | None, path: str, dropped: list[
             _prune(item, schema.get("items"), f"{path}[{index}]", dropped, keep)
     elif isinstance(value, dict):
         for key in list(value):
-            at = f"{path}.{key}" if path else key
+            child_path = f"{path}.{key}" if path else key
             if schema.get(EMBEDDED) and key in META:
-                _prune_metadata(value[key], at, dropped)
+                _prune_metadata(value[key], child_path, dropped)
             elif key in schema.get("properties", ()):
-                _prune(value[key], schema["properties"][key], at, dropped)
+                _prune(value[key], schema["properties"][key], child_path, dropped)
             elif "additionalProperties" in schema:
-                below = schema["additionalProperties"]
-                _prune(value[key], below if isinstance(below, dict) else None, at, dropped)
+                child = schema["additionalProperties"]
+                _prune(value[key], child if isinstance(child, dict) else None, child_path, dropped)
             elif not keep:
                 del value[key]
-                dropped.append(at)
+                dropped.append(child_path)
 
 
 def _prune_metadata(value: JSON, path: str, dropped: list[str]) -> None:
-    """Drop the members that no object's metadata has; other values (apiVersion, kind) have no members."""
+    """Drop the members that ObjectMeta does not define. The other values (apiVersion, kind) have no members."""
     if isinstance(value, dict):
         known = fields_of(ObjectMeta.DESCRIPTOR).members  # type: ignore[arg-type]
         unknown = [key for key in value if key not in known]

@@ -1,4 +1,4 @@
-"""Bring a custom object into the form that its version defines: pruned, with defaults, as canonical JSON."""
+"""Normalize a custom object for its version: prune it, apply defaults, and store it as canonical JSON."""
 
 from typing import Any
 

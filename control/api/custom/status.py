@@ -1,4 +1,4 @@
-"""The status of a definition: the names that its kind gets, and the validation rules that cannot be evaluated.
+"""The status of a CRD: its accepted names, and the validation rules that cannot be evaluated.
 
 Source: apiextensions-apiserver, controller/status.
 """
@@ -11,7 +11,7 @@ from control.api.meta import condition_is, find_condition, set_condition
 from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
 RESOURCES, KINDS = ("plural", "singular", "shortNames"), ("kind", "listKind")
-"""Two name spaces. Within a group, no two definitions share a name in either."""
+"""Two separate sets of names. Within a group, no two definitions share a name in either."""
 
 UNREAD = "ValidationRulesRead"
 """Only definitions that were stored without a check of their rules have this condition. Kubernetes lacks it."""
@@ -45,16 +45,18 @@ def warnings_of(definition: CustomResourceDefinition) -> list[str]:
 def accept_names(definition: CustomResourceDefinition, others: Iterable[CustomResourceDefinition]) -> None:
     """Write to the definition's status which names are accepted, and whether its kind can be served (Established).
 
-    A definition keeps the names that it has. It gets none that one of ``others`` has.
+    A definition keeps the names that it already has, and cannot take a name that one of ``others`` uses.
     """
-    wanted, accepted = definition.spec.names, definition.status.acceptedNames
+    requested, accepted = definition.spec.names, definition.status.acceptedNames
     resources, kinds = _names_in_use(definition.spec.group, others)
     reason, message = "", ""
     for field in (*RESOURCES, *KINDS):
-        value, own = getattr(wanted, field), getattr(accepted, field)
+        value, current = getattr(requested, field), getattr(accepted, field)
         names = [value] if isinstance(value, str) else value
-        mine = [own] if isinstance(own, str) else own
-        conflicts = [name for name in names if name not in mine and name in (kinds if field in KINDS else resources)]
+        current_names = [current] if isinstance(current, str) else current
+        conflicts = [
+            name for name in names if name not in current_names and name in (kinds if field in KINDS else resources)
+        ]
         if conflicts:
             reason = f"{field[0].upper()}{field[1:]}Conflict"
             message = ", ".join(f'"{name}" is already in use' for name in conflicts)
@@ -62,7 +64,7 @@ def accept_names(definition: CustomResourceDefinition, others: Iterable[CustomRe
             setattr(accepted, field, value)
         else:
             accepted.shortNames[:] = value
-    accepted.categories[:] = wanted.categories
+    accepted.categories[:] = requested.categories
     conditions = definition.status.conditions
     if reason:
         set_condition(conditions, "NamesAccepted", "False", reason, message)
@@ -79,7 +81,7 @@ def accept_names(definition: CustomResourceDefinition, others: Iterable[CustomRe
 
 def _names_in_use(group: str, definitions: Iterable[CustomResourceDefinition]) -> tuple[set[str], set[str]]:
     """The names of resources and the names of kinds that are taken in a group."""
-    taken = [each.status.acceptedNames for each in definitions if each.spec.group == group]
+    taken = [definition.status.acceptedNames for definition in definitions if definition.spec.group == group]
     resources = {name for names in taken for name in (names.plural, names.singular, *names.shortNames)}
     kinds = {name for names in taken for name in (names.kind, names.listKind)}
     for kind in (kind for kind in SERVED if kind.group == group):

@@ -15,30 +15,32 @@ def describe_role(role: Any, recent_events: Sequence[Any] | None, now_s: float) 
 
 
 def describe_binding(binding: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
-    """The role, and who has it."""
+    """Describe a role binding: its role and its subjects."""
     role = ["Role:", f"  Kind:\t{binding.roleRef.kind}", f"  Name:\t{binding.roleRef.name}"]
-    subjects = [(each.kind, each.name, each.namespace) for each in binding.subjects]
+    subjects = [(subject.kind, subject.name, subject.namespace) for subject in binding.subjects]
     return [*_head(binding), *role, "Subjects:", *table([("Kind", "Name", "Namespace"), *subjects])]
 
 
 def describe_service_account(account: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
-    """The secrets with which its pods pull images."""
-    meta, names = account.metadata, [each.name for each in account.imagePullSecrets] or [NONE]
+    """Describe a service account and its image pull secrets."""
+    meta, names = account.metadata, [secret.name for secret in account.imagePullSecrets] or [NONE]
     pulls = [f"Image pull secrets:\t{names[0]}", *(f"                   \t{name}" for name in names[1:])]
     name, *labels = _head(account)
     return [name, f"Namespace:\t{meta.namespace}", *labels, *pulls, *events(recent_events, now_s)]
 
 
 def _head(obj: Any) -> Lines:
-    """Name, labels and annotations. kubectl leaves out the namespace of these kinds."""
+    """Name, labels and annotations. kubectl omits the namespace of these kinds."""
     meta = obj.metadata
     labels = mapping("Labels", meta.labels), mapping("Annotations", shown_annotations(meta))
     return [f"Name:\t{meta.name}", *labels[0], *labels[1]]
 
 
 def rows(rules: Iterable[Any]) -> list[tuple[str, str, str, str]]:
-    """The cells of ``COLUMNS``: a row for each resource with all verbs. URLs have one for each rule and verb, since
-    kubectl does not combine these."""
+    """The cells of ``COLUMNS``: one row per resource, with all its verbs.
+
+    URLs get one row per rule and verb, because kubectl does not combine them.
+    """
     verbs_of: dict[tuple[str, str, str, str], list[str]] = {}
     for number, rule in enumerate(rules):
         for verb in rule.verbs:
@@ -51,7 +53,7 @@ def rows(rules: Iterable[Any]) -> list[tuple[str, str, str, str]]:
 
 
 def _targets(rule: Any) -> Iterator[tuple[str, str, str, str]]:
-    """Group, resource and name, or a URL, of everything that a rule is about."""
+    """Yield (group, resource, name, URL) for everything that a rule applies to."""
     for group in getattr(rule, "apiGroups", ()):
         for resource in rule.resources:
             yield from ((group, resource, name, "") for name in rule.resourceNames or [""])

@@ -1,4 +1,4 @@
-"""Describe the small kinds around services: endpoint slices, ingress classes, and ranges and addresses of services."""
+"""Describe EndpointSlices, IngressClasses, ServiceCIDRs and IPAddresses."""
 
 from collections.abc import Iterable, Sequence
 from typing import Any
@@ -11,22 +11,26 @@ UNSET = "<unset>"
 
 def describe_slice(endpoint_slice: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """The ports and all endpoints with their conditions."""
-    ports = [(_text(each, "name") or UNSET, _text(each, "port"), each.protocol) for each in endpoint_slice.ports]
+    ports = [(_text(port, "name") or UNSET, _text(port, "port"), port.protocol) for port in endpoint_slice.ports]
     lines = [*head(endpoint_slice), f"AddressType:\t{endpoint_slice.addressType}"]
     lines += ["Ports:", *table([("Name", "Port", "Protocol"), *ports])] if ports else [f"Ports: {UNSET}"]
-    ends = [line for each in endpoint_slice.endpoints for line in _endpoint(each)]
-    return [*lines, *(["Endpoints:", *ends] if ends else [f"Endpoints: {NONE}"]), *events(recent_events, now_s)]
+    endpoints = [line for endpoint in endpoint_slice.endpoints for line in _endpoint(endpoint)]
+    return [
+        *lines,
+        *(["Endpoints:", *endpoints] if endpoints else [f"Endpoints: {NONE}"]),
+        *events(recent_events, now_s),
+    ]
 
 
-def _endpoint(end: Any) -> Iterable[str]:
-    yield f"  - Addresses:\t{', '.join(end.addresses) or NONE}"
+def _endpoint(endpoint: Any) -> Iterable[str]:
+    yield f"  - Addresses:\t{', '.join(endpoint.addresses) or NONE}"
     yield "    Conditions:"
-    yield f"      Ready:\t{_text(end.conditions, 'ready').lower()}"
-    yield f"    Hostname:\t{_text(end, 'hostname')}"
-    if end.HasField("targetRef"):
-        yield f"    TargetRef:\t{end.targetRef.kind}/{end.targetRef.name}"
-    yield f"    NodeName:\t{_text(end, 'nodeName')}"
-    yield f"    Zone:\t{_text(end, 'zone')}"
+    yield f"      Ready:\t{_text(endpoint.conditions, 'ready').lower()}"
+    yield f"    Hostname:\t{_text(endpoint, 'hostname')}"
+    if endpoint.HasField("targetRef"):
+        yield f"    TargetRef:\t{endpoint.targetRef.kind}/{endpoint.targetRef.name}"
+    yield f"    NodeName:\t{_text(endpoint, 'nodeName')}"
+    yield f"    Zone:\t{_text(endpoint, 'zone')}"
 
 
 def _text(obj: Any, name: str) -> str:
@@ -35,13 +39,13 @@ def _text(obj: Any, name: str) -> str:
 
 def describe_ingress_class(ingress_class: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """The controller, and the object with its parameters."""
-    lines, given = (
+    lines, parameters = (
         [*head(ingress_class), f"Controller:\t{ingress_class.spec.controller}"],
         ingress_class.spec.parameters,
     )
     if ingress_class.spec.HasField("parameters"):
-        group = [f"APIGroup:\t{given.aPIGroup}"] if given.HasField("aPIGroup") else []
-        lines += ["Parameters:", *indented(1, [*group, f"Kind:\t{given.kind}", f"Name:\t{given.name}"])]
+        group = [f"APIGroup:\t{parameters.aPIGroup}"] if parameters.HasField("aPIGroup") else []
+        lines += ["Parameters:", *indented(1, [*group, f"Kind:\t{parameters.kind}", f"Name:\t{parameters.name}"])]
     return [*lines, *events(recent_events, now_s)]
 
 
@@ -60,8 +64,8 @@ def describe_service_cidr(service_cidr: Any, recent_events: Sequence[Any] | None
 
 
 def describe_ip_address(address: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
-    """The object that has the address."""
+    """Describe an IPAddress and its parent object."""
     parent = address.spec.parentRef
-    words = (("Group", parent.group), ("Resource", parent.resource), ("Namespace", parent.namespace))
-    lines = [f"  {name}:\t{word}" for name, word in (*words, ("Name", parent.name))]
+    fields = (("Group", parent.group), ("Resource", parent.resource), ("Namespace", parent.namespace))
+    lines = [f"  {name}:\t{value}" for name, value in (*fields, ("Name", parent.name))]
     return [*head(address), "Parent Reference:", *lines, *events(recent_events, now_s)]

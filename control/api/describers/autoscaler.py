@@ -21,7 +21,10 @@ def describe_autoscaler(scaler: Any, recent_events: Sequence[Any] | None, now_s:
         f"CreationTimestamp:\t{timestamp(scaler.metadata.creationTimestamp)}",
         f"Reference:\t{spec.scaleTargetRef.kind}/{spec.scaleTargetRef.name}",
         "Metrics:\t( current / target )",
-        *(f"  {_metric(metric, now)}" for metric, now in zip(spec.metrics, current, strict=False)),
+        *(
+            f"  {_metric(metric, current_metric)}"
+            for metric, current_metric in zip(spec.metrics, current, strict=False)
+        ),
         f"Min replicas:\t{spec.minReplicas}",
         f"Max replicas:\t{spec.maxReplicas}",
         *_behavior(spec),
@@ -35,12 +38,14 @@ def _metric(metric: Any, current: Any) -> str:
     source, measured = measurement(metric, current)
     target, title = source.target, _title(metric, source)
     if target.HasField("averageUtilization"):
-        now = f"{measured.averageUtilization}% ({measured.averageValue.string})" if measured is not None else UNKNOWN
-        return f"{title}  (as a percentage of request):\t{now} / {target.averageUtilization}%"
+        current_text = (
+            f"{measured.averageUtilization}% ({measured.averageValue.string})" if measured is not None else UNKNOWN
+        )
+        return f"{title}  (as a percentage of request):\t{current_text} / {target.averageUtilization}%"
     field, words = ("averageValue", "average value") if target.HasField("averageValue") else ("value", "value")
-    now = getattr(measured, field).string if measured is not None else UNKNOWN
+    current_text = getattr(measured, field).string if measured is not None else UNKNOWN
     shared = f" (target {words})" if metric.type in ("Object", "External") else ""
-    return f"{title}{shared}:\t{now} / {getattr(target, field).string}"
+    return f"{title}{shared}:\t{current_text} / {getattr(target, field).string}"
 
 
 def _title(metric: Any, source: Any) -> str:

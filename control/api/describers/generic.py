@@ -1,4 +1,4 @@
-"""Describe all other kinds: fields with readable names, as kubectl shows kinds that it does not know."""
+"""Describe any other kind by listing its fields, as kubectl does for kinds that it does not know."""
 
 import re
 from collections.abc import Sequence
@@ -17,7 +17,7 @@ def describe_object(obj: Any, recent_events: Sequence[Any] | None, now_s: float)
 
 
 SAID = ("name", "namespace", "labels", "annotations")
-"""Metadata that is in the head already."""
+"""Metadata fields that the header already shows."""
 
 
 def fields(data: dict[str, Any]) -> Lines:
@@ -43,7 +43,7 @@ def _item(item: Any) -> Lines:
 
 
 def title(key: str) -> str:
-    """``podCIDR`` as ``Pod CIDR``; keys that are data (``app.kubernetes.io/name``) stay."""
+    """Format ``podCIDR`` as ``Pod CIDR``. Keys that are data (``app.kubernetes.io/name``) are unchanged."""
     if not key.isidentifier():
         return key
     if key.startswith("api") and key[3:4].isupper():

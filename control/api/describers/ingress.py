@@ -18,16 +18,16 @@ def backends_of(ingress: Any) -> Iterator[Any]:
     yield from (path.backend for rule in ingress.spec.rules for path in rule.ingressRuleValue.http.paths)
 
 
-def describe_ingress(ingress: Any, behind: Behind, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_ingress(ingress: Any, services: Behind, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """The complete description of an ingress."""
     meta, spec = ingress.metadata, ingress.spec
-    default = _backend(spec.defaultBackend, behind) if spec.HasField("defaultBackend") else "<default>"
-    rules = [line for rule in spec.rules for line in _rule(rule, behind)]
+    default = _backend(spec.defaultBackend, services) if spec.HasField("defaultBackend") else "<default>"
+    rules = [line for rule in spec.rules for line in _rule(rule, services)]
     return [
         f"Name:\t{meta.name}",
         *mapping("Labels", meta.labels),
         f"Namespace:\t{meta.namespace}",
-        f"Address:\t{','.join(each.ip or each.hostname for each in ingress.status.loadBalancer.ingress)}",
+        f"Address:\t{','.join(entry.ip or entry.hostname for entry in ingress.status.loadBalancer.ingress)}",
         f"Ingress Class:\t{spec.ingressClassName or NONE}",
         f"Default backend:\t{default}",
         *_tls(spec.tls),
@@ -43,27 +43,27 @@ def describe_ingress(ingress: Any, behind: Behind, recent_events: Sequence[Any] 
 def _tls(entries: Sequence[Any]) -> Lines:
     if not entries:
         return []
-    named = (f"{entry.secretName} terminates" if entry.secretName else "SNI routes" for entry in entries)
-    return ["TLS:", *(f"  {what} {','.join(entry.hosts)}" for what, entry in zip(named, entries, strict=True))]
+    prefixes = (f"{entry.secretName} terminates" if entry.secretName else "SNI routes" for entry in entries)
+    return ["TLS:", *(f"  {prefix} {','.join(entry.hosts)}" for prefix, entry in zip(prefixes, entries, strict=True))]
 
 
-def _rule(rule: Any, behind: Behind) -> Iterator[str]:
+def _rule(rule: Any, services: Behind) -> Iterator[str]:
     paths = rule.ingressRuleValue.http.paths
     if paths:
         yield f"  {rule.host or '*'}\t"
     for path in paths:
-        yield f"    \t{path.path} \t{_backend(path.backend, behind)}"
+        yield f"    \t{path.path} \t{_backend(path.backend, services)}"
 
 
-def _backend(backend: Any, behind: Behind) -> str:
+def _backend(backend: Any, services: Behind) -> str:
     if backend.HasField("resource"):
         resource = backend.resource
         return f"APIGroup: {resource.apiGroup}, Kind: {resource.kind}, Name: {resource.name}"
-    name, wanted = backend.service.name, backend.service.port
-    endpoints = behind[name]
+    name, backend_port = backend.service.name, backend.service.port
+    endpoints = services[name]
     if endpoints is None:
-        return f'{name}:{wanted.name or wanted.number} (<error: services "{name}" not found>)'
+        return f'{name}:{backend_port.name or backend_port.number} (<error: services "{name}" not found>)'
     service, slices = endpoints
-    ports = (port for port in service.spec.ports if wanted.name == port.name or wanted.number == port.port)
+    ports = (port for port in service.spec.ports if backend_port.name == port.name or backend_port.number == port.port)
     addresses = [address for port in ports for address in ready_addresses(port.name, slices)]
-    return f"{name}:{wanted.name or wanted.number} ({first_of(addresses) if addresses else NONE})"
+    return f"{name}:{backend_port.name or backend_port.number} ({first_of(addresses) if addresses else NONE})"

@@ -51,8 +51,8 @@ def _deadline(spec: Any) -> Lines:
 def _times(status: Any) -> Lines:
     lines = [f"Start Time:\t{timestamp(status.startTime)}"] if status.HasField("startTime") else []
     if status.HasField("completionTime"):
-        took_s = status.completionTime.seconds - status.startTime.seconds
-        lines += [f"Completed At:\t{timestamp(status.completionTime)}", f"Duration:\t{human_duration(took_s)}"]
+        duration_s = status.completionTime.seconds - status.startTime.seconds
+        lines += [f"Completed At:\t{timestamp(status.completionTime)}", f"Duration:\t{human_duration(duration_s)}"]
     return lines
 
 
@@ -79,6 +79,6 @@ def describe_cron_job(owner: Any, recent_events: Sequence[Any] | None, now_s: fl
         *_deadline(job),
         *template(job.template),
         f"Last Schedule Time:\t{timestamp(owner.status.lastScheduleTime)}",
-        f"Active Jobs:\t{', '.join(each.name for each in owner.status.active) or NONE}",
+        f"Active Jobs:\t{', '.join(reference.name for reference in owner.status.active) or NONE}",
         *events(recent_events, now_s),
     ]

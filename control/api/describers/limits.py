@@ -1,4 +1,4 @@
-"""Describe objects that limit others: quotas, limit ranges, priority classes, disruption budgets."""
+"""Describe ResourceQuotas, LimitRanges, PriorityClasses and PodDisruptionBudgets."""
 
 from collections.abc import Iterable, Sequence
 from typing import Any
@@ -51,7 +51,7 @@ def bounds(ranges: Iterable[Any]) -> Lines:
     rows: list[tuple[str, ...]] = [
         ("Type", "Resource", "Min", "Max", "Default Request", "Default Limit", "Max Limit/Request Ratio")
     ]
-    for item in (item for one in ranges for item in one.spec.limits):
+    for item in (item for limit_range in ranges for item in limit_range.spec.limits):
         for name in sorted({name for field in LIMITS for name in getattr(item, field)}):
             values = (getattr(item, field) for field in LIMITS)
             rows.append((item.type, name, *(value[name].string if name in value else "-" for value in values)))
@@ -60,14 +60,14 @@ def bounds(ranges: Iterable[Any]) -> Lines:
 
 def describe_priority_class(class_: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """A PriorityClass."""
-    notes = ",".join(f"{key}={text}" for key, text in sorted(class_.metadata.annotations.items()))
+    annotations = ",".join(f"{key}={text}" for key, text in sorted(class_.metadata.annotations.items()))
     return [
         f"Name:\t{class_.metadata.name}",
         f"Value:\t{class_.value}",
         f"GlobalDefault:\t{str(class_.globalDefault).lower()}",
         f"PreemptionPolicy:\t{class_.preemptionPolicy}",
         f"Description:\t{class_.description}",
-        f"Annotations:\t{notes}",
+        f"Annotations:\t{annotations}",
         *events(recent_events, now_s),
     ]
 

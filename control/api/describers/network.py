@@ -12,26 +12,26 @@ RULE = "-" * 10
 
 def describe_network_policy(policy: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """A NetworkPolicy; it has no events."""
-    spec, chosen = policy.spec, selector(policy.spec.podSelector)
+    spec, pod_selector = policy.spec, selector(policy.spec.podSelector)
     created = local(policy.metadata.creationTimestamp.seconds, "%Y-%m-%d %H:%M:%S %z %Z")
     sides = (("Ingress", "From", "source", spec.ingress), ("Egress", "To", "destination", spec.egress))
     return [
         *head(policy, f"Created on:\t{created}"),
         "Spec:",
-        f"  PodSelector:     {ALL_PODS if chosen == NONE else chosen}",
+        f"  PodSelector:     {ALL_PODS if pod_selector == NONE else pod_selector}",
         *(line for side in sides for line in indented(1, _side(*side, is_on=side[0] in spec.policyTypes))),
         f"  Policy Types: {', '.join(spec.policyTypes)}",
     ]
 
 
 def _side(name: str, peers: str, end: str, rules: Sequence[Any], is_on: bool) -> Iterator[str]:
-    way = name.lower()
+    direction = name.lower()
     if not is_on:
-        yield f"Not affecting {way} traffic"
+        yield f"Not affecting {direction} traffic"
         return
-    yield f"Allowing {way} traffic:"
+    yield f"Allowing {direction} traffic:"
     if not rules:
-        yield f"  {NONE} (Selected pods are isolated for {way} connectivity)"
+        yield f"  {NONE} (Selected pods are isolated for {direction} connectivity)"
     for number, rule in enumerate(rules):
         if number:
             yield f"  {RULE}"

@@ -25,7 +25,7 @@ SYSTEM_INFO = (
 def describe_node(
     node: Any, lease: Any | None, pods: Sequence[Any], recent_events: Sequence[Any] | None, now_s: float
 ) -> Lines:
-    """The complete description of a node. ``pods`` are its pods that have not ended."""
+    """The complete description of a node. ``pods`` are its non-terminated pods."""
     taints = [f"{t.key}={t.value}:{t.effect}" if t.value else f"{t.key}:{t.effect}" for t in node.spec.taints] or [NONE]
     lines = head(node)
     return [
@@ -39,7 +39,7 @@ def describe_node(
         *_lease(lease),
         *_conditions(node),
         "Addresses:",
-        *(f"  {each.type}:\t{each.address}" for each in node.status.addresses),
+        *(f"  {address.type}:\t{address.address}" for address in node.status.addresses),
         *quantities("Capacity", node.status.capacity),
         *quantities("Allocatable", node.status.allocatable),
         "System Info:",
@@ -64,7 +64,7 @@ def _lease(lease: Any | None) -> Lines:
 
 
 def _conditions(node: Any) -> Lines:
-    """All cells but the last end with a blank, as in kubectl."""
+    """All cells but the last end with a space, as in kubectl."""
     rows = [("Type", "Status", "LastHeartbeatTime", "LastTransitionTime", "Reason", "Message")]
     rows += [
         (
@@ -92,7 +92,7 @@ def _pods(pods: Sequence[Any], allocatable: Mapping[str, Any], now_s: float) -> 
             pod.metadata.namespace,
             pod.metadata.name,
             "",
-            *(_share(asked(pod, resource, what), resource, allocatable) for resource, what in COLUMNS),
+            *(_share(asked(pod, resource, field), resource, allocatable) for resource, field in COLUMNS),
             age(pod.metadata.creationTimestamp, now_s),
         )
         for pod in pods
@@ -100,17 +100,17 @@ def _pods(pods: Sequence[Any], allocatable: Mapping[str, Any], now_s: float) -> 
     return [f"Non-terminated Pods:\t({len(pods)} in total)", *table(rows)]
 
 
-def asked(pod: Any, resource: str, what: str) -> Fraction:
+def asked(pod: Any, resource: str, field: str) -> Fraction:
     """The sum of the requests or limits of a pod's containers, or that of an init container if it is larger."""
-    each = [quantity.resource_value(getattr(c.resources, what), resource) for c in pod.spec.containers]
-    first = [quantity.resource_value(getattr(c.resources, what), resource) for c in pod.spec.initContainers]
-    return max([sum(each, Fraction(0)), *first])
+    amounts = [quantity.resource_value(getattr(c.resources, field), resource) for c in pod.spec.containers]
+    init_amounts = [quantity.resource_value(getattr(c.resources, field), resource) for c in pod.spec.initContainers]
+    return max([sum(amounts, Fraction(0)), *init_amounts])
 
 
 def _share(value: Fraction, resource: str, allocatable: Mapping[str, Any]) -> str:
     """An amount and its share of the node's allocatable resources: ``250m (12%)``."""
-    whole = quantity.resource_value(allocatable, resource)
-    percent = int(value * 100 / whole) if whole else 0
+    total = quantity.resource_value(allocatable, resource)
+    percent = int(value * 100 / total) if total else 0
     return f"{_amount(value, resource)} ({percent}%)"
 
 
@@ -122,7 +122,7 @@ def _allocated(pods: Sequence[Any], allocatable: Mapping[str, Any]) -> Lines:
     rows = [("Resource", "Requests", "Limits")]
     pages = sorted(name for name in allocatable if name.startswith("hugepages-"))
     for resource in ("cpu", "memory", "ephemeral-storage", *pages):
-        totals = [sum((asked(pod, resource, what) for pod in pods), Fraction(0)) for what in ("requests", "limits")]
+        totals = [sum((asked(pod, resource, field) for pod in pods), Fraction(0)) for field in ("requests", "limits")]
         rows.append((resource, *(_share(total, resource, allocatable) for total in totals)))  # type: ignore[arg-type]
     note = "  (Total limits may be over 100 percent, i.e., overcommitted.)"
     return ["Allocated resources:", note, *table(rows)]

@@ -1,4 +1,4 @@
-"""Lines that the descriptions of several kinds share. A level of indentation has two blanks."""
+"""Sections that the descriptions of several kinds share. One level of indentation is two spaces."""
 
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -15,18 +15,18 @@ def indented(level: int, lines: Iterable[str]) -> Lines:
     return [f"{'  ' * level}{line}" for line in lines]
 
 
-def head(obj: Any, *more: str) -> Lines:
-    """Name, namespace, ``more``, labels, annotations."""
+def head(obj: Any, *extra: str) -> Lines:
+    """The header: name, namespace, ``extra``, labels and annotations."""
     meta = obj.metadata
     lines = [f"Name:\t{meta.name}"]
     if meta.namespace:
         lines.append(f"Namespace:\t{meta.namespace}")
-    return [*lines, *more, *mapping("Labels", meta.labels), *mapping("Annotations", shown_annotations(meta))]
+    return [*lines, *extra, *mapping("Labels", meta.labels), *mapping("Annotations", shown_annotations(meta))]
 
 
 def controlled_by(obj: Any) -> Lines:
     """The object that controls this one; nothing if there is none."""
-    owner = next((each for each in obj.metadata.ownerReferences if each.controller), None)
+    owner = next((reference for reference in obj.metadata.ownerReferences if reference.controller), None)
     return [f"Controlled By:\t{owner.kind}/{owner.name}"] if owner else []
 
 
@@ -46,13 +46,13 @@ def mapping(title: str, pairs: Mapping[str, str], separator: str = "=", between:
 
 
 mark: ContextVar[str] = ContextVar("mark", default="")
-"""Surrounds the seconds and format of a moment, if somebody else will write it in the time zone of the reader."""
+"""If set, times are not formatted: this marker delimits their seconds and format, so the client can localize them."""
 
 
 def local(seconds: int, form: str) -> str:
-    """A moment in the local time zone. ``form`` is that of ``strftime``."""
-    if around := mark.get():
-        return f"{around}{seconds} {form}{around}"
+    """Format a time in the local time zone. ``form`` is a ``strftime`` format."""
+    if marker := mark.get():
+        return f"{marker}{seconds} {form}{marker}"
     return time.strftime(form, time.localtime(seconds))
 
 
@@ -70,11 +70,11 @@ def events(items: Sequence[Any] | None, now_s: float) -> Lines:
     if not items:
         return [f"Events:\t{NONE}"]
     rows = [("Type", "Reason", "Age", "From", "Message"), ("----", "------", "----", "----", "-------")]
-    rows += [(e.type, e.reason, _when(e, now_s), _from(e), _message(e)) for e in items]
+    rows += [(e.type, e.reason, _age_cell(e, now_s), _from(e), _message(e)) for e in items]
     return ["Events:", *("  " + "\t".join(row) for row in rows)]
 
 
-def _when(event: Any, now_s: float) -> str:
+def _age_cell(event: Any, now_s: float) -> str:
     first = event.firstTimestamp if event.firstTimestamp.seconds else event.eventTime
     last = event.series.lastObservedTime if event.HasField("series") else event.lastTimestamp
     count = event.series.count if event.HasField("series") else event.count
@@ -83,9 +83,9 @@ def _when(event: Any, now_s: float) -> str:
 
 
 def _message(event: Any) -> str:
-    """The event's message, after the part of the object that it is about."""
-    where = event.involvedObject.fieldPath
-    return f"{where}: {event.message.strip()}" if where else str(event.message.strip())
+    """The event's message, prefixed with the field path that it refers to."""
+    field_path = event.involvedObject.fieldPath
+    return f"{field_path}: {event.message.strip()}" if field_path else str(event.message.strip())
 
 
 def _from(event: Any) -> str:

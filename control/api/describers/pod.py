@@ -12,7 +12,7 @@ from control.api.printers.pods import status_of
 def describe_pod(pod: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """The complete description of a pod."""
     return [
-        *head(pod, *_place(pod)),
+        *head(pod, *_placement(pod)),
         *_status(pod),
         *controlled_by(pod),
         *(["Resources:", *indented(1, _resources(pod.spec))] if pod.spec.HasField("resources") else []),
@@ -28,7 +28,7 @@ def describe_pod(pod: Any, recent_events: Sequence[Any] | None, now_s: float) ->
     ]
 
 
-def _place(pod: Any) -> Lines:
+def _placement(pod: Any) -> Lines:
     node = f"{pod.spec.nodeName}/{pod.status.hostIP}" if pod.status.hostIP else pod.spec.nodeName
     lines = [f"Priority:\t{pod.spec.priority}"] if pod.spec.HasField("priority") else []
     if pod.spec.serviceAccountName:
@@ -51,7 +51,7 @@ def _status(pod: Any) -> Lines:
         lines.append(f"Reason:\t{pod.status.reason}")
     if pod.status.message:
         lines.append(f"Message:\t{pod.status.message}")
-    ips = [each.ip for each in pod.status.podIPs]
+    ips = [entry.ip for entry in pod.status.podIPs]
     return [
         *lines,
         f"IP:\t{pod.status.podIP}",
@@ -60,7 +60,7 @@ def _status(pod: Any) -> Lines:
 
 
 def _ephemeral(pod: Any) -> Sequence[Any]:
-    return [each.ephemeralContainerCommon for each in pod.spec.ephemeralContainers]
+    return [container.ephemeralContainerCommon for container in pod.spec.ephemeralContainers]
 
 
 def _by_name(statuses: Sequence[Any]) -> dict[str, Any]:
@@ -106,8 +106,8 @@ def _ports(ports: Sequence[Any]) -> Lines:
     if not ports:
         return [f"Port:\t{NONE}", f"Host Port:\t{NONE}"]
     word = "Ports" if len(ports) > 1 else "Port"
-    inside = ", ".join(_port(each.containerPort, each) for each in ports)
-    return [f"{word}:\t{inside}", f"Host {word}:\t{', '.join(_port(each.hostPort, each) for each in ports)}"]
+    container_ports = ", ".join(_port(port.containerPort, port) for port in ports)
+    return [f"{word}:\t{container_ports}", f"Host {word}:\t{', '.join(_port(port.hostPort, port) for port in ports)}"]
 
 
 def _port(number: int, port: Any) -> str:
@@ -123,13 +123,17 @@ def _state(title: str, state: Any) -> Lines:
     if state.HasField("running"):
         return [f"{title}:\tRunning", f"  Started:\t{timestamp(state.running.startedAt)}"]
     if state.HasField("terminated"):
-        ended = state.terminated
+        terminated = state.terminated
         lines = [f"{title}:\tTerminated"]
-        lines += [f"  Reason:\t{ended.reason}"] if ended.reason else []
-        lines += [f"  Message:\t{ended.message}"] if ended.message else []
-        lines.append(f"  Exit Code:\t{ended.exitCode}")
-        lines += [f"  Signal:\t{ended.signal}"] if ended.signal else []
-        return [*lines, f"  Started:\t{timestamp(ended.startedAt)}", f"  Finished:\t{timestamp(ended.finishedAt)}"]
+        lines += [f"  Reason:\t{terminated.reason}"] if terminated.reason else []
+        lines += [f"  Message:\t{terminated.message}"] if terminated.message else []
+        lines.append(f"  Exit Code:\t{terminated.exitCode}")
+        lines += [f"  Signal:\t{terminated.signal}"] if terminated.signal else []
+        return [
+            *lines,
+            f"  Started:\t{timestamp(terminated.startedAt)}",
+            f"  Finished:\t{timestamp(terminated.finishedAt)}",
+        ]
     lines = [f"{title}:\tWaiting"]
     return lines + ([f"  Reason:\t{state.waiting.reason}"] if state.waiting.reason else [])
 
@@ -140,15 +144,15 @@ def probe(spec: Any) -> str:
     if handler.HasField("httpGet"):
         get = handler.httpGet
         port = get.port.strVal or get.port.intVal
-        what = f"http-get {(get.scheme or 'HTTP').lower()}://{get.host}:{port}{get.path}"
+        action = f"http-get {(get.scheme or 'HTTP').lower()}://{get.host}:{port}{get.path}"
     elif handler.HasField("tcpSocket"):
-        what = f"tcp-socket {handler.tcpSocket.host}:{handler.tcpSocket.port.strVal or handler.tcpSocket.port.intVal}"
+        action = f"tcp-socket {handler.tcpSocket.host}:{handler.tcpSocket.port.strVal or handler.tcpSocket.port.intVal}"
     elif handler.HasField("exec"):
-        what = f"exec [{' '.join(handler.exec.command)}]"
+        action = f"exec [{' '.join(handler.exec.command)}]"
     else:
-        what = f"grpc <pod>:{handler.grpc.port} {handler.grpc.service}".rstrip()
+        action = f"grpc <pod>:{handler.grpc.port} {handler.grpc.service}".rstrip()
     return (
-        f"{what} delay={spec.initialDelaySeconds}s timeout={spec.timeoutSeconds}s period={spec.periodSeconds}s "
+        f"{action} delay={spec.initialDelaySeconds}s timeout={spec.timeoutSeconds}s period={spec.periodSeconds}s "
         f"#success={spec.successThreshold} #failure={spec.failureThreshold}"
     )
 
@@ -156,17 +160,17 @@ def probe(spec: Any) -> str:
 def _environment(spec: Any) -> Lines:
     if not spec.env and not spec.envFrom:
         return [f"Environment:\t{NONE}"]
-    sources = [_environment_source(each) for each in spec.envFrom]
+    sources = [_environment_source(source) for source in spec.envFrom]
     lines = ["Environment Variables from:", *(f"  {line}" for line in sources)] if sources else []
     if not spec.env:
         return [*lines, f"Environment:\t{NONE}"]
-    return [*lines, "Environment:", *(f"  {each.name}:\t{_value(each)}" for each in spec.env)]
+    return [*lines, "Environment:", *(f"  {variable.name}:\t{_value(variable)}" for variable in spec.env)]
 
 
-def _environment_source(each: Any) -> str:
-    if each.HasField("configMapRef"):
-        return f"{each.configMapRef.localObjectReference.name}\tConfigMap"
-    return f"{each.secretRef.localObjectReference.name}\tSecret"
+def _environment_source(source: Any) -> str:
+    if source.HasField("configMapRef"):
+        return f"{source.configMapRef.localObjectReference.name}\tConfigMap"
+    return f"{source.secretRef.localObjectReference.name}\tSecret"
 
 
 def _value(variable: Any) -> str:
@@ -198,21 +202,27 @@ def _mounts(spec: Any) -> Lines:
 def _conditions(pod: Any) -> Lines:
     if not pod.status.conditions:
         return []
-    return ["Conditions:", "  Type\tStatus", *(f"  {each.type} \t{each.status} " for each in pod.status.conditions)]
+    return [
+        "Conditions:",
+        "  Type\tStatus",
+        *(f"  {condition.type} \t{condition.status} " for condition in pod.status.conditions),
+    ]
 
 
 def tolerations(tolerated: Sequence[Any], title: str = "Tolerations") -> Lines:
     """Tolerations such as ``key=value:Effect op=Exists for 300s``, one per line."""
-    items = [_toleration(each) for each in sorted(tolerated, key=lambda each: each.key)] or [NONE]
+    items = [_toleration(toleration) for toleration in sorted(tolerated, key=lambda toleration: toleration.key)] or [
+        NONE
+    ]
     return [f"{title}:\t{items[0]}", *(f"\t{item}" for item in items[1:])]
 
 
-def _toleration(each: Any) -> str:
-    text = str(each.key)
-    if each.value:
-        text += f"={each.value}"
-    if each.effect:
-        text += f":{each.effect}"
-    if each.operator == "Exists":
+def _toleration(toleration: Any) -> str:
+    text = str(toleration.key)
+    if toleration.value:
+        text += f"={toleration.value}"
+    if toleration.effect:
+        text += f":{toleration.effect}"
+    if toleration.operator == "Exists":
         text += " op=Exists" if text else "op=Exists"
-    return text + (f" for {each.tolerationSeconds}s" if each.HasField("tolerationSeconds") else "")
+    return text + (f" for {toleration.tolerationSeconds}s" if toleration.HasField("tolerationSeconds") else "")

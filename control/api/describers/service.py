@@ -1,4 +1,4 @@
-"""Describe a service, with the endpoints behind each of its ports; and Endpoints objects."""
+"""Describe Services, with the endpoints of each port, and Endpoints objects."""
 
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -23,7 +23,7 @@ def describe_service(service: Any, slices: Sequence[Any], recent_events: Sequenc
         lines.append(f"External IPs:\t{joined(spec.externalIPs)}")
     if spec.externalName:
         lines.append(f"External Name:\t{spec.externalName}")
-    ingress = [_ingress(each) for each in service.status.loadBalancer.ingress]
+    ingress = [_ingress(entry) for entry in service.status.loadBalancer.ingress]
     if ingress:
         lines.append(f"LoadBalancer Ingress:\t{', '.join(ingress)}")
     for port in spec.ports:
@@ -38,10 +38,10 @@ def describe_service(service: Any, slices: Sequence[Any], recent_events: Sequenc
     return [*lines, *events(recent_events, now_s)]
 
 
-def _ingress(each: Any) -> str:
+def _ingress(entry: Any) -> str:
     """A load balancer's address, and its IP mode."""
-    mode = f" ({each.ipMode})" if each.HasField("ipMode") else ""
-    return f"{each.ip}{mode}" if each.ip else str(each.hostname)
+    mode = f" ({entry.ipMode})" if entry.HasField("ipMode") else ""
+    return f"{entry.ip}{mode}" if entry.ip else str(entry.hostname)
 
 
 def _port(port: Any, slices: Sequence[Any]) -> Lines:
@@ -49,8 +49,8 @@ def _port(port: Any, slices: Sequence[Any]) -> Lines:
     lines = [f"Port:\t{name}\t{port.port}/{protocol}", f"TargetPort:\t{int_or_string(port.targetPort)}/{protocol}"]
     if port.nodePort:
         lines.append(f"NodePort:\t{name}\t{port.nodePort}/{protocol}")
-    behind = list(ready_addresses(port.name, slices))
-    return [*lines, f"Endpoints:\t{first_of(behind) if behind else '' if slices else NONE}"]
+    endpoints = list(ready_addresses(port.name, slices))
+    return [*lines, f"Endpoints:\t{first_of(endpoints) if endpoints else '' if slices else NONE}"]
 
 
 def ready_addresses(port_name: str, slices: Sequence[Any]) -> Iterator[str]:
@@ -60,15 +60,17 @@ def ready_addresses(port_name: str, slices: Sequence[Any]) -> Iterator[str]:
             if port.name == port_name:
                 for endpoint in slice_.endpoints:
                     if endpoint.conditions.ready or not endpoint.conditions.HasField("ready"):
-                        yield from (address(each, port.port) for each in endpoint.addresses)
+                        yield from (address(ip, port.port) for ip in endpoint.addresses)
 
 
 def describe_endpoints(endpoints: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
-    """The addresses behind a service, ready and not."""
+    """Describe an Endpoints object: its ready and not-ready addresses."""
     lines = [*head(endpoints), "Subsets:"]
     for subset in endpoints.subsets:
-        ready, waiting = ([each.ip for each in addresses] for addresses in (subset.addresses, subset.notReadyAddresses))
-        lines += [f"  Addresses:\t{joined(ready)}", f"  NotReadyAddresses:\t{joined(waiting)}"]
+        ready, not_ready = (
+            [entry.ip for entry in addresses] for addresses in (subset.addresses, subset.notReadyAddresses)
+        )
+        lines += [f"  Addresses:\t{joined(ready)}", f"  NotReadyAddresses:\t{joined(not_ready)}"]
         if subset.ports:
             ports = [(port.name or UNSET, str(port.port), port.protocol) for port in subset.ports]
             lines += ["  Ports:", *indented(1, table([("Name", "Port", "Protocol"), *ports]))]

@@ -62,7 +62,7 @@ def _reach(affinity: Any) -> Lines:
         return [f"Node Affinity:\t{NONE}"]
     lines = ["Node Affinity:\t", "  Required Terms:\t"]
     for number, term in enumerate(affinity.required.nodeSelectorTerms):
-        conditions = [_condition(each) for each in term.matchExpressions] or [NONE]
+        conditions = [_condition(expression) for expression in term.matchExpressions] or [NONE]
         lines += [f"    Term {number}:\t{conditions[0]}", *(f"    \t{condition}" for condition in conditions[1:])]
     return lines
 
@@ -79,9 +79,9 @@ def describe_storage_class(class_: Any, recent_events: Sequence[Any] | None, now
     return [
         f"Name:\t{class_.metadata.name}",
         f"IsDefaultClass:\t{'Yes' if annotations.get(DEFAULT_CLASS) == 'true' else 'No'}",
-        f"Annotations:\t{_joined(annotations)}",
+        f"Annotations:\t{_join_pairs(annotations)}",
         f"Provisioner:\t{class_.provisioner}",
-        f"Parameters:\t{_joined(class_.parameters)}",
+        f"Parameters:\t{_join_pairs(class_.parameters)}",
         f"AllowVolumeExpansion:\t{expansion}",
         *(["MountOptions:", *indented(1, options)] if options else [f"MountOptions:\t{NONE}"]),
         f"ReclaimPolicy:\t{class_.reclaimPolicy}",
@@ -90,5 +90,5 @@ def describe_storage_class(class_: Any, recent_events: Sequence[Any] | None, now
     ]
 
 
-def _joined(pairs: Any) -> str:
+def _join_pairs(pairs: Any) -> str:
     return ",".join(f"{key}={pairs[key]}" for key in sorted(pairs)) or NONE

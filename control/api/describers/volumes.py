@@ -31,15 +31,15 @@ TYPES = {
 
 
 def volume_source(volume: Any) -> Lines:
-    """The type of a volume, and where its files are."""
+    """The type of a volume, and the details of its source."""
     fields = volume.ListFields()
     if not fields:
         return ["<unknown>"]
     name, source = fields[0][0].name, fields[0][1]
-    return [f"Type:\t{TYPES.get(name, name[:1].upper() + name[1:])}", *_place_of_files(name, source)]
+    return [f"Type:\t{TYPES.get(name, name[:1].upper() + name[1:])}", *_source_details(name, source)]
 
 
-def _place_of_files(name: str, source: Any) -> Lines:
+def _source_details(name: str, source: Any) -> Lines:
     if name == "hostPath":
         return [f"Path:\t{source.path}", f"HostPathType:\t{source.type if source.HasField('type') else NONE}"]
     if name == "local":
@@ -55,7 +55,7 @@ def _place_of_files(name: str, source: Any) -> Lines:
         return [f"ClaimName:\t{source.claimName}", f"ReadOnly:\t{_bool(source.readOnly)}"]
     if name == "downwardAPI":
         return ["Items:", *(f"  {_item_source(item)} -> {item.path}" for item in source.items)]
-    return [line for each in source.sources for line in _projection(each)] if name == "projected" else []
+    return [line for projection in source.sources for line in _projection(projection)] if name == "projected" else []
 
 
 def _item_source(item: Any) -> str:

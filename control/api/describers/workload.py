@@ -12,11 +12,11 @@ from control.api.printers.parts import NONE, int_or_string, labels, selector
 
 def describe_replicas(obj: Any, pods: Sequence[Any], recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """A ReplicationController or ReplicaSet."""
-    wanted = (
+    selector_text = (
         labels(obj.spec.selector) if obj.DESCRIPTOR.name == "ReplicationController" else selector(obj.spec.selector)
     )
     return [
-        *head(obj, f"Selector:\t{wanted}"),
+        *head(obj, f"Selector:\t{selector_text}"),
         *controlled_by(obj),
         f"Replicas:\t{obj.status.replicas} current / {obj.spec.replicas} desired",
         pods_status(pods),
@@ -28,8 +28,8 @@ def describe_replicas(obj: Any, pods: Sequence[Any], recent_events: Sequence[Any
 
 def describe_deployment(obj: Any, sets: Sequence[Any], recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """A Deployment. ``sets``: its ReplicaSets."""
-    old = [each for each in sets if _revision(each) != _revision(obj)]
-    new = [each for each in sets if _revision(each) == _revision(obj)]
+    old = [replica_set for replica_set in sets if _revision(replica_set) != _revision(obj)]
+    new = [replica_set for replica_set in sets if _revision(replica_set) == _revision(obj)]
     status, strategy = obj.status, obj.spec.strategy
     rolling = strategy.rollingUpdate
     return [
@@ -66,9 +66,9 @@ def _sets(sets: Sequence[Any]) -> str:
 
 def describe_daemon_set(obj: Any, pods: Sequence[Any], recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """A DaemonSet, with the numbers of nodes that have its pods."""
-    status, wanted = obj.status, labels(obj.spec.template.spec.nodeSelector)
+    status, node_selector = obj.status, labels(obj.spec.template.spec.nodeSelector)
     return [
-        *head(obj, f"Selector:\t{selector(obj.spec.selector)}", f"Node-Selector:\t{wanted}"),
+        *head(obj, f"Selector:\t{selector(obj.spec.selector)}", f"Node-Selector:\t{node_selector}"),
         f"Desired Number of Nodes Scheduled: {status.desiredNumberScheduled}",
         f"Current Number of Nodes Scheduled: {status.currentNumberScheduled}",
         f"Number of Nodes Scheduled with Up-to-date Pods: {status.updatedNumberScheduled}",
@@ -83,8 +83,8 @@ def describe_daemon_set(obj: Any, pods: Sequence[Any], recent_events: Sequence[A
 def describe_stateful_set(obj: Any, pods: Sequence[Any], recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """A StatefulSet, with the volume claims of its pods."""
     spec, created = obj.spec, f"CreationTimestamp:\t{timestamp(obj.metadata.creationTimestamp)}"
-    rolling, retained = spec.updateStrategy.rollingUpdate, spec.persistentVolumeClaimRetentionPolicy
-    most = rolling.maxUnavailable
+    rolling, retention = spec.updateStrategy.rollingUpdate, spec.persistentVolumeClaimRetentionPolicy
+    max_unavailable = rolling.maxUnavailable
     return [
         *head(obj, created, f"Selector:\t{selector(spec.selector)}"),
         *([f"Service Name:\t{spec.serviceName}"] if spec.serviceName else []),
@@ -92,10 +92,10 @@ def describe_stateful_set(obj: Any, pods: Sequence[Any], recent_events: Sequence
         f"Replicas:\t{spec.replicas} desired | {obj.status.replicas} total",
         f"Update Strategy:\t{spec.updateStrategy.type}",
         *([f"  Partition:\t{rolling.partition}"] if rolling.HasField("partition") else []),
-        *([f"  MaxUnavailable:\t{int_or_string(most)}"] if rolling.HasField("maxUnavailable") else []),
+        *([f"  MaxUnavailable:\t{int_or_string(max_unavailable)}"] if rolling.HasField("maxUnavailable") else []),
         "Persistent Volume Claim Retention Policy:",
-        f"  WhenDeleted:\t{retained.whenDeleted}",
-        f"  WhenScaled:\t{retained.whenScaled}",
+        f"  WhenDeleted:\t{retention.whenDeleted}",
+        f"  WhenScaled:\t{retention.whenScaled}",
         pods_status(pods),
         *template(spec.template),
         *_claims(spec.volumeClaimTemplates),
@@ -146,7 +146,7 @@ def template(pod_template: Any) -> Lines:
 
 
 def _template_containers(spec: Any) -> Lines:
-    """kubectl indents a template's containers by one blank less than a pod's."""
+    """kubectl indents a template's containers by one space less than a pod's."""
     lines = containers("Containers", spec.containers, gap=" ")
     return [line[2:] if line.startswith("    ") else line for line in lines]
 

@@ -1,4 +1,4 @@
-"""An API group: it declares its kinds, and fills in what they share, such as the group's name and version."""
+"""A helper that declares the kinds of an API group, and fills in shared attributes such as the group and version."""
 
 from dataclasses import dataclass
 from typing import Any

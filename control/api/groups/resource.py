@@ -1,4 +1,4 @@
-"""The kinds of resource.k8s.io/v1: devices, and claims of them."""
+"""The kinds of resource.k8s.io/v1 (Dynamic Resource Allocation)."""
 
 from control.api.groups.group import Group
 

@@ -12,5 +12,5 @@ def ready_cells(workload: Any, now_s: float) -> dict[str, str]:
 
 def revision_cells(revision: Any, now_s: float) -> dict[str, str]:
     """The cells of a revision."""
-    owner = next((each for each in revision.metadata.ownerReferences if each.controller), None)
+    owner = next((reference for reference in revision.metadata.ownerReferences if reference.controller), None)
     return {"CONTROLLER": f"{owner.kind.lower()}.{owner.apiVersion.partition('/')[0]}/{owner.name}" if owner else NONE}

@@ -7,7 +7,7 @@ from control.api.times import human_duration
 
 
 def request_cells(request: Any, now_s: float) -> dict[str, str]:
-    """The cells of a request for a certificate."""
+    """The cells of a CertificateSigningRequest."""
     duration = human_duration(request.spec.expirationSeconds) if request.spec.HasField("expirationSeconds") else NONE
     return {"REQUESTEDDURATION": duration, "CONDITION": _state(request)}
 

@@ -11,14 +11,14 @@ from control.api.printers.parts import labels
 
 @dataclass(frozen=True)
 class Columns:
-    """Makes the rows of a table for ``kind``."""
+    """Builds the rows of a table for ``kind``."""
 
     kind: Kind
     wide: bool = False
     with_namespace: bool = False
     """Whether the first column has the namespace."""
     show_kind: bool = False
-    """Whether names have the resource type in front of them."""
+    """Whether names are prefixed with the resource type."""
     label_columns: Sequence[str] = ()
     show_labels: bool = False
 

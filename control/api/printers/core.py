@@ -22,7 +22,7 @@ def external_ip(service: Any) -> str:
         return str(spec.externalName)
     if spec.type != "LoadBalancer":
         return joined(spec.externalIPs)
-    ingress = [each.ip or each.hostname for each in service.status.loadBalancer.ingress]
+    ingress = [entry.ip or entry.hostname for entry in service.status.loadBalancer.ingress]
     return ",".join([*ingress, *spec.externalIPs]) or "<pending>"
 
 
@@ -32,29 +32,29 @@ def _service_port(port: Any) -> str:
 
 
 def endpoints_cells(endpoints: Any, now_s: float) -> dict[str, str]:
-    """The cells of an endpoints."""
+    """The cells of an Endpoints object."""
     return {"ENDPOINTS": endpoint_addresses(endpoints)}
 
 
 def endpoint_addresses(endpoints: Any, port_name: str | None = None) -> str:
     """``ip:port`` of the first three ready endpoints, and how many more there are. ``port_name`` selects one port."""
-    addresses = list(_each_address(endpoints, port_name))
+    addresses = list(_iter_addresses(endpoints, port_name))
     return first_of(addresses)
 
 
-def _each_address(endpoints: Any, port_name: str | None) -> Iterator[str]:
+def _iter_addresses(endpoints: Any, port_name: str | None) -> Iterator[str]:
     for subset in endpoints.subsets:
         if not subset.ports:
-            yield from (each.ip for each in subset.addresses)
+            yield from (entry.ip for entry in subset.addresses)
         for port in subset.ports:
             if port_name is None or port.name == port_name:
-                yield from (address(each.ip, port.port) for each in subset.addresses)
+                yield from (address(entry.ip, port.port) for entry in subset.addresses)
 
 
 def node_cells(node: Any, now_s: float) -> dict[str, str]:
     """The cells of a node."""
     info = node.status.nodeInfo
-    addresses = {each.type: each.address for each in reversed(node.status.addresses)}
+    addresses = {entry.type: entry.address for entry in reversed(node.status.addresses)}
     return {
         "STATUS": node_status(node),
         "ROLES": node_roles(node),
@@ -66,18 +66,18 @@ def node_cells(node: Any, now_s: float) -> dict[str, str]:
 
 def node_status(node: Any) -> str:
     """``Ready``, ``NotReady`` or ``Unknown``, and ``SchedulingDisabled``."""
-    ready = next((each.status for each in node.status.conditions if each.type == "Ready"), "Unknown")
+    ready = next((condition.status for condition in node.status.conditions if condition.type == "Ready"), "Unknown")
     words = [{"True": "Ready", "False": "NotReady"}.get(ready, "NotReady" if ready == "Unknown" else "Unknown")]
-    if not any(each.type == "Ready" for each in node.status.conditions):
+    if not any(condition.type == "Ready" for condition in node.status.conditions):
         words = ["Unknown"]
     return ",".join([*words, *(["SchedulingDisabled"] if node.spec.unschedulable else [])])
 
 
 def node_roles(node: Any) -> str:
     """Roles from ``node-role.kubernetes.io/ROLE`` and ``kubernetes.io/role``."""
-    marks = node.metadata.labels
-    roles = {key.removeprefix(ROLE_LABEL) for key in marks if key.startswith(ROLE_LABEL)}
-    roles |= {value for key, value in marks.items() if key == "kubernetes.io/role" and value}
+    labels = node.metadata.labels
+    roles = {key.removeprefix(ROLE_LABEL) for key in labels if key.startswith(ROLE_LABEL)}
+    roles |= {value for key, value in labels.items() if key == "kubernetes.io/role" and value}
     return joined(sorted(roles - {""}))
 
 
@@ -145,7 +145,7 @@ def quota_cells(quota: Any, now_s: float) -> dict[str, str]:
 
 
 def created_at(obj: Any, now_s: float) -> dict[str, str]:
-    """The cell of a kind that shows the instant of its creation instead of its age."""
+    """The cell of a kind that shows its creation time instead of its age."""
     return {"CREATED AT": format_seconds(obj.metadata.creationTimestamp.seconds)}
 
 
@@ -173,7 +173,7 @@ def claim_cells(claim: Any, now_s: float) -> dict[str, str]:
 
 def component_cells(component: Any, now_s: float) -> dict[str, str]:
     """Whether a component is healthy, and why."""
-    healthy = next((each for each in component.conditions if each.type == "Healthy"), None)
+    healthy = next((condition for condition in component.conditions if condition.type == "Healthy"), None)
     if healthy is None:
         return {"STATUS": "Unknown", "MESSAGE": "", "ERROR": ""}
     status = "Healthy" if healthy.status == "True" else "Unhealthy"

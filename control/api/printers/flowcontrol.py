@@ -7,7 +7,11 @@ from control.api.printers.parts import NONE
 
 def flow_schema_cells(schema: Any, now_s: float) -> dict[str, str]:
     """The cells of a flow schema."""
-    return {"MISSINGPL": next((each.status for each in schema.status.conditions if each.type == "Dangling"), "?")}
+    return {
+        "MISSINGPL": next(
+            (condition.status for condition in schema.status.conditions if condition.type == "Dangling"), "?"
+        )
+    }
 
 
 def priority_level_cells(level: Any, now_s: float) -> dict[str, str]:

@@ -38,11 +38,11 @@ class Printer:
 
     def header(self, wide: bool) -> list[str]:
         """The column names that are shown."""
-        return self._shown(self.names, wide)
+        return self._select(self.names, wide)
 
     def row(self, obj: Any, now_s: float, wide: bool) -> list[str]:
         """The cells that are shown."""
-        return self._shown(self.cells(obj, now_s), wide)
+        return self._select(self.cells(obj, now_s), wide)
 
     def cells(self, obj: Any, now_s: float) -> list[str]:
         """One cell per column, the wide ones included. ``now_s`` is in seconds since 1970."""
@@ -50,7 +50,7 @@ class Printer:
         computed = self._computed(obj, now_s)
         return [computed[name] if name in computed else self._readers[name](obj, now_s) for name in self.names]
 
-    def _shown(self, cells: Sequence[str], wide: bool) -> list[str]:
+    def _select(self, cells: Sequence[str], wide: bool) -> list[str]:
         return list(cells) if wide else [cells[index] for index in self.narrow]
 
 

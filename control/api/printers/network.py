@@ -8,7 +8,7 @@ from control.api.printers.parts import NONE, UNSET, first_of
 def endpoint_slice_cells(slice_: Any, now_s: float) -> dict[str, str]:
     """The cells of an endpoint slice."""
     ports = [str(port.port) if port.HasField("port") else port.name or "*" for port in slice_.ports]
-    addresses = [each for endpoint in slice_.endpoints for each in endpoint.addresses]
+    addresses = [address for endpoint in slice_.endpoints for address in endpoint.addresses]
     return {"PORTS": first_of(ports) if ports else UNSET, "ENDPOINTS": first_of(addresses) if addresses else UNSET}
 
 
@@ -17,7 +17,7 @@ def ingress_cells(ingress: Any, now_s: float) -> dict[str, str]:
     return {
         "CLASS": ingress.spec.ingressClassName if ingress.spec.HasField("ingressClassName") else NONE,
         "HOSTS": first_of([rule.host or "*" for rule in ingress.spec.rules] or ["*"]),
-        "ADDRESS": ",".join(each.ip or each.hostname for each in ingress.status.loadBalancer.ingress),
+        "ADDRESS": ",".join(entry.ip or entry.hostname for entry in ingress.status.loadBalancer.ingress),
         "PORTS": "80, 443" if ingress.spec.tls else "80",
     }
 

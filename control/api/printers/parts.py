@@ -35,20 +35,22 @@ def labels(pairs: Mapping[str, str]) -> str:
 def selector(message: Any) -> str:
     """A LabelSelector as text, as kubectl formats one."""
     parts = [f"{key}={message.matchLabels[key]}" for key in sorted(message.matchLabels)]
-    parts += [_requirement(each) for each in message.matchExpressions]
+    parts += [_requirement(expression) for expression in message.matchExpressions]
     return ",".join(parts) or NONE
 
 
-def _requirement(each: Any) -> str:
-    values = ",".join(sorted(each.values))
-    forms = {"In": f"{each.key} in ({values})", "NotIn": f"{each.key} notin ({values})"}
-    return forms.get(each.operator) or (each.key if each.operator == "Exists" else f"!{each.key}")
+def _requirement(expression: Any) -> str:
+    values = ",".join(sorted(expression.values))
+    forms = {"In": f"{expression.key} in ({values})", "NotIn": f"{expression.key} notin ({values})"}
+    return forms.get(expression.operator) or (
+        expression.key if expression.operator == "Exists" else f"!{expression.key}"
+    )
 
 
-def first_of(items: Sequence[str], most: int = LIST_MAX) -> str:
+def first_of(items: Sequence[str], limit: int = LIST_MAX) -> str:
     """``a,b,c + 2 more...``, or ``<none>``."""
-    shown = joined(items[:most])
-    return shown if len(items) <= most else f"{shown} + {len(items) - most} more..."
+    text = joined(items[:limit])
+    return text if len(items) <= limit else f"{text} + {len(items) - limit} more..."
 
 
 def int_or_string(value: Any) -> str:

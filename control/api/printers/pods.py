@@ -36,7 +36,7 @@ def readiness_gates(pod: Any) -> str:
 def restarts(pod: Any, now_s: float) -> str:
     """``3 (2m ago)``: restarts of all containers, and when the last one was."""
     relevant = [*pod.status.containerStatuses]
-    if pod.status.initContainerStatuses and (_initializing(pod) or sidecar_names(pod)):
+    if pod.status.initContainerStatuses and (_init_status(pod) or sidecar_names(pod)):
         relevant += pod.status.initContainerStatuses
     count = sum(status.restartCount for status in relevant)
     last = [s.lastState.terminated.finishedAt for s in relevant if s.lastState.HasField("terminated")]
@@ -46,7 +46,7 @@ def restarts(pod: Any, now_s: float) -> str:
 
 def status_of(pod: Any) -> str:
     """The word in the STATUS column."""
-    reasons = [_initializing(pod), _from_containers(pod)]
+    reasons = [_init_status(pod), _from_containers(pod)]
     if _is_true(pod.status.conditions, "Initialized"):
         reasons.reverse()  # after initialization the containers matter more than a sidecar
     reason = next(filter(None, [*reasons, pod.status.reason, pod.status.phase]), "Unknown")
@@ -57,7 +57,7 @@ def status_of(pod: Any) -> str:
     return str(reason)
 
 
-def _initializing(pod: Any) -> str:
+def _init_status(pod: Any) -> str:
     """``Init:1/2`` or the reason of a failure until all init containers are done; then empty."""
     if not pod.status.initContainerStatuses:
         return ""
@@ -75,17 +75,17 @@ def _initializing(pod: Any) -> str:
 
 def _stuck(state: Any) -> str:
     if state.HasField("terminated"):
-        return state.terminated.reason or _how_it_ended(state.terminated)
+        return state.terminated.reason or _exit_reason(state.terminated)
     waiting = state.waiting.reason if state.HasField("waiting") else ""
     return "" if waiting == "PodInitializing" else waiting
 
 
-def _how_it_ended(terminated: Any) -> str:
+def _exit_reason(terminated: Any) -> str:
     return f"Signal:{terminated.signal}" if terminated.signal else f"ExitCode:{terminated.exitCode}"
 
 
 def _from_containers(pod: Any) -> str:
-    """The reason of the first container that waits or has ended; empty if there is none.
+    """The reason of the first container that is waiting or terminated; empty if there is none.
 
     If that container is Completed but another one runs, the status is Running or NotReady.
     """
@@ -95,7 +95,7 @@ def _from_containers(pod: Any) -> str:
         if state.HasField("waiting") and state.waiting.reason:
             reason = state.waiting.reason
         elif state.HasField("terminated"):
-            reason = state.terminated.reason or _how_it_ended(state.terminated)
+            reason = state.terminated.reason or _exit_reason(state.terminated)
         elif status.ready and state.HasField("running"):
             any_running = True
     if reason == "Completed" and any_running:

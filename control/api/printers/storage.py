@@ -14,6 +14,6 @@ def storage_class_cells(class_: Any, now_s: float) -> dict[str, str]:
 
 
 def driver_cells(driver: Any, now_s: float) -> dict[str, str]:
-    """The cells of a storage driver."""
+    """The cells of a CSIDriver."""
     requests = driver.spec.tokenRequests
     return {"TOKENREQUESTS": ",".join(request.audience for request in requests) if requests else UNSET}

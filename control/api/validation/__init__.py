@@ -1,7 +1,7 @@
 """Validate objects and report every invalid field. Pure; the defaults must be set already.
 
-``validate(obj)`` checks a single object; ``validate_update(new, old)`` also checks that fixed fields do not change. The
-rules are in one file per group of kinds. ``faults`` collects errors, ``names`` checks names, ``objectmeta`` metadata.
+``validate(obj)`` checks a single object; ``validate_update(new, old)`` also checks that immutable fields do not change.
+The rules are in one file per group of kinds. objectmeta.py checks the metadata of all kinds.
 """
 
 from collections.abc import Callable
@@ -30,7 +30,7 @@ RULES_SKIPPED = (
 
 
 def validate(obj: Any, kind: Kind | None = None) -> list[Cause]:
-    """Everything wrong with ``obj``; empty when it is valid. Its kind is looked up if it is not given."""
+    """Return all errors of ``obj``; empty if it is valid. Its kind is looked up if it is not given."""
     kind, faults = kind or by_message(obj), Faults()
     validate_meta(obj.metadata, kind, faults)
     load(kind.validation)(obj, faults)
@@ -40,25 +40,25 @@ def validate(obj: Any, kind: Kind | None = None) -> list[Cause]:
 
 
 def validate_new(obj: Any, kind: Kind) -> list[Cause]:
-    """Everything wrong with creating ``obj``; includes ``validate(obj)``."""
+    """Return all errors of creating ``obj``; includes ``validate(obj)``."""
     faults = Faults()
     load(kind.create_validation)(obj, faults)
     return validate(obj, kind) + faults.causes
 
 
 def validate_update(new: Any, old: Any, kind: Kind | None = None) -> list[Cause]:
-    """Everything wrong with replacing ``old`` by ``new``; includes ``validate(new)``.
+    """Return all errors of replacing ``old`` with ``new``; includes ``validate(new)``.
 
-    Errors that ``old`` has too are allowed, because ``old`` may have been stored before there was a rule against them.
+    Errors that ``old`` also has are allowed, because ``old`` may have been stored before the rule existed.
     """
     kind = kind or by_message(new)
     if kind.custom:
         return _validate_custom_update(new, old, kind, kind.custom).causes
     faults = Faults()
     validate_meta_update(new.metadata, old.metadata, faults)
-    all_faults = validate(new, kind)
-    known = validate(old, kind) if all_faults else []
-    faults.causes += [cause for cause in all_faults if cause not in known]
+    all_causes = validate(new, kind)
+    known = validate(old, kind) if all_causes else []
+    faults.causes += [cause for cause in all_causes if cause not in known]
     load(kind.update_validation)(new, old, faults)
     return faults.causes
 
@@ -74,9 +74,9 @@ def _validate_custom_update(new: Any, old: Any, kind: Kind, custom: Custom, only
 def validate_part(
     new: Any, old: Any, kind: Kind, subresource: str, warn: Callable[[str], None] = lambda text: None
 ) -> list[Cause]:
-    """Everything wrong with a write of ``new`` through a subresource; "" is the object itself.
+    """Return all errors of writing ``new`` through a subresource; "" is the object itself.
 
-    ``warn`` is called for each rule that an unchanged value of a custom object breaks.
+    ``warn`` is called for each rule that an unchanged value of a custom object violates.
     """
     if kind.custom:
         faults = _validate_custom_update(new, old, kind, kind.custom, only_status=subresource == "status")
@@ -98,7 +98,7 @@ def validate_part(
 
 
 def _validate_status(new: Any, old: Any, kind: Kind) -> list[Cause]:
-    """Everything wrong with the status and metadata of ``new``. Errors that the metadata of ``old`` has are allowed."""
+    """Return all errors in the status and metadata of ``new``. Metadata errors that ``old`` also has are allowed."""
     faults, known = Faults(), Faults()
     validate_meta(new.metadata, kind, faults)
     if faults.causes:
@@ -109,9 +109,9 @@ def _validate_status(new: Any, old: Any, kind: Kind) -> list[Cause]:
 
 
 def _check_custom(custom: Custom, new: Any, old: Any | None, faults: Faults, only_status: bool = False) -> None:
-    """Check a custom object by its schema, then by the schema's rules.
+    """Check a custom object against its schema, then against the schema's CEL rules.
 
-    Values that ``old`` has too may be invalid, because ``old`` may have been stored under another schema.
+    Values that ``old`` also has may be invalid, because ``old`` may have been stored under another schema.
     """
     data, before = to_json(new), None if old is None else to_json(old)
     schema = custom.schema
@@ -140,7 +140,7 @@ def _schema_errors(data: JSON, schema: dict[str, Any], old: JSON = ABSENT) -> li
 
 
 def validate_ephemeral_update(new: Any, old: Any) -> list[Cause]:
-    """Everything wrong with the ephemeral containers that ``new`` adds to the pod ``old``."""
+    """Return all errors in the ephemeral containers that ``new`` adds to the pod ``old``."""
     faults = Faults()
     validate_ephemeral_update_of(new, old, faults)
     known = validate(old)
@@ -148,7 +148,7 @@ def validate_ephemeral_update(new: Any, old: Any) -> list[Cause]:
 
 
 def validate_resize_update(new: Any, old: Any) -> list[Cause]:
-    """Everything wrong with giving the containers of the pod ``old`` the resources that they have in ``new``."""
+    """Return all errors of resizing the containers of the pod ``old`` to the resources in ``new``."""
     faults = Faults()
     validate_resize(new, old, faults)
     known = validate(old)

@@ -1,4 +1,4 @@
-"""Validation of the ranges of cluster IPs, and of the addresses in use."""
+"""Validation of ServiceCIDRs and IPAddresses."""
 
 import ipaddress
 
@@ -8,7 +8,7 @@ from protos.k8s.networking_v1_pb2 import IPAddress, ServiceCIDR
 
 
 def validate_address(address: IPAddress, faults: Faults) -> None:
-    """Check the reference to the object that has the address."""
+    """Check the reference to the object that owns the address."""
     parent = address.spec.parentRef
     for name in ("resource", "name"):
         if not getattr(parent, name):
@@ -32,20 +32,20 @@ def validate_range(range_: ServiceCIDR, faults: Faults) -> None:
         faults.required("spec.cidrs", "at least one CIDR required")
     if len(cidrs) > 2:
         faults.too_many("spec.cidrs", len(cidrs), 2)
-    good = []
+    families = []
     for index, text in enumerate(cidrs):
         problems = names.cidr(text) or _not_canonical(text)
         faults.each_invalid(f"spec.cidrs[{index}]", text, problems)
-        good += [] if problems else [ipaddress.ip_network(text).version]
-    if len(good) != len(set(good)):
+        families += [] if problems else [ipaddress.ip_network(text).version]
+    if len(families) != len(set(families)):
         faults.invalid("spec.cidrs", [*cidrs], "may specify no more than one IP for each IP family, i.e 192.168.0.0/24")
 
 
 def _not_canonical(text: str) -> list[str]:
-    proper = str(ipaddress.ip_network(text, strict=False))
-    return [] if text == proper else [f"must be in canonical form ({proper!r})"]
+    canonical = str(ipaddress.ip_network(text, strict=False))
+    return [] if text == canonical else [f"must be in canonical form ({canonical!r})"]
 
 
 def validate_range_update(new: ServiceCIDR, old: ServiceCIDR, faults: Faults) -> None:
-    """Services have addresses of the range."""
+    """``spec.cidrs`` is immutable, because services use addresses from the range."""
     faults.immutable("spec.cidrs", [*new.spec.cidrs], [*old.spec.cidrs])

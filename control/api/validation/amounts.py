@@ -1,4 +1,4 @@
-"""Validation of resources by name and amount: requests and limits of containers, quotas, capacities."""
+"""Validation of resource names and quantities: requests and limits of containers, quotas, capacities."""
 
 from fractions import Fraction
 from typing import Any
@@ -21,15 +21,14 @@ COUNTS = SERVICES | {
     "resourcequotas",
     "secrets",
 }
-"""Entries of a quota that count objects or ports, so their amounts are whole numbers."""
+"""Quota entries that count objects or ports, so their amounts are integers."""
 DISK = frozenset({"limits.ephemeral-storage", "requests.ephemeral-storage", "requests.storage"})
 QUOTA_RESOURCES = COUNTS | CONTAINER_RESOURCES | POD_RESOURCES | DISK
-"""The resources that a quota can limit. It can also limit huge pages, and every name with a domain or ``count/`` before
-it."""
+"""The resources that a quota can limit, besides huge pages and names with a domain or ``count/`` prefix."""
 
 
 def validate_resource(name: str, path: str, purpose: str, faults: Faults) -> None:
-    """Check the name of a resource that is for quotas, containers, pods, or for any purpose if this is empty."""
+    """Check a resource name for quotas, containers or pods, or for any use if ``purpose`` is empty."""
     problems = names.qualified(name)
     if purpose == "for pods":
         if not problems and "/" not in name and name != "storage" and not is_for_quotas(name):
@@ -48,7 +47,7 @@ def validate_resource(name: str, path: str, purpose: str, faults: Faults) -> Non
 
 
 def validate_amount(name: str, amount: Quantity, path: str, faults: Faults) -> Fraction:
-    """Check the amount of a resource: not negative, and a whole number of what cannot be shared. Returns the value."""
+    """Check that an amount is not negative, and is an integer for an indivisible resource. Returns the value."""
     value = value_of(amount, path, faults)
     if value < 0:
         faults.invalid(path, amount.string, "must be greater than or equal to 0")
@@ -66,7 +65,7 @@ def validate_positive(amount: Quantity, path: str, faults: Faults) -> bool:
 
 
 def value_of(amount: Quantity, path: str, faults: Faults) -> Fraction:
-    """The value of a quantity. One that cannot be read is an error, and counts as 0."""
+    """The value of a quantity. An invalid one is reported as an error, and counts as 0."""
     try:
         return quantity.parse(amount.string or "0")
     except quantity.QuantityError as err:
@@ -75,7 +74,7 @@ def value_of(amount: Quantity, path: str, faults: Faults) -> Fraction:
 
 
 def is_for_quotas(name: str) -> bool:
-    """Whether a name without a domain is that of something that a quota can limit."""
+    """Whether a name without a domain is a resource that a quota can limit."""
     return name in QUOTA_RESOURCES or name.removeprefix("requests.").startswith(HUGE_PAGES)
 
 
@@ -89,7 +88,7 @@ def is_native(name: str) -> bool:
 
 
 def is_extended(name: str) -> bool:
-    """Whether this is a resource of a device or the like, of which there are only whole ones."""
+    """Whether this is an extended resource, such as a device, which comes only in whole units."""
     return not is_native(name) and not name.startswith("requests.") and not names.qualified(f"requests.{name}")
 
 
@@ -108,7 +107,7 @@ def validate_requirements(
     claims: frozenset[str] = frozenset(),
     purpose: str = "for containers",
 ) -> None:
-    """Check names and amounts, and that no request is above its limit. ``claims`` are the pod's claims of devices."""
+    """Check names and amounts, and that no request exceeds its limit. ``claims`` are the pod's resource claims."""
     for name, amount in sorted(resources.limits.items()):
         at = f"{path}.limits[{name}]"
         validate_resource(name, at, purpose, faults)
@@ -120,35 +119,35 @@ def validate_requirements(
         validate_amount(name, amount, at, faults)
         _validate_request(name, resources, path, faults)
         _validate_pages(name, amount, at, faults)
-    asked = {*resources.limits, *resources.requests}
-    if any(name.startswith(HUGE_PAGES) for name in asked) and not asked & {"cpu", "memory"}:
+    requested = {*resources.limits, *resources.requests}
+    if any(name.startswith(HUGE_PAGES) for name in requested) and not requested & {"cpu", "memory"}:
         faults.forbidden(path, "HugePages require cpu or memory")
     _validate_claims(resources.claims, f"{path}.claims", claims, faults)
 
 
 def _validate_request(name: str, resources: core.ResourceRequirements, path: str, faults: Faults) -> None:
-    silent = Faults()
+    ignored = Faults()
     request, at = resources.requests[name], f"{path}.requests"
-    asked = value_of(request, at, silent)
+    request_value = value_of(request, at, ignored)
     if name not in resources.limits:
         if not can_be_overcommitted(name):
             faults.required(f"{path}.limits", "Limit must be set for non overcommitable resources")
         return
     limit = resources.limits[name]
-    most = value_of(limit, at, silent)
-    if asked != most and not can_be_overcommitted(name):
+    limit_value = value_of(limit, at, ignored)
+    if request_value != limit_value and not can_be_overcommitted(name):
         faults.invalid(at, request.string, f"must be equal to {name} limit of {limit.string}")
-    elif asked > most:
+    elif request_value > limit_value:
         faults.invalid(at, request.string, f"must be less than or equal to {name} limit of {limit.string}")
 
 
 def _validate_pages(name: str, amount: Quantity, path: str, faults: Faults) -> None:
-    """Huge pages are given out whole."""
+    """The amount must be a multiple of the huge page size."""
     if not name.startswith(HUGE_PAGES):
         return
-    silent = Faults()
-    size = value_of(Quantity(string=name.removeprefix(HUGE_PAGES)), path, silent)
-    if size <= 0 or size.denominator != 1 or value_of(amount, path, silent) % size:
+    ignored = Faults()
+    size = value_of(Quantity(string=name.removeprefix(HUGE_PAGES)), path, ignored)
+    if size <= 0 or size.denominator != 1 or value_of(amount, path, ignored) % size:
         faults.invalid(path, amount.string, f"{amount.string} is not positive integer multiple of {name}")
 
 
@@ -167,5 +166,5 @@ def _validate_claims(claims: Any, path: str, known: frozenset[str], faults: Faul
             faults.duplicate(at, claim.name)
         seen.add(key)
         if claim.name not in known:
-            listed = f": {', '.join(sorted(known))}" if known else " which is empty"
-            faults.not_found(at, claim.name, f"must be one of the names in pod.spec.resourceClaims{listed}")
+            suffix = f": {', '.join(sorted(known))}" if known else " which is empty"
+            faults.not_found(at, claim.name, f"must be one of the names in pod.spec.resourceClaims{suffix}")

@@ -7,18 +7,18 @@ GROUP_PRIORITY_MAX, VERSION_PRIORITY_MAX = 20000, 1000
 
 
 def validate_api_service(service: APIService, faults: Faults) -> None:
-    """The name says group and version. Whoever serves them is a service, whose certificate can be checked or not."""
-    spec, wanted = service.spec, f"{service.spec.version}.{service.spec.group}"
-    if service.metadata.name != wanted:
-        faults.invalid("metadata.name", service.metadata.name, f'must be `spec.version+"."+spec.group`: {wanted!r}')
+    """Check that the name matches the group and version, and check the priorities and the backing service."""
+    spec, expected = service.spec, f"{service.spec.version}.{service.spec.group}"
+    if service.metadata.name != expected:
+        faults.invalid("metadata.name", service.metadata.name, f'must be `spec.version+"."+spec.group`: {expected!r}')
     if not spec.version:
         faults.required("spec.version")
-    for name, value, most in (
+    for name, value, maximum in (
         ("groupPriorityMinimum", spec.groupPriorityMinimum, GROUP_PRIORITY_MAX),
         ("versionPriority", spec.versionPriority, VERSION_PRIORITY_MAX),
     ):
-        if not 0 < value <= most:
-            faults.invalid(f"spec.{name}", value, f"must be positive and at most {most}")
+        if not 0 < value <= maximum:
+            faults.invalid(f"spec.{name}", value, f"must be positive and at most {maximum}")
     if not spec.HasField("service"):
         if spec.caBundle or spec.insecureSkipTLSVerify:
             faults.invalid("spec.caBundle", None, "local APIServices may not have a caBundle or skip verification")

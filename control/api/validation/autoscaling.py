@@ -16,7 +16,7 @@ METRICS = {
     "Resource": "resource",
     "ContainerResource": "containerResource",
 }
-"""The field of each metric type, in the order in which Kubernetes looks at them."""
+"""The field of each metric type, in the order in which Kubernetes checks them."""
 TARGETS = ("Utilization", "Value", "AverageValue")
 WINDOW_S_MAX, PERIOD_S_MAX = 3600, 1800
 
@@ -54,13 +54,13 @@ def _validate_metric(metric: autoscaling.MetricSpec, path: str, faults: Faults) 
     present = [name for name in METRICS.values() if metric.HasField(name)]
     for name in present[:1]:
         _validate_source(name, getattr(metric, name), f"{path}.{name}", faults)
-    wanted = METRICS.get(metric.type, "")
-    if wanted and wanted not in present:
-        faults.required(f"{path}.{wanted}", "must populate information for the given metric source")
-    if not wanted:
+    expected = METRICS.get(metric.type, "")
+    if expected and expected not in present:
+        faults.required(f"{path}.{expected}", "must populate information for the given metric source")
+    if not expected:
         faults.not_supported(f"{path}.type", metric.type, METRICS)
     for name in present if len(present) != 1 else ():
-        if name != wanted:
+        if name != expected:
             faults.forbidden(f"{path}.{name}", "must populate the given metric source only")
 
 
@@ -138,14 +138,14 @@ def _validate_scaling(rules: autoscaling.HPAScalingRules, path: str, faults: Fau
         faults.not_supported(f"{path}.selectPolicy", rules.selectPolicy, ("Disabled", "Max", "Min"))
     if not rules.policies:
         faults.required(f"{path}.policies", "must specify at least one Policy")
-    for index, each in enumerate(rules.policies):
+    for index, policy in enumerate(rules.policies):
         at = f"{path}.policies[{index}]"
-        if each.type not in ("Percent", "Pods"):
-            faults.not_supported(f"{at}.type", each.type, ("Percent", "Pods"))
+        if policy.type not in ("Percent", "Pods"):
+            faults.not_supported(f"{at}.type", policy.type, ("Percent", "Pods"))
         for name in ("value", "periodSeconds"):
-            if getattr(each, name) <= 0:
-                faults.invalid(f"{at}.{name}", getattr(each, name), "must be greater than zero")
-        if each.periodSeconds > PERIOD_S_MAX:
-            faults.invalid(f"{at}.periodSeconds", each.periodSeconds, f"must be less than or equal to {PERIOD_S_MAX}")
+            if getattr(policy, name) <= 0:
+                faults.invalid(f"{at}.{name}", getattr(policy, name), "must be greater than zero")
+        if policy.periodSeconds > PERIOD_S_MAX:
+            faults.invalid(f"{at}.periodSeconds", policy.periodSeconds, f"must be less than or equal to {PERIOD_S_MAX}")
     if rules.tolerance.string.startswith("-"):
         faults.invalid(f"{path}.tolerance", rules.tolerance.string, "must be greater than or equal to 0")

@@ -1,4 +1,4 @@
-"""Validation of requests for certificates. Source: Kubernetes' reference "Certificates and Certificate Signing"."""
+"""Validation of CertificateSigningRequests. Source: Kubernetes' reference "Certificates and Certificate Signing"."""
 
 from cryptography import x509
 
@@ -17,9 +17,9 @@ LIFE_S_MIN, SIGNER_MAX = 600, 571
 
 
 def validate_request(request: CertificateSigningRequest, faults: Faults) -> None:
-    """Check the request itself, the signer, the usages, and what has been decided."""
+    """Check the PKCS #10 request, the signer, the usages, and the conditions."""
     spec = request.spec
-    if problem := _problem_of(spec.request):
+    if problem := _request_error(spec.request):
         faults.invalid("spec.request", None, problem)
     if not spec.usages:
         faults.required("spec.usages")
@@ -47,8 +47,8 @@ def _validate_conditions(request: CertificateSigningRequest, faults: Faults) -> 
         path = f"status.conditions[{index}]"
         if not condition.type:
             faults.required(f"{path}.type")
-        decides = condition.type in (APPROVED, DENIED, FAILED)
-        faults.one_of(f"{path}.status", condition.status, ("True",) if decides else ("True", "False", "Unknown"))
+        is_decision = condition.type in (APPROVED, DENIED, FAILED)
+        faults.one_of(f"{path}.status", condition.status, ("True",) if is_decision else ("True", "False", "Unknown"))
         if condition.type in seen:
             faults.duplicate(f"{path}.type", condition.type)
         seen.add(condition.type)
@@ -58,22 +58,22 @@ def _validate_conditions(request: CertificateSigningRequest, faults: Faults) -> 
 
 def validate_request_update(new: CertificateSigningRequest, old: CertificateSigningRequest, faults: Faults) -> None:
     """Decisions and the certificate are final."""
-    left = {condition.type for condition in new.status.conditions}
+    remaining = {condition.type for condition in new.status.conditions}
     for condition in old.status.conditions:
-        if condition.type in (APPROVED, DENIED, FAILED) and condition.type not in left:
+        if condition.type in (APPROVED, DENIED, FAILED) and condition.type not in remaining:
             faults.forbidden("status.conditions", f"updates may not remove a condition of type {condition.type}")
     if old.status.certificate and new.status.certificate != old.status.certificate:
         faults.forbidden("status.certificate", "updates may not change a certificate that is issued")
 
 
-def _problem_of(pem: bytes) -> str:
-    """The fault of a PKCS #10 request in PEM; "" if it is valid."""
+def _request_error(pem: bytes) -> str:
+    """The error in a PEM-encoded PKCS #10 request; "" if it is valid."""
     if not pem.lstrip().startswith(b"-----BEGIN CERTIFICATE REQUEST-----"):
         return "PEM block type must be CERTIFICATE REQUEST"
     try:
         return "" if x509.load_pem_x509_csr(pem).is_signature_valid else "the request is not signed with its own key"
     except (ValueError, TypeError) as err:
-        return f"the request cannot be read: {err}"
+        return f"the request cannot be parsed: {err}"
 
 
 def _is_certificate(pem: bytes) -> bool:

@@ -1,4 +1,4 @@
-"""Validation of claims for persistent volumes, also of those in templates."""
+"""Validation of PersistentVolumeClaims and their templates."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -14,7 +14,7 @@ ACCESS_MODES = ("ReadWriteOnce", "ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce
 VOLUME_MODES = ("Block", "Filesystem")
 FIXED = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims"
 IN_TEMPLATES = ("annotations", "labels")
-"""The metadata of a claim's template. The pod's name determines the rest."""
+"""The metadata that a claim template may set. The rest is derived from the pod's name."""
 
 
 def validate_claim(claim: core.PersistentVolumeClaim, faults: Faults) -> None:
@@ -23,7 +23,7 @@ def validate_claim(claim: core.PersistentVolumeClaim, faults: Faults) -> None:
 
 
 def validate_claim_template(template: core.PersistentVolumeClaimTemplate, path: str, faults: Faults) -> None:
-    """Check the claim that a pod makes for an ephemeral volume."""
+    """Check the claim template of an ephemeral volume."""
     validate_annotations(template.metadata.annotations, f"{path}.metadata.annotations", faults)
     validate_labels(template.metadata.labels, f"{path}.metadata.labels", faults)
     for field, _ in template.metadata.ListFields():
@@ -33,7 +33,7 @@ def validate_claim_template(template: core.PersistentVolumeClaimTemplate, path: 
 
 
 def validate_claim_spec(spec: core.PersistentVolumeClaimSpec, path: str, faults: Faults) -> None:
-    """Check the access modes, the selector, the requested size, the classes and the source of the data."""
+    """Check the access modes, the selector, the requested size, the classes and the data source."""
     if not spec.accessModes:
         faults.required(f"{path}.accessModes", "at least 1 access mode is required")
     validate_selector(spec.selector, f"{path}.selector", faults)
@@ -66,17 +66,17 @@ def validate_class(spec: Any, field: str, path: str, faults: Faults) -> None:
 
 
 def _validate_data(spec: core.PersistentVolumeClaimSpec, path: str, faults: Faults) -> None:
-    """Check from where the volume gets its first data. The two fields for it say the same."""
+    """Check ``dataSource`` and ``dataSourceRef``, which must agree."""
     for field in ("dataSource", "dataSourceRef"):
         if spec.HasField(field):
             _validate_source(getattr(spec, field), f"{path}.{field}", faults)
     if not spec.HasField("dataSource") or not spec.HasField("dataSourceRef"):
         return
-    source, ref, shown = spec.dataSource, spec.dataSourceRef, Shown("{}")
+    source, ref, placeholder = spec.dataSource, spec.dataSourceRef, Shown("{}")
     if ref.namespace:
-        faults.invalid(path, shown, "may not be specified when dataSourceRef.namespace is specified")
+        faults.invalid(path, placeholder, "may not be specified when dataSourceRef.namespace is specified")
     elif (source.apiGroup, source.kind, source.name) != (ref.apiGroup, ref.kind, ref.name):
-        faults.invalid(path, shown, "must match dataSourceRef")
+        faults.invalid(path, placeholder, "must match dataSourceRef")
 
 
 def _validate_source(source: Any, path: str, faults: Faults) -> None:
@@ -90,22 +90,21 @@ def _validate_source(source: Any, path: str, faults: Faults) -> None:
 
 
 def validate_claim_update(new: core.PersistentVolumeClaim, old: core.PersistentVolumeClaim, faults: Faults) -> None:
-    """The attributes class may change, and the requested size of a bound claim. Volume and storage class can be set if
-    unset."""
+    """A bound claim may change its attributes class and size. The volume and storage class can be set if unset."""
     allowed: core.PersistentVolumeClaimSpec = meta.copy_of(old.spec)
-    changeable = ["volumeName"] if not old.spec.volumeName else []
-    changeable += ["storageClassName"] if not old.spec.HasField("storageClassName") else []
+    mutable = ["volumeName"] if not old.spec.volumeName else []
+    mutable += ["storageClassName"] if not old.spec.HasField("storageClassName") else []
     if old.status.phase == "Bound":
-        changeable.append("volumeAttributesClassName")
+        mutable.append("volumeAttributesClassName")
         if "storage" in new.spec.resources.requests:
             allowed.resources.requests["storage"].CopyFrom(new.spec.resources.requests["storage"])
-    for name in changeable:
+    for name in mutable:
         if new.spec.HasField(name):
             setattr(allowed, name, getattr(new.spec, name))
     if not meta.equal(new.spec, allowed):
         faults.forbidden("spec", FIXED)
-    wanted, before = claims.size(new.spec.resources.requests), claims.size(old.spec.resources.requests)
-    if wanted < before and wanted <= claims.size(old.status.capacity):
+    requested, before = claims.size(new.spec.resources.requests), claims.size(old.spec.resources.requests)
+    if requested < before and requested <= claims.size(old.status.capacity):
         faults.forbidden("spec.resources.requests.storage", "field can not be less than status.capacity")
     modes = [spec.volumeMode if spec.HasField("volumeMode") else NULL for spec in (new.spec, old.spec)]
     faults.immutable("volumeMode", *modes)

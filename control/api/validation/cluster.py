@@ -11,7 +11,7 @@ from protos.k8s import core_v1_pb2 as core
 
 
 def validate_node(node: core.Node, faults: Faults) -> None:
-    """Check the taints, of which no two may have the same key and effect, the resources and the ranges of addresses."""
+    """Check the taints, which must be unique by key and effect, the resources and the address ranges."""
     seen = set()
     for index, taint in enumerate(node.spec.taints):
         path = f"metadata.taints[{index}]"
@@ -26,10 +26,10 @@ def validate_node(node: core.Node, faults: Faults) -> None:
     for field in ("capacity", "allocatable"):
         for name, amount in sorted(getattr(node.status, field).items()):
             validate_amount(name, amount, f"status.{field}.{name}", faults)
-    addresses = [(each.type, each.address) for each in node.status.addresses]
-    for index, each in enumerate(node.status.addresses):
+    addresses = [(address.type, address.address) for address in node.status.addresses]
+    for index, address in enumerate(node.status.addresses):
         if addresses.index(addresses[index]) < index:
-            faults.duplicate(f"status.addresses[{index}]", go_form(each))
+            faults.duplicate(f"status.addresses[{index}]", go_form(address))
     ranges = [*node.spec.podCIDRs] or [node.spec.podCIDR] * bool(node.spec.podCIDR)
     for index, text in enumerate(ranges):
         faults.each_invalid(f"spec.podCIDRs[{index}]", text, names.first_cidr(text))
@@ -73,10 +73,10 @@ def validate_lease(lease: coordination.Lease, faults: Faults) -> None:
 
 def validate_event(event: core.Event, faults: Faults) -> None:
     """An event must be in the namespace of its object; if that is cluster-scoped, in ``default`` or ``kube-system``."""
-    about = event.involvedObject
-    if about.namespace and about.namespace != event.metadata.namespace:
-        faults.invalid("involvedObject.namespace", about.namespace, "does not match event.namespace")
-    if not about.namespace and event.metadata.namespace not in ("default", "kube-system"):
+    involved = event.involvedObject
+    if involved.namespace and involved.namespace != event.metadata.namespace:
+        faults.invalid("involvedObject.namespace", involved.namespace, "does not match event.namespace")
+    if not involved.namespace and event.metadata.namespace not in ("default", "kube-system"):
         faults.invalid(
             "involvedObject.namespace", "", "an event about a cluster-scoped object must be in namespace default"
         )

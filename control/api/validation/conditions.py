@@ -24,7 +24,7 @@ REASON_RULE = names.sentence(
 
 
 def validate_conditions(conditions: Sequence[Condition], faults: Faults, path: str = "status.conditions") -> None:
-    """Check conditions of the type that all kinds share. There is one of each type."""
+    """Check standard conditions (``metav1.Condition``). Types must be unique."""
     seen: set[str] = set()
     for index, condition in enumerate(conditions):
         at = f"{path}[{index}]"
@@ -47,13 +47,13 @@ def _validate_condition(condition: Condition, path: str, faults: Faults) -> None
         faults.required(f"{path}.reason")
     elif not re.fullmatch(REASON, condition.reason):
         faults.invalid(f"{path}.reason", condition.reason, REASON_RULE)
-    for name, most in (("reason", REASON_MAX), ("message", MESSAGE_MAX)):
-        if len(getattr(condition, name).encode()) > most:
-            faults.too_long(f"{path}.{name}", most)
+    for name, max_bytes in (("reason", REASON_MAX), ("message", MESSAGE_MAX)):
+        if len(getattr(condition, name).encode()) > max_bytes:
+            faults.too_long(f"{path}.{name}", max_bytes)
 
 
 def validate_named_conditions(new: Any, old: Any, faults: Faults) -> None:
-    """The conditions of a status need a type, of which there is one each: flow schemas and priority levels."""
+    """Check that conditions have a unique, non-empty type. For flow schemas and priority levels."""
     seen: set[str] = set()
     for index, condition in enumerate(new.status.conditions):
         path = f"status.conditions[{index}].type"
@@ -65,7 +65,7 @@ def validate_named_conditions(new: Any, old: Any, faults: Faults) -> None:
 
 
 def validate_condition_statuses(new: Any, old: Any, faults: Faults) -> None:
-    """Whether a condition holds is True, False or Unknown: API services."""
+    """Check that the status of each condition is True, False or Unknown. For API services."""
     for index, condition in enumerate(new.status.conditions):
         if condition.status not in STATUSES:
             faults.not_supported(f"status.conditions[{index}].status", condition.status, STATUSES)

@@ -17,7 +17,7 @@ REQUIRED_KEYS = {
 """Secret types that must have certain keys."""
 JSON_KEYS = (".dockerconfigjson", ".dockercfg")
 LOGIN = ("username", "password")
-"""The keys of basic authentication, of which one is enough."""
+"""The keys of basic authentication. At least one is required."""
 
 
 def validate_config_map(config: core.ConfigMap, faults: Faults) -> None:

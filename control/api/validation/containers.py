@@ -44,8 +44,7 @@ NOT_EPHEMERAL = "cannot be set for an Ephemeral Container"
 
 @dataclass(frozen=True)
 class Pod:
-    """The facts that the rules for a container depend on: the pod's volumes by name, the names of its claims, its
-    spec."""
+    """The context that container rules depend on: the pod's volumes by name, its resource claim names, and its spec."""
 
     volumes: Mapping[str, core.VolumeSource]
     claims: frozenset[str]
@@ -66,7 +65,7 @@ def validate_containers(pod: Pod, path: str, faults: Faults) -> None:
     for index, container in enumerate(containers):
         _validate_container(container, f"{at}[{index}]", pod, faults)
         _note(container.name, f"{at}[{index}]", seen, faults)
-        _validate_life(container, f"{at}[{index}]", pod, faults)
+        _validate_hooks_and_probes(container, f"{at}[{index}]", pod, faults)
         _validate_restarts(container, f"{at}[{index}]", faults)
     _validate_host_ports(containers, at, faults)
     _validate_init(pod, f"{path}.initContainers", seen, faults)
@@ -74,7 +73,7 @@ def validate_containers(pod: Pod, path: str, faults: Faults) -> None:
 
 
 def _note(name: str, path: str, seen: set[str], faults: Faults) -> None:
-    """Note the name of a container, of which there may be only one in the pod."""
+    """Record the name of a container, and report it if it is not unique in the pod."""
     if name in seen:
         faults.duplicate(f"{path}.name", name)
     seen.add(name)
@@ -88,7 +87,7 @@ def _validate_init(pod: Pod, path: str, seen: set[str], faults: Faults) -> None:
         _note(container.name, at, seen, faults)
         _validate_host_ports([container], path, faults)
         if container.restartPolicy == "Always":
-            _validate_life(container, at, pod, faults)
+            _validate_hooks_and_probes(container, at, pod, faults)
             continue
         for name in ("lifecycle", *PROBES):
             if container.HasField(name):
@@ -102,14 +101,14 @@ def _validate_init(pod: Pod, path: str, seen: set[str], faults: Faults) -> None:
 def _validate_ephemeral(pod: Pod, path: str, faults: Faults) -> None:
     others = {container.name for container in (*pod.spec.containers, *pod.spec.initContainers)}
     seen = {*others}
-    for index, added in enumerate(pod.spec.ephemeralContainers):
+    for index, ephemeral in enumerate(pod.spec.ephemeralContainers):
         at, container = f"{path}[{index}]", core.Container()
-        container.ParseFromString(added.ephemeralContainerCommon.SerializeToString())
+        container.ParseFromString(ephemeral.ephemeralContainerCommon.SerializeToString())
         _validate_container(container, at, pod, faults)
         _validate_image(container, at, faults)
         _note(container.name, at, seen, faults)
-        if added.targetContainerName and added.targetContainerName not in others:
-            faults.not_found(f"{at}.targetContainerName", added.targetContainerName)
+        if ephemeral.targetContainerName and ephemeral.targetContainerName not in others:
+            faults.not_found(f"{at}.targetContainerName", ephemeral.targetContainerName)
         for field, value in container.ListFields():
             is_empty = field.name == "resources" and not value.ListFields()
             if field.name not in EPHEMERAL and not is_empty:
@@ -152,7 +151,7 @@ def _validate_image(container: core.Container, path: str, faults: Faults) -> Non
         faults.invalid(f"{path}.image", container.image, "must not have leading or trailing whitespace")
 
 
-def _validate_life(container: core.Container, path: str, pod: Pod, faults: Faults) -> None:
+def _validate_hooks_and_probes(container: core.Container, path: str, pod: Pod, faults: Faults) -> None:
     """Check the hooks and probes."""
     grace_s, lifecycle = pod.spec.terminationGracePeriodSeconds, container.lifecycle
     for name in ("postStart", "preStop"):
@@ -209,7 +208,7 @@ def _validate_ports(ports: Sequence[core.ContainerPort], path: str, faults: Faul
 
 
 def _validate_host_ports(containers: Sequence[core.Container], path: str, faults: Faults) -> None:
-    """Only one container can have a port of the node."""
+    """A host port can be used by only one container."""
     seen = set()
     for number, container in enumerate(containers):
         for index, port in enumerate(container.ports):
@@ -220,7 +219,7 @@ def _validate_host_ports(containers: Sequence[core.Container], path: str, faults
 
 
 def validate_network(spec: core.PodSpec, path: str, faults: Faults, is_pod: bool) -> None:
-    """In the node's network, a container's port is that of the node."""
+    """With ``hostNetwork``, the host port must equal the container port."""
     for number, container in enumerate(spec.containers if spec.hostNetwork else ()):
         for index, port in enumerate(container.ports):
             if port.hostPort != port.containerPort and (port.hostPort or is_pod):
@@ -247,21 +246,23 @@ def _validate_env(container: core.Container, path: str, faults: Faults) -> None:
 def _validate_env_from(source: core.EnvFromSource, path: str, index: int, faults: Faults) -> None:
     if source.prefix:
         faults.each_invalid(f"{path}[{index}].prefix", source.prefix, names.env_name(source.prefix))
-    chosen = [name for name in ("configMapRef", "secretRef") if source.HasField(name)]
-    for kind in chosen:
+    present = [name for name in ("configMapRef", "secretRef") if source.HasField(name)]
+    for kind in present:
         at, name = f"{path}[{index}].{kind}.name", getattr(source, kind).localObjectReference.name
         if not name:
             faults.required(at)
         else:
             faults.each_invalid(at, name, names.dns_subdomain(name))
-    if not chosen:
+    if not present:
         faults.invalid(path, "", "must specify one of: `configMapRef` or `secretRef`")
-    elif len(chosen) > 1:
+    elif len(present) > 1:
         faults.invalid(path, "", "may not have more than one field specified at a time")
 
 
 def all_containers(spec: core.PodSpec, path: str) -> list[tuple[str, Any]]:
     """The path and the container for every container of a pod."""
     lists = [(name, getattr(spec, name)) for name in ("initContainers", "containers")]
-    lists.append(("ephemeralContainers", [each.ephemeralContainerCommon for each in spec.ephemeralContainers]))
-    return [(f"{path}.{name}[{index}]", each) for name, items in lists for index, each in enumerate(items)]
+    lists.append(
+        ("ephemeralContainers", [container.ephemeralContainerCommon for container in spec.ephemeralContainers])
+    )
+    return [(f"{path}.{name}[{index}]", container) for name, items in lists for index, container in enumerate(items)]

@@ -1,4 +1,4 @@
-"""Validation of storage drivers (CSI), their nodes and capacities, attached volumes, and classes of attributes."""
+"""Validation of CSIDrivers, CSINodes, CSIStorageCapacities, VolumeAttachments and VolumeAttributesClasses."""
 
 from collections.abc import Mapping
 
@@ -17,7 +17,7 @@ ONE_SOURCE = "must specify exactly one of inlineVolumeSpec and persistentVolumeN
 
 
 def validate_driver(driver: storage.CSIDriver, faults: Faults) -> None:
-    """Check what the driver wants to be told, and the tokens that it asks for."""
+    """Check the fsGroup policy, the lifecycle modes and the token requests."""
     spec = driver.spec
     faults.one_of("spec.fsGroupPolicy", spec.fsGroupPolicy, GROUP_POLICIES, required=False)
     for mode in spec.volumeLifecycleModes:
@@ -34,7 +34,7 @@ def validate_driver(driver: storage.CSIDriver, faults: Faults) -> None:
 
 
 def validate_driver_update(new: storage.CSIDriver, old: storage.CSIDriver, faults: Faults) -> None:
-    """Volumes that exist rely on these fields."""
+    """These fields are immutable, because existing volumes rely on them."""
     faults.immutable("spec.attachRequired", new.spec.attachRequired, old.spec.attachRequired)
     modes = [*new.spec.volumeLifecycleModes]
     faults.immutable("spec.volumeLifecycleModes", modes, [*old.spec.volumeLifecycleModes])
@@ -57,7 +57,7 @@ def validate_node(node: storage.CSINode, faults: Faults) -> None:
 
 
 def validate_node_update(new: storage.CSINode, old: storage.CSINode, faults: Faults) -> None:
-    """A driver can come and go, but only its number of volumes can change."""
+    """Drivers can be added and removed, but only ``allocatable`` can change in an existing entry."""
     before = {driver.name: driver for driver in old.spec.drivers}
     for index, driver in enumerate(new.spec.drivers):
         if driver.name in before:
@@ -102,12 +102,12 @@ def validate_attachment(attachment: storage.VolumeAttachment, faults: Faults) ->
 
 
 def validate_attachment_update(new: storage.VolumeAttachment, old: storage.VolumeAttachment, faults: Faults) -> None:
-    """The driver may be at work already."""
+    """``spec`` is immutable, because the driver may already be acting on it."""
     faults.immutable("spec", new.spec, old.spec)
 
 
 def validate_attributes_class(class_: storage.VolumeAttributesClass, faults: Faults) -> None:
-    """Check the driver and the parameters, of which there must be one."""
+    """Check the driver and the parameters. At least one parameter is required."""
     if not class_.driverName:
         faults.required("driverName")
     else:
@@ -122,7 +122,7 @@ def validate_attributes_class(class_: storage.VolumeAttributesClass, faults: Fau
 def validate_attributes_class_update(
     new: storage.VolumeAttributesClass, old: storage.VolumeAttributesClass, faults: Faults
 ) -> None:
-    """Claims rely on what the class means."""
+    """The driver and the parameters are immutable, because claims rely on them."""
     for name in ("driverName", "parameters"):
         if getattr(new, name) != getattr(old, name):
             faults.forbidden(name, f"updates to {name} are forbidden.")

@@ -1,4 +1,4 @@
-"""Validate custom objects by their schema, with the error messages of Kubernetes' own validator.
+"""Validate custom objects against their schema, with the error messages of Kubernetes' own validator.
 
 Source: kube-openapi, validation/validate and validation/errors; apiextensions-apiserver, schema/listtype.
 """
@@ -21,7 +21,7 @@ def check(value: JSON, schema: dict[str, Any], path: str, faults: Faults, old: J
     if is_unchanged(value, old, schema) or not _check_type(value, schema, path, faults) or value is None:
         return
     if isinstance(value, str):
-        _check_text(value, schema, path, faults)
+        _check_string(value, schema, path, faults)
     elif isinstance(value, dict):
         _check_object(value, schema, path, faults, old)
     elif isinstance(value, list):
@@ -50,17 +50,17 @@ def _type_of(value: JSON) -> str:
 
 
 def _check_type(value: JSON, schema: dict[str, Any], path: str, faults: Faults) -> bool:
-    wanted = ["integer", "string"] if schema.get(INT_OR_STRING) else [schema["type"]] if schema.get("type") else []
+    expected = ["integer", "string"] if schema.get(INT_OR_STRING) else [schema["type"]] if schema.get("type") else []
     actual = _type_of(value)
-    good = not wanted or actual in wanted or (actual == "integer" and "number" in wanted)
-    if not good and not (value is None and schema.get("nullable")):
-        message = f'{path} in body must be of type {",".join(wanted)}: "{actual}"'
+    is_valid = not expected or actual in expected or (actual == "integer" and "number" in expected)
+    if not is_valid and not (value is None and schema.get("nullable")):
+        message = f'{path} in body must be of type {",".join(expected)}: "{actual}"'
         faults.invalid_type(path, actual, message)
         return False
     return True
 
 
-def _check_text(value: str, schema: dict[str, Any], path: str, faults: Faults) -> None:
+def _check_string(value: str, schema: dict[str, Any], path: str, faults: Faults) -> None:
     if len(value) > schema.get("maxLength", len(value)):
         faults.too_long(path, schema["maxLength"])
     elif len(value) < schema.get("minLength", 0):
@@ -75,7 +75,7 @@ def _check_pattern(value: str, pattern: str, path: str, faults: Faults) -> None:
     try:
         compiled = patterns.regex(pattern)
     except patterns.PatternError:
-        return  # an earlier version stored it; the response has a warning (``Custom.unenforced``)
+        return  # an earlier release stored it; the response has a warning (``Custom.unenforced``)
     try:
         if not patterns.is_found(compiled, value):
             faults.invalid(path, value, f"{path} in body should match '{pattern}'")
@@ -91,8 +91,8 @@ def _check_number(value: float, schema: dict[str, Any], path: str, faults: Fault
     for name, exclusive, words, is_over in limits:
         limit = schema.get(name)
         if limit is not None and (is_over(limit) or (schema.get(exclusive) and value == limit)):
-            how = words if schema.get(exclusive) else f"{words} or equal to"
-            faults.invalid(path, value, f"{path} in body should be {how} {_text(_plain(limit))}")
+            relation = words if schema.get(exclusive) else f"{words} or equal to"
+            faults.invalid(path, value, f"{path} in body should be {relation} {_text(_plain(limit))}")
     factor = schema.get("multipleOf")
     if factor and not (value / factor).is_integer():
         faults.invalid(path, value, f"{path} in body should be a multiple of {_text(_plain(factor))}")
@@ -110,10 +110,10 @@ def _check_object(value: dict[str, JSON], schema: dict[str, Any], path: str, fau
         faults.too_many(path, len(value), schema["maxProperties"])
     properties, others = schema.get("properties", {}), schema.get("additionalProperties")
     for key, item in value.items():
-        below = properties.get(key, others)
-        if isinstance(below, dict):
-            check(item, below, _join(path, key), faults, old_member(old, key))
-        elif below is False:
+        child = properties.get(key, others)
+        if isinstance(child, dict):
+            check(item, child, _join(path, key), faults, old_member(old, key))
+        elif child is False:
             faults.invalid(path, key, f"{path}.{key} in body is a forbidden property")
     for key in schema.get("required", ()):
         if key not in value:
@@ -151,25 +151,25 @@ def _keys(value: list[JSON], schema: dict[str, Any]) -> Iterator[tuple[int, JSON
 
 def _check_logic(value: JSON, schema: dict[str, Any], path: str, faults: Faults) -> None:
     """Check allOf, anyOf, oneOf and not."""
-    for each in schema.get("allOf", ()):
-        check(value, each, path, faults)
+    for subschema in schema.get("allOf", ()):
+        check(value, subschema, path, faults)
     for name, message in (("anyOf", "at least one schema (anyOf)"), ("oneOf", "one and only one schema (oneOf). ")):
         if name not in schema:
             continue
-        results = [_faults_of(value, each, path) for each in schema[name]]
-        good = sum(not result.causes for result in results)
-        if good == 1 or (good and name == "anyOf"):
+        results = [_collect_errors(value, subschema, path) for subschema in schema[name]]
+        valid_count = sum(not result.causes for result in results)
+        if valid_count == 1 or (valid_count and name == "anyOf"):
             continue
         if name == "oneOf":
-            message += f"Found {good} valid alternatives" if good else "Found none valid"
+            message += f"Found {valid_count} valid alternatives" if valid_count else "Found none valid"
         faults.invalid(path, "", f'"{path}" must validate {message}')
-        if not good:
+        if not valid_count:
             faults.causes += min(results, key=lambda result: len(result.causes)).causes
-    if "not" in schema and not _faults_of(value, schema["not"], path).causes:
+    if "not" in schema and not _collect_errors(value, schema["not"], path).causes:
         faults.invalid(path, "", f'"{path}" must not validate the schema (not)')
 
 
-def _faults_of(value: JSON, schema: dict[str, Any], path: str) -> Faults:
+def _collect_errors(value: JSON, schema: dict[str, Any], path: str) -> Faults:
     faults = Faults()
     check(value, schema, path, faults)
     return faults

@@ -75,35 +75,35 @@ def _validate_conversion(conversion: pb.CustomResourceConversion, faults: Faults
         faults.invalid(f"{path}.conversionReviewVersions", list(versions), message)
 
 
-def _validate_names(given: pb.CustomResourceDefinitionNames, faults: Faults) -> None:
+def _validate_names(crd_names: pb.CustomResourceDefinitionNames, faults: Faults) -> None:
     for name in ("plural", "singular", "kind", "listKind"):
-        value, path = getattr(given, name), f"spec.names.{name}"
+        value, path = getattr(crd_names, name), f"spec.names.{name}"
         if not value:
             faults.required(path)
         elif name in ("kind", "listKind"):
             mixed = "may have mixed case, but should otherwise match: "
-            faults.each_invalid(path, value, [mixed + why for why in names.dns_1035(value.lower())])
+            faults.each_invalid(path, value, [mixed + problem for problem in names.dns_1035(value.lower())])
         else:
             faults.each_invalid(path, value, names.dns_1035(value))
-    if given.kind and given.kind == given.listKind:
-        faults.invalid("spec.names.listKind", given.listKind, "kind and listKind may not be the same")
+    if crd_names.kind and crd_names.kind == crd_names.listKind:
+        faults.invalid("spec.names.listKind", crd_names.listKind, "kind and listKind may not be the same")
     for name in ("shortNames", "categories"):
-        for index, value in enumerate(getattr(given, name)):
+        for index, value in enumerate(getattr(crd_names, name)):
             faults.each_invalid(f"spec.names.{name}[{index}]", value, names.dns_1035(value))
 
 
 def _validate_versions(definition: pb.CustomResourceDefinition, faults: Faults) -> None:
     versions = definition.spec.versions
-    given, path = [version.name for version in versions], "spec.versions"
-    if len(set(given)) != len(given):
-        faults.invalid(path, given, "must contain unique version names")
+    version_names, path = [version.name for version in versions], "spec.versions"
+    if len(set(version_names)) != len(version_names):
+        faults.invalid(path, version_names, "must contain unique version names")
     if sum(version.storage for version in versions) != 1:
-        faults.invalid(path, given, "must have exactly one version marked as storage version")
+        faults.invalid(path, version_names, "must have exactly one version marked as storage version")
     for index, version in enumerate(versions):
         _validate_version(version, f"{path}[{index}]", faults)
     _validate_parts(versions, faults)
     for index, name in enumerate(definition.status.storedVersions):
-        if name not in given:
+        if name not in version_names:
             faults.invalid(f"status.storedVersions[{index}]", name, NEEDED.format(name))
 
 
@@ -117,12 +117,12 @@ def _validate_version(version: pb.CustomResourceDefinitionVersion, path: str, fa
 
 
 def _validate_parts(versions: Sequence[pb.CustomResourceDefinitionVersion], faults: Faults) -> None:
-    """Check what each version can have of its own. An error about what all have alike names a field of the spec."""
+    """Check the per-version settings. If all versions have the same value, errors name a field of the spec."""
     for name, (shared, validate) in PARTS.items():
-        alone = [type(version)(**{name: getattr(version, name)}) for version in versions]
-        are_alike = all(equal(each, alone[0]) for each in alone)
-        for index, version in enumerate(versions[:1] if are_alike else versions):
-            validate(version, f"spec.{shared}" if are_alike else f"spec.versions[{index}].{name}", faults)
+        isolated = [type(version)(**{name: getattr(version, name)}) for version in versions]
+        are_equal = all(equal(other, isolated[0]) for other in isolated)
+        for index, version in enumerate(versions[:1] if are_equal else versions):
+            validate(version, f"spec.{shared}" if are_equal else f"spec.versions[{index}].{name}", faults)
 
 
 def _validate_schema(version: pb.CustomResourceDefinitionVersion, path: str, faults: Faults) -> None:
@@ -169,8 +169,7 @@ PARTS: dict[str, tuple[str, Callable[[Any, str, Faults], None]]] = {
     "additionalPrinterColumns": ("additionalPrinterColumns", _validate_columns),
     "selectableFields": ("selectableFields", _validate_selectable),
 }
-"""The settings that each version can have of its own, each with the field in the spec where Kubernetes keeps it if all
-are alike."""
+"""The per-version settings, each with the spec field where Kubernetes keeps it if all versions have the same value."""
 
 
 def _validate_path(value: str, path: str, faults: Faults) -> bool:

@@ -1,4 +1,4 @@
-"""Validation of devices: their classes, what drivers offer, and what pods claim.
+"""Validation of DeviceClasses, ResourceSlices, ResourceClaims and ResourceClaimTemplates.
 
 Source: the API reference of resource.k8s.io/v1.
 """
@@ -27,8 +27,8 @@ def validate_class(class_: resource.DeviceClass, faults: Faults) -> None:
 
 
 def validate_claim(claim: resource.ResourceClaim, faults: Faults) -> None:
-    """Check what is claimed, and for whom the devices are reserved."""
-    _validate_claimed(claim.spec.devices, "spec.devices", faults)
+    """Check the device requests, the allocation and the reservations."""
+    _validate_device_claim(claim.spec.devices, "spec.devices", faults)
     status = claim.status
     if status.reservedFor and not status.HasField("allocation"):
         faults.forbidden("status.reservedFor", "may not be specified when `allocation` is not set")
@@ -43,8 +43,8 @@ def validate_claim(claim: resource.ResourceClaim, faults: Faults) -> None:
 
 
 def validate_template(template: resource.ResourceClaimTemplate, faults: Faults) -> None:
-    """Check what each pod will claim."""
-    _validate_claimed(template.spec.spec.devices, "spec.spec.devices", faults)
+    """Check the device requests of the template."""
+    _validate_device_claim(template.spec.spec.devices, "spec.spec.devices", faults)
 
 
 def validate_spec_update(new: Any, old: Any, faults: Faults) -> None:
@@ -52,7 +52,7 @@ def validate_spec_update(new: Any, old: Any, faults: Faults) -> None:
     faults.immutable("spec", new.spec, old.spec)
 
 
-def _validate_claimed(claim: resource.DeviceClaim, path: str, faults: Faults) -> None:
+def _validate_device_claim(claim: resource.DeviceClaim, path: str, faults: Faults) -> None:
     _limit(claim.requests, LIST_MAX, f"{path}.requests", faults)
     seen: set[str] = set()
     for index, request in enumerate(claim.requests):
@@ -61,40 +61,40 @@ def _validate_claimed(claim: resource.DeviceClaim, path: str, faults: Faults) ->
         if request.HasField("exactly") == bool(request.firstAvailable):
             faults.required(at, "exactly one of `exactly` or `firstAvailable` is required")
         if request.HasField("exactly"):
-            _validate_wanted(request.exactly, f"{at}.exactly", faults)
+            _validate_request(request.exactly, f"{at}.exactly", faults)
         _limit(request.firstAvailable, ALTERNATIVES_MAX, f"{at}.firstAvailable", faults)
         alternatives: set[str] = set()
         for number, alternative in enumerate(request.firstAvailable):
-            place = f"{at}.firstAvailable[{number}]"
-            faults.unique_name(f"{place}.name", alternative.name, names.dns_label, alternatives)
-            _validate_wanted(alternative, place, faults)
+            subrequest_path = f"{at}.firstAvailable[{number}]"
+            faults.unique_name(f"{subrequest_path}.name", alternative.name, names.dns_label, alternatives)
+            _validate_request(alternative, subrequest_path, faults)
     _limit(claim.constraints, LIST_MAX, f"{path}.constraints", faults)
     for index, constraint in enumerate(claim.constraints):
-        _validate_known(constraint.requests, claim, f"{path}.constraints[{index}].requests", faults)
+        _validate_request_names(constraint.requests, claim, f"{path}.constraints[{index}].requests", faults)
         if constraint.HasField("matchAttribute") == constraint.HasField("distinctAttribute"):
             message = "exactly one of matchAttribute and distinctAttribute is required"
             faults.required(f"{path}.constraints[{index}]", message)
     _validate_configs(claim.config, f"{path}.config", faults)
     for index, config in enumerate(claim.config):
-        _validate_known(config.requests, claim, f"{path}.config[{index}].requests", faults)
+        _validate_request_names(config.requests, claim, f"{path}.config[{index}].requests", faults)
 
 
-def _validate_wanted(
-    wanted: resource.ExactDeviceRequest | resource.DeviceSubRequest, path: str, faults: Faults
+def _validate_request(
+    request: resource.ExactDeviceRequest | resource.DeviceSubRequest, path: str, faults: Faults
 ) -> None:
-    """Check the class, the selectors and the number of the devices that are wanted."""
-    if not wanted.deviceClassName:
+    """Check the class, the selectors, the count and the tolerations of a device request."""
+    if not request.deviceClassName:
         faults.required(f"{path}.deviceClassName")
     else:
-        problems = names.dns_subdomain(wanted.deviceClassName)
-        faults.each_invalid(f"{path}.deviceClassName", wanted.deviceClassName, problems)
-    _validate_selectors(wanted.selectors, f"{path}.selectors", faults)
-    faults.one_of(f"{path}.allocationMode", wanted.allocationMode, ("ExactCount", "All"))
-    if wanted.allocationMode == "All" and wanted.count:
-        faults.invalid(f"{path}.count", wanted.count, "must not be specified when allocationMode is 'All'")
-    if wanted.allocationMode == "ExactCount" and wanted.count <= 0:
-        faults.invalid(f"{path}.count", wanted.count, "must be greater than zero")
-    for index, toleration in enumerate(wanted.tolerations):
+        problems = names.dns_subdomain(request.deviceClassName)
+        faults.each_invalid(f"{path}.deviceClassName", request.deviceClassName, problems)
+    _validate_selectors(request.selectors, f"{path}.selectors", faults)
+    faults.one_of(f"{path}.allocationMode", request.allocationMode, ("ExactCount", "All"))
+    if request.allocationMode == "All" and request.count:
+        faults.invalid(f"{path}.count", request.count, "must not be specified when allocationMode is 'All'")
+    if request.allocationMode == "ExactCount" and request.count <= 0:
+        faults.invalid(f"{path}.count", request.count, "must be greater than zero")
+    for index, toleration in enumerate(request.tolerations):
         at = f"{path}.tolerations[{index}]"
         faults.one_of(f"{at}.operator", toleration.operator, ("Equal", "Exists"))
         faults.one_of(f"{at}.effect", toleration.effect, ("None", "NoSchedule", "NoExecute"), required=False)
@@ -123,18 +123,20 @@ def _validate_configs(configs: Sequence[Any], path: str, faults: Faults) -> None
             faults.required(f"{at}.parameters")
 
 
-def _validate_known(requests: Iterable[str], claim: resource.DeviceClaim, path: str, faults: Faults) -> None:
+def _validate_request_names(requests: Iterable[str], claim: resource.DeviceClaim, path: str, faults: Faults) -> None:
     """Each name must be that of a request, or ``request/alternative``."""
     known = {request.name for request in claim.requests}
-    known |= {f"{request.name}/{each.name}" for request in claim.requests for each in request.firstAvailable}
+    known |= {
+        f"{request.name}/{subrequest.name}" for request in claim.requests for subrequest in request.firstAvailable
+    }
     for index, name in enumerate(requests):
         if name not in known:
             faults.invalid(f"{path}[{index}]", name, "must be the name of a request in the claim")
 
 
-def validate_slice(piece: resource.ResourceSlice, faults: Faults) -> None:
-    """Check the driver, the pool, where the devices are, and each device."""
-    spec = piece.spec
+def validate_slice(resource_slice: resource.ResourceSlice, faults: Faults) -> None:
+    """Check the driver, the pool, the node selection, and each device."""
+    spec = resource_slice.spec
     _validate_driver(spec.driver, "spec.driver", faults)
     if not spec.pool.name:
         faults.required("spec.pool.name")
@@ -145,8 +147,8 @@ def validate_slice(piece: resource.ResourceSlice, faults: Faults) -> None:
             faults.each_invalid("spec.pool.name", spec.pool.name, names.dns_subdomain(part))
     faults.at_least("spec.pool.generation", spec.pool.generation, 0)
     faults.at_least("spec.pool.resourceSliceCount", spec.pool.resourceSliceCount, 1)
-    places = (spec.nodeName, spec.HasField("nodeSelector"), spec.allNodes, spec.perDeviceNodeSelection)
-    if sum(map(bool, places)) != 1:
+    selections = (spec.nodeName, spec.HasField("nodeSelector"), spec.allNodes, spec.perDeviceNodeSelection)
+    if sum(map(bool, selections)) != 1:
         faults.invalid("spec", None, ONE_PLACE)
     if spec.nodeName:
         faults.each_invalid("spec.nodeName", spec.nodeName, names.dns_subdomain(spec.nodeName))
@@ -185,6 +187,6 @@ def _validate_driver(name: str, path: str, faults: Faults) -> None:
         faults.each_invalid(path, name, names.dns_subdomain(name))
 
 
-def _limit(items: Sequence[Any], most: int, path: str, faults: Faults) -> None:
-    if len(items) > most:
-        faults.too_many(path, len(items), most)
+def _limit(items: Sequence[Any], max_items: int, path: str, faults: Faults) -> None:
+    if len(items) > max_items:
+        faults.too_many(path, len(items), max_items)

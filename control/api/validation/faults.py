@@ -1,6 +1,6 @@
-"""Collect validation errors, with the types and messages of Kubernetes: Required, Invalid, NotSupported and others.
+"""Collect field errors, with Kubernetes' error types and messages: Required, Invalid, NotSupported and others.
 
-A path is text: ``spec.containers[0].name``. Source: apimachinery, util/validation/field/errors.go.
+A path is a string: ``spec.containers[0].name``. Source: apimachinery, util/validation/field/errors.go.
 """
 
 import json
@@ -18,11 +18,11 @@ ESCAPES = {"\a": r"\a", "\b": r"\b", "\f": r"\f", "\n": r"\n", "\r": r"\r", "\t"
 ESCAPES |= {'"': r"\"", "\\": r"\\"}
 IMMUTABLE = "field is immutable"
 CAUSES_MAX, TEXT_MAX = 200, 8192
-"""How many errors of one object are reported, and how many characters of each part of one."""
+"""The maximum number of errors for one object, and of characters in an error's path, message and detail."""
 
 
 class Shown(str):
-    """Text that an error shows as it is, without quotes."""
+    """A string that an error shows verbatim, without quotes."""
 
 
 NULL = Shown("null")
@@ -36,7 +36,7 @@ class Faults:
 
     @cached_property
     def tolerated(self) -> "Faults":
-        """Collects the errors that do not refuse the object. Clients get them as warnings."""
+        """Collects the errors that do not reject the object. Clients receive them as warnings."""
         return Faults()
 
     def required(self, path: str, detail: str = "") -> None:
@@ -44,7 +44,7 @@ class Faults:
         self._add("FieldValueRequired", path, "Required value", detail)
 
     def invalid(self, path: str, value: Any, detail: str) -> None:
-        """The value breaks a rule. Pass None for a value that the error should not show."""
+        """The value violates a rule. Pass None for a value that the error should not show."""
         self._add(
             "FieldValueInvalid", path, "Invalid value" if value is None else f"Invalid value: {shown(value)}", detail
         )
@@ -59,7 +59,7 @@ class Faults:
         self._add("FieldValueNotSupported", path, f"Unsupported value: {shown(value)}", f"supported values: {known}")
 
     def not_found(self, path: str, value: Any, detail: str = "") -> None:
-        """Nothing has the name that the value refers to."""
+        """The value refers to a name that does not exist."""
         self._add("FieldValueNotFound", path, f"Not found: {shown(value)}", detail)
 
     def duplicate(self, path: str, value: Any, detail: str = "") -> None:
@@ -70,16 +70,18 @@ class Faults:
         """The field may not be set, or not be changed, here."""
         self._add("FieldValueForbidden", path, "Forbidden", detail)
 
-    def too_long(self, path: str, most: int, unit: str = "byte") -> None:
-        """The value has more than ``most`` bytes."""
-        self._add("FieldValueTooLong", path, "Too long", f"may not be more than {most} {unit}{'s' * (most != 1)}")
+    def too_long(self, path: str, limit: int, unit: str = "byte") -> None:
+        """The value is longer than ``limit``."""
+        self._add("FieldValueTooLong", path, "Too long", f"may not be more than {limit} {unit}{'s' * (limit != 1)}")
 
-    def too_many(self, path: str, count: int, most: int) -> None:
-        """There are more than ``most``."""
-        self._add("FieldValueTooMany", path, f"Too many: {count}", f"must have at most {most} item{'s' * (most != 1)}")
+    def too_many(self, path: str, count: int, limit: int) -> None:
+        """The list or map has more than ``limit`` items."""
+        self._add(
+            "FieldValueTooMany", path, f"Too many: {count}", f"must have at most {limit} item{'s' * (limit != 1)}"
+        )
 
     def each_invalid(self, path: str, value: Any, details: Iterable[str]) -> None:
-        """One Invalid per detail."""
+        """Add one Invalid error per detail."""
         for detail in details:
             self.invalid(path, value, detail)
 
@@ -94,7 +96,7 @@ class Faults:
             self.not_supported(path, value, supported, in_order)
 
     def unique_name(self, path: str, name: str, rule: Callable[[str], Iterable[str]], seen: set[str]) -> None:
-        """Check that the name is given, obeys ``rule`` and is not in ``seen``. Add it to ``seen``."""
+        """Check that the name is set, satisfies ``rule`` and is not in ``seen``. Add it to ``seen``."""
         if not name:
             self.required(path)
             return
@@ -104,7 +106,7 @@ class Faults:
         seen.add(name)
 
     def immutable(self, path: str, new: Any, old: Any, detail: str = IMMUTABLE) -> None:
-        """Invalid when ``new`` differs from ``old``. Messages are compared by meaning, see ``meta.equal``."""
+        """Invalid when ``new`` differs from ``old``. Messages are compared semantically, see ``meta.equal``."""
         if new != old and not (isinstance(new, Message) and isinstance(old, Message) and equal(new, old)):
             self.invalid(path, new, detail)
 
@@ -116,18 +118,18 @@ class Faults:
         )
         self.immutable(f"{parent}.{name}" if parent else name, after, before, detail)
 
-    def at_least(self, path: str, value: int, least: int) -> None:
-        """Invalid when below ``least``."""
-        if value < least:
-            self.invalid(path, value, f"must be greater than or equal to {least}")
+    def at_least(self, path: str, value: int, minimum: int) -> None:
+        """Invalid when below ``minimum``."""
+        if value < minimum:
+            self.invalid(path, value, f"must be greater than or equal to {minimum}")
 
     def _add(self, reason: str, path: str, message: str, detail: str) -> None:
         if len(self.causes) < CAUSES_MAX:
-            message, detail, path = (_short(text) for text in (message, detail, path))
+            message, detail, path = (_truncate(text) for text in (message, detail, path))
             self.causes.append(Cause(reason, f"{message}: {detail}" if detail else message, path))
 
 
-def _short(text: str) -> str:
+def _truncate(text: str) -> str:
     return text if len(text) <= TEXT_MAX else f"{text[: TEXT_MAX // 2]}...{text[-TEXT_MAX // 2 :]}"
 
 
@@ -136,7 +138,7 @@ def _has_presence(message: Message, name: str) -> bool:
 
 
 def shown(value: Any) -> str:
-    """A value as Kubernetes' errors show it: text in quotes, lists and objects as JSON."""
+    """Format a value as Kubernetes' errors do: strings in quotes, lists and objects as JSON."""
     if isinstance(value, Shown):
         return value
     if isinstance(value, str):
@@ -150,10 +152,10 @@ def shown(value: Any) -> str:
 
 def quoted(text: str) -> str:
     """``text`` in double quotes, with Go's escapes."""
-    return f'"{"".join(map(_escaped, text))}"' if not text.isprintable() or '"' in text or "\\" in text else f'"{text}"'
+    return f'"{"".join(map(_escape, text))}"' if not text.isprintable() or '"' in text or "\\" in text else f'"{text}"'
 
 
-def _escaped(char: str) -> str:
+def _escape(char: str) -> str:
     if char in ESCAPES or char.isprintable():
         return ESCAPES.get(char, char)
     code = ord(char)

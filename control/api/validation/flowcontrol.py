@@ -66,7 +66,7 @@ def _validate_subject(subject: flowcontrol.Subject, path: str, faults: Faults) -
 
 
 def _validate_list(values: Sequence[str], path: str, faults: Faults) -> None:
-    """There must be a value. ``*`` stands for all, so it stands alone."""
+    """At least one value is required. ``*`` matches everything, so it must be the only value."""
     if not values:
         faults.required(path, "must contain at least one value")
     elif "*" in values and len(values) > 1:

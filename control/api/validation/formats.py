@@ -1,4 +1,4 @@
-"""Check the text formats of schemas.
+"""Check the string formats of schemas.
 
 Source: apiextensions-apiserver, validation/formats.go; kube-openapi, validation/strfmt.
 """
@@ -20,8 +20,8 @@ COLOR = r"\s*(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])\s*"
 HOSTNAME = r"(?i)[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*\.?"
 
 
-def _raises(parse: Callable[[str], object]) -> Callable[[str], bool]:
-    """Make a test from a parser that raises ValueError for bad text."""
+def _parses(parse: Callable[[str], object]) -> Callable[[str], bool]:
+    """Build a predicate from a parser that raises ValueError for invalid input."""
 
     def test(text: str) -> bool:
         try:
@@ -47,7 +47,7 @@ def _is_isbn10(text: str) -> bool:
     digits = re.sub(r"[\s-]", "", text)
     if not re.fullmatch("[0-9]{9}[0-9X]", digits):
         return False
-    return sum(place * "0123456789X".index(digit) for place, digit in enumerate(digits, 1)) % 11 == 0
+    return sum(position * "0123456789X".index(digit) for position, digit in enumerate(digits, 1)) % 11 == 0
 
 
 def _is_isbn13(text: str) -> bool:
@@ -67,17 +67,17 @@ def _is_card_number(text: str) -> bool:
 
 FORMATS: dict[str, Callable[[str], bool]] = {
     "bsonobjectid": _matches("[0-9a-fA-F]{24}"),
-    "byte": _raises(lambda text: base64.b64decode(text, validate=True)),
+    "byte": _parses(lambda text: base64.b64decode(text, validate=True)),
     "cidr": lambda text: not names.cidr(text),
     "creditcard": _is_card_number,
-    "date": _raises(lambda text: datetime.datetime.strptime(text, "%Y-%m-%d")),
-    "datetime": _raises(times.parse_rfc3339),
-    "duration": _raises(parse_duration),
+    "date": _parses(lambda text: datetime.datetime.strptime(text, "%Y-%m-%d")),
+    "datetime": _parses(times.parse_rfc3339),
+    "duration": _parses(parse_duration),
     "email": _matches(r"(.*<)?[^@<>\s]+@[^@<>\s]+>?"),
     "hexcolor": _matches("#?([0-9a-fA-F]{3}|[0-9a-fA-F]{6})"),
     "hostname": lambda text: len(text) <= 255 and _matches(HOSTNAME)(text),
-    "ipv4": _raises(ipaddress.IPv4Address),
-    "ipv6": _raises(ipaddress.IPv6Address),
+    "ipv4": _parses(ipaddress.IPv4Address),
+    "ipv6": _parses(ipaddress.IPv6Address),
     "isbn": lambda text: _is_isbn10(text) or _is_isbn13(text),
     "isbn10": _is_isbn10,
     "isbn13": _is_isbn13,
@@ -86,7 +86,7 @@ FORMATS: dict[str, Callable[[str], bool]] = {
     "mac": _matches("(?i)[0-9a-f]{2}(:[0-9a-f]{2}){5,7}|[0-9a-f]{2}(-[0-9a-f]{2}){5,7}|[0-9a-f]{4}(.[0-9a-f]{4}){2,3}"),
     "rgbcolor": _matches(rf"rgb\({COLOR},{COLOR},{COLOR}\)"),
     "ssn": _matches("[0-9]{3}[- ][0-9]{2}[- ][0-9]{4}"),
-    "uri": _raises(_uri),
+    "uri": _parses(_uri),
     "uuid": _matches(UUID % ("[0-9a-f]", "[0-9a-f]")),
     "uuid3": _matches(UUID % ("3", "[0-9a-f]")),
     "uuid4": _matches(UUID % ("4", "[89ab]")),

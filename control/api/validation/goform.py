@@ -1,4 +1,4 @@
-"""Objects as some errors of Kubernetes show them: as JSON with the names that Go has for the fields."""
+"""Format objects as some Kubernetes errors show them: as JSON with Go's field names."""
 
 import json
 from typing import Any
@@ -18,9 +18,9 @@ NAMES = {
     "seLinuxOptions": "SELinuxOptions",
     "tcpSocket": "TCPSocket",
 }
-"""Fields whose name in Go is not just that of JSON with a capital."""
+"""Fields whose Go name is not simply the capitalized JSON name."""
 TAGGED = "k8s.io.apimachinery."
-"""The package whose types have the same JSON everywhere."""
+"""The package whose types have JSON tags, and so keep their usual JSON form."""
 
 
 def go_form(message: Message) -> Shown:
@@ -29,11 +29,11 @@ def go_form(message: Message) -> Shown:
 
 
 def _form(message: Any) -> Any:
-    facts = fields_of(message.DESCRIPTOR)
-    if facts.special or message.DESCRIPTOR.full_name.startswith(TAGGED):
+    fields = fields_of(message.DESCRIPTOR)
+    if fields.special or message.DESCRIPTOR.full_name.startswith(TAGGED):
         return encode(message)
     result: dict[str, Any] = {}
-    for field in facts.ordered:
+    for field in fields.ordered:
         if field.inline:
             result |= _form(getattr(message, field.name))
         else:

@@ -38,8 +38,7 @@ SCHEDULING = ("nodeSelector", "affinity", "tolerations", "schedulingGates")
 
 
 def validate_job(job: batch.Job, faults: Faults) -> None:
-    """Check the labels of the pods, the spec and the selector, and that the pods' hostnames can begin with the job's
-    name."""
+    """Check the pod labels, the spec and the selector, and that the job's name yields valid pod hostnames."""
     spec = job.spec
     if not spec.manualSelector:
         _validate_pod_labels(job, faults)
@@ -56,7 +55,7 @@ def validate_job(job: batch.Job, faults: Faults) -> None:
 
 
 def _validate_pod_labels(job: batch.Job, faults: Faults) -> None:
-    """The labels by which the job finds its pods must be those that the server gives."""
+    """The labels by which the job selects its pods must have the values that the server generates."""
     labels = job.spec.template.metadata.labels
     for prefix in ("", "batch.kubernetes.io/"):
         for label, value in (("controller-uid", job.metadata.uid), ("job-name", job.metadata.name)):
@@ -89,7 +88,7 @@ def _validate_job_spec(spec: batch.JobSpec, path: str, faults: Faults) -> None:
     _validate_mode(spec, path, faults)
     if spec.HasField("podFailurePolicy"):
         rules, at = spec.podFailurePolicy.rules, f"{path}.podFailurePolicy.rules"
-        _validate_number(rules, at, faults)
+        _check_max_items(rules, at, faults)
         for index, rule in enumerate(rules):
             _validate_failure_rule(spec, rule, f"{at}[{index}]", faults)
     if spec.HasField("successPolicy"):
@@ -98,11 +97,11 @@ def _validate_job_spec(spec: batch.JobSpec, path: str, faults: Faults) -> None:
     if spec.HasField("podReplacementPolicy") and spec.podReplacementPolicy not in policies:
         faults.not_supported(f"{path}.podReplacementPolicy", spec.podReplacementPolicy, policies)
     validate_template(spec.template, f"{path}.template", faults)
-    _validate_ending(spec, f"{path}.template.spec.restartPolicy", faults)
+    _validate_restart_policy(spec, f"{path}.template.spec.restartPolicy", faults)
 
 
 def _validate_mode(spec: batch.JobSpec, path: str, faults: Faults) -> None:
-    """Check what only Indexed jobs have, or must have."""
+    """Check the completion mode, and the fields that are allowed or required only for Indexed jobs."""
     if spec.HasField("completionMode") and spec.completionMode not in MODES:
         faults.not_supported(f"{path}.completionMode", spec.completionMode, MODES, in_order=True)
     if spec.completionMode == "Indexed":
@@ -115,29 +114,29 @@ def _validate_mode(spec: batch.JobSpec, path: str, faults: Faults) -> None:
 
 def _validate_indexed(spec: batch.JobSpec, path: str, faults: Faults) -> None:
     failed, at = spec.maxFailedIndexes, f"{path}.maxFailedIndexes"
-    most = "must be less than or equal to"
+    at_most = "must be less than or equal to"
     if not spec.HasField("completions"):
         faults.required(f"{path}.completions", "when completion mode is Indexed")
     if spec.parallelism > PARALLELISM_MAX:
-        message = f"{most} {PARALLELISM_MAX} when completion mode is Indexed"
+        message = f"{at_most} {PARALLELISM_MAX} when completion mode is Indexed"
         faults.invalid(f"{path}.parallelism", spec.parallelism, message)
     if spec.HasField("completions") and failed > spec.completions:
-        faults.invalid(at, failed, f"{most} completions")
+        faults.invalid(at, failed, f"{at_most} completions")
     if failed > MAX_FAILED_INDEXES_MAX:
-        faults.invalid(at, failed, f"{most} {MAX_FAILED_INDEXES_MAX}")
+        faults.invalid(at, failed, f"{at_most} {MAX_FAILED_INDEXES_MAX}")
     if spec.completions <= MANY_COMPLETIONS or not spec.HasField("backoffLimitPerIndex"):
         return
-    why = f"when completions are above {MANY_COMPLETIONS} and used with backoff limit per index"
+    condition = f"when completions are above {MANY_COMPLETIONS} and used with backoff limit per index"
     if not spec.HasField("maxFailedIndexes"):
         faults.required(at, f"must be specified when completions is above {MANY_COMPLETIONS}")
     if spec.parallelism > PARALLELISM_OF_MANY_MAX:
-        faults.invalid(f"{path}.parallelism", spec.parallelism, f"{most} {PARALLELISM_OF_MANY_MAX} {why}")
+        faults.invalid(f"{path}.parallelism", spec.parallelism, f"{at_most} {PARALLELISM_OF_MANY_MAX} {condition}")
     if failed > MAX_FAILED_INDEXES_OF_MANY_MAX:
-        faults.invalid(at, failed, f"{most} {MAX_FAILED_INDEXES_OF_MANY_MAX} {why}")
+        faults.invalid(at, failed, f"{at_most} {MAX_FAILED_INDEXES_OF_MANY_MAX} {condition}")
 
 
-def _validate_ending(spec: batch.JobSpec, path: str, faults: Faults) -> None:
-    """Check the restart policy of the pods, which end."""
+def _validate_restart_policy(spec: batch.JobSpec, path: str, faults: Faults) -> None:
+    """A job's pods must run to completion, so their restart policy is OnFailure or Never."""
     restart = spec.template.spec.restartPolicy
     if restart in ("", "Always"):
         faults.required(path, 'valid values: "OnFailure", "Never"')
@@ -147,9 +146,9 @@ def _validate_ending(spec: batch.JobSpec, path: str, faults: Faults) -> None:
         faults.invalid(path, restart, 'only "Never" is supported when podFailurePolicy is specified')
 
 
-def _validate_number(rules: Sequence[Any], path: str, faults: Faults, most: int = RULES_MAX) -> None:
-    if len(rules) > most:
-        faults.too_many(path, len(rules), most)
+def _check_max_items(rules: Sequence[Any], path: str, faults: Faults, max_items: int = RULES_MAX) -> None:
+    if len(rules) > max_items:
+        faults.too_many(path, len(rules), max_items)
 
 
 def _validate_success(spec: batch.JobSpec, path: str, faults: Faults) -> None:
@@ -159,29 +158,29 @@ def _validate_success(spec: batch.JobSpec, path: str, faults: Faults) -> None:
     rules, path = spec.successPolicy.rules, f"{path}.rules"
     if not rules:
         faults.required(path, "at least one rules must be specified when the successPolicy is specified")
-    _validate_number(rules, path, faults)
+    _check_max_items(rules, path, faults)
     for index, rule in enumerate(rules):
         _validate_success_rule(spec, rule, f"{path}[{index}]", faults)
 
 
 def _validate_success_rule(spec: batch.JobSpec, rule: batch.SuccessPolicyRule, path: str, faults: Faults) -> None:
-    chosen = 0
+    index_count = 0
     if not rule.HasField("succeededCount") and not rule.HasField("succeededIndexes"):
         faults.required(path, "at least one of succeededCount or succeededIndexes must be specified")
     if rule.HasField("succeededIndexes"):
         try:
-            chosen = indexes.count(indexes.parse(rule.succeededIndexes, spec.completions))
+            index_count = indexes.count(indexes.parse(rule.succeededIndexes, spec.completions))
         except indexes.IndexesError as err:
             message = f"error parsing succeededIndexes: {err}"
             faults.invalid(f"{path}.succeededIndexes", rule.succeededIndexes, message)
     if not rule.HasField("succeededCount"):
         return
-    at, count, most = f"{path}.succeededCount", rule.succeededCount, "must be less than or equal to"
+    at, count, at_most = f"{path}.succeededCount", rule.succeededCount, "must be less than or equal to"
     faults.at_least(at, count, 0)
     if count > spec.completions:
-        faults.invalid(at, count, f"{most} {spec.completions} (the number of specified completions)")
-    if rule.HasField("succeededIndexes") and count > chosen:
-        message = f"{most} {chosen} (the number of indexes in the specified succeededIndexes field)"
+        faults.invalid(at, count, f"{at_most} {spec.completions} (the number of specified completions)")
+    if rule.HasField("succeededIndexes") and count > index_count:
+        message = f"{at_most} {index_count} (the number of indexes in the specified succeededIndexes field)"
         faults.invalid(at, count, message)
 
 
@@ -198,13 +197,13 @@ def _validate_failure_rule(spec: batch.JobSpec, rule: batch.PodFailurePolicyRule
         faults.invalid(f"{path}.action", rule.action, "requires the backoffLimitPerIndex to be set")
     if rule.HasField("onExitCodes"):
         _validate_exit_codes(spec.template.spec, rule.onExitCodes, f"{path}.onExitCodes", faults)
-    _validate_number(rule.onPodConditions, f"{path}.onPodConditions", faults, PATTERNS_MAX)
+    _check_max_items(rule.onPodConditions, f"{path}.onPodConditions", faults, PATTERNS_MAX)
     for index, pattern in enumerate(rule.onPodConditions):
-        where, statuses = f"{path}.onPodConditions[{index}]", ("False", "True", "Unknown")
-        faults.each_invalid(f"{where}.type", pattern.type, names.qualified(pattern.type))
+        pattern_path, statuses = f"{path}.onPodConditions[{index}]", ("False", "True", "Unknown")
+        faults.each_invalid(f"{pattern_path}.type", pattern.type, names.qualified(pattern.type))
         if not pattern.status:
-            faults.required(f"{where}.status", _valid_values(statuses))
-        faults.one_of(f"{where}.status", pattern.status, statuses, required=False)
+            faults.required(f"{pattern_path}.status", _valid_values(statuses))
+        faults.one_of(f"{pattern_path}.status", pattern.status, statuses, required=False)
     if rule.HasField("onExitCodes") and rule.onPodConditions:
         faults.invalid(path, None, "specifying both OnExitCodes and OnPodConditions is not supported")
     if not rule.HasField("onExitCodes") and not rule.onPodConditions:
@@ -224,7 +223,7 @@ def _validate_exit_codes(
         faults.invalid(f"{path}.containerName", codes.containerName, message)
     if not values:
         faults.invalid(at, NULL, "at least one value is required")
-    _validate_number(values, at, faults, EXIT_CODES_MAX)
+    _check_max_items(values, at, faults, EXIT_CODES_MAX)
     for index, value in enumerate(values):
         if codes.operator == "In" and value == 0:
             faults.invalid(f"{at}[{index}]", value, "must not be 0 for the In operator")
@@ -277,7 +276,7 @@ def validate_cron_job(job: batch.CronJob, faults: Faults) -> None:
 
 
 def validate_new_cron_job(job: batch.CronJob, faults: Faults) -> None:
-    """The names of jobs are longer than that of their CronJob."""
+    """Limit the name's length, because the names of its Jobs add a suffix to it."""
     if len(job.metadata.name) > CRON_JOB_NAME_MAX:
         faults.invalid("metadata.name", job.metadata.name, names.too_long(CRON_JOB_NAME_MAX))
 

@@ -1,6 +1,6 @@
-"""Validation of writes of a job's status. Source: Kubernetes, batch/validation.
+"""Validation of Job status updates. Source: Kubernetes, batch/validation.
 
-Most rules apply only to what a write changes: after an update of the spec, the status may break them for a moment.
+Most rules apply only to what an update changes: after a spec update, the status may violate them temporarily.
 """
 
 from typing import Any
@@ -22,7 +22,7 @@ def validate_job_status(new: batch.Job, old: batch.Job, faults: Faults) -> None:
         faults.at_least(f"status.{name}", getattr(new.status, name), 0)
     _validate_uncounted(new.status.uncountedTerminatedPods, faults)
     changes = _Changes(new, old)
-    _validate_ends(new, changes, faults)
+    _validate_completion(new, changes, faults)
     _validate_finished(new, changes, faults)
     _validate_indexes(new, changes, faults)
     if changes("ready", "active") and new.status.ready > new.status.active:
@@ -32,7 +32,7 @@ def validate_job_status(new: batch.Job, old: batch.Job, faults: Faults) -> None:
 
 
 class _Changes:
-    """Whether a write changes any of the named fields or conditions of the status; the latter have a capital."""
+    """Tests whether an update changes any of the named status fields or conditions. Condition names are capitalized."""
 
     def __init__(self, new: batch.Job, old: batch.Job) -> None:
         self._sides = new, old
@@ -68,8 +68,8 @@ def _validate_uncounted(uncounted: batch.UncountedTerminatedPods, faults: Faults
             seen.add(uid)
 
 
-def _validate_ends(job: batch.Job, changes: _Changes, faults: Faults) -> None:
-    """Check which conditions an ended job has, and when it was complete."""
+def _validate_completion(job: batch.Job, changes: _Changes, faults: Faults) -> None:
+    """Check the terminal conditions and the completion time."""
     status, is_complete = job.status, _is(job, "Complete")
     for other in ("Failed", "FailureTarget"):
         if is_complete and _is(job, other) and changes("Complete", other):
@@ -108,7 +108,7 @@ def _validate_finished(job: batch.Job, changes: _Changes, faults: Faults) -> Non
 
 
 def _validate_indexes(job: batch.Job, changes: _Changes, faults: Faults) -> None:
-    """Check the sets of indexes that are done. No index is in both."""
+    """Check the completed and failed indexes, which must not overlap."""
     spec, status = job.spec, job.status
     if not changes("completedIndexes", "failedIndexes"):
         return
@@ -125,9 +125,9 @@ def _validate_indexes(job: batch.Job, changes: _Changes, faults: Faults) -> None
     if changes("failedIndexes") and status.HasField("failedIndexes") and not spec.HasField("backoffLimitPerIndex"):
         message = "cannot set non-null failedIndexes when backoffLimitPerIndex is null"
         faults.invalid("status.failedIndexes", status.failedIndexes, message)
-    both = indexes.first_common(*sets) if len(sets) == 2 else None
-    if both is not None:
-        message = f"failedIndexes and completedIndexes overlap at index: {both}"
+    overlap = indexes.first_common(*sets) if len(sets) == 2 else None
+    if overlap is not None:
+        message = f"failedIndexes and completedIndexes overlap at index: {overlap}"
         faults.invalid("status.failedIndexes", status.failedIndexes, message)
 
 
@@ -142,7 +142,7 @@ def _validate_success(job: batch.Job, faults: Faults) -> None:
 
 
 def _validate_progress(new: batch.Job, old: batch.Job, faults: Faults) -> None:
-    """A job that has ended does not begin again, and counts do not decrease."""
+    """Terminal conditions cannot be removed, and counts cannot decrease."""
     spec, status, before = new.spec, new.status, old.status
     for type_ in TERMINAL:
         if _is(old, type_) and not _is(new, type_):

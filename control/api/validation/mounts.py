@@ -1,4 +1,4 @@
-"""Validation of how a container uses the pod's volumes: as directories or, without a file system, as devices."""
+"""Validation of a container's volume mounts and raw block devices."""
 
 from collections.abc import Mapping
 
@@ -31,11 +31,11 @@ def validate_mounts(
             faults.invalid(f"{at}.name", mount.name, "must not already exist in volumeDevices")
         if mount.mountPath in devices.values():
             faults.invalid(f"{at}.mountPath", mount.mountPath, "must not already exist as a path in volumeDevices")
-        _validate_part(mount, path, at, faults)
+        _validate_sub_path(mount, path, at, faults)
         _validate_propagation(mount, container, path, faults)
 
 
-def _validate_part(mount: core.VolumeMount, path: str, at: str, faults: Faults) -> None:
+def _validate_sub_path(mount: core.VolumeMount, path: str, at: str, faults: Faults) -> None:
     faults.each_invalid(f"{path}.subPath", mount.subPath, names.relative_path(mount.subPath))
     if mount.subPath and mount.subPathExpr:
         faults.invalid(f"{at}.subPathExpr", mount.subPathExpr, "subPathExpr and subPath are mutually exclusive")
@@ -47,8 +47,8 @@ def _validate_propagation(mount: core.VolumeMount, container: core.Container, pa
     if mount.HasField("mountPropagation") and propagation not in PROPAGATIONS:
         faults.not_supported(f"{path}.mountPropagation", propagation, PROPAGATIONS)
     if propagation == "Bidirectional" and not container.securityContext.privileged:
-        why = "Bidirectional mount propagation is available only to privileged containers"
-        faults.forbidden(f"{path}.mountPropagation", why)
+        detail = "Bidirectional mount propagation is available only to privileged containers"
+        faults.forbidden(f"{path}.mountPropagation", detail)
     if mount.HasField("recursiveReadOnly") and read_only not in READ_ONLY:
         faults.not_supported(at, read_only, READ_ONLY)
     elif read_only not in ("", "Disabled"):
@@ -74,8 +74,8 @@ def validate_devices(
         if name not in volumes:
             faults.not_found(at_name, name)
         elif not volumes[name].HasField("persistentVolumeClaim") and not volumes[name].HasField("ephemeral"):
-            why = "can only use volume source type of PersistentVolumeClaim or Ephemeral for block mode"
-            faults.invalid(at_name, name, why)
+            detail = "can only use volume source type of PersistentVolumeClaim or Ephemeral for block mode"
+            faults.invalid(at_name, name, detail)
         if not device.devicePath:
             faults.required(at_path)
         if device.devicePath in seen_paths:

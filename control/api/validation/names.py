@@ -7,7 +7,7 @@ import ipaddress
 import re
 
 MATCHED_MAX = 8192
-"""A longer name is only refused as too long. No other thread runs while Python matches a pattern."""
+"""A longer name is rejected only as too long, because no other thread runs while Python matches a pattern."""
 LABEL = "[a-z0-9]([-a-z0-9]*[a-z0-9])?"
 DNS_LABEL = re.compile(LABEL)
 DNS_SUBDOMAIN = re.compile(rf"{LABEL}(\.{LABEL})*")
@@ -27,8 +27,8 @@ PROTOCOLS = ("TCP", "UDP", "SCTP")
 
 def sentence(rule: str, pattern: str, *examples: str) -> str:
     """The message for text that does not match a pattern, with examples and the regular expression."""
-    shown = " or ".join(f"'{example}', " for example in examples)
-    return f"{rule} ({f'e.g. {shown}' if shown else ''}regex used for validation is '{pattern}')"
+    example_text = " or ".join(f"'{example}', " for example in examples)
+    return f"{rule} ({f'e.g. {example_text}' if example_text else ''}regex used for validation is '{pattern}')"
 
 
 NOT_LABEL = sentence(
@@ -100,7 +100,9 @@ def too_long(limit: int, unit: str = "characters") -> str:
     return f"must be no more than {limit} {unit}"
 
 
-def _checked(text: str, pattern: re.Pattern[str], limit: int, message: str, unit: str = "characters") -> list[str]:
+def _check_pattern(
+    text: str, pattern: re.Pattern[str], limit: int, message: str, unit: str = "characters"
+) -> list[str]:
     problems = [too_long(limit, unit)] if len(text) > limit else []
     return problems if len(text) > MATCHED_MAX or pattern.fullmatch(text) else [*problems, message]
 
@@ -108,31 +110,31 @@ def _checked(text: str, pattern: re.Pattern[str], limit: int, message: str, unit
 def dns_label(text: str) -> list[str]:
     """RFC 1123 label: namespaces, containers, volumes."""
     is_dotted = len(text) <= MATCHED_MAX and DNS_SUBDOMAIN.fullmatch(text)
-    return _checked(text, DNS_LABEL, 63, "must not contain dots" if is_dotted else NOT_LABEL)
+    return _check_pattern(text, DNS_LABEL, 63, "must not contain dots" if is_dotted else NOT_LABEL)
 
 
 def dns_subdomain(text: str) -> list[str]:
     """RFC 1123 subdomain: most objects."""
-    return _checked(text, DNS_SUBDOMAIN, 253, NOT_SUBDOMAIN)
+    return _check_pattern(text, DNS_SUBDOMAIN, 253, NOT_SUBDOMAIN)
 
 
 def dns_search(text: str) -> list[str]:
     """An entry of a resolver's search list, which may have underscores."""
-    return _checked(text, DNS_SEARCH, 253, NOT_SEARCH)
+    return _check_pattern(text, DNS_SEARCH, 253, NOT_SEARCH)
 
 
 def dns_wildcard(text: str) -> list[str]:
     """``*.`` and a subdomain."""
-    return _checked(text, DNS_WILDCARD, 253, NOT_WILDCARD)
+    return _check_pattern(text, DNS_WILDCARD, 253, NOT_WILDCARD)
 
 
 def dns_1035(text: str) -> list[str]:
     """DNS-1035 label."""
-    return _checked(text, DNS_1035, 63, NOT_1035)
+    return _check_pattern(text, DNS_1035, 63, NOT_1035)
 
 
 def path_segment(text: str) -> list[str]:
-    """A name that may stand in a URL path: RBAC objects."""
+    """A name that is safe in a URL path: RBAC objects."""
     if text in (".", ".."):
         return [f"may not be '{text}'"]
     return [f"may not contain '{char}'" for char in "/%" if char in text]
@@ -157,7 +159,7 @@ def qualified(text: str) -> list[str]:
 
 def label_value(text: str) -> list[str]:
     """The value of a label."""
-    return _checked(text, LABEL_VALUE, 63, NOT_LABEL_VALUE, "bytes")
+    return _check_pattern(text, LABEL_VALUE, 63, NOT_LABEL_VALUE, "bytes")
 
 
 def port_name(text: str) -> list[str]:
@@ -184,7 +186,7 @@ def env_name(text: str) -> list[str]:
 
 def config_key(text: str) -> list[str]:
     """A key of a ConfigMap or Secret, also a file name."""
-    problems = _checked(text, CONFIG_KEY, 253, NOT_CONFIG_KEY)
+    problems = _check_pattern(text, CONFIG_KEY, 253, NOT_CONFIG_KEY)
     if text in (".", ".."):
         return [*problems, f"must not be '{text}'"]
     return [*problems, "must not start with '..'"] if text.startswith("..") else problems
@@ -196,12 +198,12 @@ def header(text: str) -> list[str]:
 
 
 def percent(text: str) -> list[str]:
-    """A share, such as ``25%``."""
+    """A percentage, such as ``25%``."""
     return [] if PERCENT.fullmatch(text) else [NOT_PERCENT]
 
 
 def no_backsteps(text: str) -> list[str]:
-    """A path that does not lead upwards."""
+    """A path without ``..`` segments."""
     return ["must not contain '..'"] if ".." in text.split("/") else []
 
 
@@ -211,7 +213,7 @@ def relative_path(text: str) -> list[str]:
 
 
 def file_path(text: str) -> list[str]:
-    """The path of a file in a volume. Names that begin with ``..`` are the kubelet's."""
+    """The path of a file in a volume. Names that begin with ``..`` are reserved for the kubelet."""
     is_reserved = text.startswith("..") and not text.startswith("../")
     return [*relative_path(text), *(["must not start with '..'"] if is_reserved else [])]
 
@@ -221,9 +223,9 @@ def port(number: int) -> list[str]:
     return in_range(number, 1, 65535)
 
 
-def in_range(number: int, least: int, most: int) -> list[str]:
-    """A number from ``least`` to ``most``."""
-    return [] if least <= number <= most else [f"must be between {least} and {most}, inclusive"]
+def in_range(number: int, minimum: int, maximum: int) -> list[str]:
+    """A number from ``minimum`` to ``maximum``."""
+    return [] if minimum <= number <= maximum else [f"must be between {minimum} and {maximum}, inclusive"]
 
 
 def url_path(text: str) -> list[str]:
@@ -250,7 +252,7 @@ def ip(text: str) -> list[str]:
 
 
 def address_of(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    """The IP address that ``text`` is, if it is one."""
+    """Parse an IP address; None if ``text`` is not one."""
     try:
         return None if "%" in text else ipaddress.ip_address(text)
     except ValueError:
@@ -258,7 +260,7 @@ def address_of(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | Non
 
 
 def endpoint_ip(text: str) -> list[str]:
-    """An IP address to which others can connect."""
+    """An IP address that other hosts can connect to."""
     address = address_of(text)
     if address is None:
         return ["must be a valid IP address"]
@@ -276,8 +278,8 @@ def endpoint_ip(text: str) -> list[str]:
 def canonical_ip(text: str) -> list[str]:
     """An IP address in its shortest form: IPAddress objects."""
     problems = ip(text)
-    proper = text if problems else str(ipaddress.ip_address(text))
-    return problems if text == proper else [f'must be in canonical form ("{proper}")']
+    canonical = text if problems else str(ipaddress.ip_address(text))
+    return problems if text == canonical else [f'must be in canonical form ("{canonical}")']
 
 
 def cidr(text: str) -> list[str]:

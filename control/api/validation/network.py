@@ -53,22 +53,22 @@ def _validate_policy_port(port: networking.NetworkPolicyPort, path: str, faults:
             faults.each_invalid(f"{path}.endPort", port.endPort, names.port(port.endPort))
         return
     if port.HasField("endPort"):
-        why = "non-numeric" if port.HasField("port") else "not specified"
-        faults.invalid(f"{path}.endPort", port.endPort, f"may not be specified when `port` is {why}")
+        reason = "non-numeric" if port.HasField("port") else "not specified"
+        faults.invalid(f"{path}.endPort", port.endPort, f"may not be specified when `port` is {reason}")
     if port.HasField("port"):
         faults.each_invalid(f"{path}.port", port.port.strVal, names.port_name(port.port.strVal))
 
 
 def _validate_peer(peer: networking.NetworkPolicyPeer, path: str, faults: Faults) -> None:
-    chosen = [name for name in ("podSelector", "namespaceSelector", "ipBlock") if peer.HasField(name)]
-    for name in chosen:
+    present = [name for name in ("podSelector", "namespaceSelector", "ipBlock") if peer.HasField(name)]
+    for name in present:
         if name != "ipBlock":
             validate_selector(getattr(peer, name), f"{path}.{name}", faults)
-    if "ipBlock" in chosen:
+    if "ipBlock" in present:
         _validate_ip_block(peer.ipBlock, f"{path}.ipBlock", faults)
-        if len(chosen) > 1:
+        if len(present) > 1:
             faults.forbidden(path, "may not specify both ipBlock and another peer")
-    if not chosen:
+    if not present:
         faults.required(path, "must specify a peer")
 
 
@@ -116,7 +116,7 @@ def validate_ingress(ingress: networking.Ingress, faults: Faults) -> None:
 
 
 def validate_new_ingress(ingress: networking.Ingress, faults: Faults) -> None:
-    """The old way to name the class must agree with the new one."""
+    """The deprecated class annotation must agree with ``spec.ingressClassName``."""
     name = ingress.metadata.annotations.get(CLASS_ANNOTATION)
     if name is not None and ingress.spec.HasField("ingressClassName") and name != ingress.spec.ingressClassName:
         message = "must match `ingressClassName` when both are specified"

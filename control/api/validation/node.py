@@ -11,7 +11,7 @@ from protos.k8s.node_v1_pb2 import RuntimeClass
 
 
 def validate_runtime_class(class_: RuntimeClass, faults: Faults) -> None:
-    """Check the name of the runtime's handler, the overhead of its pods and where they may run."""
+    """Check the handler name, the pod overhead and the scheduling constraints."""
     if class_.handler:
         faults.each_invalid("handler", class_.handler, names.dns_label(class_.handler))
     else:

@@ -88,7 +88,7 @@ def _validate_finalizers(finalizers: Sequence[str], kind: Kind, faults: Faults) 
 
 
 def validate_finalizer_domain(finalizer: str, path: str, faults: Faults) -> None:
-    """A finalizer is one of Kubernetes', or begins with a domain."""
+    """A finalizer must be a standard one, or begin with a domain."""
     if "/" not in finalizer and finalizer not in FINALIZERS:
         faults.invalid(path, finalizer, "name is neither a standard finalizer name nor is it fully qualified")
 
@@ -127,8 +127,8 @@ def validate_requirement(
     faults: Faults,
     any_values: bool = False,
 ) -> None:
-    """Check one condition of a selector: its operator, how many values it has, its key, and the values if they must be
-    those of labels."""
+    """Check one selector requirement: its operator, its number of values, its key and, unless ``any_values``, the
+    syntax of the values."""
     if term.operator not in operators:
         faults.invalid(f"{path}.operator", term.operator, "not a valid selector operator")
     elif term.operator in ("In", "NotIn") and not term.values:
@@ -143,7 +143,7 @@ def validate_requirement(
 
 
 def validate_domain_path(text: str, path: str, faults: Faults) -> None:
-    """``domain/path``, which names the program that manages something."""
+    """Check a ``domain/path``, which names a controller."""
     domain, _, rest = text.partition("/")
     if not text:
         faults.required(path)
@@ -159,8 +159,8 @@ def validate_meta_update(new: ObjectMeta, old: ObjectMeta, faults: Faults) -> No
     if old.HasField("deletionTimestamp"):
         added = sorted({*new.finalizers} - {*old.finalizers})
         if added:
-            shown = "[]string{" + ", ".join(f'"{item}"' for item in added) + "}"
-            message = f"no new finalizers can be added if the object is being deleted, found new finalizers {shown}"
+            go_list = "[]string{" + ", ".join(f'"{item}"' for item in added) + "}"
+            message = f"no new finalizers can be added if the object is being deleted, found new finalizers {go_list}"
             faults.forbidden("metadata.finalizers", message)
     for name in ("name", "namespace", "uid", "creationTimestamp"):
         faults.immutable(f"metadata.{name}", getattr(new, name), getattr(old, name))

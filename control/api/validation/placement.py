@@ -28,11 +28,11 @@ def _validate_toleration(toleration: core.Toleration, path: str, faults: Faults)
     if toleration.key:
         faults.each_invalid(f"{path}.key", toleration.key, names.qualified(toleration.key))
     elif operator != "Exists":
-        why = 'operator must be Exists when `key` is empty, which means "match all values and all keys"'
-        faults.invalid(f"{path}.operator", operator, why)
+        detail = 'operator must be Exists when `key` is empty, which means "match all values and all keys"'
+        faults.invalid(f"{path}.operator", operator, detail)
     if toleration.HasField("tolerationSeconds") and toleration.effect != "NoExecute":
-        why = "effect must be 'NoExecute' when `tolerationSeconds` is set"
-        faults.invalid(f"{path}.effect", toleration.effect, why)
+        detail = "effect must be 'NoExecute' when `tolerationSeconds` is set"
+        faults.invalid(f"{path}.effect", toleration.effect, detail)
     if operator in ("", "Equal"):
         problems = names.label_value(toleration.value)
         if problems:
@@ -45,7 +45,7 @@ def _validate_toleration(toleration: core.Toleration, path: str, faults: Faults)
 
 
 def validate_spread(constraints: Sequence[core.TopologySpreadConstraint], path: str, faults: Faults) -> None:
-    """Check how a pod and its like are spread. There is one constraint for each topology and action."""
+    """Check topology spread constraints, which must be unique by topology key and action."""
     pairs = [(constraint.topologyKey, constraint.whenUnsatisfiable) for constraint in constraints]
     for index, constraint in enumerate(constraints):
         at = f"{path}[{index}]"
@@ -73,12 +73,12 @@ def _validate_domains(constraint: core.TopologySpreadConstraint, path: str, faul
         faults.invalid(path, constraint.minDomains, "must be greater than zero")
     if constraint.whenUnsatisfiable != "DoNotSchedule":
         action = constraint.whenUnsatisfiable
-        why = f"can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {action}"
-        faults.invalid(path, constraint.minDomains, why)
+        detail = f"can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {action}"
+        faults.invalid(path, constraint.minDomains, detail)
 
 
 def _validate_label_keys(term: core.TopologySpreadConstraint | core.PodAffinityTerm, path: str, faults: Faults) -> None:
-    """Check the keys of labels whose values are those of the pod itself."""
+    """Check ``matchLabelKeys`` and ``mismatchLabelKeys``, whose values come from the pod's own labels."""
     mismatched = term.mismatchLabelKeys if isinstance(term, core.PodAffinityTerm) else []
     for name, keys in (("matchLabelKeys", term.matchLabelKeys), ("mismatchLabelKeys", mismatched)):
         if keys and not term.HasField("labelSelector"):
@@ -104,7 +104,7 @@ def _validate_selected_twice(keys: Sequence[str], selector: LabelSelector, path:
 
 
 def validate_affinity(affinity: core.Affinity, path: str, faults: Faults) -> None:
-    """Check which nodes a pod prefers or needs, and which pods it wants to be near or far from."""
+    """Check node affinity, pod affinity and pod anti-affinity."""
     nodes, at = affinity.nodeAffinity, f"{path}.nodeAffinity"
     if nodes.HasField(REQUIRED):
         validate_node_selector(nodes.requiredDuringSchedulingIgnoredDuringExecution, f"{at}.{REQUIRED}", faults)
@@ -116,7 +116,7 @@ def validate_affinity(affinity: core.Affinity, path: str, faults: Faults) -> Non
 
 
 def validate_node_selector(selector: core.NodeSelector, path: str, faults: Faults) -> None:
-    """Check each term of a selector, of which there must be one."""
+    """Check each term of a selector. At least one term is required."""
     if not selector.nodeSelectorTerms:
         faults.required(f"{path}.nodeSelectorTerms", "must have at least one node selector term")
     for index, term in enumerate(selector.nodeSelectorTerms):

@@ -1,6 +1,6 @@
 """Validation of pods and pod templates: the spec as a whole, in the order in which Kubernetes reports errors.
 
-Containers, volumes, placement and security have files of their own, updates are in ``podupdates``.
+Containers, volumes, placement and security have their own files. Updates are in podupdates.py.
 """
 
 import re
@@ -37,7 +37,7 @@ NAMESERVERS_MAX, SEARCHES_MAX, SEARCH_CHARS_MAX = 3, 32, 2048
 
 MIRROR, DELETION_COST = "kubernetes.io/config.mirror", "controller.kubernetes.io/pod-deletion-cost"
 APPARMOR = "container.apparmor.security.beta.kubernetes.io/"
-"""Annotations that mean something, or prefixes of them."""
+"""Annotations that are validated, or their prefixes."""
 
 
 def validate_pod(pod: core.Pod, faults: Faults) -> None:
@@ -55,7 +55,7 @@ def validate_pod(pod: core.Pod, faults: Faults) -> None:
 
 
 def validate_new_pod(pod: core.Pod, faults: Faults) -> None:
-    """Check what a pod cannot have from the beginning."""
+    """Check the fields that cannot be set when a pod is created."""
     if pod.spec.ephemeralContainers:
         faults.forbidden("spec.ephemeralContainers", "cannot be set on create")
     if pod.spec.nodeName and pod.spec.schedulingGates:
@@ -109,7 +109,7 @@ def validate_pod_spec(spec: core.PodSpec, path: str, faults: Faults, pod: core.P
 
 
 def _validate_claims(spec: core.PodSpec, path: str, faults: Faults) -> None:
-    """Check the claims of devices. Each names a claim that exists, or a template for one."""
+    """Check the pod's resource claims. Each names either a ResourceClaim or a ResourceClaimTemplate."""
     seen: set[str] = set()
     for index, claim in enumerate(spec.resourceClaims):
         at = f"{path}[{index}]"
@@ -125,7 +125,7 @@ def _validate_claims(spec: core.PodSpec, path: str, faults: Faults) -> None:
 
 
 def _validate_resources(spec: core.PodSpec, path: str, faults: Faults) -> None:
-    """Check the resources of the pod as a whole, which its containers share."""
+    """Check the pod-level resources, which its containers share."""
     if not spec.HasField("resources"):
         return
     if spec.os.name == "windows":
@@ -141,15 +141,15 @@ def _validate_resources(spec: core.PodSpec, path: str, faults: Faults) -> None:
 
 
 def _validate_containers_fit(spec: core.PodSpec, path: str, faults: Faults) -> None:
-    """The containers' requests and huge pages must fit into the pod's together, and their other limits one by one."""
+    """The containers' requests and huge pages must fit the pod's in total, and their other limits individually."""
     pod = core.Pod(spec=spec)
     for field in ("requests", "limits"):
-        own, total = getattr(spec.resources, field), container_total(pod, attrgetter(field))
-        for name, value in sorted(amounts(own).items()):
+        pod_level, total = getattr(spec.resources, field), container_total(pod, attrgetter(field))
+        for name, value in sorted(amounts(pod_level).items()):
             if total.get(name, value) > value and (field == "requests" or name.startswith(HUGE_PAGES)):
                 aggregate = f"aggregate container {field} of {text_of(name, total[name])}"
                 faults.invalid(
-                    f"{path}.{field}[{name}]", own[name].string, f"must be greater than or equal to {aggregate}"
+                    f"{path}.{field}[{name}]", pod_level[name].string, f"must be greater than or equal to {aggregate}"
                 )
     pod_limits = amounts(spec.resources.limits)
     for index, container in enumerate(spec.containers):
@@ -169,8 +169,8 @@ def _validate_dns(spec: core.PodSpec, path: str, faults: Faults) -> None:
         faults.required(f"{path}.nameservers", "must provide at least one DNS nameserver when `dnsPolicy` is None")
         return
     if len(config.nameservers) > NAMESERVERS_MAX:
-        why = f"must not have more than {NAMESERVERS_MAX} nameservers"
-        faults.invalid(f"{path}.nameservers", list(config.nameservers), why)
+        detail = f"must not have more than {NAMESERVERS_MAX} nameservers"
+        faults.invalid(f"{path}.nameservers", list(config.nameservers), detail)
     for index, address in enumerate(config.nameservers):
         faults.each_invalid(f"{path}.nameservers[{index}]", address, names.ip(address))
     if len(config.searches) > SEARCHES_MAX:
@@ -178,8 +178,8 @@ def _validate_dns(spec: core.PodSpec, path: str, faults: Faults) -> None:
             f"{path}.searches", list(config.searches), f"must not have more than {SEARCHES_MAX} search paths"
         )
     if len(" ".join(config.searches)) > SEARCH_CHARS_MAX:
-        why = f"must not have more than {SEARCH_CHARS_MAX} characters (including spaces) in the search list"
-        faults.invalid(f"{path}.searches", list(config.searches), why)
+        detail = f"must not have more than {SEARCH_CHARS_MAX} characters (including spaces) in the search list"
+        faults.invalid(f"{path}.searches", list(config.searches), detail)
     for index, search in enumerate(config.searches):
         bare = search.removesuffix(".")
         faults.each_invalid(f"{path}.searches[{index}]", bare, names.dns_search(bare) if search != "." else ())
@@ -192,7 +192,7 @@ def _validate_dns(spec: core.PodSpec, path: str, faults: Faults) -> None:
 
 
 def _validate_gates(spec: core.PodSpec, path: str, faults: Faults) -> None:
-    """Check what must come first: before the pod is ready, and before it is scheduled."""
+    """Check the readiness gates and the scheduling gates."""
     for index, gate in enumerate(spec.readinessGates):
         at = f"{path}.readinessGates[{index}].conditionType"
         faults.each_invalid(at, gate.conditionType, names.qualified(gate.conditionType))
@@ -206,7 +206,7 @@ def _validate_gates(spec: core.PodSpec, path: str, faults: Faults) -> None:
 
 
 def _validate_users(spec: core.PodSpec, path: str, faults: Faults) -> None:
-    """A pod with users of its own cannot have what belongs to those of the node."""
+    """A pod with its own user namespace cannot use host namespaces or raw block devices."""
     if not spec.HasField("hostUsers") or spec.hostUsers:
         return
     for field, name in (("hostNetwork", "hostNetwork"), ("hostPID", "HostPID"), ("hostIPC", "HostIPC")):
@@ -229,7 +229,7 @@ def _validate_hostname(spec: core.PodSpec, path: str, faults: Faults) -> None:
 
 
 def _validate_names(spec: core.PodSpec, path: str, faults: Faults) -> None:
-    """Check the fields that name something, and those between them in Kubernetes' order."""
+    """Check the fields that hold names, and the fields that Kubernetes validates between them."""
     _validate_name(spec, "serviceAccountName", path, faults)
     _validate_name(spec, "nodeName", path, faults)
     deadline_s = spec.activeDeadlineSeconds

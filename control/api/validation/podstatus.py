@@ -1,4 +1,4 @@
-"""Validation of writes of a pod's status, by kubelets and the scheduler. Source: Kubernetes, core/validation."""
+"""Validation of pod status updates by kubelets and the scheduler. Source: Kubernetes, core/validation."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -15,7 +15,7 @@ MESSAGE_MAX = 1024
 
 
 def validate_pod_status(new: core.Pod, old: core.Pod, faults: Faults) -> None:
-    """Check conditions, node, QoS class, containers, claims and addresses. A container that ended for good stays so."""
+    """Check conditions, the nominated node, the QoS class, container states, claims and addresses."""
     status, spec = new.status, new.spec
     _validate_conditions(status, faults)
     _validate_nomination(new, old, faults)
@@ -30,10 +30,10 @@ def validate_pod_status(new: core.Pod, old: core.Pod, faults: Faults) -> None:
     _validate_addresses(status.hostIPs, old.status.hostIPs, "status.hostIPs", faults)
     for field, containers in (("containerStatuses", spec.containers), ("initContainerStatuses", spec.initContainers)):
         specs = {container.name: container for container in containers}
-        for index, each in enumerate(getattr(status, field)):
-            _validate_resources(each, specs.get(each.name), f"status.{field}[{index}]", faults)
-    for index, each in enumerate(status.ephemeralContainerStatuses):
-        if each.allocatedResourcesStatus:
+        for index, container_status in enumerate(getattr(status, field)):
+            _validate_resources(container_status, specs.get(container_status.name), f"status.{field}[{index}]", faults)
+    for index, container_status in enumerate(status.ephemeralContainerStatuses):
+        if container_status.allocatedResourcesStatus:
             path = f"status.ephemeralContainerStatuses[{index}].allocatedResourcesStatus"
             faults.forbidden(path, "must not be specified in container status")
 
@@ -49,7 +49,7 @@ def _validate_conditions(status: core.PodStatus, faults: Faults) -> None:
 
 
 def _validate_nomination(new: core.Pod, old: core.Pod, faults: Faults) -> None:
-    """The node that is to take the pod can be named until the pod has one."""
+    """A node can be nominated only until the pod is bound."""
     node, path = new.status.nominatedNodeName, "status.nominatedNodeName"
     if node and node != old.status.nominatedNodeName:
         faults.each_invalid(path, node, names.dns_subdomain(node))
@@ -67,12 +67,12 @@ def _validate_transitions(new: core.Pod, old: core.Pod, faults: Faults) -> None:
     for field in ("containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"):
         if restart_all and field[0] != "e":
             continue
-        after = {each.name: each for each in reversed(getattr(new.status, field))}
+        after = {status.name: status for status in reversed(getattr(new.status, field))}
         for index, before in enumerate(getattr(old.status, field)):
-            now = after.get(before.name)
-            if now is None or not before.state.HasField("terminated") or now.state.HasField("terminated"):
+            current = after.get(before.name)
+            if current is None or not before.state.HasField("terminated") or current.state.HasField("terminated"):
                 continue
-            known = [each for each in containers if each.name == before.name and field[0] != "e"]
+            known = [container for container in containers if container.name == before.name and field[0] != "e"]
             if not known or not should_restart(known[0], old.spec, before.state.terminated.exitCode):
                 faults.forbidden(f"status.{field}[{index}].state", "may not be transitioned to non-terminated state")
 
@@ -99,7 +99,7 @@ def _validate_resources(status: core.ContainerStatus, spec: core.Container | Non
 
 def _validate_allocated(name: str, spec: core.Container, path: str, faults: Faults) -> None:
     if name.startswith("claim:"):
-        claims = {f"claim:{each.name}{'/' * bool(each.request)}{each.request}" for each in spec.resources.claims}
+        claims = {f"claim:{claim.name}{'/' * bool(claim.request)}{claim.request}" for claim in spec.resources.claims}
         if name not in claims:
             forms = "'claim:<claimName>/<request>' or 'claim:<claimName>' if request is empty"
             faults.invalid(path, name, f"must match one of the container's resource claims in a format {forms}")
@@ -122,24 +122,24 @@ def _validate_device(device: core.ResourceHealth, path: str, faults: Faults) -> 
 
 def _validate_claims(statuses: Sequence[core.PodResourceClaimStatus], spec: core.PodSpec, faults: Faults) -> None:
     known, seen = {claim.name for claim in spec.resourceClaims}, set[str]()
-    for index, each in enumerate(statuses):
+    for index, status in enumerate(statuses):
         path = f"status.resourceClaimStatuses[{index}]"
-        if each.name not in known:
-            faults.invalid(f"{path}.name", each.name, "must match the name of an entry in `spec.resourceClaims`")
-        if each.name in seen:
-            faults.duplicate(f"{path}.name", each.name)
-        seen.add(each.name)
-        if each.HasField("resourceClaimName"):
-            name = each.resourceClaimName
+        if status.name not in known:
+            faults.invalid(f"{path}.name", status.name, "must match the name of an entry in `spec.resourceClaims`")
+        if status.name in seen:
+            faults.duplicate(f"{path}.name", status.name)
+        seen.add(status.name)
+        if status.HasField("resourceClaimName"):
+            name = status.resourceClaimName
             faults.each_invalid(f"{path}.resourceClaimName", name, names.dns_subdomain(name))
 
 
-def _validate_addresses(given: Sequence[Any], before: Sequence[Any], path: str, faults: Faults) -> None:
-    """One of each IP family, and new ones must be well written."""
-    known = {each.ip for each in before}
-    for index, each in enumerate(given):
-        if each.ip not in known:
-            faults.each_invalid(f"{path}[{index}]", each.ip, names.ip(each.ip))
-    if len({":" in each.ip for each in given}) < len(given):
-        shown = Shown(f"[{','.join(map(go_form, given))}]")
-        faults.invalid(path, shown, "may specify no more than one IP for each IP family")
+def _validate_addresses(addresses: Sequence[Any], before: Sequence[Any], path: str, faults: Faults) -> None:
+    """At most one address per IP family is allowed, and new addresses must be valid."""
+    known = {entry.ip for entry in before}
+    for index, entry in enumerate(addresses):
+        if entry.ip not in known:
+            faults.each_invalid(f"{path}[{index}]", entry.ip, names.ip(entry.ip))
+    if len({":" in entry.ip for entry in addresses}) < len(addresses):
+        value = Shown(f"[{','.join(map(go_form, addresses))}]")
+        faults.invalid(path, value, "may specify no more than one IP for each IP family")

@@ -16,7 +16,7 @@ MUTABLE = (
     "`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)"
 )
 FREE = ("tolerations", "activeDeadlineSeconds", "schedulingGates")
-"""Fields with rules of their own."""
+"""Fields that have their own update rules."""
 ADDITIONS = "only additions are allowed (no mutations or deletions)"
 
 
@@ -27,15 +27,15 @@ def validate_pod_update(new: core.Pod, old: core.Pod, faults: Faults) -> None:
             faults.forbidden(f"spec.{name}", "pod updates may not add or remove containers")
             return
     _validate_deadline(new.spec, old.spec, faults)
-    for one in old.spec.tolerations:
-        if not any(_tolerates_alike(one, other) for other in new.spec.tolerations):
+    for toleration in old.spec.tolerations:
+        if not any(_same_toleration(toleration, other) for other in new.spec.tolerations):
             faults.forbidden("spec.tolerations", "existing toleration can not be modified except its tolerationSeconds")
     known = {gate.name for gate in old.spec.schedulingGates}
     for index, gate in enumerate(new.spec.schedulingGates):
         if gate.name not in known:
             message = f"only deletion is allowed, but found new scheduling gate '{gate.name}'"
             faults.forbidden(f"spec.schedulingGates[{index}].name", message)
-    after, before = _fixed(new.spec), _fixed(old.spec)
+    after, before = _immutable_part(new.spec), _immutable_part(old.spec)
     if old.spec.schedulingGates:
         _validate_directives(after, before, faults)
     if not equal(after, before):
@@ -53,7 +53,7 @@ def _validate_deadline(new: core.PodSpec, old: core.PodSpec, faults: Faults) -> 
         faults.invalid(path, NULL, "must not update from a positive integer to nil value")
 
 
-def _tolerates_alike(one: core.Toleration, other: core.Toleration) -> bool:
+def _same_toleration(one: core.Toleration, other: core.Toleration) -> bool:
     """Whether two tolerations are equal, apart from their tolerationSeconds."""
     return (one.key, one.operator or "Equal", one.value, one.effect) == (
         other.key, other.operator or "Equal", other.value, other.effect,
@@ -61,7 +61,7 @@ def _tolerates_alike(one: core.Toleration, other: core.Toleration) -> bool:
 
 
 def _validate_directives(new: core.PodSpec, old: core.PodSpec, faults: Faults) -> None:
-    """While a pod waits at a gate, the choice of its node can become narrower. ``new`` loses what may be new."""
+    """While a pod is gated, its node selector and affinity can only be narrowed. Clears them in both specs."""
     if not dict(old.nodeSelector).items() <= dict(new.nodeSelector).items():
         message = "only additions to spec.nodeSelector are allowed (no mutations or deletions)"
         faults.invalid("spec.nodeSelector", dict(sorted(new.nodeSelector.items())) or NULL, message)
@@ -95,7 +95,7 @@ def _begins_with(longer: Sequence[core.NodeSelectorRequirement], start: Sequence
     return len(longer) >= len(start) and all(equal(one, other) for one, other in zip(longer, start, strict=False))
 
 
-def _fixed(spec: core.PodSpec) -> core.PodSpec:
+def _immutable_part(spec: core.PodSpec) -> core.PodSpec:
     """The spec without the fields that may change."""
     fixed: core.PodSpec = copy_of(spec)
     for name in FREE:
@@ -113,10 +113,10 @@ def _difference(new: core.PodSpec, old: core.PodSpec) -> str:
 def validate_ephemeral_update(new: core.Pod, old: core.Pod, faults: Faults) -> None:
     """Ephemeral containers can be added to a pod, but not changed or removed."""
     path = "spec.ephemeralContainers"
-    listed = {added.ephemeralContainerCommon.name: added for added in new.spec.ephemeralContainers}
-    for one in old.spec.ephemeralContainers:
-        name = one.ephemeralContainerCommon.name
-        if name not in listed:
+    by_name = {container.ephemeralContainerCommon.name: container for container in new.spec.ephemeralContainers}
+    for existing in old.spec.ephemeralContainers:
+        name = existing.ephemeralContainerCommon.name
+        if name not in by_name:
             faults.forbidden(path, f'existing ephemeral containers "{name}" may not be removed\n')
-        elif not equal(one, listed[name]):
+        elif not equal(existing, by_name[name]):
             faults.forbidden(path, f'existing ephemeral containers "{name}" may not be changed\n')

@@ -17,7 +17,7 @@ PATCHES = ("ApplyConfiguration", "JSONPatch")
 
 
 def validate_validating_policy(policy: admission.ValidatingAdmissionPolicy, faults: Faults) -> None:
-    """Check the requests that the policy is for, and every expression."""
+    """Check the match constraints, and every expression."""
     spec = policy.spec
     scope = _validate_policy(spec, policy_scope(spec), faults)
     if not spec.validations and not spec.auditAnnotations:
@@ -36,7 +36,7 @@ def validate_validating_policy(policy: admission.ValidatingAdmissionPolicy, faul
 
 
 def validate_mutating_policy(policy: admission.MutatingAdmissionPolicy, faults: Faults) -> None:
-    """Check the requests that the policy is for, and every change."""
+    """Check the match constraints, and every mutation."""
     spec = policy.spec
     scope = _validate_policy(spec, policy_scope(spec) | MUTATION, faults)
     faults.one_of("spec.reinvocationPolicy", spec.reinvocationPolicy, ("Never", "IfNeeded"))
@@ -72,13 +72,13 @@ def _validate_policy(spec: Any, scope: Scope, faults: Faults) -> Scope:
 
 def _validate_match(match: Any, path: str, faults: Faults) -> None:
     for name in ("resourceRules", "excludeResourceRules"):
-        validate_rules([each.ruleWithOperations for each in getattr(match, name)], f"{path}.{name}", faults)
+        validate_rules([rule.ruleWithOperations for rule in getattr(match, name)], f"{path}.{name}", faults)
     for name in ("namespaceSelector", "objectSelector"):
         validate_selector(getattr(match, name), f"{path}.{name}", faults)
 
 
 def validate_binding(binding: Any, faults: Faults) -> None:
-    """Check the name of the policy, the reference to its parameters and the requests that the binding is for."""
+    """Check the policy name, the parameter reference and the match resources."""
     spec = binding.spec
     if spec.policyName:
         faults.each_invalid("spec.policyName", spec.policyName, names.dns_subdomain(spec.policyName))
@@ -93,7 +93,7 @@ def validate_binding(binding: Any, faults: Faults) -> None:
 
 
 def validate_validating_binding(binding: admission.ValidatingAdmissionPolicyBinding, faults: Faults) -> None:
-    """Check what happens to requests that break the policy, too."""
+    """Check the binding, including its validation actions."""
     validate_binding(binding, faults)
     actions = binding.spec.validationActions
     if not actions:

@@ -1,4 +1,4 @@
-"""Validation of probes and of the hooks in a container's life."""
+"""Validation of probes and lifecycle hooks."""
 
 from typing import Any
 
@@ -12,7 +12,7 @@ SCHEMES = ("HTTP", "HTTPS")
 
 
 def validate_probe(name: str, probe: core.Probe, path: str, faults: Faults) -> None:
-    """Check what a probe does, and its times and thresholds."""
+    """Check a probe's handler, times and thresholds."""
     validate_handler(probe.handler, path, 0, faults)
     for field in ("initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"):
         faults.at_least(f"{path}.{field}", getattr(probe, field), 0)
@@ -28,14 +28,14 @@ def validate_probe(name: str, probe: core.Probe, path: str, faults: Faults) -> N
 
 
 def validate_handler(handler: Any, path: str, grace_s: int, faults: Faults) -> None:
-    """Check what a probe or hook does, of which there must be exactly one. ``grace_s`` is that of the pod."""
+    """Check that a probe or hook has exactly one valid action. ``grace_s`` is the pod's grace period."""
     known = handler.DESCRIPTOR.fields_by_name
-    chosen = [name for name in HANDLERS if name in known and handler.HasField(name)]
-    for name in chosen[:1]:
+    present = [name for name in HANDLERS if name in known and handler.HasField(name)]
+    for name in present[:1]:
         _validate_action(name, getattr(handler, name), f"{path}.{name}", grace_s, faults)
-    for name in chosen[1:]:
+    for name in present[1:]:
         faults.forbidden(f"{path}.{name}", "may not specify more than 1 handler type")
-    if not chosen:
+    if not present:
         faults.required(path, "must specify a handler type")
 
 
@@ -58,7 +58,7 @@ def _validate_action(name: str, action: Any, path: str, grace_s: int, faults: Fa
 
 
 def validate_target(target: IntOrString, path: str, faults: Faults) -> None:
-    """Check a port that is told by number or by name."""
+    """Check a port that is specified by number or by name."""
     if target.type == 1:
         faults.each_invalid(path, target.strVal, names.port_name(target.strVal))
     else:

@@ -31,7 +31,7 @@ SCOPES: dict[str, frozenset[str]] = {
 """The scopes of a quota, and the entries of QUOTA_RESOURCES that each allows."""
 OPPOSITES = ({"BestEffort", "NotBestEffort"}, {"Terminating", "NotTerminating"})
 VALUED = ("PriorityClass", "VolumeAttributesClass")
-"""Scopes that have a value to select by. The others can only exist."""
+"""Scopes that have a value to select by. The others support only the Exists operator."""
 ONLY_EXISTS = (
     "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, "
     "ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity"
@@ -46,7 +46,7 @@ ORDER = (
     ("min", "default", "default", "min value {} is greater than default value {}"),
     ("default", "max", "default", "default value {} is greater than max value {}"),
 )
-"""Fields of a limit range's item: the first may not be above the second, and the error is at the third."""
+"""Fields of a limit range's item: the first may not exceed the second, and the error is reported for the third."""
 
 Amounts = dict[str, Fraction]
 
@@ -81,24 +81,24 @@ def validate_quota_update(new: core.ResourceQuota, old: core.ResourceQuota, faul
 
 
 def _validate_scopes(scopes: Sequence[str], hard: Iterable[str], faults: Faults) -> None:
-    path, shown = "spec.scopes", [*scopes]
+    path, value = "spec.scopes", [*scopes]
     for scope in scopes:
         if scope not in SCOPES:
-            faults.invalid(path, shown, "unsupported scope")
+            faults.invalid(path, value, "unsupported scope")
         for _ in _out_of_scope(scope, hard):
-            faults.invalid(path, shown, "unsupported scope applied to resource")
-    _validate_opposites(scopes, shown, path, faults)
+            faults.invalid(path, value, "unsupported scope applied to resource")
+    _validate_opposites(scopes, value, path, faults)
 
 
 def _out_of_scope(scope: str, hard: Iterable[str]) -> list[str]:
-    """The resources that cannot be limited for some of the pods only."""
+    """The resources in ``hard`` that cannot be limited within this scope."""
     return [name for name in hard if scope in SCOPES and is_for_quotas(name) and name not in SCOPES[scope]]
 
 
-def _validate_opposites(scopes: Iterable[str], shown: Any, path: str, faults: Faults) -> None:
+def _validate_opposites(scopes: Iterable[str], value: Any, path: str, faults: Faults) -> None:
     for pair in OPPOSITES:
         if pair <= {*scopes}:
-            faults.invalid(path, shown, "conflicting scopes")
+            faults.invalid(path, value, "conflicting scopes")
 
 
 def _validate_condition(
@@ -123,7 +123,7 @@ def _validate_condition(
 
 
 def validate_limit_range(limit_range: core.LimitRange, faults: Faults) -> None:
-    """Check each item: its type, of which there is one each, its resources, and the order of its amounts."""
+    """Check each item: its type, which must be unique, its resources, and the order of its amounts."""
     seen: set[str] = set()
     for index, item in enumerate(limit_range.spec.limits):
         path = f"spec.limits[{index}]"
@@ -140,14 +140,14 @@ def validate_limit_range(limit_range: core.LimitRange, faults: Faults) -> None:
 def _validate_item(item: core.LimitRangeItem, path: str, faults: Faults) -> None:
     amounts: dict[str, Amounts] = {}
     for field in ("max", "min", "default", "defaultRequest", "maxLimitRequestRatio"):
-        given = getattr(item, field)
-        if given and item.type == "Pod" and field.startswith("default"):
+        quantities = getattr(item, field)
+        if quantities and item.type == "Pod" and field.startswith("default"):
             faults.forbidden(f"{path}.{field}", "may not be specified when `type` is 'Pod'")
             continue
-        for name in given:
+        for name in quantities:
             purpose = "for containers" if item.type in ("Pod", "Container") else ""
             validate_resource(name, f"{path}.{field}[{name}]", purpose, faults)
-        amounts[field] = {name: value_of(amount, path, faults) for name, amount in given.items()}
+        amounts[field] = {name: value_of(amount, path, faults) for name, amount in quantities.items()}
     if item.type == "PersistentVolumeClaim" and "storage" not in {*item.min, *item.max}:
         detail = "either minimum or maximum storage value is required, but neither was provided"
         faults.required(f"{path}.limits", detail)
@@ -172,9 +172,9 @@ def _validate_order(item: core.LimitRangeItem, amounts: Mapping[str, Amounts], p
 
 def _validate_ratios(item: core.LimitRangeItem, amounts: Mapping[str, Amounts], path: str, faults: Faults) -> None:
     for name, ratio in amounts["maxLimitRequestRatio"].items():
-        at, shown = f"{path}.maxLimitRequestRatio[{name}]", item.maxLimitRequestRatio[name].string
+        at, ratio_text = f"{path}.maxLimitRequestRatio[{name}]", item.maxLimitRequestRatio[name].string
         low, high = amounts["min"].get(name), amounts["max"].get(name)
         if ratio < 1:
-            faults.invalid(at, shown, f"ratio {shown} is less than 1")
+            faults.invalid(at, ratio_text, f"ratio {ratio_text} is less than 1")
         if low and high is not None and ratio > high / low:
-            faults.invalid(at, shown, f"ratio {shown} is greater than max/min = {float(high / low):f}")
+            faults.invalid(at, ratio_text, f"ratio {ratio_text} is greater than max/min = {float(high / low):f}")

@@ -22,7 +22,7 @@ IN_ENV = (
     "status.podIPs",
 )
 CONVERTIBLE = {*IN_VOLUMES, *IN_ENV, "spec.restartPolicy", "spec.schedulerName", "status.phase", "spec.host"}
-"""Fields of a pod that have a name of their own, whether or not they can be used here."""
+"""Pod fields that are valid field labels, whether or not they can be used here."""
 AMOUNTS = tuple(f"{side}.{name}" for side in ("limits", "requests") for name in ("cpu", "ephemeral-storage", "memory"))
 SUBSCRIPT = re.compile(r"(?>(.+?)\[')(.*)'\]")
 SOURCES = ("fieldRef", "resourceFieldRef", "configMapKeyRef", "secretKeyRef", "fileKeyRef")
@@ -33,11 +33,11 @@ DIVISORS = {
     "ephemeral-storage": (UNITS, f"values {', '.join(UNITS)}", "local ephemeral storage"),
     "hugepages": (UNITS, f"values {', '.join(UNITS)}", "hugepages"),
 }
-"""For each resource the units in which it can be told, and how errors name both."""
+"""For each resource: the allowed divisors, and how errors name the divisors and the resource."""
 
 
 def validate_named(reference: Any, path: str, faults: Faults) -> None:
-    """A reference to an object has its kind and name."""
+    """A reference to an object must have a valid kind and name."""
     for name in ("kind", "name"):
         value = getattr(reference, name)
         if not value:
@@ -58,13 +58,13 @@ def validate_value_from(variable: core.EnvVar, path: str, faults: Faults) -> Non
             _validate_key(getattr(source, name), f"{at}.{name}", faults)
     if source.HasField("fileKeyRef"):
         _validate_file_key(source.fileKeyRef, f"{at}.fileKeyRef", faults)
-    chosen = sum(source.HasField(name) for name in SOURCES)
-    if not chosen:
+    source_count = sum(source.HasField(name) for name in SOURCES)
+    if not source_count:
         known = ", ".join(f"`{name}`" for name in SOURCES[:-1])
         faults.invalid(at, "", f"must specify one of: {known} or `{SOURCES[-1]}`")
     elif variable.value:
         faults.invalid(at, "", "may not be specified when `value` is not empty")
-    elif chosen > 1:
+    elif source_count > 1:
         faults.invalid(at, "", "may not have more than one field specified at a time")
 
 
@@ -104,13 +104,13 @@ def validate_field_ref(ref: core.ObjectFieldSelector, path: str, known: Sequence
     if not ref.fieldPath:
         faults.required(f"{path}.fieldPath")
         return
-    one = SUBSCRIPT.fullmatch(ref.fieldPath)
-    field = one[1] if one else ref.fieldPath
-    if field not in CONVERTIBLE or (one and field not in ("metadata.annotations", "metadata.labels")):
-        message = "field label does not support subscript" if one else "field label not supported"
+    subscript = SUBSCRIPT.fullmatch(ref.fieldPath)
+    field = subscript[1] if subscript else ref.fieldPath
+    if field not in CONVERTIBLE or (subscript and field not in ("metadata.annotations", "metadata.labels")):
+        message = "field label does not support subscript" if subscript else "field label not supported"
         faults.invalid(f"{path}.fieldPath", ref.fieldPath, f"error converting fieldPath: {message}: {ref.fieldPath}")
-    elif one:
-        key = one[2].lower() if field == "metadata.annotations" else one[2]
+    elif subscript:
+        key = subscript[2].lower() if field == "metadata.annotations" else subscript[2]
         faults.each_invalid(path, key, names.qualified(key))
     elif field not in known:
         faults.not_supported(f"{path}.fieldPath", field, known)
@@ -119,7 +119,7 @@ def validate_field_ref(ref: core.ObjectFieldSelector, path: str, known: Sequence
 def validate_resource_ref(
     ref: core.ResourceFieldSelector, path: str, faults: Faults, needs_container: bool = False
 ) -> None:
-    """The resource must be a limit or request of a container, told in one of its units."""
+    """The resource must be a limit or request of a container, with a supported divisor."""
     side, _, resource = ref.resource.partition(".")
     is_pages = side in ("limits", "requests") and resource.startswith("hugepages-")
     if needs_container and not ref.containerName:

@@ -29,7 +29,7 @@ def validate_resize_policy(
 
 
 def validate_resize(new: core.Pod, old: core.Pod, faults: Faults) -> None:
-    """Only cpu and memory may change, and the quality of service class has to stay."""
+    """Only cpu and memory may change, and the QoS class must stay the same."""
     if [path for path, _ in _containers(new)] != [path for path, _ in _containers(old)] or any(
         one.name != other.name for (_, one), (_, other) in zip(_containers(new), _containers(old), strict=True)
     ):
@@ -44,12 +44,12 @@ def validate_resize(new: core.Pod, old: core.Pod, faults: Faults) -> None:
         _validate_change(container.resources, before.resources, f"{path}.resources", faults)
     _validate_change(new.spec.resources, old.spec.resources, "spec.resources", faults)
     if qos_class(new) != qos_class(old):
-        why = f"the pod's QoS class may not change: it is {qos_class(old)} and would be {qos_class(new)}"
-        faults.invalid("spec", qos_class(new), why)
+        detail = f"the pod's QoS class may not change: it is {qos_class(old)} and would be {qos_class(new)}"
+        faults.invalid("spec", qos_class(new), detail)
 
 
 def _validate_change(new: core.ResourceRequirements, old: core.ResourceRequirements, path: str, faults: Faults) -> None:
-    if not equal(_fixed(new), _fixed(old)):
+    if not equal(_immutable_part(new), _immutable_part(old)):
         faults.forbidden(path, "only cpu and memory can be resized")
     for field in ("requests", "limits"):
         for name in RESOURCES:
@@ -57,7 +57,7 @@ def _validate_change(new: core.ResourceRequirements, old: core.ResourceRequireme
                 faults.forbidden(f"{path}.{field}[{name}]", "can be changed, but not removed")
 
 
-def _fixed(resources: core.ResourceRequirements) -> core.ResourceRequirements:
+def _immutable_part(resources: core.ResourceRequirements) -> core.ResourceRequirements:
     """The requirements without the resources that may change."""
     fixed: core.ResourceRequirements = copy_of(resources)
     for amounts in (fixed.requests, fixed.limits):

@@ -26,7 +26,7 @@ UNSET = {
 }
 """The state that such a keyword must be in, for the message; the default is "empty"."""
 REASONS = ("FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired")
-"""The reasons that a CEL rule can give for an object that breaks it."""
+"""The reasons that a CEL rule can report for an object that violates it."""
 INT_OR_STRING_TYPES = [{"type": "integer"}, {"type": "string"}]
 IN_ROOT = "must not specify anything other than name and generateName, but metadata is implicitly specified"
 
@@ -45,19 +45,19 @@ def check_schema(schema: Schema, path: str, faults: Faults) -> None:
     _check(schema, path, "at the root", faults)
 
 
-def _check(schema: Schema, path: str, where: str, faults: Faults) -> None:
-    _check_type(schema, path, where, faults)
-    _check_words(schema, path, faults)
+def _check(schema: Schema, path: str, location: str, faults: Faults) -> None:
+    _check_type(schema, path, location, faults)
+    _check_keywords(schema, path, faults)
     _check_list_type(schema, path, faults)
     _check_rules(schema.get("x-kubernetes-validations", ()), f"{path}.x-kubernetes-validations", faults)
     if "default" in schema:
         _check_default(schema, path, faults)
-    says_type = _int_or_string(schema)
-    for at, each in _nested(schema):
-        if not at.startswith(says_type):
-            _check_nested(each, f"{path}.{at}", faults)
-    for key, below in schema.get("properties", {}).items():
-        _check(below, f"{path}.properties[{key}]", "for specified object fields", faults)
+    type_declarations = _int_or_string(schema)
+    for at, subschema in _nested(schema):
+        if not at.startswith(type_declarations):
+            _check_nested(subschema, f"{path}.{at}", faults)
+    for key, child in schema.get("properties", {}).items():
+        _check(child, f"{path}.properties[{key}]", "for specified object fields", faults)
     if isinstance(others := schema.get("additionalProperties"), dict):
         _check(others, f"{path}.additionalProperties", "for specified object fields", faults)
     if isinstance(items := schema.get("items"), dict):
@@ -66,26 +66,26 @@ def _check(schema: Schema, path: str, where: str, faults: Faults) -> None:
 
 def _nested(schema: Schema) -> Iterator[tuple[str, Schema]]:
     for name in ("allOf", "anyOf", "oneOf"):
-        yield from ((f"{name}[{index}]", each) for index, each in enumerate(schema.get(name, ())))
+        yield from ((f"{name}[{index}]", subschema) for index, subschema in enumerate(schema.get(name, ())))
     if "not" in schema:
         yield "not", schema["not"]
 
 
 def _int_or_string(schema: Schema) -> tuple[str, ...]:
-    """The parts that declare a value as integer or text. Generators write them in two ways, which may use ``type``."""
+    """The parts that declare a value as integer or string. Generators use two patterns, which may set ``type``."""
     first: Schema = next(iter(schema.get("allOf", ())), {})
-    places = (("anyOf", schema), ("allOf[0]", first))
-    return tuple(at for at, said in places if said.get("anyOf") == INT_OR_STRING_TYPES)
+    candidates = (("anyOf", schema), ("allOf[0]", first))
+    return tuple(at for at, candidate in candidates if candidate.get("anyOf") == INT_OR_STRING_TYPES)
 
 
-def _check_type(schema: Schema, path: str, where: str, faults: Faults) -> None:
+def _check_type(schema: Schema, path: str, location: str, faults: Faults) -> None:
     type_ = schema.get("type")
     if type_ and type_ not in TYPES:
         faults.not_supported(f"{path}.type", type_, TYPES)
     if schema.get(EMBEDDED) and type_ != "object":
         faults.required(f"{path}.type", "must be object if x-kubernetes-embedded-resource is true")
     elif not type_ and not schema.get(INT_OR_STRING) and not schema.get(PRESERVE):
-        faults.required(f"{path}.type", f"must not be empty {where}")
+        faults.required(f"{path}.type", f"must not be empty {location}")
     if schema.get(EMBEDDED) and not schema.get(PRESERVE) and not schema.get("properties"):
         message = f"must not be empty if {EMBEDDED} is true without {PRESERVE}"
         faults.required(f"{path}.properties", message)
@@ -102,7 +102,7 @@ def _check_type(schema: Schema, path: str, where: str, faults: Faults) -> None:
             faults.invalid(f"{path}.{name}", True, "must be false if x-kubernetes-int-or-string is true")
 
 
-def _check_words(schema: Schema, path: str, faults: Faults) -> None:
+def _check_keywords(schema: Schema, path: str, faults: Faults) -> None:
     for name in REFUSED:
         if name in schema:
             faults.forbidden(f"{path}.{name}", f"{name} is not supported")
@@ -118,7 +118,7 @@ def _check_words(schema: Schema, path: str, faults: Faults) -> None:
 
 
 def _check_rules(rules: Iterable[Schema], path: str, faults: Faults) -> None:
-    """Check what belongs to the rules in CEL, not the expressions."""
+    """Check the fields of CEL rules, but not their expressions."""
     for index, rule in enumerate(rules):
         at, message, expression = f"{path}[{index}]", rule.get("message", ""), rule.get("rule", "").strip()
         if not expression:
@@ -180,10 +180,10 @@ def _check_nested(schema: Schema, path: str, faults: Faults) -> None:
     for name in schema:
         if name in BARE or name.startswith("x-kubernetes-"):
             faults.forbidden(f"{path}.{name}", f"must be {UNSET.get(name, 'empty')} to be structural")
-    below = [(f"properties[{key}]", each) for key, each in schema.get("properties", {}).items()]
+    children = [(f"properties[{key}]", child) for key, child in schema.get("properties", {}).items()]
     if isinstance(items := schema.get("items"), dict):
-        below.append(("items", items))
-    for at, each in (*below, *_nested(schema)):
+        children.append(("items", items))
+    for at, child in (*children, *_nested(schema)):
         if at == "properties[metadata]":
             faults.forbidden(f"{path}.{at}", "must not be specified in a nested context")
-        _check_nested(each, f"{path}.{at}", faults)
+        _check_nested(child, f"{path}.{at}", faults)

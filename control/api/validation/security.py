@@ -1,4 +1,4 @@
-"""Validation of what the processes of a pod may do: users, profiles, kernel parameters.
+"""Validation of security contexts: users, profiles and sysctls.
 
 Source: the Pod API reference, "Security context".
 """
@@ -12,7 +12,7 @@ from control.api.validation.goform import go_form
 from protos.k8s import core_v1_pb2 as core
 
 ID_MAX = 2**31 - 1
-"""The kernel and all tools support the IDs of users and groups up to this."""
+"""The largest user or group ID that the kernel and all tools support."""
 PROFILES = ("Localhost", "RuntimeDefault", "Unconfined")
 PROFILE_PATH_MAX = 4095
 SYSCTL = re.compile(r"([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?")

@@ -40,7 +40,7 @@ def validate_service(service: core.Service, faults: Faults) -> None:
         problems = names.ip(address) or names.endpoint_ip(address)
         faults.each_invalid(f"spec.externalIPs[{index}]", address, problems)
     faults.one_of("spec.type", spec.type, TYPES)
-    _validate_numbers(spec, faults)
+    _validate_unique_ports(spec, faults)
     _validate_load_balancer(spec, faults)
     _validate_policies(service, faults)
 
@@ -72,12 +72,12 @@ def _validate_affinity(spec: core.ServiceSpec, faults: Faults) -> None:
     faults.one_of("spec.sessionAffinity", spec.sessionAffinity, ("ClientIP", "None"))
     timeout_s = spec.sessionAffinityConfig.clientIP.timeoutSeconds
     if spec.sessionAffinity == "ClientIP" and not 0 < timeout_s <= AFFINITY_S_MAX:
-        why = f"must be greater than 0 and less than {AFFINITY_S_MAX}"
-        faults.invalid("spec.sessionAffinityConfig.clientIP.timeoutSeconds", timeout_s, why)
+        detail = f"must be greater than 0 and less than {AFFINITY_S_MAX}"
+        faults.invalid("spec.sessionAffinityConfig.clientIP.timeoutSeconds", timeout_s, detail)
 
 
 def _validate_addresses(spec: core.ServiceSpec, faults: Faults) -> None:
-    """Check the cluster's own addresses of the service, and their families."""
+    """Check the cluster IPs and their families."""
     path, addresses = "spec.clusterIPs", [*spec.clusterIPs]
     if spec.clusterIP and not addresses:
         faults.required(path)
@@ -117,31 +117,33 @@ def _validate_families(addresses: Sequence[str], families: Sequence[str], path: 
             faults.invalid(f"{path}[{index}]", address, message)
 
 
-def _validate_numbers(spec: core.ServiceSpec, faults: Faults) -> None:
-    """A port is there once for each protocol, in the cluster and on the nodes."""
+def _validate_unique_ports(spec: core.ServiceSpec, faults: Faults) -> None:
+    """Ports and node ports must be unique per protocol."""
     for index, port in enumerate(spec.ports):
         if port.nodePort and spec.type == "ClusterIP":
             faults.forbidden(f"spec.ports[{index}].nodePort", "may not be used when `type` is 'ClusterIP'")
     for index, port in enumerate(spec.ports):
         others = spec.ports[:index]
-        if port.nodePort and any((port.protocol, port.nodePort) == (each.protocol, each.nodePort) for each in others):
+        if port.nodePort and any(
+            (port.protocol, port.nodePort) == (other.protocol, other.nodePort) for other in others
+        ):
             faults.duplicate(f"spec.ports[{index}].nodePort", port.nodePort)
     for index, port in enumerate(spec.ports):
-        if any((port.protocol, port.port) == (each.protocol, each.port) for each in spec.ports[:index]):
+        if any((port.protocol, port.port) == (other.protocol, other.port) for other in spec.ports[:index]):
             port_json = f'{{"Name":"","Protocol":"{port.protocol}","AppProtocol":null,"Port":{port.port},"TargetPort":0'
             faults.duplicate(f"spec.ports[{index}]", Shown(f'{port_json},"NodePort":0}}'))
 
 
 def _validate_load_balancer(spec: core.ServiceSpec, faults: Faults) -> None:
-    is_balanced, path = spec.type == "LoadBalancer", "spec.LoadBalancerSourceRanges"
-    if spec.loadBalancerSourceRanges and not is_balanced:
+    is_load_balancer, path = spec.type == "LoadBalancer", "spec.LoadBalancerSourceRanges"
+    if spec.loadBalancerSourceRanges and not is_load_balancer:
         faults.forbidden(path, ONLY_BALANCED)
     for index, text in enumerate(spec.loadBalancerSourceRanges):
         faults.each_invalid(f"{path}[{index}]", text.strip(), names.first_cidr(text.strip()))
-    if spec.HasField("allocateLoadBalancerNodePorts") and not is_balanced:
+    if spec.HasField("allocateLoadBalancerNodePorts") and not is_load_balancer:
         faults.forbidden("spec.allocateLoadBalancerNodePorts", ONLY_BALANCED)
     if spec.HasField("loadBalancerClass"):
-        if is_balanced:
+        if is_load_balancer:
             class_ = spec.loadBalancerClass
             faults.each_invalid("spec.loadBalancerClass", class_, names.qualified(class_))
         else:
@@ -149,7 +151,7 @@ def _validate_load_balancer(spec: core.ServiceSpec, faults: Faults) -> None:
 
 
 def _validate_policies(service: core.Service, faults: Faults) -> None:
-    """Check how traffic finds a pod of the service."""
+    """Check the traffic policies, the health check node port and the traffic distribution."""
     spec, path = service.spec, "spec.externalTrafficPolicy"
     if spec.type in NODE_PORTS or (spec.type == "ClusterIP" and spec.externalIPs):
         faults.one_of(path, spec.externalTrafficPolicy, POLICIES)
@@ -159,8 +161,8 @@ def _validate_policies(service: core.Service, faults: Faults) -> None:
     if wants_health_port(service):
         faults.each_invalid("spec.healthCheckNodePort", port, names.port(port))
     elif port:
-        why = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'"
-        faults.invalid("spec.healthCheckNodePort", port, why)
+        detail = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'"
+        faults.invalid("spec.healthCheckNodePort", port, detail)
     if spec.HasField("internalTrafficPolicy") and spec.internalTrafficPolicy not in POLICIES:
         faults.not_supported("spec.internalTrafficPolicy", spec.internalTrafficPolicy, POLICIES)
     if spec.HasField("trafficDistribution") and spec.trafficDistribution not in DISTRIBUTIONS:
@@ -168,7 +170,7 @@ def _validate_policies(service: core.Service, faults: Faults) -> None:
 
 
 def wants_health_port(service: core.Service) -> bool:
-    """Whether load balancers have to ask each node for pods of the service, at its ``healthCheckNodePort``."""
+    """Whether load balancers must check each node for pods of the service, at its ``healthCheckNodePort``."""
     return service.spec.type == "LoadBalancer" and service.spec.externalTrafficPolicy == "Local"
 
 
@@ -183,6 +185,6 @@ def validate_service_update(new: core.Service, old: core.Service, faults: Faults
             faults.invalid("spec.ipFamilies[0]", [*new.spec.ipFamilies], UNCHANGED)
     if types == {"LoadBalancer"}:
         faults.fixed("loadBalancerClass", new.spec, old.spec, detail=UNCHANGED)
-    kept = wants_health_port(new) and wants_health_port(old)
-    if kept and new.spec.healthCheckNodePort != old.spec.healthCheckNodePort:
+    keeps_health_port = wants_health_port(new) and wants_health_port(old)
+    if keeps_health_port and new.spec.healthCheckNodePort != old.spec.healthCheckNodePort:
         faults.forbidden("spec.healthCheckNodePort", "field is immutable")

@@ -1,4 +1,4 @@
-"""Validation of where the data of a volume is: on the node, on a server, on a disk of a cloud.
+"""Validation of volume sources: host paths, network file systems and cloud disks.
 
 Volumes of pods and persistent volumes have most of these sources in common. Source: the Volume API reference.
 """
@@ -33,9 +33,9 @@ NEEDED = {
     "storageos": ("volumeName",),
     "vsphereVolume": ("volumePath",),
 }
-"""The fields that a source cannot do without."""
+"""The required fields of each source."""
 NAMES_IN_ERRORS = {"cephfs": "cephFS", "downwardAPI": "downwarAPI"}
-"""How errors name a source that is one too many."""
+"""How errors name a surplus source."""
 DRIVER_MAX = 63
 ISCSI_NAMES = {"iqn": r"iqn\.\d{4}-\d{2}\.([a-zA-Z0-9-.]+)(:[^,;*&$|\s]+)", "eui": "eui.[a-zA-Z0-9]{16}"}
 ISCSI_NAMES["naa"] = "naa.[a-zA-Z0-9]{32}"
@@ -45,27 +45,27 @@ Check = Callable[[Any, str, Faults], None]
 
 
 def validate_sources(
-    sources: Any, order: Sequence[str], path: str, faults: Faults, more: dict[str, Check] | None = None
+    sources: Any, order: Sequence[str], path: str, faults: Faults, extra_checks: dict[str, Check] | None = None
 ) -> str:
-    """Check that there is exactly one source, and that one. Returns its name.
+    """Check that there is exactly one source, and validate it. Returns its name.
 
-    ``order`` is that in which Kubernetes looks for them; ``more`` checks sources that are not in this file.
+    ``order`` is the order in which Kubernetes checks sources; ``extra_checks`` covers those not in this file.
     """
-    chosen = [name for name in order if name in sources.DESCRIPTOR.fields_by_name and sources.HasField(name)]
-    for name in chosen[:1]:
+    present = [name for name in order if name in sources.DESCRIPTOR.fields_by_name and sources.HasField(name)]
+    for name in present[:1]:
         at = f"{path}.{'persistentDisk' if name == 'gcePersistentDisk' else name}"
-        _validate_needed(getattr(sources, name), name, at, faults)
-        check = (more or {}).get(name) or CHECKS.get(name)
+        _validate_required(getattr(sources, name), name, at, faults)
+        check = (extra_checks or {}).get(name) or CHECKS.get(name)
         if check:
             check(getattr(sources, name), at, faults)
-    for name in chosen[1:]:
+    for name in present[1:]:
         faults.forbidden(f"{path}.{NAMES_IN_ERRORS.get(name, name)}", "may not specify more than 1 volume type")
-    if not chosen:
+    if not present:
         faults.required(path, "must specify a volume type")
-    return chosen[0] if chosen else ""
+    return present[0] if present else ""
 
 
-def _validate_needed(source: Any, name: str, path: str, faults: Faults) -> None:
+def _validate_required(source: Any, name: str, path: str, faults: Faults) -> None:
     for field in NEEDED.get(name, ()):
         if not getattr(source, field):
             faults.required(f"{path}.{field}")
@@ -95,12 +95,12 @@ def _check_nfs(source: core.NFSVolumeSource, path: str, faults: Faults) -> None:
 
 
 def _check_iscsi(source: Any, path: str, faults: Faults) -> None:
-    for field, shown in (("iqn", "iqn"), ("initiatorName", "initiatorname")):
+    for field, error_field in (("iqn", "iqn"), ("initiatorName", "initiatorname")):
         name = getattr(source, field)
         if name and name[:3] not in ISCSI_NAMES:
-            faults.invalid(f"{path}.{shown}", name, "must be valid format starting with iqn, eui, or naa")
+            faults.invalid(f"{path}.{error_field}", name, "must be valid format starting with iqn, eui, or naa")
         elif name and not re.fullmatch(ISCSI_NAMES[name[:3]], name):
-            faults.invalid(f"{path}.{shown}", name, "must be valid format")
+            faults.invalid(f"{path}.{error_field}", name, "must be valid format")
         if field == "iqn":
             faults.each_invalid(f"{path}.lun", source.lun, names.in_range(source.lun, 0, 255))
             if (source.chapAuthDiscovery or source.chapAuthSession) and not source.HasField("secretRef"):
@@ -138,7 +138,7 @@ def _check_quobyte(source: core.QuobyteVolumeSource, path: str, faults: Faults) 
         faults.required(f"{path}.volume")
 
 
-def _check_flexible(source: Any, path: str, faults: Faults) -> None:
+def _check_flex_volume(source: Any, path: str, faults: Faults) -> None:
     for key in source.options:
         if f".{key.partition('/')[0].lower()}".endswith((".kubernetes.io", ".k8s.io")):
             faults.invalid(f"{path}.options[{key}]", key, "kubernetes.io and k8s.io namespaces are reserved")
@@ -193,7 +193,7 @@ CHECKS: dict[str, Check] = {
     "awsElasticBlockStore": _check_disk,
     "azureDisk": _check_azure_disk,
     "fc": _check_fibre_channel,
-    "flexVolume": _check_flexible,
+    "flexVolume": _check_flex_volume,
     "flocker": _check_flocker,
     "gcePersistentDisk": _check_disk,
     "gitRepo": _check_repository,

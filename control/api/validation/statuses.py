@@ -1,4 +1,4 @@
-"""Validation of writes of the status, for all kinds but pods and jobs, which have files of their own."""
+"""Validation of status updates for all kinds except pods and jobs, which have their own files."""
 
 from collections.abc import Iterable, Sequence
 from typing import Any
@@ -21,39 +21,39 @@ EXPANSIONS = (
     "NodeResizeInfeasible",
     "NodeResizePending",
 )
-"""The steps that the expansion of a volume can wait for."""
+"""The states of a volume expansion."""
 
 # -- workloads ---------------------------------------------------------------------------------------------------
 
 
 def validate_deployment_status(new: apps.Deployment, old: apps.Deployment, faults: Faults) -> None:
-    """Check the counts of pods, and that collisions are only counted up."""
-    some = ("updatedReplicas", "readyReplicas", "availableReplicas")
+    """Check the pod counts, and that the collision count does not decrease."""
+    subsets = ("updatedReplicas", "readyReplicas", "availableReplicas")
     others = ("unavailableReplicas", "terminatingReplicas", "collisionCount")
-    _validate_counts(new.status, ("observedGeneration", "replicas", *some, *others), faults)
-    _validate_some(new.status, some, faults)
+    _validate_counts(new.status, ("observedGeneration", "replicas", *subsets, *others), faults)
+    _validate_subsets(new.status, subsets, faults)
     _validate_collisions(new, old, faults)
 
 
 def validate_replicas_status(new: Any, old: Any, faults: Faults) -> None:
     """Check the counts of pods of a ReplicaSet or ReplicationController."""
-    some, others = ("fullyLabeledReplicas", "readyReplicas", "availableReplicas"), ["observedGeneration"]
+    subsets, others = ("fullyLabeledReplicas", "readyReplicas", "availableReplicas"), ["observedGeneration"]
     if isinstance(new, apps.ReplicaSet):
         others.append("terminatingReplicas")
-    _validate_counts(new.status, ("replicas", *some, *others), faults)
-    _validate_some(new.status, some, faults)
+    _validate_counts(new.status, ("replicas", *subsets, *others), faults)
+    _validate_subsets(new.status, subsets, faults)
 
 
 def validate_stateful_set_status(new: apps.StatefulSet, old: apps.StatefulSet, faults: Faults) -> None:
-    """Check the counts of pods, and that collisions are only counted up."""
-    some = ("readyReplicas", "currentReplicas", "updatedReplicas", "availableReplicas")
-    _validate_counts(new.status, ("replicas", *some, "observedGeneration", "collisionCount"), faults)
-    _validate_some(new.status, some, faults, "status.readyReplicas")
+    """Check the pod counts, and that the collision count does not decrease."""
+    subsets = ("readyReplicas", "currentReplicas", "updatedReplicas", "availableReplicas")
+    _validate_counts(new.status, ("replicas", *subsets, "observedGeneration", "collisionCount"), faults)
+    _validate_subsets(new.status, subsets, faults, "status.readyReplicas")
     _validate_collisions(new, old, faults)
 
 
 def validate_daemon_set_status(new: apps.DaemonSet, old: apps.DaemonSet, faults: Faults) -> None:
-    """Check the counts of nodes, and that collisions are only counted up."""
+    """Check the node counts, and that the collision count does not decrease."""
     scheduled = ("currentNumberScheduled", "numberMisscheduled", "desiredNumberScheduled", "numberReady")
     states = ("updatedNumberScheduled", "numberAvailable", "numberUnavailable", "collisionCount")
     _validate_counts(new.status, (*scheduled, "observedGeneration", *states), faults)
@@ -78,8 +78,8 @@ def _validate_counts(status: Any, fields: Iterable[str], faults: Faults) -> None
         faults.at_least(f"status.{name}", getattr(status, name), 0)
 
 
-def _validate_some(status: Any, fields: Iterable[str], faults: Faults, ready: str = "readyReplicas") -> None:
-    """Each field counts some of the replicas, and those that are available are ready. ``ready`` is in the error."""
+def _validate_subsets(status: Any, fields: Iterable[str], faults: Faults, ready: str = "readyReplicas") -> None:
+    """No field may exceed ``replicas``, and available replicas must be ready. ``ready`` is the name in the error."""
     for name in fields:
         count = getattr(status, name)
         if count > status.replicas:
@@ -106,22 +106,22 @@ def validate_quota_status(new: core.ResourceQuota, old: core.ResourceQuota, faul
 
 
 def validate_claim_status(new: core.PersistentVolumeClaim, old: core.PersistentVolumeClaim, faults: Faults) -> None:
-    """Check the capacity, and how far an expansion is."""
+    """Check the capacity, and the state of an expansion."""
     status = new.status
     for name, amount in sorted(status.capacity.items()):
         _validate_capacity(amount, f"status.capacity[{name}]", faults)
     for name, state in sorted(status.allocatedResourceStatuses.items()):
         path = "status.allocatedResourceStatuses"
-        _validate_claimed(name, path, faults)
+        _validate_claim_resource(name, path, faults)
         if state not in EXPANSIONS:
             faults.not_supported(path, name, EXPANSIONS)
     for name, amount in sorted(status.allocatedResources.items()):
-        if _validate_claimed(name, "status.allocatedResources", faults):
+        if _validate_claim_resource(name, "status.allocatedResources", faults):
             _validate_capacity(amount, f"status.allocatedResources[{name}]", faults)
 
 
-def _validate_claimed(name: str, path: str, faults: Faults) -> bool:
-    """Check the name of what a claim has: storage, or something that others have defined."""
+def _validate_claim_resource(name: str, path: str, faults: Faults) -> bool:
+    """Check a resource name in a claim's status: ``storage``, or a name with a third-party domain."""
     problems = names.qualified(name)
     faults.each_invalid(path, name, problems)
     is_unknown = not problems and is_native(name) and name != "storage"
@@ -140,14 +140,14 @@ def _validate_capacity(amount: Any, path: str, faults: Faults) -> None:
 
 
 def validate_service_status(new: core.Service, old: core.Service, faults: Faults) -> None:
-    """Only services of type LoadBalancer have addresses of one."""
-    given = new.status.loadBalancer.ingress
-    if new.spec.type != "LoadBalancer" and given:
+    """Only services of type LoadBalancer can have load balancer addresses."""
+    entries = new.status.loadBalancer.ingress
+    if new.spec.type != "LoadBalancer" and entries:
         message = "may only be used when `spec.type` is 'LoadBalancer'"
         faults.forbidden("status.loadBalancer.ingress", message)
         return
-    before = [each.ip for each in old.status.loadBalancer.ingress]
-    for index, entry in enumerate(given):
+    before = [old_entry.ip for old_entry in old.status.loadBalancer.ingress]
+    for index, entry in enumerate(entries):
         path = f"status.loadBalancer.ingress[{index}]"
         _validate_ip(entry, before, path, faults)
         if entry.HasField("ipMode") and not entry.ip:
@@ -159,7 +159,7 @@ def validate_service_status(new: core.Service, old: core.Service, faults: Faults
 
 def validate_ingress_status(new: Ingress, old: Ingress, faults: Faults) -> None:
     """Check the addresses."""
-    before = [each.ip for each in old.status.loadBalancer.ingress]
+    before = [old_entry.ip for old_entry in old.status.loadBalancer.ingress]
     for index, entry in enumerate(new.status.loadBalancer.ingress):
         path = f"status.loadBalancer.ingress[{index}]"
         _validate_ip(entry, before, path, faults)
@@ -182,11 +182,11 @@ def _validate_host(entry: Any, path: str, faults: Faults) -> None:
 
 
 def validate_namespace_status(new: core.Namespace, old: core.Namespace, faults: Faults) -> None:
-    """The phase says whether the namespace is being deleted."""
+    """The phase must reflect whether the namespace is being deleted."""
     is_deleting = new.metadata.HasField("deletionTimestamp")
-    wanted = "Terminating" if is_deleting else "Active"
-    if new.status.phase != wanted:
-        message = f"may only be '{wanted}' if `deletionTimestamp` is {'not ' * is_deleting}empty"
+    expected = "Terminating" if is_deleting else "Active"
+    if new.status.phase != expected:
+        message = f"may only be '{expected}' if `deletionTimestamp` is {'not ' * is_deleting}empty"
         faults.invalid("status.Phase", new.status.phase, message)
 
 

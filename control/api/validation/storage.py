@@ -42,7 +42,7 @@ PARAMETERS_MAX, PARAMETERS_BYTES_MAX = 512, 256 << 10
 
 
 def validate_volume(volume: core.PersistentVolume, faults: Faults) -> None:
-    """Check the access modes, the capacity, the nodes, the source, of which there must be exactly one, and the rest."""
+    """Check the access modes, capacity, reclaim policy, node affinity, source, classes and volume mode."""
     spec = volume.spec
     if not spec.accessModes:
         faults.required("spec.accessModes")
@@ -56,8 +56,8 @@ def validate_volume(volume: core.PersistentVolume, faults: Faults) -> None:
         else:
             faults.required("spec.nodeAffinity.required", "must specify required node constraints")
     source = spec.persistentVolumeSource
-    chosen = validate_sources(source, ORDER, "spec", faults, {"csi": check_csi_volume})
-    if chosen == "local" and not spec.HasField("nodeAffinity"):
+    source_name = validate_sources(source, ORDER, "spec", faults, {"csi": check_csi_volume})
+    if source_name == "local" and not spec.HasField("nodeAffinity"):
         faults.required("spec.nodeAffinity", "Local volume requires node affinity")
     if policy == "Recycle" and source.hostPath.path and posixpath.normpath(source.hostPath.path) == "/":
         faults.forbidden("spec.persistentVolumeReclaimPolicy", "may not be 'recycle' for a hostPath mount of '/'")
@@ -71,8 +71,8 @@ def _validate_capacity(spec: core.PersistentVolumeSpec, faults: Faults) -> None:
     if not spec.capacity:
         faults.required("spec.capacity")
     if [*spec.capacity] != ["storage"]:
-        shown = {name: spec.capacity[name].string for name in sorted(spec.capacity)}
-        faults.not_supported("spec.capacity", shown or NULL, ["storage"])
+        capacity = {name: spec.capacity[name].string for name in sorted(spec.capacity)}
+        faults.not_supported("spec.capacity", capacity or NULL, ["storage"])
     for name, amount in sorted(spec.capacity.items()):
         validate_positive(amount, f"spec.capacity[{name}]", faults)
 
@@ -88,7 +88,7 @@ def _validate_attributes(spec: core.PersistentVolumeSpec, faults: Faults) -> Non
 
 
 def validate_volume_update(new: core.PersistentVolume, old: core.PersistentVolume, faults: Faults) -> None:
-    """The source of a volume cannot change, nor whether it has a file system, nor which nodes reach it."""
+    """The source, volume mode and node affinity of a volume cannot change."""
     after, before = (meta.copy_of(volume.spec.persistentVolumeSource) for volume in (new, old))
     if before.HasField("csi") and not before.csi.HasField("controllerExpandSecretRef"):
         after.csi.ClearField("controllerExpandSecretRef")
@@ -128,9 +128,9 @@ def _validate_topologies(storage_class: StorageClass, faults: Faults) -> None:
             at = f"{path}[{number}]"
             if not requirement.values:
                 faults.required(f"{at}.values")
-            for place, value in enumerate(requirement.values):
-                if value in requirement.values[:place]:
-                    faults.duplicate(f"{at}.values[{place}]", value)
+            for position, value in enumerate(requirement.values):
+                if value in requirement.values[:position]:
+                    faults.duplicate(f"{at}.values[{position}]", value)
             faults.each_invalid(f"{at}.key", requirement.key, names.qualified(requirement.key))
             if requirement.key in labels:
                 faults.duplicate(f"{at}.key", requirement.key)

@@ -51,11 +51,11 @@ PULL_POLICIES = ("Always", "IfNotPresent", "Never")
 def validate_volumes(
     volumes: Sequence[core.Volume], path: str, faults: Faults, pod_name: str = ""
 ) -> dict[str, core.VolumeSource]:
-    """Each volume must have a unique name and exactly one source. Returns those without fault.
+    """Each volume must have a unique name and exactly one source. Returns the valid volumes.
 
-    ``pod_name`` is that of the pod, if it is known: the claims of its ephemeral volumes begin with it.
+    ``pod_name``, if known, is the prefix of the claim names of the pod's ephemeral volumes.
     """
-    good: dict[str, core.VolumeSource] = {}
+    valid: dict[str, core.VolumeSource] = {}
     created = {f"{pod_name}-{volume.name}" for volume in volumes if volume.volumeSource.HasField("ephemeral")}
     for index, volume in enumerate(volumes):
         at, before = f"{path}[{index}]", len(faults.causes)
@@ -65,18 +65,18 @@ def validate_volumes(
             claim = f"{pod_name}-{volume.name}"
             messages = [f'PVC name "{claim}": {problem}' for problem in names.dns_subdomain(claim)]
             faults.each_invalid(f"{at}.name", volume.name, messages)
-        faults.unique_name(f"{at}.name", volume.name, names.dns_label, {*good})
+        faults.unique_name(f"{at}.name", volume.name, names.dns_label, {*valid})
         if len(faults.causes) == before:
-            good[volume.name] = source
+            valid[volume.name] = source
         if pod_name and source.persistentVolumeClaim.claimName in created:
             messages = ["must not reference a PVC that gets created for an ephemeral volume"]
             faults.each_invalid(
                 f"{at}.persistentVolumeClaim.claimName", source.persistentVolumeClaim.claimName, messages
             )
-    return good
+    return valid
 
 
-def _check_directory(source: core.EmptyDirVolumeSource, path: str, faults: Faults) -> None:
+def _check_empty_dir(source: core.EmptyDirVolumeSource, path: str, faults: Faults) -> None:
     if source.sizeLimit.string.startswith("-"):
         faults.forbidden(f"{path}.sizeLimit", "SizeLimit field must be a valid resource quantity")
 
@@ -174,7 +174,7 @@ def _check_projected(source: core.ProjectedVolumeSource, path: str, faults: Faul
 def _validate_projection(
     projection: core.VolumeProjection, path: str, volume: str, paths: set[str], faults: Faults
 ) -> None:
-    """Check what one source adds to the volume at the path ``volume``. ``paths`` are those of its files so far."""
+    """Check one source of the projected volume at the path ``volume``. ``paths`` holds its file paths so far."""
     for name in ("secret", "configMap"):
         if projection.HasField(name):
             source = getattr(projection, name)
@@ -182,10 +182,10 @@ def _validate_projection(
                 faults.required(f"{path}.{name}.name")
             _validate_items(source.items, f"{path}.{name}", faults)
             for item in source.items:
-                _take(item.path, source.localObjectReference.name, volume, paths, faults)
+                _check_unique_path(item.path, source.localObjectReference.name, volume, paths, faults)
     for file in projection.downwardAPI.items:
         _validate_downward(file, f"{path}.downwardAPI", faults)
-        _take(file.path, file.path, volume, paths, faults)
+        _check_unique_path(file.path, file.path, volume, paths, faults)
     if projection.HasField("serviceAccountToken"):
         _validate_token(projection.serviceAccountToken, path, volume, faults)
     if projection.HasField("clusterTrustBundle"):
@@ -194,10 +194,10 @@ def _validate_projection(
         faults.forbidden(path, "may not specify more than 1 volume type per source")
 
 
-def _take(path: str, shown: str, volume: str, paths: set[str], faults: Faults) -> None:
-    """Note the path of a file, of which there may be only one."""
+def _check_unique_path(path: str, value: str, volume: str, paths: set[str], faults: Faults) -> None:
+    """Record the path of a file, and report it if it is a duplicate."""
     if path and path in paths:
-        faults.invalid(volume, shown, "conflicting duplicate paths")
+        faults.invalid(volume, value, "conflicting duplicate paths")
     paths.add(path)
 
 
@@ -227,7 +227,7 @@ CHECKS: dict[str, Check] = {
     "configMap": _check_config_map,
     "csi": _check_driver,
     "downwardAPI": _check_downward,
-    "emptyDir": _check_directory,
+    "emptyDir": _check_empty_dir,
     "ephemeral": _check_ephemeral,
     "image": _check_image,
     "projected": _check_projected,

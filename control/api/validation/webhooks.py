@@ -28,7 +28,7 @@ def validate_validating_webhooks(configuration: ValidatingWebhookConfiguration, 
 
 
 def validate_mutating_webhooks(configuration: MutatingWebhookConfiguration, faults: Faults) -> None:
-    """Check every webhook, and when it may be called again."""
+    """Check every webhook, including its reinvocation policy."""
     _validate_webhooks(configuration.Webhooks, faults)
 
 
@@ -45,8 +45,8 @@ def _validate_webhooks(hooks: Iterable[Any], faults: Faults) -> None:
         elif hook.sideEffects not in ("None", "NoneOnDryRun"):
             faults.not_supported(f"{path}.sideEffects", hook.sideEffects, ("None", "NoneOnDryRun"))
         if not 1 <= hook.timeoutSeconds <= TIMEOUT_S_MAX:
-            why = f"the timeout value must be between 1 and {TIMEOUT_S_MAX} seconds"
-            faults.invalid(f"{path}.timeoutSeconds", hook.timeoutSeconds, why)
+            detail = f"the timeout value must be between 1 and {TIMEOUT_S_MAX} seconds"
+            faults.invalid(f"{path}.timeoutSeconds", hook.timeoutSeconds, detail)
         for name in ("namespaceSelector", "objectSelector"):
             validate_selector(getattr(hook, name), f"{path}.{name}", faults)
         if isinstance(hook, MutatingWebhook):
@@ -62,8 +62,8 @@ def _validate_webhooks(hooks: Iterable[Any], faults: Faults) -> None:
 def _validate_name(name: str, path: str, faults: Faults) -> None:
     if not name:
         faults.required(path)
-    elif wrong := [*names.dns_subdomain(name)]:
-        faults.invalid(path, name, ",".join(wrong))
+    elif problems := [*names.dns_subdomain(name)]:
+        faults.invalid(path, name, ",".join(problems))
     elif name.count(".") < 2:
         faults.invalid(path, name, "should be a domain with at least three segments separated by dots")
 
@@ -73,8 +73,10 @@ def _validate_reviews(versions: Sequence[str], path: str, faults: Faults) -> Non
         faults.required(path, f"must specify one of {', '.join(REVIEWS)}")
         return
     for index, version in enumerate(versions):
-        again = version in versions[:index]
-        faults.each_invalid(f"{path}[{index}]", version, ["duplicate version"] if again else names.dns_1035(version))
+        is_duplicate = version in versions[:index]
+        faults.each_invalid(
+            f"{path}[{index}]", version, ["duplicate version"] if is_duplicate else names.dns_1035(version)
+        )
     if not {*versions} & {*REVIEWS}:
         faults.invalid(path, [*versions], f"must include at least one of {', '.join(REVIEWS)}")
 
@@ -93,7 +95,7 @@ def validate_client(client: Any, path: str, faults: Faults) -> None:
         if not 1 <= port <= 65535:
             message = "port is not valid: must be between 1 and 65535, inclusive"
             faults.invalid(f"{path}.service.port", port, message)
-        faults.each_invalid(f"{path}.service.path", client.service.path, _wrong_in_path(client.service.path))
+        faults.each_invalid(f"{path}.service.path", client.service.path, _path_errors(client.service.path))
 
 
 def _validate_url(url: str, path: str, faults: Faults) -> None:
@@ -117,7 +119,7 @@ def _validate_url(url: str, path: str, faults: Faults) -> None:
             faults.invalid(path, value, message)
 
 
-def _wrong_in_path(path: str) -> Iterator[str]:
+def _path_errors(path: str) -> Iterator[str]:
     if path in ("", "/"):
         return
     if not path.startswith("/"):
@@ -126,19 +128,19 @@ def _wrong_in_path(path: str) -> Iterator[str]:
         if not step:
             yield f"segment[{index}] may not be empty"
         else:
-            yield from (f"segment[{index}]: {wrong}" for wrong in names.dns_subdomain(step))
+            yield from (f"segment[{index}]: {problem}" for problem in names.dns_subdomain(step))
 
 
 def validate_rules(rules: Iterable[RuleWithOperations], path: str, faults: Faults) -> None:
-    """Check which requests a webhook or policy is for."""
-    for index, each in enumerate(rules):
-        at, rule = f"{path}[{index}]", each.rule
-        _validate_all_or_some(each.operations, f"{at}.operations", "operations", faults)
-        for number, operation in enumerate(each.operations):
+    """Check the rules that select the requests for a webhook or policy."""
+    for index, entry in enumerate(rules):
+        at, rule = f"{path}[{index}]", entry.rule
+        _validate_wildcard_list(entry.operations, f"{at}.operations", "operations", faults)
+        for number, operation in enumerate(entry.operations):
             if operation not in OPERATIONS:
                 faults.not_supported(f"{at}.operations[{number}]", operation, OPERATIONS)
-        _validate_all_or_some(rule.apiGroups, f"{at}.apiGroups", "API groups", faults)
-        _validate_all_or_some(rule.apiVersions, f"{at}.apiVersions", "API versions", faults)
+        _validate_wildcard_list(rule.apiGroups, f"{at}.apiGroups", "API groups", faults)
+        _validate_wildcard_list(rule.apiVersions, f"{at}.apiVersions", "API versions", faults)
         for name in ("apiVersions", "resources"):
             if name == "resources" and not rule.resources:
                 faults.required(f"{at}.resources")
@@ -155,11 +157,11 @@ def validate_rules(rules: Iterable[RuleWithOperations], path: str, faults: Fault
             faults.not_supported(f"{at}.scope", rule.scope, SCOPES)
 
 
-def _validate_all_or_some(values: Sequence[str], path: str, named: str, faults: Faults) -> None:
+def _validate_wildcard_list(values: Sequence[str], path: str, label: str, faults: Faults) -> None:
     if not values:
         faults.required(path)
     elif "*" in values and len(values) > 1:
-        faults.invalid(path, [*values], f"if '*' is present, must not specify other {named}")
+        faults.invalid(path, [*values], f"if '*' is present, must not specify other {label}")
 
 
 def validate_conditions(conditions: Iterable[MatchCondition], path: str, faults: Faults, scope: Any = None) -> None:

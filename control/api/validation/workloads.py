@@ -57,8 +57,8 @@ def validate_deployment(deployment: apps.Deployment, faults: Faults) -> None:
     for name in ("minReadySeconds", "revisionHistoryLimit", "progressDeadlineSeconds"):
         faults.at_least(f"spec.{name}", getattr(spec, name), 0)
     if spec.HasField("progressDeadlineSeconds") and spec.progressDeadlineSeconds <= spec.minReadySeconds:
-        why = "must be greater than minReadySeconds"
-        faults.invalid("spec.progressDeadlineSeconds", spec.progressDeadlineSeconds, why)
+        detail = "must be greater than minReadySeconds"
+        faults.invalid("spec.progressDeadlineSeconds", spec.progressDeadlineSeconds, detail)
 
 
 def _validate_strategy(strategy: apps.DeploymentStrategy, path: str, faults: Faults) -> None:
@@ -70,19 +70,19 @@ def _validate_strategy(strategy: apps.DeploymentStrategy, path: str, faults: Fau
         faults.not_supported(path, go_form(strategy), ("Recreate", "RollingUpdate"))
     else:
         for name in ("maxUnavailable", "maxSurge"):
-            _validate_share(getattr(rolling, name), f"{at}.{name}", faults)
+            _validate_int_or_percent(getattr(rolling, name), f"{at}.{name}", faults)
         if not _count(rolling.maxUnavailable) and not _count(rolling.maxSurge):
             faults.invalid(f"{at}.maxUnavailable", rolling.maxUnavailable, "may not be 0 when `maxSurge` is 0")
-        _validate_not_all(rolling.maxUnavailable, f"{at}.maxUnavailable", faults)
+        _validate_max_percent(rolling.maxUnavailable, f"{at}.maxUnavailable", faults)
 
 
 def validate_daemon_set(daemons: apps.DaemonSet, faults: Faults) -> None:
     """Check the selector, the template and the update strategy. It has maxUnavailable or maxSurge, never both."""
     spec, strategy, path = daemons.spec, daemons.spec.updateStrategy, "spec.updateStrategy"
-    wrong = Faults()
-    validate_selector(spec.selector, "spec.selector", wrong)
-    faults.causes += wrong.causes
-    if not wrong.causes:
+    selector_errors = Faults()
+    validate_selector(spec.selector, "spec.selector", selector_errors)
+    faults.causes += selector_errors.causes
+    if not selector_errors.causes:
         selector = selectors.from_message(spec.selector) if spec.HasField("selector") else None
         _validate_match(selector, spec.template, faults)
     if spec.HasField("selector") and _is_empty(spec.selector):
@@ -97,15 +97,15 @@ def validate_daemon_set(daemons: apps.DaemonSet, faults: Faults) -> None:
 
 
 def _validate_daemons_update(rolling: apps.RollingUpdateDaemonSet, path: str, faults: Faults) -> None:
-    shares = ("maxUnavailable", "maxSurge")
-    for name in shares:
-        _validate_share(getattr(rolling, name), f"{path}.{name}", faults)
-    for name in shares:
-        _validate_not_all(getattr(rolling, name), f"{path}.{name}", faults)
-    given = [bool(_count(getattr(rolling, name))) for name in shares]
-    if all(given):
+    fields = ("maxUnavailable", "maxSurge")
+    for name in fields:
+        _validate_int_or_percent(getattr(rolling, name), f"{path}.{name}", faults)
+    for name in fields:
+        _validate_max_percent(getattr(rolling, name), f"{path}.{name}", faults)
+    nonzero = [bool(_count(getattr(rolling, name))) for name in fields]
+    if all(nonzero):
         faults.invalid(f"{path}.maxSurge", rolling.maxSurge, "may not be set when maxUnavailable is non-zero")
-    elif not any(given):
+    elif not any(nonzero):
         faults.required(f"{path}.maxUnavailable", "cannot be 0 when maxSurge is 0")
 
 
@@ -141,26 +141,29 @@ def _validate_ordered_update(strategy: apps.StatefulSetUpdateStrategy, path: str
     else:
         faults.at_least(f"{at}.partition", rolling.partition, 0)
         if rolling.HasField("maxUnavailable"):
-            _validate_share(rolling.maxUnavailable, f"{at}.maxUnavailable", faults)
+            _validate_int_or_percent(rolling.maxUnavailable, f"{at}.maxUnavailable", faults)
             if not _count(rolling.maxUnavailable):
                 faults.invalid(f"{at}.maxUnavailable", rolling.maxUnavailable, "cannot be 0")
-            _validate_not_all(rolling.maxUnavailable, f"{at}.maxUnavailable", faults)
+            _validate_max_percent(rolling.maxUnavailable, f"{at}.maxUnavailable", faults)
 
 
 def with_claims(stateful: apps.StatefulSet) -> apps.StatefulSet:
-    """A copy of the set as its pods have it: with a volume for each claim template, which replaces one of that name,
-    and without the names that each pod gets."""
-    seen: apps.StatefulSet = copy_of(stateful)
+    """A copy of the set as its pods see it.
+
+    Each claim template adds a volume, which replaces any volume of that name. The per-pod hostname and subdomain are
+    cleared.
+    """
+    result: apps.StatefulSet = copy_of(stateful)
     claimed = [claim.metadata.name for claim in stateful.spec.volumeClaimTemplates]
     others = [volume for volume in stateful.spec.template.spec.volumes if volume.name not in claimed]
-    pod = seen.spec.template.spec
+    pod = result.spec.template.spec
     del pod.volumes[:]
     for name in claimed:
         pod.volumes.add(name=name).volumeSource.persistentVolumeClaim.claimName = name
     pod.volumes.extend(others)
     pod.ClearField("hostname")
     pod.ClearField("subdomain")
-    return seen
+    return result
 
 
 # -- selectors and templates -------------------------------------------------------------------------------------
@@ -170,12 +173,12 @@ def _validate_selection(spec: Any, kind_name: str, kind: str, faults: Faults) ->
     """Check the selector and the template of a workload. ``kind_name`` and ``kind`` are its names in errors."""
     if not spec.HasField("selector"):
         faults.required("spec.selector")
-    wrong = Faults()
-    validate_selector(spec.selector, "spec.selector", wrong)
-    faults.causes += wrong.causes
+    selector_errors = Faults()
+    validate_selector(spec.selector, "spec.selector", selector_errors)
+    faults.causes += selector_errors.causes
     if spec.HasField("selector") and _is_empty(spec.selector):
         faults.invalid("spec.selector", spec.selector, f"empty selector is invalid for {kind_name}")
-    if wrong.causes:
+    if selector_errors.causes:
         faults.invalid("spec.selector", spec.selector, "" if kind_name == "statefulset" else "invalid label selector")
         return
     _validate_match(selectors.from_message(spec.selector) if spec.HasField("selector") else None, spec.template, faults)
@@ -187,7 +190,7 @@ def _is_empty(selector: LabelSelector) -> bool:
 
 
 def _validate_match(selector: selectors.Selector | None, template: core.PodTemplateSpec, faults: Faults) -> None:
-    """The selector, of which None matches nothing, must match the labels of the template."""
+    """The selector must match the labels of the template. None matches nothing."""
     labels: Mapping[str, str] = template.metadata.labels
     if selector is None or not selector.matches(labels):
         message = "`selector` does not match template `labels`"
@@ -204,10 +207,10 @@ def _validate_template(template: core.PodTemplateSpec, kind: str, faults: Faults
         faults.forbidden(f"{TEMPLATE}.spec.activeDeadlineSeconds", message)
 
 
-# -- shares ------------------------------------------------------------------------------------------------------
+# -- counts and percentages --------------------------------------------------------------------------------------
 
 
-def _validate_share(value: IntOrString, path: str, faults: Faults) -> None:
+def _validate_int_or_percent(value: IntOrString, path: str, faults: Faults) -> None:
     """The value must be a number, or a percentage of the replicas."""
     if value.type == 0:
         faults.at_least(path, value.intVal, 0)
@@ -215,15 +218,15 @@ def _validate_share(value: IntOrString, path: str, faults: Faults) -> None:
         faults.each_invalid(path, value, names.percent(value.strVal))
 
 
-def _validate_not_all(value: IntOrString, path: str, faults: Faults) -> None:
+def _validate_max_percent(value: IntOrString, path: str, faults: Faults) -> None:
     if value.type == 1 and not names.percent(value.strVal) and int(value.strVal[:-1]) > 100:
         faults.invalid(path, value, "must not be greater than 100%")
 
 
-def _count(share: IntOrString) -> int:
-    """The number or the percentage; 0 for other text."""
-    digits = share.strVal.removesuffix("%")
-    return share.intVal if share.type == 0 else int(digits) if digits.isdecimal() else 0
+def _count(value: IntOrString) -> int:
+    """The number or the percentage; 0 for any other string."""
+    digits = value.strVal.removesuffix("%")
+    return value.intVal if value.type == 0 else int(digits) if digits.isdecimal() else 0
 
 
 def validate_budget(budget: policy.PodDisruptionBudget, faults: Faults) -> None:
@@ -232,12 +235,12 @@ def validate_budget(budget: policy.PodDisruptionBudget, faults: Faults) -> None:
     if spec.HasField("minAvailable") and spec.HasField("maxUnavailable"):
         faults.invalid("spec", go_form(spec), "minAvailable and maxUnavailable cannot be both set")
     for name in ("minAvailable", "maxUnavailable"):
-        _validate_share(getattr(spec, name), f"spec.{name}", faults)
-        _validate_not_all(getattr(spec, name), f"spec.{name}", faults)
+        _validate_int_or_percent(getattr(spec, name), f"spec.{name}", faults)
+        _validate_max_percent(getattr(spec, name), f"spec.{name}", faults)
     validate_selector(spec.selector, "spec.selector", faults)
-    chosen = spec.unhealthyPodEvictionPolicy
-    if spec.HasField("unhealthyPodEvictionPolicy") and chosen not in EVICTION_POLICIES:
-        faults.not_supported("spec.unhealthyPodEvictionPolicy", chosen, EVICTION_POLICIES)
+    eviction_policy = spec.unhealthyPodEvictionPolicy
+    if spec.HasField("unhealthyPodEvictionPolicy") and eviction_policy not in EVICTION_POLICIES:
+        faults.not_supported("spec.unhealthyPodEvictionPolicy", eviction_policy, EVICTION_POLICIES)
 
 
 # -- updates -----------------------------------------------------------------------------------------------------

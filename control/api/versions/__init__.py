@@ -1,1 +1,1 @@
-"""Conversion of built-in kinds between the version that is stored and others. Kinds name these functions. Pure."""
+"""Conversion of built-in kinds between the storage version and other versions. Kinds name these functions. Pure."""

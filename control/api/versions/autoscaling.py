@@ -1,7 +1,7 @@
-"""Autoscalers of autoscaling/v1, whose only metric is the use of CPU. They are stored as autoscaling/v2.
+"""Convert autoscalers between autoscaling/v1, whose only metric is CPU utilization, and the stored autoscaling/v2.
 
-Annotations have what autoscaling/v1 has no field for, as JSON. There, the members of a metric are not nested. Source:
-kubernetes, apis/autoscaling/v1/conversion.go.
+Data that has no field in autoscaling/v1 is kept in annotations as JSON, in which the members of a metric are not
+nested. Source: kubernetes, apis/autoscaling/v1/conversion.go.
 """
 
 import json
@@ -22,16 +22,16 @@ SPEC, STATUS = ("minReplicas", "maxReplicas"), ("observedGeneration", "currentRe
 
 
 def to_stored(scaler: v1.HorizontalPodAutoscaler) -> v2.HorizontalPodAutoscaler:
-    """The autoscaler of autoscaling/v2. Raises DecodeError for an annotation that cannot be read."""
+    """Convert to autoscaling/v2. Raises DecodeError for a malformed annotation."""
     new = v2.HorizontalPodAutoscaler(metadata=scaler.metadata)
     _copy(scaler, new)
     annotated = {name: _pop(new.metadata.annotations, name) for name in (METRICS, CURRENT, CONDITIONS, BEHAVIOR)}
-    new.spec.metrics.extend(_read(_nested(each, "target"), v2.MetricSpec) for each in annotated[METRICS] or ())
+    new.spec.metrics.extend(_read(_nest(metric, "target"), v2.MetricSpec) for metric in annotated[METRICS] or ())
     new.status.currentMetrics.extend(
-        _read(_nested(each, "current"), v2.MetricStatus) for each in annotated[CURRENT] or ()
+        _read(_nest(metric, "current"), v2.MetricStatus) for metric in annotated[CURRENT] or ()
     )
     conditions = annotated[CONDITIONS] or ()
-    new.status.conditions.extend(_read(each, v2.HorizontalPodAutoscalerCondition) for each in conditions)
+    new.status.conditions.extend(_read(condition, v2.HorizontalPodAutoscalerCondition) for condition in conditions)
     if annotated[BEHAVIOR]:
         new.spec.behavior.CopyFrom(_read(annotated[BEHAVIOR], v2.HorizontalPodAutoscalerBehavior))
     if scaler.spec.HasField("targetCPUUtilizationPercentage"):
@@ -44,26 +44,26 @@ def to_stored(scaler: v1.HorizontalPodAutoscaler) -> v2.HorizontalPodAutoscaler:
 
 
 def from_stored(scaler: v2.HorizontalPodAutoscaler) -> v1.HorizontalPodAutoscaler:
-    """The autoscaler of autoscaling/v1."""
+    """Convert to autoscaling/v1."""
     new = v1.HorizontalPodAutoscaler(metadata=scaler.metadata)
     _copy(scaler, new)
     metrics, current = [*scaler.spec.metrics], [*scaler.status.currentMetrics]
-    if cpu := next((each for each in metrics if _is_use_of_cpu(each.resource, "target")), None):
+    if cpu := next((metric for metric in metrics if _is_cpu_utilization(metric.resource, "target")), None):
         metrics.remove(cpu)
         new.spec.targetCPUUtilizationPercentage = cpu.resource.target.averageUtilization
-    if used := next((each for each in current if _is_use_of_cpu(each.resource, "current")), None):
+    if used := next((metric for metric in current if _is_cpu_utilization(metric.resource, "current")), None):
         current.remove(used)
         new.status.currentCPUUtilizationPercentage = used.resource.current.averageUtilization
     annotated = {
-        METRICS: [_flat(encode(each), "target") for each in metrics],
-        CURRENT: [_flat(encode(each), "current") for each in current],
-        CONDITIONS: [encode(each) for each in scaler.status.conditions],
+        METRICS: [_flatten(encode(metric), "target") for metric in metrics],
+        CURRENT: [_flatten(encode(metric), "current") for metric in current],
+        CONDITIONS: [encode(condition) for condition in scaler.status.conditions],
         BEHAVIOR: encode(scaler.spec.behavior) if scaler.spec.HasField("behavior") else None,
     }
     for name, value in annotated.items():
         if value:
             new.metadata.annotations[name] = json.dumps(value, separators=(",", ":"))
-        elif name in new.metadata.annotations:  # somebody has written it to the stored version, where it means nothing
+        elif name in new.metadata.annotations:  # a client wrote it to the stored version, where it has no meaning
             del new.metadata.annotations[name]
     return new
 
@@ -82,7 +82,7 @@ def _copy(old: Any, new: Any) -> None:
         new.status.lastScaleTime.CopyFrom(old.status.lastScaleTime)
 
 
-def _is_use_of_cpu(resource: Any, part: str) -> bool:
+def _is_cpu_utilization(resource: Any, part: str) -> bool:
     return bool(resource.name == "cpu" and getattr(resource, part).HasField("averageUtilization"))
 
 
@@ -104,9 +104,9 @@ def _read(data: JSON, message: type[Any]) -> Any:
     return from_json(data, message, unknown=[])
 
 
-def _places(kind: str, part: str) -> dict[str, tuple[str, ...]]:
-    """Where autoscaling/v2 has each member of a metric. ``part`` is target or current."""
-    places = {
+def _member_paths(kind: str, part: str) -> dict[str, tuple[str, ...]]:
+    """The path in autoscaling/v2 of each member of a metric. ``part`` is target or current."""
+    paths = {
         "name": ("name",),
         "container": ("container",),
         "metricName": ("metric", "name"),
@@ -115,7 +115,7 @@ def _places(kind: str, part: str) -> dict[str, tuple[str, ...]]:
         f"{part}AverageUtilization": (part, "averageUtilization"),
         "averageValue" if kind == "object" else f"{part}AverageValue": (part, "averageValue"),
     }
-    return {**places, "target": ("describedObject",)} if kind == "object" else places
+    return {**paths, "target": ("describedObject",)} if kind == "object" else paths
 
 
 def _kind_of(metric: Any) -> str:
@@ -127,11 +127,11 @@ def _kind_of(metric: Any) -> str:
     return kind
 
 
-def _nested(metric: Any, part: str) -> JSON:
-    """A metric as autoscaling/v2 has it."""
+def _nest(metric: Any, part: str) -> JSON:
+    """Convert a metric to its autoscaling/v2 form."""
     kind = _kind_of(metric)
     result: dict[str, Any] = {part: {}}
-    for name, (*outer, last) in _places(kind, part).items():
+    for name, (*outer, last) in _member_paths(kind, part).items():
         if name in metric[kind]:
             inner = result.setdefault(outer[0], {}) if outer else result
             inner[last] = metric[kind][name]
@@ -141,11 +141,11 @@ def _nested(metric: Any, part: str) -> JSON:
     return {"type": metric["type"], kind: result}
 
 
-def _flat(metric: dict[str, Any], part: str) -> JSON:
-    """A metric as the annotations have it."""
+def _flatten(metric: dict[str, Any], part: str) -> JSON:
+    """Convert a metric to its annotation form."""
     kind = _kind_of(metric)
     result = {}
-    for name, (*outer, last) in _places(kind, part).items():
+    for name, (*outer, last) in _member_paths(kind, part).items():
         inner = metric[kind].get(outer[0], {}) if outer else metric[kind]
         if last in inner:
             result[name] = inner[last]

@@ -15,23 +15,23 @@ NAMES = {
     "deprecatedLastTimestamp": "lastTimestamp",
     "deprecatedCount": "count",
 }
-"""The core group's name of each field that it calls otherwise."""
+"""The core group's name for each field that it names differently."""
 SAME = ("metadata", "eventTime", "series", "reportingInstance", "action", "reason", "related", "type")
 FIELDS = {**NAMES, **{name: name for name in SAME}}
 NOTE_BYTES_MAX = 1024
 
 
 def to_stored(event: events.Event) -> core.Event:
-    """The event of the core group."""
-    return _renamed(event, core.Event(), FIELDS)
+    """Convert to an event of the core group."""
+    return _copy_fields(event, core.Event(), FIELDS)
 
 
 def from_stored(event: core.Event) -> events.Event:
-    """The event of events.k8s.io."""
-    return _renamed(event, events.Event(), {old: new for new, old in FIELDS.items()})
+    """Convert to an event of events.k8s.io."""
+    return _copy_fields(event, events.Event(), {old: new for new, old in FIELDS.items()})
 
 
-def _renamed(source: Any, target: Any, names: dict[str, str]) -> Any:
+def _copy_fields(source: Any, target: Any, names: dict[str, str]) -> Any:
     for field, value in source.ListFields():
         name = names[field.name]
         if field.message_type is None:

@@ -1,4 +1,4 @@
-"""URLs, IP addresses and ranges of them. Source: Kubernetes' libraries URL, IP and CIDR; Go's net/url and net/netip."""
+"""URLs, IP addresses and CIDR ranges. Source: Kubernetes' libraries URL, IP and CIDR; Go's net/url and net/netip."""
 
 import re
 from dataclasses import dataclass, field
@@ -36,7 +36,7 @@ class Url:
 
 @defines("url(string) kubernetes.URL", cost=scan)
 def url(text: str) -> Url:
-    """Read an absolute URL, or an absolute path."""
+    """Parse an absolute URL, or an absolute path."""
     spend(len(text) // 10)
     parts = None if NO_URL.search(text) else URL.fullmatch(text)
     if parts is None:
@@ -66,7 +66,7 @@ for part in ("Scheme", "Host", "Hostname", "Port"):
 @value_class("net.IP")
 @dataclass(frozen=True)
 class Ip:
-    """An IP address, and the text that it was read from."""
+    """An IP address, and the text that it was parsed from."""
 
     address: IPv4Address | IPv6Address
     text: str = field(compare=False)
@@ -75,7 +75,7 @@ class Ip:
 @value_class("net.CIDR")
 @dataclass(frozen=True)
 class Cidr:
-    """An address with the length of its network's prefix."""
+    """An address with its network prefix length."""
 
     address: IPv4Address | IPv6Address
     bits: int

@@ -1,4 +1,4 @@
-"""The variable ``authorizer``: questions about permissions. Source: Kubernetes' authorizer library."""
+"""The ``authorizer`` variable, for permission checks. Source: Kubernetes' authorizer library."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -9,13 +9,13 @@ from control.api.cel.values import value_class
 
 PREFIX = "kubernetes.authorization"
 CHECK_COST = 350_000
-"""Kubernetes' cost of a question. It allows two in an expression."""
+"""Kubernetes' cost of an authorization check. The limit allows two per expression."""
 
 
 @value_class(f"{PREFIX}.Decision")
 @dataclass(frozen=True)
 class Decision:
-    """The answer to a question. The authorizer reads only caches, so it always has one."""
+    """The result of a check. The authorizer reads only caches, so a check never fails with an error."""
 
     is_allowed: bool
 
@@ -23,9 +23,9 @@ class Decision:
 @value_class(f"{PREFIX}.Authorizer")
 @dataclass(frozen=True)
 class Question:
-    """A question while an expression builds it. ``ask`` answers it for a verb.
+    """An authorization check that an expression is building. ``ask`` runs the check for a verb.
 
-    ``account`` is the namespace and name of a service account. Without one, the question is about the request's user.
+    ``account`` is the namespace and name of a service account. Without one, the check applies to the request's user.
     """
 
     ask: Callable[["Question", str], Decision]
@@ -42,46 +42,48 @@ class Question:
 
 @value_class(f"{PREFIX}.PathCheck")
 class PathCheck(Question):
-    """A question about a path that leads to no object."""
+    """A check of a non-resource path."""
 
 
 @value_class(f"{PREFIX}.GroupCheck")
 class GroupCheck(Question):
-    """A question that has its API group, but no resource yet."""
+    """A check that has an API group, but no resource yet."""
 
 
 @value_class(f"{PREFIX}.ResourceCheck")
 class ResourceCheck(Question):
-    """A question about a resource."""
+    """A check of a resource."""
 
 
-def _step(receiver: str, method: str, result: type[Question], field: str = "") -> None:
-    """Define a method that sets one field of a question."""
+def _define_builder(receiver: str, method: str, result: type[Question], field: str = "") -> None:
+    """Define a builder method that sets one field of a check."""
 
-    def step(question: Question, value: str) -> Question:
+    def step(check: Question, value: str) -> Question:
         if method in ("path", "resource") and not value.strip():
             raise ValueError(f"{method} must not be empty")
-        fields: dict[str, Any] = {**vars(question), field or method: value}
+        fields: dict[str, Any] = {**vars(check), field or method: value}
         return result(**fields)
 
     define(f"{PREFIX}.{receiver}:{method}(string) {PREFIX}.{result.__name__}", step)
 
 
-_step("Authorizer", "path", PathCheck)
-_step("Authorizer", "group", GroupCheck)
+_define_builder("Authorizer", "path", PathCheck)
+_define_builder("Authorizer", "group", GroupCheck)
 for receiver in ("Authorizer", "GroupCheck"):
-    _step(receiver, "resource", ResourceCheck)
+    _define_builder(receiver, "resource", ResourceCheck)
 for method in ("subresource", "namespace", "name"):
-    _step("ResourceCheck", method, ResourceCheck)
+    _define_builder("ResourceCheck", method, ResourceCheck)
 for what in ("field", "label"):
-    _step("ResourceCheck", f"{what}Selector", ResourceCheck, f"{what}_selector")
+    _define_builder("ResourceCheck", f"{what}Selector", ResourceCheck, f"{what}_selector")
 for receiver in ("PathCheck", "ResourceCheck"):
     define(
-        f"{PREFIX}.{receiver}:check(string) {PREFIX}.Decision", lambda it, verb: it.ask(it, verb), lambda *_: CHECK_COST
+        f"{PREFIX}.{receiver}:check(string) {PREFIX}.Decision",
+        lambda check, verb: check.ask(check, verb),
+        lambda *_: CHECK_COST,
     )
 define(
     f"{PREFIX}.Authorizer:serviceAccount(string, string) {PREFIX}.Authorizer",
-    lambda question, namespace, name: Question(question.ask, (namespace, name)),
+    lambda check, namespace, name: Question(check.ask, (namespace, name)),
 )
 define(f"{PREFIX}.Decision:allowed() bool", lambda decision: decision.is_allowed)
 define(f"{PREFIX}.Decision:reason() string", lambda _: "")

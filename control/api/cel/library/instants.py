@@ -12,7 +12,7 @@ from control.api.cel.values import SECOND, Duration, Timestamp
 from knarr.units import parse_duration
 
 TEXT_MAX = 1000
-"""No timestamp or duration is longer. The parsers would spend much time on a long text."""
+"""The maximum length of a timestamp or duration. Longer input would be slow to parse."""
 PARTS: dict[str, Callable[[datetime], int]] = {
     "FullYear": lambda at: at.year,
     "Month": lambda at: at.month - 1,
@@ -30,14 +30,14 @@ UNITS = {"Hours": 3600 * SECOND, "Minutes": 60 * SECOND, "Seconds": SECOND, "Mil
 
 @defines("timestamp(string) timestamp")
 def timestamp(text: str) -> Timestamp:
-    """The instant of a text in RFC 3339."""
+    """Parse an RFC 3339 timestamp."""
     seconds, nanos = times.parse_rfc3339(text[:TEXT_MAX])
     return Timestamp(seconds * SECOND + nanos)
 
 
 @defines("duration(string) duration")
 def duration(text: str) -> Duration:
-    """The duration of a text such as ``1h30m``."""
+    """Parse a duration such as ``1h30m``."""
     if len(text) > TEXT_MAX:
         raise ValueError("type conversion error from 'string' to 'google.protobuf.Duration'")
     return Duration(parse_duration(text))

@@ -17,7 +17,7 @@ from control.api.validation import names
 from control.api.validation.formats import has_format
 
 TEXT_MAX = 1000
-"""No quantity or version is longer. The parsers would spend much time on a long text."""
+"""The maximum length of a quantity or version. Longer input would be slow to parse."""
 MISSPELLED = re.compile(r"^(?:[^+]*\.|[^+-]*-)?0\d+(?:[.+]|$)|^[\d.]*\b0\d+-|\.(?:[.+]|$)|^[\d.]*-\.|\+\.")
 """A number with a leading zero, or an empty part."""
 
@@ -25,7 +25,7 @@ MISSPELLED = re.compile(r"^(?:[^+]*\.|[^+-]*-)?0\d+(?:[.+]|$)|^[\d.]*\b0\d+-|\.(
 @value_class("kubernetes.Quantity")
 @dataclass(frozen=True, order=True)
 class Quantity:
-    """The value of a text such as ``1.5Gi``."""
+    """The value of a string such as ``1.5Gi``."""
 
     value: Fraction
 
@@ -41,12 +41,12 @@ class Version:
 @value_class("kubernetes.NamedFormat")
 @dataclass(frozen=True)
 class Format:
-    """A format of strings. ``check`` returns what is wrong with one."""
+    """A named string format. ``check`` returns the validation errors of a string."""
 
     check: Callable[[str], list[str]]
 
 
-def _short(text: str) -> str:
+def _check_length(text: str) -> str:
     if len(text) > TEXT_MAX:
         raise ValueError(f"a quantity or version has at most {TEXT_MAX} characters")
     return text
@@ -62,8 +62,8 @@ for name in ("Quantity", "Semver"):
 
 @defines("quantity(string) kubernetes.Quantity", cost=scan)
 def quantity_of(text: str) -> Quantity:
-    """Read a quantity."""
-    return Quantity(quantity.unlimited(_short(text)))
+    """Parse a quantity."""
+    return Quantity(quantity.unlimited(_check_length(text)))
 
 
 @defines("kubernetes.Quantity:asInteger() int")
@@ -99,9 +99,9 @@ for name, sign in (("add", 1), ("sub", -1)):
 
 
 def version_of(text: str) -> Version:
-    """Read a version, also one with leading zeros."""
-    *numbers, early = semver.parse(_short(text))
-    return Version((*numbers, tuple(map(tuple, early))))
+    """Parse a version. Leading zeros are allowed."""
+    *numbers, prerelease = semver.parse(_check_length(text))
+    return Version((*numbers, tuple(map(tuple, prerelease))))
 
 
 @defines("semver(string[, bool]) kubernetes.Semver", cost=scan)
@@ -123,11 +123,11 @@ for index, name in enumerate(("major", "minor", "patch")):
 
 
 def _prefix(check: Callable[[str], list[str]]) -> Format:
-    """The format of the beginnings of such names: they may end in a dash."""
+    """The format for prefixes of such names, which may end in a dash."""
     return Format(lambda text: check(f"{text[:-2]}a" if len(text) > 1 and text.endswith("-") else text))
 
 
-def _of_schemas(name: str, error: str) -> Format:
+def _schema_format(name: str, error: str) -> Format:
     return Format(lambda text: [] if has_format(text, name) else [error])
 
 
@@ -138,10 +138,10 @@ FORMATS = {
     "qualifiedName": Format(names.qualified),
     "labelValue": Format(names.label_value),
     "uri": Format(lambda text: [] if succeeds(url)(text) else [f'parse "{text}": invalid URI for request']),
-    "uuid": _of_schemas("uuid", "does not match the UUID format"),
-    "byte": _of_schemas("byte", "invalid base64"),
-    "date": _of_schemas("date", "invalid date"),
-    "datetime": _of_schemas("datetime", "invalid datetime"),
+    "uuid": _schema_format("uuid", "does not match the UUID format"),
+    "byte": _schema_format("byte", "invalid base64"),
+    "date": _schema_format("date", "invalid date"),
+    "datetime": _schema_format("datetime", "invalid datetime"),
 }
 
 

@@ -31,8 +31,8 @@ def _types_of(items: list[Any]) -> set[str]:
     return {TYPE_NAMES[class_] for class_ in set(map(type, items))}
 
 
-def _ordered(items: list[Any]) -> list[Any]:
-    """The items, if they can be compared with each other."""
+def _require_comparable(items: list[Any]) -> list[Any]:
+    """Return the items. Raises ValueError unless they can be compared with each other."""
     names = _types_of(items)
     if not (names <= set(NUMBERS) or (len(names) == 1 and names <= set(ORDERED))):
         raise ValueError("no such overload")
@@ -45,7 +45,7 @@ def _extreme(choose: Callable[[list[Any]], Any]) -> Callable[[list[Any]], Any]:
     def extreme(items: list[Any]) -> Any:
         if not items:
             raise ValueError(f"{choose.__name__} called on empty list")
-        return choose(_ordered(items))
+        return choose(_require_comparable(items))
 
     return extreme
 
@@ -60,11 +60,15 @@ def _sum(items: list[Any]) -> Any:
 def sorted_by(items: list[Any], keys: list[Any]) -> list[Any]:
     """The items in the order of their keys."""
     spend(len(keys) * len(keys).bit_length())
-    return [items[index] for index in sorted(range(len(keys)), key=_ordered(keys).__getitem__)]
+    return [items[index] for index in sorted(range(len(keys)), key=_require_comparable(keys).__getitem__)]
 
 
 for name in ORDERED:
-    define(f"list<{name}>:isSorted() bool", lambda items: all(a <= b for a, b in pairwise(_ordered(items))), first)
+    define(
+        f"list<{name}>:isSorted() bool",
+        lambda items: all(a <= b for a, b in pairwise(_require_comparable(items))),
+        first,
+    )
     define(f"list<{name}>:min() {name}", _extreme(min), first, lambda _: 1)
     define(f"list<{name}>:max() {name}", _extreme(max), first, lambda _: 1)
     define(f"list<{name}>:sort() list<{name}>", lambda items: sorted_by(items, items), first)

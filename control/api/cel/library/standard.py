@@ -123,8 +123,8 @@ def lookup(container: Any, key: Any) -> Optional:
 @defines("_[_](list<A>, int) A", "_[_](map<A,B>, A) B")
 def _index(container: Any, key: Any) -> Any:
     if (item := lookup(container, key)) is NONE:
-        shown = TYPE_NAMES[type(key)] if isinstance(key, list | dict) else key
-        raise ValueError(f"{'no such key' if isinstance(container, dict) else 'index out of bounds'}: {shown}")
+        key_text = TYPE_NAMES[type(key)] if isinstance(key, list | dict) else key
+        raise ValueError(f"{'no such key' if isinstance(container, dict) else 'index out of bounds'}: {key_text}")
     return item.value
 
 
@@ -158,7 +158,7 @@ def _from_string(name: str, accepts: Callable[[str], object], parse: Callable[[s
 
 @defines("string(double) string")
 def double_text(number: float) -> str:
-    """The shortest text of a number, as Go's ``%g`` writes it."""
+    """The shortest representation of a number, as Go's ``%g`` formats it."""
     if not math.isfinite(number):
         return "NaN" if math.isnan(number) else "+Inf" if number > 0 else "-Inf"
     exact = Decimal(repr(number)).normalize()
@@ -210,6 +210,6 @@ for sign in ("_[_]", "_[?_]"):
 define("optional.of(A) optional_type<A>", Optional)
 define("optional.none() optional_type<A>", lambda: NONE)
 define("optional_type<A>:hasValue() bool", lambda optional: optional is not NONE)
-# The evaluation computes the argument of these two only if the receiver is absent.
+# The evaluator computes the argument of these two only if the receiver is absent.
 define("optional_type<A>:or(optional_type<A>) optional_type<A>", lambda _, other: other)
 define("optional_type<A>:orValue(A) A", lambda _, other: other)

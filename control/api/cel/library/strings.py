@@ -16,10 +16,10 @@ SPACES = "\t\n\v\f\r \x85\xa0\u1680\u2028\u2029\u202f\u205f\u3000" + "".join(map
 QUOTED = {ord(char): f"\\{letter}" for char, letter in zip('\a\b\f\n\r\t\v\\"', 'abfnrtv\\"', strict=True)}
 CLAUSE = re.compile(r"%(?:\.(\d{1,3}))?(.?)", re.DOTALL)
 STEPS_PER_COST = 300
-"""Kubernetes' cost of a search grows with the pattern's text. ``x{1000}`` is short and slow, so steps count too."""
+"""Kubernetes' search cost grows with the pattern's length. ``x{1000}`` is short but slow, so steps count too."""
 
 
-def _twice(length: int, *_: int) -> int:
+def _scan_twice(length: int, *_: int) -> int:
     return scan(2 * length)
 
 
@@ -47,7 +47,7 @@ def _index_of(text: str, part: str, start: int = 0) -> int:
 
 @defines("string:lastIndexOf(string[, int]) int", cost=scan)
 def _last_index_of(text: str, part: str, start: int | None = None) -> int:
-    spend(len(text) * len(part) // 1000)  # unlike find, rfind may compare all of the part at each offset
+    spend(len(text) * len(part) // 1000)  # unlike find, rfind may compare the entire substring at each offset
     return text.rfind(part, 0, None if start is None else _offset(text, start) + len(part))
 
 
@@ -59,13 +59,13 @@ def _substring(text: str, start: int, end: int | None = None) -> str:
     return text[start:end]
 
 
-@defines("string:replace(string, string[, int]) string", cost=_twice)
+@defines("string:replace(string, string[, int]) string", cost=_scan_twice)
 def _replace(text: str, old: str, new: str, count: int = -1) -> str:
     spend((text.count(old) if count < 0 else min(count, text.count(old))) * len(new) // 10)
     return text.replace(old, new, count)
 
 
-@defines("string:split(string[, int]) list<string>", cost=_twice)
+@defines("string:split(string[, int]) list<string>", cost=_scan_twice)
 def _split(text: str, separator: str, count: int = -1) -> list[str]:
     if not count:
         return []
@@ -101,7 +101,7 @@ def _find_all(text: str, pattern: str, count: int = -1) -> list[str]:
     parts: list[str] = []
     end = -1
     for match in patterns.regex(pattern).finditer(text) if _matches(text, pattern) else ():
-        spend(1 + len(text) // 5000)  # a search for the next match may read all the rest
+        spend(1 + len(text) // 5000)  # a search for the next match may scan the rest of the text
         if len(parts) == count:
             break
         if match.end() != end:  # Go skips an empty match directly after another match
@@ -118,16 +118,16 @@ define("string:find(string) string", lambda text, pattern: "".join(_find_all(tex
 
 @defines("string:format(list<dyn>) string", cost=scan)
 def _format(template: str, values: list[Any]) -> str:
-    waiting = iter(values)
-    return CLAUSE.sub(lambda clause: _clause(clause[2], int(clause[1] or 6), waiting), template)
+    remaining = iter(values)
+    return CLAUSE.sub(lambda clause: _clause(clause[2], int(clause[1] or 6), remaining), template)
 
 
-def _clause(verb: str, precision: int, waiting: Iterator[Any]) -> str:
+def _clause(verb: str, precision: int, remaining: Iterator[Any]) -> str:
     """The text for one ``%`` of a template."""
     if verb == "%":
         return verb
     try:
-        value = next(waiting)
+        value = next(remaining)
     except StopIteration:
         raise ValueError("format has more clauses than arguments") from None
     name = TYPE_NAMES[type(value)]
@@ -171,7 +171,7 @@ def _text(value: Any) -> str:
 
 
 def _item_text(value: Any) -> str:
-    """A value within a list or map: as an expression would write it."""
+    """Format a value inside a list or map, as a CEL literal."""
     name = TYPE_NAMES[type(value)]
     spend(1 + (len(value) // 10 if name in ("string", "bytes") else 0))
     if name in ("string", "bytes"):
