@@ -1,4 +1,4 @@
-"""Create, change and delete single objects. Knows no gRPC and no HTTP.
+"""Create, update and delete single objects, independent of gRPC and HTTP.
 
 A write prepares the object (strategy), sets defaults, runs admission and validation, and ends in one transaction that
 only succeeds if the stored object is still the one it was computed from. After a lost race the write is computed again;
@@ -41,7 +41,7 @@ from knarr.offload import compute, edit
 
 NAME_TRIES, WRITE_TRIES = 8, 50
 UNSUPPORTED_QUEUE_MAX = 1000
-BUSY = "too many writes of other servers came first: try again"
+BUSY = "too many conflicts with writes through other servers: try again"
 PARTS = ("", "status", "finalize", "ephemeralcontainers", "resize", "binding", "approval")
 """The object itself, and the subresources that are a part of it. A write through one changes only that part."""
 
@@ -53,7 +53,7 @@ class WriteOptions:
     Attributes:
         owned: whether managedFields are final: the change has set them itself, or is not recorded there.
         version: the API version of the request, if objects are stored in another.
-        beside: ``(new)`` returns what the transaction does besides.
+        beside: ``(new)`` returns additional operations for the transaction.
     """
 
     subresource: str = ""
@@ -91,10 +91,10 @@ class Writer(Reader):
         self.signer = signer
         self.webhooks = Webhooks(feed)
         self.auditor, self.turns = audit.Auditor(), Turns()
-        self.leave: Callable[[], Awaitable[None]] = _stay
+        self.leave: Callable[[], Awaitable[None]] = _no_endpoints
         """Removes this server from the endpoints of the service ``kubernetes``."""
         self.metrics: Callable[[], Awaitable[str]] = _no_metrics
-        """The page of metrics."""
+        """Returns the metrics in the Prometheus text format."""
         self.unsupported: asyncio.Queue[tuple[Any, list[Finding]]] = asyncio.Queue(UNSUPPORTED_QUEUE_MAX)
         """Stored objects with their new unsupported settings. ``jobs/unsupported.py`` records events for them."""
         self._decisions = Decisions(self, storage, feed)
@@ -108,7 +108,7 @@ class Writer(Reader):
     # -- creating ------------------------------------------------------------------------------------------------
 
     async def create(self, obj: Any, namespace: str = "", user: User = LOCAL, dry_run: bool = False) -> Any:
-        """Store a new object, or answer a review. Raises AlreadyExists, Invalid, NotFound (namespace), Forbidden."""
+        """Store a new object, or evaluate a review. Raises AlreadyExists, Invalid, NotFound (namespace), Forbidden."""
         return await self._create_with(obj, namespace, WriteOptions("", user, dry_run))
 
     async def _create_with(self, obj: Any, namespace: str, options: WriteOptions) -> Any:
@@ -138,8 +138,8 @@ class Writer(Reader):
             except KeyExists as err:
                 taken += 1
                 if not generated or taken == NAME_TRIES:
-                    there = await self._storage.get(kind, key_of(kind, new.metadata.namespace, new.metadata.name))
-                    raise _taken(kind, new.metadata.name, there) from err
+                    existing = await self._storage.get(kind, key_of(kind, new.metadata.namespace, new.metadata.name))
+                    raise _already_exists(kind, new.metadata.name, existing) from err
         raise errors.TooManyRequests(BUSY, errors.Details(retry_after_seconds=1))
 
     async def _create(self, kind: Kind, obj: Any, options: WriteOptions) -> Any:
@@ -155,12 +155,12 @@ class Writer(Reader):
             defaults.set_defaults(new, kind)
 
         basis |= await self._admit(request, prepare, lambda new, before: strategy.restore(kind, new, before))
-        async with self._decisions.settled(kind, obj, None) as settled:
-            _refuse(kind, name, await compute(validate_new, obj, kind))
+        async with self._decisions.settled(kind, obj, None) as allocation:
+            _raise_if_invalid(kind, name, await compute(validate_new, obj, kind))
             await self.webhooks.validate(request)
             findings = await compute(self._check, request)
-            async with self._decisions.within_quotas(kind, obj, None) as fits:
-                stored = await self._write_new(kind, obj, options, basis | settled | fits)
+            async with self._decisions.within_quotas(kind, obj, None) as quota_basis:
+                stored = await self._write_new(kind, obj, options, basis | allocation | quota_basis)
         self._report_unsupported(request, findings)
         return stored
 
@@ -169,8 +169,8 @@ class Writer(Reader):
     ) -> Basis:
         """Prepare ``request.obj``, and let the server's hooks and then the webhooks change it.
 
-        After a change by webhooks, ``restore(new, before)`` puts back what belongs to the server, and the hooks run
-        again. So an injected container gets its token and its default resources.
+        After a change by webhooks, ``restore(new, before)`` restores the server-owned fields, and the hooks run again,
+        so that an injected container gets its token and its default resources.
         """
         obj, basis = request.obj, NOTHING
 
@@ -220,11 +220,13 @@ class Writer(Reader):
         name = obj.metadata.name
         key = key_of(kind, obj.metadata.namespace, name)
         if options.dry_run:
-            if (there := await self._storage.get(kind, key)) is not None:
-                raise _taken(kind, name, there)
+            if (existing := await self._storage.get(kind, key)) is not None:
+                raise _already_exists(kind, name, existing)
             return obj
         lease = await self.events.lease(len(self.feed.cache(kind))) if kind.expires else 0
-        revision = await _store_fitting(obj, options, lambda: self._storage.create(kind, key, obj, lease, basis))
+        revision = await _store_within_size_limit(
+            obj, options, lambda: self._storage.create(kind, key, obj, lease, basis)
+        )
         obj.metadata.resourceVersion = await self._shown(kind, revision)
         audit.carried(answered=obj)
         return obj
@@ -247,11 +249,11 @@ class Writer(Reader):
         subresource = options.subresource
         check_subresource(kind, subresource)
         if subresource not in PARTS:  # permission for a subresource does not cover the rest of the object
-            text = f"{kind.resource}/{subresource} cannot be changed so"
+            text = f"{kind.resource}/{subresource} cannot be updated or patched"
             raise errors.MethodNotAllowed(text, errors.about(kind, name))
         signed(options.user, subresource)
 
-        async def changed(old: Stored) -> tuple[Any, bool]:
+        async def write_update(old: Stored) -> tuple[Any, bool]:
             new = await compute(change, old.obj)
             if not kind.namespaced:
                 new.metadata.namespace = ""
@@ -259,49 +261,49 @@ class Writer(Reader):
             more = options.beside(new) if options.beside is not None else NOTHING
             return await self._replace(kind, old, new, options, more), False
 
-        return (await self._write(kind, namespace, name, changed))[0]
+        return (await self._write(kind, namespace, name, write_update))[0]
 
     async def _write(
         self, kind: Kind, namespace: str, name: str, write: Callable[[Stored], Awaitable[tuple[Any, bool]]]
     ) -> tuple[Any, bool]:
         """The result of ``write(old)``, which is called again if another write came first.
 
-        ``old`` is the object of the watch cache at first. The transaction fails if that is outdated; what writes
-        nothing, such as a refusal, is confirmed by a read.
+        The first attempt uses the object in the watch cache. The transaction fails if that is outdated; an outcome that
+        writes nothing, such as a rejection, is confirmed by a read.
         """
         old: Stored | None = self._cached(kind, namespace, name)
-        is_sure = old is None
+        is_current = old is None
         if old is None:
             old = await self._read(kind, namespace, name)
         for _ in range(WRITE_TRIES):
             if old is None:
                 raise errors.not_found(kind, name)
-            refusal: errors.ApiError | None = None
+            rejection: errors.ApiError | None = None
             try:
                 result = await write(old)
-                if is_sure or result[0].metadata.resourceVersion != old.obj.metadata.resourceVersion:
+                if is_current or result[0].metadata.resourceVersion != old.obj.metadata.resourceVersion:
                     return result
             except Outdated as err:
                 await self._decisions.again(err)
                 continue
             except Changed as err:
-                old, is_sure = err.current, True
+                old, is_current = err.current, True
                 continue
             except errors.ApiError as err:
-                if is_sure or isinstance(err, errors.Unavailable | errors.Timeout):  # the write may have happened
+                if is_current or isinstance(err, errors.Unavailable | errors.Timeout):  # the write may have happened
                     raise
-                refusal = err
-            known, old, is_sure = old, await self._read(kind, namespace, name), True
-            if old.revision == known.revision:
-                if refusal is not None:
-                    raise refusal
+                rejection = err
+            cached, old, is_current = old, await self._read(kind, namespace, name), True
+            if old.revision == cached.revision:
+                if rejection is not None:
+                    raise rejection
                 return result
         raise errors.conflict(kind, name, errors.MODIFIED)
 
     async def _replace(self, kind: Kind, old: Stored, new: Any, options: WriteOptions, more: Basis) -> Any:
         subresource, user, dry_run = options.subresource, options.user, options.dry_run
-        named, now = (old.obj.metadata.namespace, old.obj.metadata.name), times.now()
-        request = admission.Request("update", kind, *named, user, new, old.obj, subresource, dry_run)
+        identity, now = (old.obj.metadata.namespace, old.obj.metadata.name), times.now()
+        request = admission.Request("update", kind, *identity, user, new, old.obj, subresource, dry_run)
 
         def prepare(new: Any) -> None:
             new.metadata.resourceVersion = old.obj.metadata.resourceVersion
@@ -320,12 +322,14 @@ class Writer(Reader):
 
         admitted = self._decisions.admitted(kind, subresource) | more
         await self._admit(request, prepare, lambda new, _: strategy.prepare(kind, new, old.obj, subresource, now))
-        async with self._decisions.settled(kind, new, old.obj) as settled:
-            _refuse(kind, new.metadata.name, await compute(validate_part, new, old.obj, kind, subresource, remarks.add))
+        async with self._decisions.settled(kind, new, old.obj) as allocation:
+            _raise_if_invalid(
+                kind, new.metadata.name, await compute(validate_part, new, old.obj, kind, subresource, remarks.add)
+            )
             findings = await compute(self._check, request)
             await self.webhooks.validate(request)
-            async with self._decisions.within_quotas(kind, new, old.obj) as fits:
-                stored = await self._store_changed(kind, old, new, options, admitted | settled | fits)
+            async with self._decisions.within_quotas(kind, new, old.obj) as quota_basis:
+                stored = await self._store_changed(kind, old, new, options, admitted | allocation | quota_basis)
         self._report_unsupported(request, findings)
         return stored
 
@@ -341,7 +345,7 @@ class Writer(Reader):
             revision = await self._storage.delete(kind, old.key, old.revision, basis)
         else:
             lease = await self.events.lease(len(self.feed.cache(kind))) if kind.expires else 0
-            revision = await _store_fitting(
+            revision = await _store_within_size_limit(
                 new, options, lambda: self._storage.replace(kind, old.key, new, old.revision, lease, basis)
             )
         new.metadata.resourceVersion = await self._shown(kind, revision)
@@ -356,7 +360,7 @@ class Writer(Reader):
         """Delete an object: (last or marked state, whether it is gone). Raises NotFound, Conflict, Forbidden."""
         signed(user, "deletion")
 
-        async def deleted(old: Stored) -> tuple[Any, bool]:
+        async def write_deletion(old: Stored) -> tuple[Any, bool]:
             _check_preconditions(kind, old.obj, options.uid, options.resource_version)
             request = admission.Request("delete", kind, namespace, name, user, None, old.obj, dry_run=options.dry_run)
             admitted = self._decisions.admitted(kind)
@@ -365,7 +369,7 @@ class Writer(Reader):
             await self.webhooks.validate(request)
             return await self._delete(kind, old, options, admitted)
 
-        return await self._write(kind, namespace, name, deleted)
+        return await self._write(kind, namespace, name, write_deletion)
 
     async def _delete(self, kind: Kind, old: Stored, options: DeleteOptions, basis: Basis) -> tuple[Any, bool]:
         plan = deletion.plan_deletion(kind, old.obj, options.grace_s, options.propagation, times.now().seconds)
@@ -382,7 +386,7 @@ class Writer(Reader):
         return result, plan.removed
 
 
-async def _store_fitting(obj: Any, options: WriteOptions, store: Callable[[], Awaitable[int]]) -> int:
+async def _store_within_size_limit(obj: Any, options: WriteOptions, store: Callable[[], Awaitable[int]]) -> int:
     """Call ``store``. If the object is too large, try without managedFields, unless an apply depends on them."""
     try:
         return await store()
@@ -393,21 +397,21 @@ async def _store_fitting(obj: Any, options: WriteOptions, store: Callable[[], Aw
     return await store()
 
 
-async def _stay() -> None:
+async def _no_endpoints() -> None:
     """A registry without a server has no endpoints."""
 
 
 async def _no_metrics() -> str:
-    """A registry without a server has no page of metrics."""
+    """A registry without a server has no metrics."""
     return ""
 
 
-def _taken(kind: Kind, name: str, there: Stored | None) -> errors.AlreadyExists:
-    """The error of a new object whose name another has, perhaps only until it is gone."""
-    refusal = errors.already_exists(kind, name)
-    if there is None or not meta.is_deleting(there.obj):
-        return refusal
-    return errors.AlreadyExists(f"object is being deleted: {refusal.message}", refusal.details)
+def _already_exists(kind: Kind, name: str, existing: Stored | None) -> errors.AlreadyExists:
+    """The error for a new object whose name is in use, possibly by an object that is being deleted."""
+    error = errors.already_exists(kind, name)
+    if existing is None or not meta.is_deleting(existing.obj):
+        return error
+    return errors.AlreadyExists(f"object is being deleted: {error.message}", error.details)
 
 
 def _check_preconditions(kind: Kind, obj: Any, uid: str, version: str) -> None:
@@ -434,6 +438,6 @@ def settle_namespace(kind: Kind, obj: Any, namespace: str) -> None:
     obj.metadata.namespace = own or namespace or "default"
 
 
-def _refuse(kind: Kind, name: str, causes: "list[errors.Cause]") -> None:
+def _raise_if_invalid(kind: Kind, name: str, causes: "list[errors.Cause]") -> None:
     if causes:
         raise errors.invalid(kind, name, causes)

@@ -1,4 +1,4 @@
-"""How many requests of a priority level are answered at once, and who is next when there are more.
+"""Fair queuing: limits the concurrent requests of a priority level, and orders those that wait.
 
 Requests of one flow, such as those of one user, share a few of the level's queues, and the queues take turns. So a
 client that floods the server delays itself most. Source: Kubernetes' page "API Priority and Fairness".
@@ -12,11 +12,11 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 
 WAIT_S = 15.0
-"""How long a request waits at most."""
+"""The maximum time that a request waits."""
 
 
 class Full(Exception):
-    """The level takes no more requests now. The message is Kubernetes' word for the reason."""
+    """The level cannot accept more requests now. The message is Kubernetes' rejection reason."""
 
 
 @dataclass(eq=False)
@@ -44,21 +44,21 @@ class Level:
     length_max: int = 0
     executing: int = 0
     others: Sequence["Level"] = ()
-    """All levels with seats, this one too."""
+    """All limited levels, including this one."""
     refused: Counter[str] = field(default_factory=Counter)
-    """Refused requests by reason."""
+    """Rejected requests by reason."""
     _queues: dict[int, Queue] = field(default_factory=dict)
     """Queues with waiting requests, by number."""
 
     def enter(self) -> bool:
-        """Take a seat, if there is a free one and nobody waits for it."""
+        """Take a seat, if one is free and no request is waiting for it."""
         if self.seats is not None and (self._queues or not self._has_seat()):
             return False
         self.executing += 1
         return True
 
     def leave(self) -> None:
-        """Give a seat back; the next request gets it."""
+        """Release a seat to the next request."""
         self.executing -= 1
         self.call_next()
         if self.lendable:  # others may borrow it
@@ -89,45 +89,45 @@ class Level:
         """Give free seats to waiting requests."""
         while self._queues and self._has_seat():
             number, queue = min(self._queues.items(), key=lambda item: item[1].served)
-            called = queue.waiting.popleft()
+            waiter = queue.waiting.popleft()
             queue.served += 1
             if not queue.waiting:
                 del self._queues[number]
-            if not called.done():
+            if not waiter.done():
                 self.executing += 1
-                called.set_result(None)
+                waiter.set_result(None)
 
     async def wait(self, flow: str) -> None:
         """Wait for a seat. Raises Full."""
         if not self.queues:
             self._refuse("concurrency-limit")
         hand = _hand(flow, self.queues, self.hand)
-        number = min(hand, key=lambda each: len(self._queues[each].waiting) if each in self._queues else 0)
+        number = min(hand, key=lambda index: len(self._queues[index].waiting) if index in self._queues else 0)
         queue = self._queues.get(number)
-        if queue is None:  # a new queue is not ahead of those that have waited
-            turns = min((each.served for each in self._queues.values()), default=0)
+        if queue is None:  # a new queue must not overtake those that have been waiting
+            turns = min((other.served for other in self._queues.values()), default=0)
             queue = self._queues[number] = Queue(served=turns)
         if len(queue.waiting) >= self.length_max:
             self._refuse("queue-full")
-        called = asyncio.get_running_loop().create_future()
-        queue.waiting.append(called)
+        waiter = asyncio.get_running_loop().create_future()
+        queue.waiting.append(waiter)
         self.call_next()  # a seat may have become free since the request asked for one
         try:
             async with asyncio.timeout(WAIT_S):
-                await called
+                await waiter
         except BaseException as err:
-            if called.done() and not called.cancelled():  # it got the seat at the same moment
+            if waiter.done() and not waiter.cancelled():  # it got the seat at the same moment
                 self.leave()
             else:
-                self._forget(number, called)
+                self._forget(number, waiter)
             if isinstance(err, TimeoutError):
                 self._refuse("time-out")
             raise
 
-    def _forget(self, number: int, called: "asyncio.Future[None]") -> None:
+    def _forget(self, number: int, waiter: "asyncio.Future[None]") -> None:
         queue = self._queues.get(number)
-        if queue is not None and called in queue.waiting:
-            queue.waiting.remove(called)
+        if queue is not None and waiter in queue.waiting:
+            queue.waiting.remove(waiter)
             if not queue.waiting:
                 del self._queues[number]
 
@@ -138,5 +138,5 @@ class Level:
 
 @lru_cache(1024)
 def _hand(flow: str, queues: int, size: int) -> tuple[int, ...]:
-    """The numbers of the queues that a flow may use. Two flows rarely have the same."""
+    """Shuffle sharding: the numbers of the queues that a flow may use. Two flows rarely have the same set."""
     return tuple(random.Random(flow).sample(range(queues), min(size, queues)))

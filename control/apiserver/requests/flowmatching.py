@@ -1,4 +1,4 @@
-"""Which FlowSchema a request belongs to. Pure. Source: the API reference of flowcontrol.apiserver.k8s.io."""
+"""Matches requests to FlowSchemas. Pure. Source: the API reference of flowcontrol.apiserver.k8s.io."""
 
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
@@ -13,27 +13,27 @@ ACCOUNT = "system:serviceaccount:"
 
 
 def ordered(schemas: Iterable[flowcontrol.FlowSchema]) -> list[flowcontrol.FlowSchema]:
-    """The schemas in the order in which they are asked."""
-    return sorted(schemas, key=lambda each: (each.spec.matchingPrecedence, each.metadata.name))
+    """The schemas in matching order."""
+    return sorted(schemas, key=lambda schema: (schema.spec.matchingPrecedence, schema.metadata.name))
 
 
-def matches(schema: flowcontrol.FlowSchema, user: "User", about: "Attributes") -> bool:
+def matches(schema: flowcontrol.FlowSchema, user: "User", attributes: "Attributes") -> bool:
     """Whether a rule of the schema covers a request for a resource."""
     return any(
         any(_is_subject(subject, user) for subject in rule.subjects)
-        and any(_covers(each, about) for each in rule.resourceRules)
+        and any(_covers(resource_rule, attributes) for resource_rule in rule.resourceRules)
         for rule in schema.spec.rules
     )
 
 
 def matches_path(schema: flowcontrol.FlowSchema, user: "User", verb: str, path: str) -> bool:
-    """The same for a path that leads to no object. A URL of a rule that ends with ``*`` is a prefix."""
+    """Like ``matches``, for a non-resource URL. A rule's URL that ends with ``*`` is a prefix."""
     return any(
         any(_is_subject(subject, user) for subject in rule.subjects)
-        and not {"*", verb}.isdisjoint(each.verbs)
-        and any(url == path or (url.endswith("*") and path.startswith(url[:-1])) for url in each.nonResourceURLs)
+        and not {"*", verb}.isdisjoint(url_rule.verbs)
+        and any(url == path or (url.endswith("*") and path.startswith(url[:-1])) for url in url_rule.nonResourceURLs)
         for rule in schema.spec.rules
-        for each in rule.nonResourceRules
+        for url_rule in rule.nonResourceRules
     )
 
 
@@ -47,16 +47,16 @@ def _is_subject(subject: flowcontrol.Subject, user: "User") -> bool:
     return user.name.startswith(ACCOUNT) and account.namespace == namespace and account.name in ("*", name)
 
 
-def _covers(rule: flowcontrol.ResourcePolicyRule, about: "Attributes") -> bool:
+def _covers(rule: flowcontrol.ResourcePolicyRule, attributes: "Attributes") -> bool:
     return (
-        not {"*", about.verb}.isdisjoint(rule.verbs)
-        and not {"*", about.group}.isdisjoint(rule.apiGroups)
-        and not {"*", about.resource}.isdisjoint(rule.resources)
-        and (not {"*", about.namespace}.isdisjoint(rule.namespaces) if about.namespace else rule.clusterScope)
+        not {"*", attributes.verb}.isdisjoint(rule.verbs)
+        and not {"*", attributes.group}.isdisjoint(rule.apiGroups)
+        and not {"*", attributes.resource}.isdisjoint(rule.resources)
+        and (not {"*", attributes.namespace}.isdisjoint(rule.namespaces) if attributes.namespace else rule.clusterScope)
     )
 
 
-def flow_of(schema: flowcontrol.FlowSchema, user: "User", about: "Attributes") -> str:
+def flow_of(schema: flowcontrol.FlowSchema, user: "User", attributes: "Attributes") -> str:
     """The flow within the schema: requests of one flow wait for each other, not for those of others."""
-    by = {"ByUser": user.name, "ByNamespace": about.namespace}
-    return f"{schema.metadata.name} {by.get(schema.spec.distinguisherMethod.type, '')}"
+    distinguishers = {"ByUser": user.name, "ByNamespace": attributes.namespace}
+    return f"{schema.metadata.name} {distinguishers.get(schema.spec.distinguisherMethod.type, '')}"

@@ -1,4 +1,4 @@
-"""The priority levels and flow schemas that every cluster has. Pure.
+"""The default priority levels and flow schemas. Pure.
 
 ``exempt`` and ``catch-all`` must exist. The others are those that Kubernetes suggests: they keep nodes, the control
 plane and leader elections working while users or their programs flood the server. Source: Kubernetes' page "API
@@ -16,7 +16,7 @@ MANAGER, SCHEDULER = "system:kube-controller-manager", "system:kube-scheduler"
 EVERYTHING = ("*",)
 LEASES = (("get", "create", "update"), ("coordination.k8s.io",), ("leases",))
 
-# (shares, percent that it lends, queues, queues of a flow)
+# (shares, lendable percent, queues, hand size)
 LEVELS = {
     "system": (30, 33, 64, 6),
     "node-high": (40, 25, 64, 6),
@@ -40,18 +40,18 @@ def built_in() -> Iterator[flowcontrol.PriorityLevelConfiguration | flowcontrol.
     control_plane, system = [_user(MANAGER), _user(SCHEDULER)], [_account("kube-system", "*")]
     yield _schema("system-leader-election", 100, [*control_plane, *system], "leader-election", rules=(LEASES,))
     yield _schema("workload-leader-election", 200, [_group(ACCOUNTS)], "leader-election", rules=(LEASES,))
-    vital = ((EVERYTHING, ("",), ("nodes", "nodes/status")), (EVERYTHING, ("coordination.k8s.io",), ("leases",)))
-    yield _schema("system-node-high", 400, [_group(NODES)], "node-high", rules=vital)
+    heartbeats = ((EVERYTHING, ("",), ("nodes", "nodes/status")), (EVERYTHING, ("coordination.k8s.io",), ("leases",)))
+    yield _schema("system-node-high", 400, [_group(NODES)], "node-high", rules=heartbeats)
     yield _schema("system-nodes", 500, [_group(NODES)], "system")
     yield _schema("kube-controller-manager", 800, [_user(MANAGER)], "workload-high", "ByNamespace")
     yield _schema("kube-scheduler", 800, [_user(SCHEDULER)], "workload-high", "ByNamespace")
     yield _schema("kube-system-service-accounts", 900, system, "workload-high", "ByNamespace")
     yield _schema("service-accounts", 9000, [_group(ACCOUNTS)], "workload-low")
-    everybody = [_group(UNAUTHENTICATED), _group(AUTHENTICATED)]
-    yield _schema("global-default", 9900, everybody, "global-default")
+    all_users = [_group(UNAUTHENTICATED), _group(AUTHENTICATED)]
+    yield _schema("global-default", 9900, all_users, "global-default")
     limited = {"nominalConcurrencyShares": 5, "lendablePercent": 0, "limitResponse": {"type": "Reject"}}
     yield _level("catch-all", type="Limited", limited=limited)
-    yield _schema("catch-all", 10000, everybody)
+    yield _schema("catch-all", 10000, all_users)
 
 
 def _group(name: str) -> dict[str, object]:
@@ -78,10 +78,10 @@ def _schema(
     method: str = "ByUser",
     rules: Sequence[tuple[Sequence[str], Sequence[str], Sequence[str]]] = (),
 ) -> flowcontrol.FlowSchema:
-    """A schema for requests of some users: all, or those for (verbs, API groups, resources). ``level``: or ``name``."""
+    """A schema for all requests of some users, or for (verbs, groups, resources). ``level`` defaults to ``name``."""
     resources = [
-        {"verbs": verbs, "apiGroups": groups, "resources": named, "namespaces": EVERYTHING, "clusterScope": True}
-        for verbs, groups, named in rules or [(EVERYTHING, EVERYTHING, EVERYTHING)]
+        {"verbs": verbs, "apiGroups": groups, "resources": plurals, "namespaces": EVERYTHING, "clusterScope": True}
+        for verbs, groups, plurals in rules or [(EVERYTHING, EVERYTHING, EVERYTHING)]
     ]
     others = [] if rules else [{"verbs": EVERYTHING, "nonResourceURLs": EVERYTHING}]
     rule = {"subjects": subjects, "resourceRules": resources, "nonResourceRules": others}

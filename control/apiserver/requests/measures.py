@@ -21,36 +21,39 @@ VERBS = {
     "delete": "DELETE",
     "deletecollection": "DELETECOLLECTION",
 }
-"""Kubernetes' names for requests in metrics, by those for permissions."""
+"""Maps authorization verbs to the verbs in Kubernetes' metrics."""
 
 STREAMS = ("exec", "attach", "portforward", "proxy", "log")
-"""Subresources that last as long as the client wants."""
+"""Long-running subresources, whose duration the client decides."""
 
 PODS, NODES = by_name("pods"), by_name("nodes")
 
 
 class Requests:
-    """Counts requests by verb, resource and code, and measures how long those take that the server can end."""
+    """Counts requests by verb, resource and code, and measures the duration of all but long-running ones."""
 
     def __init__(self) -> None:
         self._counts: Counter[tuple[str, str, int]] = Counter()
         self._durations: defaultdict[str, Histogram] = defaultdict(Histogram)
 
-    def answered(self, about: "Attributes", code: int, seconds: float) -> None:
+    def answered(self, attributes: "Attributes", code: int, seconds: float) -> None:
         """Count one request."""
-        verb, (resource, _, part) = VERBS.get(about.verb, about.verb.upper()), about.resource.partition("/")
+        verb, (resource, _, part) = (
+            VERBS.get(attributes.verb, attributes.verb.upper()),
+            attributes.resource.partition("/"),
+        )
         self._counts[verb, resource, code] += 1
         if verb != "WATCH" and part not in STREAMS:
             self._durations[verb].observe(seconds)
 
     def write(self, text: Text) -> None:
-        """Add the metrics to a page."""
+        """Write the metrics."""
         for (verb, resource, code), count in sorted(self._counts.items()):
-            named = {"verb": verb, "resource": resource, "code": str(code)}
-            text.counter("apiserver_request_total", "Requests, by their result.", count, **named)
+            labels = {"verb": verb, "resource": resource, "code": str(code)}
+            text.counter("apiserver_request_total", "Requests, by their result.", count, **labels)
         for verb, durations in sorted(self._durations.items()):
-            meaning = "How long requests took."
-            text.histogram("apiserver_request_duration_seconds", meaning, durations, f'verb="{verb}"')
+            help_text = "How long requests took."
+            text.histogram("apiserver_request_duration_seconds", help_text, durations, f'verb="{verb}"')
 
 
 def write_objects(text: Text, feed: Feed) -> None:
@@ -58,12 +61,12 @@ def write_objects(text: Text, feed: Feed) -> None:
     for kind in feed.kinds.served():
         if kind.source == STORED and not kind.stored_as:
             text.gauge("apiserver_storage_objects", "Objects.", len(feed.cache(kind)), resource=kind.resource)
-    pods = [each.obj for each in feed.cache(PODS).items(PODS.registry_prefix)]
+    pods = [item.obj for item in feed.cache(PODS).items(PODS.registry_prefix)]
     phases = Counter({"Pending": 0, "Running": 0, "Succeeded": 0, "Failed": 0})
     phases.update(pod.status.phase or "Pending" for pod in pods)
     for phase, count in phases.items():
         text.gauge("knarr_pods", "Pods, by their phase.", count, phase=phase)
-    nodes = [each.obj for each in feed.cache(NODES).items(NODES.registry_prefix)]
+    nodes = [item.obj for item in feed.cache(NODES).items(NODES.registry_prefix)]
     ready = sum(any(c.type == "Ready" and c.status == "True" for c in node.status.conditions) for node in nodes)
     text.gauge("knarr_nodes", "Nodes, by whether they are ready.", ready, ready="true")
     text.gauge("knarr_nodes", "Nodes, by whether they are ready.", len(nodes) - ready, ready="false")

@@ -13,7 +13,7 @@ from control.apiserver.store.identity import User
 class Request:
     """One write, or the opening of a stream (verb ``connect``). ``obj`` is None for deletions, ``old`` for creates.
 
-    ``body`` and its kind are set if the client sends no object of the kind, but an Eviction or the options of a stream.
+    ``body`` and its kind are set if the client sends an Eviction or stream options instead of an object of the kind.
     """
 
     verb: str
@@ -49,7 +49,7 @@ class Attributes:
     def of(
         cls, verb: str, kind: Kind, namespace: str, name: str = "", subresource: str = "", field_selector: str = ""
     ) -> "Attributes":
-        """The request for objects of a kind, whichever way it came.
+        """The attributes of a request for objects of a kind, over either transport.
 
         Roles of a namespace count for its objects and for the Namespace itself, not for other cluster-scoped objects.
         A list whose selector allows one name is a request for that name.
@@ -59,6 +59,6 @@ class Attributes:
         if verb in ("list", "watch"):
             name = name or required_value(field_selector, "metadata.name")
         elif verb != "deletecollection":
-            field_selector = ""  # other verbs ignore it, so it must not give rights
+            field_selector = ""  # other verbs ignore it, so it must not grant access
         resource = f"{kind.plural}/{subresource}" if subresource else kind.plural
         return cls(verb, resource, kind.group, namespace, name, field_selector)

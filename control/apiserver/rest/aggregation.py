@@ -1,6 +1,6 @@
-"""Groups of the API that other servers serve: an APIService names the service behind a group and version.
+"""The aggregation layer: proxies API groups to the extension API servers that APIServices name.
 
-Requests go there with the user's name in headers, which the other server trusts because of our client certificate.
+A proxied request carries the user's name in headers, which the other server trusts because of our client certificate.
 Source: Kubernetes' pages "Kubernetes API Aggregation Layer" and "Configure the Aggregation Layer".
 """
 
@@ -43,13 +43,13 @@ ANSWER_S = 5.0
 VERBS = {"GET": "get", "HEAD": "get", "POST": "create", "PUT": "update", "PATCH": "patch", "DELETE": "delete"}
 REMOTE = "x-remote-"
 LEGAL = "!#$&'*+^`|"
-"""Characters that the name of a header may have, beside those that ``quote`` always keeps."""
+"""Characters that are allowed in a header name, besides those that ``quote`` always keeps."""
 AGGREGATOR = User("system:kube-aggregator", (MASTERS,))
 DOCUMENTS = "/openapi/v3"
 
 
 class Aggregator:
-    """Passes requests to the servers behind API services. ``tls`` is our client certificate; None without TLS."""
+    """Proxies requests to the servers behind API services. ``tls`` is our client certificate; None without TLS."""
 
     def __init__(self, registry: Registry, tls: TLS | None) -> None:
         self._registry, self._tls = registry, tls
@@ -57,7 +57,7 @@ class Aggregator:
         self._resources: dict[str, list[dict[str, Any]]] = {}
         """The resources that each available API service serves, from its APIResourceList."""
         self._documents: dict[str, dict[str, Any]] = {}
-        """Where each describes that in OpenAPI v3: its entry in the list of documents."""
+        """The entry of each API service in the index of OpenAPI v3 documents."""
         self._checked: dict[str, tuple[tuple[str, ...], float]] = {}
         """For each API service, the versions of the objects on which the last check was based, and when that was."""
 
@@ -81,46 +81,46 @@ class Aggregator:
         return service if service is not None and service.spec.HasField("service") else None
 
     async def serve(self, request: web.Request, service: APIService, user: User) -> web.StreamResponse:
-        """Answer a request with what the other server answers. Raises Forbidden, Unavailable.
+        """Proxy a request to the other server. Raises Forbidden, Unavailable.
 
-        The first request waits for the first check: who gets an answer finds the kinds in discovery, too.
+        The first request waits for the first check, so that a client with a response also finds the kinds in discovery.
         """
         self._authorize(user, request.method, request.rel_url)
         name = service.metadata.name
-        if not (name in self._resources and service.status.conditions) and (why := await self._check(service)):
-            raise errors.Unavailable(f"the server for {name} does not answer: {why}")
+        if not (name in self._resources and service.status.conditions) and (error := await self._check(service)):
+            raise errors.Unavailable(f"the server for {name} is not responding: {error}")
         headers = [(name, value) for name, value in passed_on(request) if not name.lower().startswith(REMOTE)]
         headers += identity(user)
         path = request.rel_url.raw_path_qs
         try:
             if wants_upgrade(request):
-                url, tls, host = self._place(service, path)
+                url, tls, host = self._resolve(service, path)
                 return await tunnel(request, str(url), tls, headers, host)
-            return await self._pass(request, service, path, headers)
+            return await self._forward(request, service, path, headers)
         except (aiohttp.ClientConnectionError, TimeoutError, ValueError, Unreachable) as err:
-            raise errors.Unavailable(f"the server for {name} does not answer: {err}") from err
+            raise errors.Unavailable(f"the server for {name} is not responding: {err}") from err
 
     def _authorize(self, user: User, method: str, url: URL) -> None:
-        if (asked := attributes(method, url)) is not None:
-            authorize(user, asked, self._registry.feed)
+        if (required := attributes(method, url)) is not None:
+            authorize(user, required, self._registry.feed)
         else:
             authorize_path(user, method.lower(), url.path, self._registry.feed)
 
-    async def _pass(self, request: web.Request, service: APIService, path: str, headers: Any) -> web.StreamResponse:
+    async def _forward(self, request: web.Request, service: APIService, path: str, headers: Any) -> web.StreamResponse:
         body = request.content if request.can_read_body else None
-        async with self._call(service, request.method, path, headers, body) as answer:
-            response = web.StreamResponse(status=answer.status, reason=answer.reason)
-            for name, value in answer.headers.items():
+        async with self._call(service, request.method, path, headers, body) as upstream:
+            response = web.StreamResponse(status=upstream.status, reason=upstream.reason)
+            for name, value in upstream.headers.items():
                 if name.lower() not in OF_ONE_CONNECTION:
                     response.headers.add(name, value)
             await response.prepare(request)
-            async for piece in answer.content.iter_any():
-                await response.write(piece)
+            async for chunk in upstream.content.iter_any():
+                await response.write(chunk)
             await response.write_eof()
             return response
 
-    def _place(self, service: APIService, path: str) -> tuple[URL, ssl.SSLContext, str]:
-        """URL, TLS context and certified name of the other server. Raises NotFound, Unavailable, ValueError."""
+    def _resolve(self, service: APIService, path: str) -> tuple[URL, ssl.SSLContext, str]:
+        """URL, TLS context and TLS server name of the other server. Raises NotFound, Unavailable, ValueError."""
         spec = service.spec
         port = spec.service.port if spec.service.HasField("port") else 443
         address, number = ready_endpoint(self._registry.feed, spec.service.namespace, spec.service.name, str(port))
@@ -132,7 +132,7 @@ class Aggregator:
 
     def _call(self, service: APIService, method: str, path: str, headers: Any, body: Any = None) -> Any:
         """The request to the other server. Raises NotFound, Unavailable, ValueError."""
-        url, context, name = self._place(service, path)
+        url, context, name = self._resolve(service, path)
         if self._session is None:
             timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S)
             connector = aiohttp.TCPConnector(limit=0)
@@ -143,7 +143,7 @@ class Aggregator:
         return self._session.request(method, url, headers=headers, **options)
 
     async def read(self, path: str, user: User) -> bytes:
-        """The JSON that a server answers to a user's GET. Raises NotFound without such a server, and its own errors."""
+        """The JSON response to a user's GET. Raises NotFound if there is no such server, and the server's errors."""
         url = URL(path, encoded=True)
         parts = url.path.strip("/").split("/")
         if len(parts) == 2 and (group := self.api_group(parts[1])) is not None:
@@ -154,10 +154,10 @@ class Aggregator:
         self._authorize(user, "GET", url)
         headers = [("Accept", JSON), *identity(user)]
         try:
-            async with asyncio.timeout(ANSWER_S), self._call(service, "GET", str(url), headers) as answer:
-                reply = Reply(answer.status, answer.content_type, await answer.read())
+            async with asyncio.timeout(ANSWER_S), self._call(service, "GET", str(url), headers) as response:
+                reply = Reply(response.status, response.content_type, await response.read())
         except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as err:
-            raise errors.Unavailable(f"the server for {service.metadata.name} does not answer: {err}") from err
+            raise errors.Unavailable(f"the server for {service.metadata.name} is not responding: {err}") from err
         return reply.checked().body
 
     async def measured(self, kind: Kind) -> list[Any] | None:
@@ -165,25 +165,23 @@ class Aggregator:
         if f"{kind.version}.{kind.group}" not in self._resources:
             return None
         try:
-            listed = json.loads(await self.read(f"/apis/{kind.api_version}/{kind.plural}", AGGREGATOR))
-            return [from_json(item, kind.message, unknown=[]) for item in listed.get("items") or ()]
+            metrics_list = json.loads(await self.read(f"/apis/{kind.api_version}/{kind.plural}", AGGREGATOR))
+            return [from_json(item, kind.message, unknown=[]) for item in metrics_list.get("items") or ()]
         except (errors.ApiError, ValueError) as err:
-            log.info(
-                "the usage that another server measures cannot be read", extra={"kind": kind.kind, "cause": str(err)}
-            )
+            log.info("cannot read metrics from an extension API server", extra={"kind": kind.kind, "cause": str(err)})
             return None
 
     # -- availability and discovery ------------------------------------------------------------------------------
 
     async def watch(self) -> None:
-        """Check every API service from time to time and after changes, until cancelled."""
+        """Check every API service periodically and after changes, until cancelled."""
         feed = self._registry.feed
         await feed.ready.wait()
         while True:
             seen = feed.revision
             cache = feed.cache(API_SERVICES)
-            every = (item.obj for item in cache.items(API_SERVICES.registry_prefix))
-            services = [service for service in every if service.spec.HasField("service")]
+            all_services = (item.obj for item in cache.items(API_SERVICES.registry_prefix))
+            services = [service for service in all_services if service.spec.HasField("service")]
             for name in self._resources.keys() - {service.metadata.name for service in services}:
                 del self._resources[name]
                 self._documents.pop(name, None)
@@ -196,11 +194,11 @@ class Aggregator:
 
     def _is_due(self, service: APIService) -> bool:
         """Whether the API service or the addresses of its server have changed since the last check, or it is old."""
-        place, now = service.spec.service, time.monotonic()
+        reference, now = service.spec.service, time.monotonic()
         versions = [
             item.obj.metadata.resourceVersion
-            for item in self._registry.feed.cache(SLICES).items(prefix_of(SLICES, place.namespace))
-            if item.obj.metadata.labels.get(SERVICE_LABEL) == place.name
+            for item in self._registry.feed.cache(SLICES).items(prefix_of(SLICES, reference.namespace))
+            if item.obj.metadata.labels.get(SERVICE_LABEL) == reference.name
         ]
         basis = service.metadata.resourceVersion, *versions
         before, checked_at = self._checked.get(service.metadata.name, ((), 0.0))
@@ -210,38 +208,38 @@ class Aggregator:
         return True
 
     async def _check(self, service: APIService) -> str:
-        """Ask what the server serves, and write whether it answered to the API service's status. Returns why not."""
-        name, why = service.metadata.name, ""
+        """Fetch the server's resources, and update the API service's condition. Returns the error, or ""."""
+        name, error = service.metadata.name, ""
         path = f"/apis/{service.spec.group}/{service.spec.version}"
         try:
             resource_list = await self._read(service, path)
             if resource_list.get("kind") != "APIResourceList":
-                raise ValueError(f"it answers {path} with no APIResourceList")
+                raise ValueError(f"the response to {path} is not an APIResourceList")
             self._resources[name] = resource_list["resources"]
             await self._find_document(service, path)
         except (errors.ApiError, aiohttp.ClientError, OSError, TimeoutError, ValueError, KeyError) as err:
-            why = err.message if isinstance(err, errors.ApiError) else str(err) or "it does not answer"
+            error = err.message if isinstance(err, errors.ApiError) else str(err) or "no response"
             self._resources.pop(name, None)
         changed: APIService = meta.copy_of(service)
-        reason, message = ("FailedDiscoveryCheck", why) if why else ("Passed", "all checks passed")
-        if meta.set_condition(changed.status.conditions, "Available", str(not why), reason, message):
+        reason, message = ("FailedDiscoveryCheck", error) if error else ("Passed", "all checks passed")
+        if meta.set_condition(changed.status.conditions, "Available", str(not error), reason, message):
             try:
                 await self._registry.update(changed, "status")
             except errors.ApiError as err:
                 log.debug("cannot write the status of an API service", extra={"name": name, "cause": err.message})
-        return why
+        return error
 
     async def _read(self, service: APIService, path: str, method: str = "GET") -> dict[str, Any]:
-        """The other server's answer to our own request. Raises what ``_call`` does, and ValueError without success."""
+        """The response to the aggregator's own request. Raises as ``_call`` does, and ValueError unless it is 200."""
         headers = [("Accept", "application/json"), *identity(AGGREGATOR)]
-        async with asyncio.timeout(ANSWER_S), self._call(service, method, path, headers) as answer:
-            if answer.status != 200:
-                raise ValueError(f"it answers {path} with {answer.status} {answer.reason}")
-            document: dict[str, Any] = await answer.json(content_type=None)
+        async with asyncio.timeout(ANSWER_S), self._call(service, method, path, headers) as response:
+            if response.status != 200:
+                raise ValueError(f"the response to {path} is {response.status} {response.reason}")
+            document: dict[str, Any] = await response.json(content_type=None)
             return document
 
     async def _find_document(self, service: APIService, path: str) -> None:
-        """Note where the other server describes the API service. Old servers do so in no form that we pass on."""
+        """Record the API service's OpenAPI v3 document. Old servers have none."""
         try:
             entry = (await self._read(service, DOCUMENTS))["paths"][path.strip("/")]
             self._documents[service.metadata.name] = entry
@@ -272,35 +270,35 @@ class Aggregator:
     async def empty(self, namespace: str) -> AsyncIterator[tuple[str, list[dict[str, Any]]]]:
         """Delete what a namespace contains at other servers. Yields each resource and the objects that are left.
 
-        Raises Unavailable for a server that does not answer: nobody knows what it has in the namespace. Without its
-        service there is no server: so a namespace can go that has the server itself.
+        Raises Unavailable if a server does not respond, since its content is unknown. A server whose Service is gone is
+        skipped, so that the namespace that contains the server itself can be deleted.
         """
         cache = self._registry.feed.cache(API_SERVICES)
         for item in cache.items(API_SERVICES.registry_prefix):
             service, name = item.obj, item.obj.metadata.name
             if not service.spec.HasField("service"):
                 continue
-            place = service.spec.service
-            if self._registry.feed.cache(SERVICES).get(key_of(SERVICES, place.namespace, place.name)) is None:
+            reference = service.spec.service
+            if self._registry.feed.cache(SERVICES).get(key_of(SERVICES, reference.namespace, reference.name)) is None:
                 continue
             if name not in self._resources:
                 await self._check(service)
             if name not in self._resources:
-                raise errors.Unavailable(f"the server for {name} does not answer: repair it or delete the API service")
+                raise errors.Unavailable(f"the server for {name} is not responding: fix it or delete the API service")
             for plural in others.collections(self._resources[name]):
                 path = f"/apis/{service.spec.group}/{service.spec.version}/namespaces/{quote(namespace)}/{plural}"
                 try:
-                    left = (await self._read(service, path)).get("items")
-                    if left:
+                    remaining = (await self._read(service, path)).get("items")
+                    if remaining:
                         await self._read(service, path, "DELETE")
-                        left = (await self._read(service, path)).get("items")
+                        remaining = (await self._read(service, path)).get("items")
                 except (errors.ApiError, aiohttp.ClientError, OSError, TimeoutError, ValueError) as err:
                     raise errors.Unavailable(f"the server for {name} did not delete {plural}: {err}") from err
-                yield f"{plural}.{service.spec.group}", left or []
+                yield f"{plural}.{service.spec.group}", remaining or []
 
 
 def identity(user: User) -> list[tuple[str, str]]:
-    """The headers that tell another server who the user is."""
+    """The headers that identify the user to another server."""
     extra = [(f"X-Remote-Extra-{quote(key, safe=LEGAL)}", value) for key in user.extra for value in user.extra[key]]
     groups = [("X-Remote-Group", group) for group in user.groups]
     return [("X-Remote-User", user.name), *([("X-Remote-Uid", user.uid)] if user.uid else []), *groups, *extra]

@@ -1,4 +1,4 @@
-"""Objects, lists, tables and errors as HTTP bodies, in the form that the client accepts."""
+"""Encodes objects, lists, tables and errors as HTTP responses, in the format that the client accepts."""
 
 import json
 import time
@@ -23,12 +23,12 @@ from protos.k8s.meta_v1_pb2 import Status
 
 NO_CACHE = {"Cache-Control": "no-cache, private"}
 PLAIN = Form()
-"""JSON, each object whole."""
+"""JSON without a transform."""
 PARTIAL = b'"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/v1"'
 STEP = 20
-"""How many objects of a list are encoded before other requests may get their turn."""
+"""How many objects of a list are encoded before yielding to other requests."""
 WARNINGS_MAX = 40
-"""Python's clients refuse an answer with more than 100 headers."""
+"""Python's clients reject a response with more than 100 headers."""
 WARNINGS_CHARS_MAX, WARNING_CHARS_MAX = 4096, 256
 """Kubernetes' limits. If the warnings exceed the first, each is cut to the second and the last ones are dropped."""
 
@@ -53,7 +53,7 @@ def failure(err: errors.ApiError) -> web.Response:
 
 
 def status_json(err: errors.ApiError) -> dict[str, Any]:
-    """The Status of an error. As in Kubernetes, that of a request which cannot be read has no details."""
+    """The Status of an error. As in Kubernetes, that of a BadRequest has no details."""
     status = to_status(err)
     if isinstance(err, errors.BadRequest):
         status.ClearField("details")
@@ -104,9 +104,9 @@ def _object(kind: Kind, obj: Any, form: Form, include: str) -> dict[str, Any]:
 
 
 async def listing(kind: Kind, page: Listing, form: Form, include: str, texts: Texts = STORED) -> web.Response:
-    """A list of objects. If they are not as they are stored, ``texts`` must be new.
+    """A list of objects. If they differ from the stored ones, ``texts`` must be a new cache.
 
-    It is made in steps, so that other requests need not wait for a long list.
+    The list is encoded in steps, so that a long list does not block other requests.
     """
     metadata: dict[str, Any] = {"resourceVersion": str(page.revision)}
     if page.continue_token:
@@ -118,33 +118,33 @@ async def listing(kind: Kind, page: Listing, form: Form, include: str, texts: Te
     if form.transform == "Table":
         now = time.time()
         head = table(kind, [], now, include, metadata)
-        rows = await _stepwise(page.items, lambda obj: _row(kind, obj, now, include, texts))
+        rows = await _map_in_steps(page.items, lambda obj: _row(kind, obj, now, include, texts))
         return _written(_with_parts(head, "rows", rows))
     if form.transform:
-        named = {"kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1"}
-        parts = await _stepwise(page.items, lambda obj: dumps(partial(obj)))
-        return _written(_with_parts({**named, "metadata": metadata}, "items", parts))
-    named = {"kind": kind.custom.list_kind if kind.custom else f"{kind.kind}List", "apiVersion": kind.api_version}
+        type_meta = {"kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1"}
+        parts = await _map_in_steps(page.items, lambda obj: dumps(partial(obj)))
+        return _written(_with_parts({**type_meta, "metadata": metadata}, "items", parts))
+    type_meta = {"kind": kind.custom.list_kind if kind.custom else f"{kind.kind}List", "apiVersion": kind.api_version}
     if form.encoding == YAML:
-        data = {**named, "metadata": metadata, "items": await _stepwise(page.items, encode)}
+        data = {**type_meta, "metadata": metadata, "items": await _map_in_steps(page.items, encode)}
         return web.Response(body=(await compute(to_yaml, data)).encode(), content_type=YAML)
-    parts = await _stepwise(page.items, texts.of)
-    return _written(_with_parts({**named, "metadata": metadata}, "items", parts))
+    parts = await _map_in_steps(page.items, texts.of)
+    return _written(_with_parts({**type_meta, "metadata": metadata}, "items", parts))
 
 
 def _row(kind: Kind, obj: Any, now_s: float, include: str, texts: Texts) -> bytes:
-    """A row of a table. Most clients want the metadata with it, whose text is known if somebody has asked before."""
+    """A row of a table. Most clients request the metadata with it, whose JSON may already be cached."""
     if include in ("Object", "None"):
         return dumps(row_of(kind, obj, now_s, include))
     row = dumps(row_of(kind, obj, now_s, "None"))
     return b'%b,"object":{%b,"metadata":%b}}' % (row[:-1], PARTIAL, texts.of(obj, "metadata"))
 
 
-async def _stepwise(objects: Sequence[Any], make: Callable[[Any], T]) -> list[T]:
-    """The result of ``make`` for each object, with turns for other requests."""
+async def _map_in_steps(objects: Sequence[Any], convert: Callable[[Any], T]) -> list[T]:
+    """The result of ``convert`` for each object, computed in steps so that other requests can run."""
 
     def step(at: int) -> list[T]:
-        return [make(obj) for obj in objects[at : at + STEP]]
+        return [convert(obj) for obj in objects[at : at + STEP]]
 
     return [part for at in range(0, len(objects), STEP) for part in await compute(step, at)]
 
@@ -160,5 +160,5 @@ async def _list_envelope(kind: Kind, page: Listing, metadata: dict[str, Any]) ->
     head = kind.list_message()
     for name, value in metadata.items():
         setattr(head.metadata, name, value)
-    parts = _stepwise(page.items, lambda obj: kind.list_message(items=[obj]).SerializeToString(deterministic=True))
+    parts = _map_in_steps(page.items, lambda obj: kind.list_message(items=[obj]).SerializeToString(deterministic=True))
     return to_envelope(head, b"".join(await parts))

@@ -1,4 +1,4 @@
-"""Decode request bodies: JSON, YAML or protobuf. Unknown fields are refused, warned of or ignored as asked. Pure."""
+"""Decode request bodies (JSON, YAML or protobuf), and handle unknown fields according to ``fieldValidation``. Pure."""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -23,9 +23,9 @@ PATCH_TYPES = {
 }
 JSON_TYPES = ("application/json", "", "*/*")
 SHOWN_BYTES = 30
-"""How much errors show of a body that cannot be read."""
+"""How much of an unparsable body an error shows."""
 VALUES_MAX = 250_000
-"""The most values of a JSON body. No other thread runs while C code parses them, or the collector looks at them."""
+"""Maximum number of values in a JSON body. No other thread runs while C code parses them, or the GC scans them."""
 YAML_TYPES = ("application/yaml", "application/x-yaml", "text/yaml")
 
 
@@ -64,8 +64,8 @@ def decode_object(kind: Kind, message: type[Any], data: bytes, content_type: str
         obj = from_json(content, message, unknown=unknown, kind=kind)
     except DecodeError as err:
         if content is None and type_ in JSON_TYPES and data.strip() != b"null":
-            raise _unrecognized(kind, data) from err
-        raise _unreadable(kind, err.errors, content, message) from err
+            raise _syntax_error(kind, data) from err
+        raise _decode_error(kind, err.errors, content, message) from err
     if (unknown or duplicates) and validation == "Strict":
         raise strict_error(kind, unknown, duplicates)
     return Body(obj, [*warnings_of(unknown), *duplicates] if validation != "Ignore" else [])
@@ -79,7 +79,7 @@ def expect(message: type[Any], obj: Any) -> Any:
 
 
 def plain(data: bytes, type_: str, duplicates: list[str] | None = None) -> JSON:
-    """JSON or YAML text as data. ``duplicates`` receives a sentence for each duplicate key; without it they are errors.
+    """Parse JSON or YAML. ``duplicates`` receives a message for each duplicate key; without it they are errors.
 
     Raises DecodeError, UnsupportedMediaType.
     """
@@ -125,31 +125,35 @@ def warnings_of(unknown: Sequence[tuple[str, str]]) -> list[str]:
     return [f'unknown field "{path}"' for path, _ in unknown]
 
 
-def _unrecognized(kind: Kind, data: bytes) -> errors.BadRequest:
-    """The error of a body that is not JSON."""
+def _syntax_error(kind: Kind, data: bytes) -> errors.BadRequest:
+    """The error for a body that is not JSON."""
     begin = data[:SHOWN_BYTES].decode("utf-8", "replace") if data[:1] == b"{" else data[:SHOWN_BYTES].hex()
-    shown = f"{begin}{' ...' * (len(data) > SHOWN_BYTES)}" if data else "<empty>"
+    excerpt = f"{begin}{' ...' * (len(data) > SHOWN_BYTES)}" if data else "<empty>"
     message = f"couldn't get version/kind; json parse error: {syntax(data)}"
-    return errors.BadRequest(f"the object provided is unrecognized (must be of type {kind.kind}): {message} ({shown})")
-
-
-def _unreadable(kind: Kind, faults: list[tuple[str, str]], content: JSON, message: type[Any]) -> errors.BadRequest:
-    """The error of an object that is none of the kind."""
-    path, text = faults[0]
-    detail = misfit(content, message, path) if path and content is not None else text
-    name, version = kind.kind, kind.version
-    if path in TYPE and isinstance(content, dict):
-        name, given = str(content.get("kind") or name), str(content.get("apiVersion") or kind.api_version)
-        version = given.rpartition("/")[2]
-        detail = f'no kind "{name}" is registered for version "{given}"'
-        with suppress(UnknownKind):
-            by_kind(given, name)
-            detail = f"converting ({version}.{name}) to ({kind.group or 'core'}.{kind.kind}): unknown conversion"
     return errors.BadRequest(
-        f'{name} in version "{version}" cannot be handled as a {kind.kind}: {detail}',
-        errors.about(kind, causes=_causes(faults)),
+        f"the object provided is unrecognized (must be of type {kind.kind}): {message} ({excerpt})"
     )
 
 
-def _causes(faults: list[tuple[str, str]]) -> tuple[errors.Cause, ...]:
-    return tuple(errors.Cause("FieldValueInvalid", text, path) for path, text in faults)
+def _decode_error(
+    kind: Kind, field_errors: list[tuple[str, str]], content: JSON, message: type[Any]
+) -> errors.BadRequest:
+    """The error for content that is not an object of the kind."""
+    path, text = field_errors[0]
+    detail = misfit(content, message, path) if path and content is not None else text
+    name, version = kind.kind, kind.version
+    if path in TYPE and isinstance(content, dict):
+        name, api_version = str(content.get("kind") or name), str(content.get("apiVersion") or kind.api_version)
+        version = api_version.rpartition("/")[2]
+        detail = f'no kind "{name}" is registered for version "{api_version}"'
+        with suppress(UnknownKind):
+            by_kind(api_version, name)
+            detail = f"converting ({version}.{name}) to ({kind.group or 'core'}.{kind.kind}): unknown conversion"
+    return errors.BadRequest(
+        f'{name} in version "{version}" cannot be handled as a {kind.kind}: {detail}',
+        errors.about(kind, causes=_causes(field_errors)),
+    )
+
+
+def _causes(field_errors: list[tuple[str, str]]) -> tuple[errors.Cause, ...]:
+    return tuple(errors.Cause("FieldValueInvalid", text, path) for path, text in field_errors)

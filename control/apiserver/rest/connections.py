@@ -13,7 +13,7 @@ from control.api import errors
 from control.apiserver.rest.answers import failure
 
 HEAD_S, BODY_S = 30.0, 60.0
-"""How long a client may take to send the head of a request, and its body. The handshake of TLS counts as a head."""
+"""Timeouts for receiving the head of a request and its body. The TLS handshake has the timeout of a head."""
 HEAD_BYTES_MAX, BODY_BYTES_MAX = 1 << 20, 3 << 20
 HEADERS_MAX, PARAMETERS_MAX, SEGMENTS_MAX = 4096, 10_000, 256
 """aiohttp's router takes time in proportion to the length of a path times the number of its segments."""
@@ -31,14 +31,14 @@ class _Connection(web.RequestHandler):
         super().__init__(server, loop=asyncio.get_running_loop(), access_log=None, **sizes)  # type: ignore[arg-type]
         self._closing: asyncio.TimerHandle | None = None
         self._head_bytes = 0
-        self._is_answering = False
+        self._is_handling = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         self._await_head()
 
     def data_received(self, data: bytes) -> None:
-        if data and not self._is_answering:
+        if data and not self._is_handling:
             self._await_head()
             self._head_bytes += len(data)
         if self._head_bytes > HEAD_BYTES_MAX + 2 * BODY_BYTES_MAX:  # bodies may come before the handler begins
@@ -50,11 +50,11 @@ class _Connection(web.RequestHandler):
         self.set_answering(False)
         super().connection_lost(exc)
 
-    def set_answering(self, is_answering: bool) -> None:
-        """Say that a handler begins or ends. Either way no head is on its way."""
+    def set_answering(self, is_handling: bool) -> None:
+        """Record that a handler starts or finishes. In both cases no head is being received."""
         if self._closing is not None:
             self._closing.cancel()
-        self._is_answering, self._closing, self._head_bytes = is_answering, None, 0
+        self._is_handling, self._closing, self._head_bytes = is_handling, None, 0
 
     def _await_head(self) -> None:
         if self._closing is None:
@@ -62,13 +62,13 @@ class _Connection(web.RequestHandler):
 
 
 async def _answer(handler: Callable[[Any], Awaitable[web.StreamResponse]], request: Any) -> web.StreamResponse:
-    """Answer a request whose head has arrived."""
+    """Handle a request whose head has arrived."""
     path, _, query = request.raw_path.partition("?")
     request.protocol.set_answering(True)
     try:
         if path.count("/") > SEGMENTS_MAX or query.count("&") >= PARAMETERS_MAX:
-            most = f"a URL may have {SEGMENTS_MAX} segments in its path, and {PARAMETERS_MAX} parameters"
-            return failure(errors.BadRequest(most))
+            message = f"a URL may have {SEGMENTS_MAX} segments in its path, and {PARAMETERS_MAX} parameters"
+            return failure(errors.BadRequest(message))
         return await handler(request)
     finally:
         request.protocol.set_answering(False)

@@ -45,7 +45,7 @@ def kinds_in(kinds: Kinds, group: str, version: str) -> list[Kind]:
 
 
 def _options(kind: Kind, name: str) -> tuple[str, str, str]:
-    """The body of ``proxy`` is called by the kind, such as PodProxyOptions; other bodies are those of the parent."""
+    """The body of ``proxy`` is named after the kind, such as PodProxyOptions; others have the parent's kind."""
     return (kind.group, kind.version, f"{kind.kind}ProxyOptions" if name == "proxy" else kind.kind)
 
 
@@ -66,7 +66,7 @@ def api_versions() -> dict[str, Any]:
 
 def api_group_list(kinds: Kinds) -> dict[str, Any]:
     """GET /apis."""
-    return {"kind": "APIGroupList", "apiVersion": "v1", "groups": [_group(*each) for each in groups(kinds).items()]}
+    return {"kind": "APIGroupList", "apiVersion": "v1", "groups": [_group(*item) for item in groups(kinds).items()]}
 
 
 def api_group(kinds: Kinds, group: str) -> dict[str, Any] | None:
@@ -109,12 +109,12 @@ def _resources(kind: Kind) -> Iterable[dict[str, Any]]:
         **({"storageVersionHash": _storage_hash(kind)} if kind.source == STORED else {}),
     }
     for name, (group, version, body), verbs in _subresources(kind):
-        where = {} if (group, version) == (kind.group, kind.version) else {"group": group, "version": version}
+        group_version = {} if (group, version) == (kind.group, kind.version) else {"group": group, "version": version}
         yield {
             "name": f"{kind.plural}/{name}",
             "singularName": "",
             "namespaced": kind.namespaced,
-            **where,
+            **group_version,
             "kind": body,
             "verbs": verbs,
         }
@@ -125,19 +125,19 @@ def _resources(kind: Kind) -> Iterable[dict[str, Any]]:
 
 def aggregated(kinds: Kinds, core: bool, version: str) -> dict[str, Any]:
     """The APIGroupDiscoveryList of /api (``core``) or /apis, in apidiscovery.k8s.io ``version``."""
-    wanted = {"": ["v1"]} if core else groups(kinds)
+    versions = {"": ["v1"]} if core else groups(kinds)
     return {
         "kind": "APIGroupDiscoveryList",
         "apiVersion": f"apidiscovery.k8s.io/{version}",
         "metadata": {},
-        "items": [_group_discovery(kinds, *each) for each in wanted.items()],
+        "items": [_group_discovery(kinds, *item) for item in versions.items()],
     }
 
 
 def _group_discovery(kinds: Kinds, group: str, versions: Sequence[str]) -> dict[str, Any]:
     return {
         "metadata": {"name": group} if group else {},
-        "versions": [_version(kinds, group, each) for each in versions],
+        "versions": [_version(kinds, group, version) for version in versions],
     }
 
 

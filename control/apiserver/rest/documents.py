@@ -20,10 +20,10 @@ COMMIT = release().partition("+")[2]
 
 
 class Documents:
-    """Answers requests for documents. Those of discovery include the API services of ``others``."""
+    """Serves the documents. Discovery includes the API services of the aggregator."""
 
-    def __init__(self, registry: Registry, others: Aggregator) -> None:
-        self._registry, self._others = registry, others
+    def __init__(self, registry: Registry, aggregator: Aggregator) -> None:
+        self._registry, self._others = registry, aggregator
         self._kinds = registry.feed.kinds
 
     def find(self, path: str, request: web.Request) -> web.Response | None:
@@ -49,7 +49,7 @@ class Documents:
         return answers.document(document) if document else None
 
     def _issuer(self, path: str) -> web.Response | None:
-        """The documents with which others verify the tokens of service accounts; None if there are no tokens."""
+        """The OIDC documents for verifying service account tokens; None if the server signs no tokens."""
         signer = self._registry.signer
         if signer is None:
             return None
@@ -63,12 +63,12 @@ class Documents:
             if core_group:
                 return answers.document(discovery.api_versions())
             return answers.document(self._others.extend(discovery.api_group_list(self._kinds)))
-        body = _discovered(self._kinds, core_group, version, self._kinds.age)
+        body = _discovery_json(self._kinds, core_group, version, self._kinds.age)
         if not core_group and self._others.serves_any:
             body = answers.dumps(self._others.extend(discovery.aggregated(self._kinds, core_group, version)))
         etag = f'"{hashlib.sha256(body).hexdigest()[:32]}"'
         if request.headers.get("If-None-Match") == etag:
-            # A 304 must not change the Content-Type of the answer that the client has cached.
+            # A 304 must not change the Content-Type of the response that the client has cached.
             return web.Response(status=304, headers={"ETag": etag, "Vary": "Accept"})
         response = web.Response(body=body)
         response.headers["Content-Type"] = (
@@ -79,7 +79,7 @@ class Documents:
 
 
 @lru_cache(maxsize=4)
-def _discovered(kinds: Kinds, core_group: bool, version: str, age: int) -> bytes:
+def _discovery_json(kinds: Kinds, core_group: bool, version: str, age: int) -> bytes:
     return answers.dumps(discovery.aggregated(kinds, core_group, version))
 
 
@@ -103,7 +103,7 @@ def _openapi(kinds: Kinds, path: str, request: web.Request) -> web.Response | No
     body = openapi.document(kinds, path)
     if body is None:
         return None
-    response = _cached(request, body, JSON, openapi.digest(kinds, path))
+    response = _cacheable_response(request, body, JSON, openapi.digest(kinds, path))
     if request.query.get("hash"):
         response.headers["Cache-Control"] = "public, immutable"
         response.headers["Expires"] = "Fri, 31 Dec 2099 00:00:00 GMT"
@@ -115,10 +115,10 @@ def _swagger(kinds: Kinds, request: web.Request) -> web.Response:
     if not form:
         raise NotAcceptable(f"only the following media types are accepted: {JSON}, {swagger.PROTOBUF}")
     document = swagger.document(kinds)
-    return _cached(request, document.json if form == JSON else document.protobuf, form, document.digest)
+    return _cacheable_response(request, document.json if form == JSON else document.protobuf, form, document.digest)
 
 
-def _cached(request: web.Request, body: bytes, type_: str, digest: str) -> web.Response:
+def _cacheable_response(request: web.Request, body: bytes, type_: str, digest: str) -> web.Response:
     """A document, or 304 if the client has it already."""
     etag = f'"{digest}"'
     if request.headers.get("If-None-Match") == etag:

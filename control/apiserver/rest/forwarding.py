@@ -29,16 +29,16 @@ Relay = Callable[
 
 
 async def forward_ports(request: web.Request, relay: Relay) -> web.WebSocketResponse:
-    """Answer ``request`` by forwarding every connection that the client opens, until it disconnects.
+    """Forward every connection that the client of ``request`` opens, until it disconnects.
 
     Raises BadRequest when the request does not upgrade to one of the protocols.
     """
 
-    async def carry(port: int, take: Take, give: Give) -> None:
+    async def forward(port: int, take: Take, give: Give) -> None:
         try:
-            async with aclosing(relay(port, _requests(take))) as answers:
-                async for answer in answers:
-                    await give(answer.data)
+            async with aclosing(relay(port, _requests(take))) as responses:
+                async for response in responses:
+                    await give(response.data)
         except errors.ApiError as err:
             raise OSError(err.message) from err
 
@@ -49,9 +49,9 @@ async def forward_ports(request: web.Request, relay: Relay) -> web.WebSocketResp
     messages = ClientMessages(socket)
     try:
         if channels:
-            await ChannelForwarder(messages, PROTOCOLS[channels], ports, carry).serve()
+            await ChannelForwarder(messages, PROTOCOLS[channels], ports, forward).serve()
         else:
-            await SpdyForwarder(SpdyLink(MessageStream(messages)), carry).serve()
+            await SpdyForwarder(SpdyLink(MessageStream(messages)), forward).serve()
     finally:
         await socket.close()
     return socket
@@ -62,9 +62,11 @@ def ports_of(request: web.Request) -> list[int]:
     texts = [text.strip() for value in request.query.getall("ports", []) for text in value.split(",")]
     if not texts:
         raise errors.BadRequest('query parameter "ports" is required: name the ports of the pod, as in ports=80')
-    wrong = [text for text in texts if not (text.isdecimal() and 0 < int(text) < 65536)]
-    if wrong or len(texts) > PORTS_MAX:
-        raise errors.BadRequest(f'query parameter "ports": {wrong[0]!r} is no port' if wrong else "too many ports")
+    invalid = [text for text in texts if not (text.isdecimal() and 0 < int(text) < 65536)]
+    if invalid or len(texts) > PORTS_MAX:
+        raise errors.BadRequest(
+            f'query parameter "ports": {invalid[0]!r} is not a valid port' if invalid else "too many ports"
+        )
     return [int(text) for text in texts]
 
 

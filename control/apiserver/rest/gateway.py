@@ -1,4 +1,4 @@
-"""The HTTP gateway: authenticate, parse the path, authorize, call the registry, answer in the form asked for."""
+"""The HTTP API handler: authenticate, parse the path, authorize, call the registry, and encode the response."""
 
 import asyncio
 import logging
@@ -121,25 +121,25 @@ ROUTES: dict[tuple[str, str], tuple[str, str]] = {
 
 
 BEGUN: Any = web.RequestKey("begun", bool) if hasattr(web, "RequestKey") else "begun"
-"""Key of requests whose client has the head of the answer. aiohttp before 3.14 has only texts as keys."""
+"""Key that marks requests whose response has started. aiohttp before 3.14 supports only strings as keys."""
 
 ENTRY: Any = web.RequestKey("entry", object) if hasattr(web, "RequestKey") else "entry"
 """Key of the audit log's entry for the request."""
 
 SEAT: Any = web.RequestKey("seat", object) if hasattr(web, "RequestKey") else "seat"
-"""Key of the seat of a request for no object. The entry has that of other requests."""
+"""Key of the seat of a non-resource request. Other requests have theirs in the audit entry."""
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 @web.middleware
 async def errors_as_status(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Answer every failure with a Status body."""
+    """Convert every error to a response with a Status body."""
     try:
         return await handler(request)
     except errors.ApiError as err:
         return answers.failure(err)
-    except ValueError as err:  # a bug: the client gets a Status all the same
+    except ValueError as err:  # a bug, but the client still gets a Status
         log.exception("request failed", extra={"method": request.method, "path": request.path})
         return answers.failure(errors.InternalError(f"Internal error occurred: {err}"))
 
@@ -153,7 +153,7 @@ async def _begin(request: web.Request, response: web.StreamResponse) -> None:
 
 
 class Gateway:
-    """The HTTP application. Without TLS, every client has the rights of system:masters, as with gRPC."""
+    """The HTTP application. Without TLS, every client has the permissions of system:masters, as with gRPC."""
 
     def __init__(
         self,
@@ -168,43 +168,43 @@ class Gateway:
         """
         self._registry, self._relay, self._authenticate = registry, relay, authenticate
         self._kinds = registry.feed.kinds
-        self._behind = Proxy(registry, relay)
-        self._others = Aggregator(registry, tls)
+        self._backend_proxy = Proxy(registry, relay)
+        self._aggregator = Aggregator(registry, tls)
         self._health = health.Health()
-        self._documents = Documents(registry, self._others)
+        self._documents = Documents(registry, self._aggregator)
 
     def application(self, before: Any = None) -> web.Application:
-        """The aiohttp application. Its only route takes every path that the middleware ``before`` does not answer."""
+        """The aiohttp application. Its only route takes every path that the middleware ``before`` does not handle."""
         middlewares = [errors_as_status] if before is None else [errors_as_status, before]
         app = web.Application(middlewares=middlewares, client_max_size=BODY_BYTES_MAX)
         app.router.add_route("*", "/{path:.*}", self._dispatch)
-        app.cleanup_ctx.append(self._watching)
+        app.cleanup_ctx.append(self._watch_api_services)
         app.on_cleanup.append(self._close)
         app.on_response_prepare.append(_begin)
         return app
 
     async def _close(self, app: web.Application) -> None:
-        await self._behind.aclose()
-        await self._others.aclose()
+        await self._backend_proxy.aclose()
+        await self._aggregator.aclose()
 
-    async def _watching(self, app: web.Application) -> AsyncGenerator[None, None]:
+    async def _watch_api_services(self, app: web.Application) -> AsyncGenerator[None, None]:
         """Watch the API services while the application runs."""
-        task = asyncio.create_task(self._others.watch(), name="api-services")
-        self._registry.elsewhere = self._others
+        task = asyncio.create_task(self._aggregator.watch(), name="api-services")
+        self._registry.elsewhere = self._aggregator
         yield
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
 
     async def _dispatch(self, request: web.Request) -> web.StreamResponse:
         path = "/" + request.path.strip("/")
-        if "/proxy" not in path:  # the query of such a request belongs to the server behind
+        if "/proxy" not in path:  # the query of such a request belongs to the backend
             check_timeout(request.query)
-        store = await self._store_trouble() if path.startswith(health.WITH_STORE) else ""
+        store = await self._store_error() if path.startswith(health.WITH_STORE) else ""
         healthy = self._health.answer(path, "verbose" in request.query, request.query.getall("exclude", ()), store)
         if healthy is not None:
             return web.Response(status=healthy[0], text=healthy[1])
         if path == "/version":
-            with suppress(errors.ApiError):  # everybody may ask, also with an outdated login
+            with suppress(errors.ApiError):  # the version is public, even with expired credentials
                 self._classify(request, await self._user(request), path)
             return answers.document(documents.version())
         agent = request.headers.get("User-Agent", "")
@@ -214,40 +214,40 @@ class Gateway:
             if request.method not in READS:
                 await self._registry.turns.take(f"{request.method} {agent}")
             return await considered(
-                self._registry, lambda: self._answer(request, path), has_begun=lambda: BEGUN in request
+                self._registry, lambda: self._handle(request, path), has_begun=lambda: BEGUN in request
             )
 
-    async def _answer(self, request: web.Request, path: str) -> web.StreamResponse:
+    async def _handle(self, request: web.Request, path: str) -> web.StreamResponse:
         feed, user = self._registry.feed, await self._user(request)
-        if (service := self._others.find(path)) is not None:
-            return await self._others.serve(request, service, user)
+        if (service := self._aggregator.find(path)) is not None:
+            return await self._aggregator.serve(request, service, user)
         if (target := paths.parse(self._kinds, path)) is not None:
             return await self._resource(request, target, user)
         self._classify(request, user, path)
-        # A path below /api and /apis that leads nowhere is not found, whatever the method.
+        # An unknown path under /api or /apis is not found, whatever the method.
         is_read = request.method == "HEAD" or path.startswith(("/api/", "/apis/", insight.ROOT))
         authorize_path(user, "get" if is_read else request.method.lower(), path, feed)
         if path.startswith(insight.ROOT):
             return await insight.answer(self._registry, user, request, path.removeprefix(insight.ROOT))
         if path == "/metrics/slis" and request.method == "GET":
-            return web.Response(text=self._health.metrics(await self._store_trouble()), headers=TEXT_FORMAT)
+            return web.Response(text=self._health.metrics(await self._store_error()), headers=TEXT_FORMAT)
         if path == "/metrics" and request.method == "GET":
             return web.Response(text=await self._registry.metrics(), headers=TEXT_FORMAT)
         if (
             request.method in ("GET", "HEAD")
-            and (fixed := await compute(self._documents.find, path, request)) is not None
+            and (document := await compute(self._documents.find, path, request)) is not None
         ):
-            return fixed
+            return document
         raise errors.NotFound("the server could not find the requested resource")
 
-    async def _store_trouble(self) -> str:
-        """Why the store cannot be used, or "". The text names no directory, since everybody may ask."""
+    async def _store_error(self) -> str:
+        """Why the store cannot be used, or "". The text names no directory, since health checks are public."""
         if self._registry.feed.is_suspended:
             return "the store cannot be used"
         return etcd_errors.DISK_FULL if await self._registry.disk_trouble() else ""
 
     def _classify(self, request: web.Request, user: User, path: str) -> None:
-        """Find the flow of a request for no object, so that the answer can name it."""
+        """Find the flow of a non-resource request, so that the response can name it."""
         if (fairness := self._registry.auditor.fairness) is not None:
             request[SEAT] = fairness.classify(user, request.method.lower(), path)
 
@@ -256,9 +256,9 @@ class Gateway:
         return impersonated(await self._caller(request), request.headers.items(), self._registry.feed)
 
     async def _caller(self, request: web.Request) -> User:
-        """The user of the client certificate or else of the token. Raises Unauthorized for a wrong one.
+        """The user of the client certificate, or else of the token. Raises Unauthorized for invalid credentials.
 
-        Without TLS everybody is ``LOCAL``, and with neither certificate nor token ``ANONYMOUS``.
+        Without TLS every caller is ``LOCAL``; with neither a certificate nor a token, the caller is ``ANONYMOUS``.
         """
         if self._authenticate is not None:
             return admitted(self._authenticate(token_of(request)), self._registry.feed)
@@ -276,8 +276,8 @@ class Gateway:
     async def _resource(self, request: web.Request, target: Target, user: User) -> web.StreamResponse:
         verb, handler = self._route(request, target)
         kind, fields = target.kind, request.query.get("fieldSelector", "")
-        asked = Attributes.of(verb, kind, target.namespace, target.name, target.subresource, fields)
-        authorize(user, asked, self._registry.feed)
+        attributes = Attributes.of(verb, kind, target.namespace, target.name, target.subresource, fields)
+        authorize(user, attributes, self._registry.feed)
         with collecting(kind) as warnings:
             response: web.StreamResponse = await handler(request, target, user.using(program_of(request)))
         if not response.prepared:
@@ -287,18 +287,22 @@ class Gateway:
     def _route(self, request: web.Request, target: Target) -> tuple[str, Callable[..., Awaitable[Any]]]:
         """(verb, handler) of a request. Raises MethodNotAllowed, NotFound for an unknown subresource."""
         if target.is_watch and request.method != "GET":
-            raise _no_method()
+            raise _method_not_allowed()
         watching = request.method == "GET" and (target.is_watch or flag(request.query, "watch"))
         if watching and not target.subresource:
             return "watch", self._watch
         level = target.subresource if target.subresource else "object" if target.name else "collection"
         route = ROUTES.get((request.method, level))
-        known = target.subresource in ("", *target.kind.subresources)
-        if not known:
+        is_known = target.subresource in ("", *target.kind.subresources)
+        if not is_known:
             raise errors.NotFound("the server could not find the requested resource")
-        everywhere = level == "collection" and target.kind.namespaced and not target.namespace
-        if route is None or (everywhere and request.method != "GET") or (route[0], target.kind.native) in NOT_SERVED:
-            raise _no_method()
+        all_namespaces = level == "collection" and target.kind.namespaced and not target.namespace
+        if (
+            route is None
+            or (all_namespaces and request.method != "GET")
+            or (route[0], target.kind.native) in NOT_SERVED
+        ):
+            raise _method_not_allowed()
         return route[0], getattr(self, route[1])
 
     async def _get(self, request: web.Request, target: Target, user: User) -> web.Response:
@@ -308,15 +312,15 @@ class Gateway:
 
     async def _list(self, request: web.Request, target: Target, user: User) -> web.Response:
         options = list_options(request.query, watching=False)
-        chosen = await selection(request, target)
-        page = await self._registry.list(chosen, options.limit, options.token, options.version, options.match)
+        selected = await selection(request, target)
+        page = await self._registry.list(selected, options.limit, options.token, options.version, options.match)
         include = request.query.get("includeObject", "")
         return await answers.listing(target.kind, page, _form(request, target.kind), include)
 
     async def _watch(self, request: web.Request, target: Target, user: User) -> web.StreamResponse:
         options = list_options(request.query, watching=True)
-        chosen = await selection(request, target)
-        events = self._registry.watch(chosen, options.version, options.bookmarks, options.initial)
+        selected = await selection(request, target)
+        events = self._registry.watch(selected, options.version, options.bookmarks, options.initial)
         renderer = Renderer(target.kind, _form(request, target.kind), request.query.get("includeObject", ""))
         return await stream_events(request, events, renderer, options.timeout_s)
 
@@ -339,11 +343,11 @@ class Gateway:
         data, content_type = await body_of(request), request.headers.get("Content-Type", "")
         patch_type, body, duplicates = await compute(bodies.decode_patch, data, content_type, is_strict)
         dry_run = is_dry_run(request.query, "PatchOptions", patch_type)
-        what, how = (target.kind, target.namespace, target.name), (target.subresource, user, dry_run)
+        identity, write_args = (target.kind, target.namespace, target.name), (target.subresource, user, dry_run)
         if patch_type == "apply":
-            obj, is_new = await self._registry.apply(*what, body, *how, flag(request.query, "force"))
+            obj, is_new = await self._registry.apply(*identity, body, *write_args, flag(request.query, "force"))
         else:
-            obj = await self._registry.patch(*what, patch_type, body, *how, None if is_strict else unknown)
+            obj = await self._registry.patch(*identity, patch_type, body, *write_args, None if is_strict else unknown)
             is_new = False
         warnings = [*bodies.warnings_of(unknown), *duplicates]
         if request.query.get("fieldValidation") == "Ignore":
@@ -378,8 +382,8 @@ class Gateway:
 
     async def _bind(self, request: web.Request, target: Target, user: User) -> web.Response:
         binding: core.Binding = (await read_body(request, target.kind, core.Binding)).obj
-        what = (target.namespace, target.name, binding.target.name, binding.metadata.uid)
-        await pods.bind(self._registry, *what, user, dry_run=is_dry_run(request.query, "CreateOptions"))
+        bind_args = (target.namespace, target.name, binding.target.name, binding.metadata.uid)
+        await pods.bind(self._registry, *bind_args, user, dry_run=is_dry_run(request.query, "CreateOptions"))
         return answers.success(target.kind, target.name, code=201)
 
     async def _evict(self, request: web.Request, target: Target, user: User) -> web.Response:
@@ -390,8 +394,8 @@ class Gateway:
         return answers.success(target.kind, target.name, code=201)
 
     async def _create_token(self, request: web.Request, target: Target, user: User) -> web.Response:
-        asked = (await read_body(request, target.kind, TokenRequest)).obj
-        token = await accounts.create_token(self._registry, target.namespace, target.name, asked, user)
+        token_request = (await read_body(request, target.kind, TokenRequest)).obj
+        token = await accounts.create_token(self._registry, target.namespace, target.name, token_request, user)
         return await _one(request, target.kind, token, 201)
 
     async def _exec(self, request: web.Request, target: Target, user: User) -> web.StreamResponse:
@@ -400,7 +404,7 @@ class Gateway:
             target=container, command=request.query.getall("command", []), **wanted_streams(request)
         )
         await self._relay.check(target.namespace, target.name, container.container)
-        await self._opening(request, target, user)
+        await self._admit_stream(request, target, user)
         if wants_spdy(request):
             return await pass_on(request, target, self._relay)
         first = stream.ExecRequest(start=start)
@@ -409,7 +413,7 @@ class Gateway:
     async def _attach(self, request: web.Request, target: Target, user: User) -> web.StreamResponse:
         container = container_ref(request, target)
         await self._relay.check(target.namespace, target.name, container.container)
-        await self._opening(request, target, user)
+        await self._admit_stream(request, target, user)
         if wants_spdy(request):
             return await pass_on(request, target, self._relay)
         first = stream.AttachRequest(start=stream.AttachStart(target=container, **wanted_streams(request)))
@@ -417,7 +421,7 @@ class Gateway:
 
     async def _port_forward(self, request: web.Request, target: Target, user: User) -> web.StreamResponse:
         await self._relay.check(target.namespace, target.name, "")
-        await self._opening(request, target, user)
+        await self._admit_stream(request, target, user)
         if wants_spdy(request):
             return await pass_on(request, target, self._relay)
 
@@ -428,11 +432,11 @@ class Gateway:
         return await forward_ports(request, connect)
 
     async def _proxy(self, request: web.Request, target: Target, user: User) -> web.StreamResponse:
-        await self._opening(request, target, user)
-        return await self._behind.serve(request, target)
+        await self._admit_stream(request, target, user)
+        return await self._backend_proxy.serve(request, target)
 
-    async def _opening(self, request: web.Request, target: Target, user: User) -> None:
-        """Ask the admission webhooks whether a stream may be opened. Raises the ApiError of one that refuses."""
+    async def _admit_stream(self, request: web.Request, target: Target, user: User) -> None:
+        """Run admission webhooks for opening a stream. Raises the ApiError of one that denies it."""
         query = request.query
         options = {name: query.getall(name) if name in LISTS else _plain(query[name]) for name in query}
         await self._registry.connect(target.kind, target.namespace, target.name, target.subresource, user, options)
@@ -451,7 +455,7 @@ class Gateway:
                 raise
             await response.write(f"{err.message}\n".encode())
             if request.transport is not None:
-                request.transport.close()  # without the last chunk, so that the client knows that there is more
+                request.transport.close()  # omit the last chunk, so that the client sees the log as truncated
             return response
         if not response.prepared:
             await response.prepare(request)
@@ -463,12 +467,12 @@ def _plain(text: str) -> str | bool:
     return {"true": True, "false": False}.get(text, text)
 
 
-def _no_method() -> errors.MethodNotAllowed:
+def _method_not_allowed() -> errors.MethodNotAllowed:
     return errors.MethodNotAllowed("the server does not allow this method on the requested resource")
 
 
 def _form(request: web.Request, kind: Kind) -> Form:
-    """The form of the answer. Kubernetes' clients know no protobuf form of custom objects."""
+    """Negotiate the response format. Kubernetes' clients have no protobuf form of custom objects."""
     form = negotiate(request.headers.get("Accept", ""), has_metadata=kind.source != ANSWERED)
     types = (JSON, YAML) if kind.custom else (JSON, YAML, PROTOBUF)
     if form is None or form.encoding not in types:

@@ -1,4 +1,4 @@
-"""Answers to health checks: /livez, /readyz and the older /healthz, and their results as metrics.
+"""The health endpoints /livez, /readyz and the older /healthz, and their results as metrics.
 
 Source: Kubernetes' pages "Kubernetes API health endpoints" and "Kubernetes Component SLI Metrics".
 """
@@ -10,42 +10,46 @@ from knarr.metrics import Text
 
 PAGES = ("/healthz", "/livez", "/readyz")
 WITH_STORE = ("/healthz", "/readyz")
-"""The pages that fail without the store. /livez does not: to restart the server would not help."""
+"""The endpoints that fail without the store. /livez does not, because restarting the server would not help."""
 
 
 class Health:
-    """Answers the checks of one server, and counts their results."""
+    """Runs the health checks of one server, and counts their results."""
 
     def __init__(self) -> None:
         self._results = Counter[tuple[str, str, str]]()
 
     def answer(self, path: str, is_verbose: bool, excluded: Collection[str], store: str) -> tuple[int, str] | None:
-        """Status and text for a path; None if it is no health check. ``/readyz/NAME`` is one check alone.
+        """Status and text for a path; None if it is not a health endpoint. ``/readyz/NAME`` runs a single check.
 
-        ``store`` says why the store cannot be used, or is "".
+        ``store`` is the reason why the store cannot be used, or "".
         """
-        page, name = f"/{path.strip('/').partition('/')[0]}", path.strip("/").partition("/")[2]
-        checks = _checks(page, store)
-        if page not in PAGES or (name and name not in checks):
+        endpoint, name = f"/{path.strip('/').partition('/')[0]}", path.strip("/").partition("/")[2]
+        checks = _checks(endpoint, store)
+        if endpoint not in PAGES or (name and name not in checks):
             return None
-        asked = {each: why for each, why in checks.items() if each not in excluded and name in ("", each)}
-        self._results.update((page[1:], each, "error" if why else "success") for each, why in asked.items())
-        failed = any(asked.values())
+        results = {check: error for check, error in checks.items() if check not in excluded and name in ("", check)}
+        self._results.update((endpoint[1:], check, "error" if error else "success") for check, error in results.items())
+        failed = any(results.values())
         if not failed and not is_verbose:
             return 200, "ok"
-        lines = [f"[-]{each} failed: {why}" if why else f"[+]{each} ok" for each, why in asked.items()]
-        return (500 if failed else 200), "\n".join([*lines, f"{page[1:]} check {'failed' if failed else 'passed'}", ""])
+        lines = [f"[-]{check} failed: {error}" if error else f"[+]{check} ok" for check, error in results.items()]
+        return (500 if failed else 200), "\n".join(
+            [*lines, f"{endpoint[1:]} check {'failed' if failed else 'passed'}", ""]
+        )
 
     def metrics(self, store: str) -> str:
-        """The page /metrics/slis."""
+        """The body of /metrics/slis."""
         text = Text()
-        for page in PAGES:
-            for name, why in _checks(page, store).items():
-                text.gauge("kubernetes_healthcheck", "Whether a check passes.", int(not why), name=name, type=page[1:])
-        for (page, name, status), count in sorted(self._results.items()):
-            text.counter("kubernetes_healthchecks_total", "Results.", count, name=name, status=status, type=page)
+        for endpoint in PAGES:
+            for name, error in _checks(endpoint, store).items():
+                text.gauge(
+                    "kubernetes_healthcheck", "Whether a check passes.", int(not error), name=name, type=endpoint[1:]
+                )
+        for (endpoint, name, status), count in sorted(self._results.items()):
+            text.counter("kubernetes_healthchecks_total", "Results.", count, name=name, status=status, type=endpoint)
         return text.render()
 
 
-def _checks(page: str, store: str) -> Mapping[str, str]:
-    return {"ping": "", "etcd": store} if page in WITH_STORE else {"ping": ""}
+def _checks(endpoint: str, store: str) -> Mapping[str, str]:
+    return {"ping": "", "etcd": store} if endpoint in WITH_STORE else {"ping": ""}

@@ -1,4 +1,4 @@
-"""``GET /knarr/v1/NAME``: the rpcs of protos/knarr/insight.proto over HTTP. The query has the fields; JSON answers.
+"""``GET /knarr/v1/NAME``: the RPCs of protos/knarr/insight.proto, with the fields in the query and a JSON response.
 
 An object is named as ``?kind=pods&namespace=default&name=web``, with any name of its kind; ``apiVersion`` is optional.
 Other fields have the JSON names of their messages, as in ``/knarr/v1/history?kind=pods&name=web&withObjects=true``.
@@ -35,9 +35,9 @@ OBJECT = ("apiVersion", "kind", "namespace", "name")
 
 
 async def answer(registry: Registry, user: User, request: web.Request, name: str) -> web.Response:
-    """Answer one request. Raises ApiErrors."""
+    """Handle one request. Raises ApiErrors."""
     if name not in ROUTES:
-        raise errors.NotFound(f"there is no {ROOT}{name[:40]}: there are {', '.join(ROUTES)}")
+        raise errors.NotFound(f"{ROOT}{name[:40]} does not exist: the endpoints are {', '.join(ROUTES)}")
     if request.method not in ("GET", "HEAD"):
         raise errors.MethodNotAllowed(f"{ROOT}{name} can only be read")
     message, function = ROUTES[name]
@@ -68,7 +68,7 @@ def _value(field: Any, text: str) -> Any:
 
 
 def _plain(registry: Registry, message: Message) -> dict[str, Any]:
-    """The JSON of an answer. Objects in it have Kubernetes' form."""
+    """The JSON of a response. Objects in it have Kubernetes' form."""
     contents: list[Any] = []
     for version in getattr(message, "versions", ()):
         if version.HasField("content"):

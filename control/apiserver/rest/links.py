@@ -10,11 +10,11 @@ ATTRIBUTES = frozenset(
         *("icon", "longdesc", "poster", "profile", "src", "usemap"),
     ]
 )
-"""The attributes whose values are addresses."""
+"""The attributes whose values are URLs."""
 
 
 def below(address: str, prefix: str, host: str) -> str:
-    """An address on the server ``host``, moved below ``prefix``. Relative ones and those of other servers stay."""
+    """Add ``prefix`` to a URL on the server ``host``. Relative URLs and those of other servers are unchanged."""
     parts = urlsplit(address)
     if parts.netloc not in ("", host) or not parts.path.startswith("/") or parts.path.startswith(prefix):
         return address
@@ -30,7 +30,7 @@ def rewrite(page: str, prefix: str, host: str) -> str:
 
 
 class _Writer(HTMLParser):
-    """Collects the tags that change, with their places in the page."""
+    """Collects the tags that change, with their positions in the page."""
 
     def __init__(self, prefix: str, host: str) -> None:
         super().__init__(convert_charrefs=False)

@@ -1,4 +1,4 @@
-"""Content negotiation: the form of an answer, from the media types that the client accepts. Pure."""
+"""Content negotiation: chooses the format of a response from the media types that the client accepts. Pure."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -39,7 +39,7 @@ def parse_accept(header: str) -> Iterator[MediaType]:
 
 @dataclass(frozen=True)
 class Form:
-    """The form of an answer. ``encoding`` is a media type; ``transform``: "", Table, or PartialObjectMetadata(List)."""
+    """A response format. ``encoding`` is a media type; ``transform`` is "", Table or PartialObjectMetadata(List)."""
 
     encoding: str = JSON
     transform: str = ""
@@ -51,23 +51,23 @@ TRANSFORMS = ("Table", "PartialObjectMetadata", "PartialObjectMetadataList")
 def negotiate(header: str, has_metadata: bool = True) -> Form | None:
     """The first form in an Accept header that the server supports; None if there is none (406).
 
-    Objects without metadata, such as reviews, have no other form than their own.
+    Objects without metadata, such as reviews, support no transforms.
     """
     transforms = TRANSFORMS if has_metadata else ()
     for accepted in parse_accept(header):
-        wanted = accepted.get("as")
+        transform = accepted.get("as")
         if accepted.type in ANY:
             return Form()
-        if accepted.type == JSON and (not wanted or wanted in transforms):
-            return Form(JSON, wanted if accepted.get("g") == "meta.k8s.io" else "")
-        if accepted.type == YAML and not wanted:
+        if accepted.type == JSON and (not transform or transform in transforms):
+            return Form(JSON, transform if accepted.get("g") == "meta.k8s.io" else "")
+        if accepted.type == YAML and not transform:
             return Form(YAML)
-        if accepted.type == PROTOBUF and not wanted and not _json_too(header):
+        if accepted.type == PROTOBUF and not transform and not _accepts_json(header):
             return Form(PROTOBUF)
     return None
 
 
-def _json_too(header: str) -> bool:
+def _accepts_json(header: str) -> bool:
     """Whether JSON is acceptable, too. It is then preferred: every client reads it, errors and watches included."""
     return any(accepted.type in (JSON, *ANY) for accepted in parse_accept(header))
 

@@ -25,8 +25,8 @@ def whole_number(query: Mapping[str, str], name: str) -> int:
     text = query.get(name) or "0"
     parsed = number(text)
     if parsed is None:
-        why = "value out of range" if text.lstrip("+-").isdecimal() else "invalid syntax"
-        raise errors.BadRequest(f'strconv.ParseInt: parsing "{text[:40]}": {why}')
+        reason = "value out of range" if text.lstrip("+-").isdecimal() else "invalid syntax"
+        raise errors.BadRequest(f'strconv.ParseInt: parsing "{text[:40]}": {reason}')
     return parsed
 
 
@@ -36,7 +36,7 @@ def flag(query: Mapping[str, str], name: str) -> bool:
 
 
 def check_timeout(query: Mapping[str, str]) -> None:
-    """Raise BadRequest if the parameter ``timeout`` is no duration."""
+    """Raise BadRequest if the parameter ``timeout`` is not a duration."""
     try:
         parse_duration(query.get("timeout") or "0")
     except ValueError as err:
@@ -44,9 +44,9 @@ def check_timeout(query: Mapping[str, str]) -> None:
         raise errors.BadRequest(f"invalid timeout specified in the request URL - {message}") from err
 
 
-def _refuse(options: str, faults: Faults) -> None:
-    if faults.causes:
-        raise errors.invalid(Group("meta.k8s.io").kind(options, "", namespaced=False), "", faults.causes)
+def _raise_if_invalid(options: str, field_errors: Faults) -> None:
+    if field_errors.causes:
+        raise errors.invalid(Group("meta.k8s.io").kind(options, "", namespaced=False), "", field_errors.causes)
 
 
 # -- reading -----------------------------------------------------------------------------------------------------
@@ -76,62 +76,64 @@ def list_options(query: Mapping[str, str], watching: bool) -> ListOptions:
         flag(query, "allowWatchBookmarks"),
         flag(query, "sendInitialEvents"),
     )
-    faults = Faults()
-    (_check_watch if watching else _check_list)(options, "sendInitialEvents" in query, faults)
-    _refuse("ListOptions", faults)
+    field_errors = Faults()
+    (_check_watch if watching else _check_list)(options, "sendInitialEvents" in query, field_errors)
+    _raise_if_invalid("ListOptions", field_errors)
     if options.token and options.version not in ("", "0"):
         raise errors.BadRequest("specifying resource version is not allowed when using continue")
     return options
 
 
-def _check_list(options: ListOptions, says_initial: bool, faults: Faults) -> None:
+def _check_list(options: ListOptions, has_initial: bool, field_errors: Faults) -> None:
     if options.match:
         if not options.version:
-            faults.forbidden(AT, "resourceVersionMatch is forbidden unless resourceVersion is provided")
+            field_errors.forbidden(AT, "resourceVersionMatch is forbidden unless resourceVersion is provided")
         if options.token:
-            faults.forbidden(AT, "resourceVersionMatch is forbidden when continue is provided")
+            field_errors.forbidden(AT, "resourceVersionMatch is forbidden when continue is provided")
         if options.match not in MATCHES:
-            faults.not_supported(AT, options.match, MATCHES, in_order=True)
+            field_errors.not_supported(AT, options.match, MATCHES, in_order=True)
         if options.match == "Exact" and options.version == "0":
-            faults.forbidden(AT, 'resourceVersionMatch "exact" is forbidden for resourceVersion "0"')
-    if says_initial:
-        faults.forbidden("sendInitialEvents", "sendInitialEvents is forbidden for list")
+            field_errors.forbidden(AT, 'resourceVersionMatch "exact" is forbidden for resourceVersion "0"')
+    if has_initial:
+        field_errors.forbidden("sendInitialEvents", "sendInitialEvents is forbidden for list")
 
 
-def _check_watch(options: ListOptions, says_initial: bool, faults: Faults) -> None:
-    if says_initial and options.match != "NotOlderThan":
-        faults.forbidden(AT, "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan")
+def _check_watch(options: ListOptions, has_initial: bool, field_errors: Faults) -> None:
+    if has_initial and options.match != "NotOlderThan":
+        field_errors.forbidden(AT, "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan")
     if options.match:
-        if not says_initial:
-            faults.forbidden(AT, "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided")
+        if not has_initial:
+            field_errors.forbidden(
+                AT, "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided"
+            )
         if options.match != "NotOlderThan":
-            faults.not_supported(AT, options.match, ("NotOlderThan",))
+            field_errors.not_supported(AT, options.match, ("NotOlderThan",))
     if options.token and (options.match or options.version in ("", "0")):
-        faults.forbidden(AT, "resourceVersionMatch is forbidden when continue is provided")
+        field_errors.forbidden(AT, "resourceVersionMatch is forbidden when continue is provided")
 
 
 # -- writing -----------------------------------------------------------------------------------------------------
 
 
 def is_dry_run(query: MultiMapping[str], options: str, patch_type: str = "") -> bool:
-    """Whether nothing is to be stored. Checks all options of a write, which errors call ``options``. Raises Invalid."""
-    faults, program = Faults(), query.get("fieldManager", "")
-    if patch_type == "apply" and not program:
-        faults.required("fieldManager", "is required for apply patch")
+    """Whether a write is a dry run. Validates all its options, whose kind is ``options``. Raises Invalid."""
+    field_errors, manager = Faults(), query.get("fieldManager", "")
+    if patch_type == "apply" and not manager:
+        field_errors.required("fieldManager", "is required for apply patch")
     elif patch_type not in ("", "apply") and "force" in query:
-        faults.forbidden("force", "may not be specified for non-apply patch")
-    validate_field_manager(program, "fieldManager", faults)
+        field_errors.forbidden("force", "may not be specified for non-apply patch")
+    validate_field_manager(manager, "fieldManager", field_errors)
     dry_run = query.getall("dryRun", [])
-    _check_dry_run(dry_run, faults)
+    _check_dry_run(dry_run, field_errors)
     if query.get("fieldValidation", "") not in VALIDATIONS:
-        faults.not_supported("fieldValidation", query["fieldValidation"], VALIDATIONS)
-    _refuse(options, faults)
+        field_errors.not_supported("fieldValidation", query["fieldValidation"], VALIDATIONS)
+    _raise_if_invalid(options, field_errors)
     return bool(dry_run)
 
 
-def _check_dry_run(values: list[str], faults: Faults) -> None:
+def _check_dry_run(values: list[str], field_errors: Faults) -> None:
     if any(value != "All" for value in values):
-        faults.not_supported("dryRun", values, ("All",))
+        field_errors.not_supported("dryRun", values, ("All",))
 
 
 # -- deleting ----------------------------------------------------------------------------------------------------
@@ -151,16 +153,16 @@ def queried_delete_options(query: MultiMapping[str]) -> DeleteOptions:
 
 def delete_options(message: DeleteOptionsMessage) -> DeleteOptions:
     """The options in a message. Raises Invalid."""
-    faults, propagation = Faults(), message.propagationPolicy
+    field_errors, propagation = Faults(), message.propagationPolicy
     if message.HasField("orphanDependents"):
         if message.HasField("propagationPolicy"):
             conflict = "orphanDependents and deletionPropagation cannot be both set"
-            faults.invalid("propagationPolicy", propagation, conflict)
+            field_errors.invalid("propagationPolicy", propagation, conflict)
         propagation = "Orphan" if message.orphanDependents else "Background"
     if message.HasField("propagationPolicy") and message.propagationPolicy not in PROPAGATIONS[:-1]:
-        faults.not_supported("propagationPolicy", message.propagationPolicy, PROPAGATIONS, in_order=True)
-    _check_dry_run([*message.dryRun], faults)
-    _refuse("DeleteOptions", faults)
+        field_errors.not_supported("propagationPolicy", message.propagationPolicy, PROPAGATIONS, in_order=True)
+    _check_dry_run([*message.dryRun], field_errors)
+    _raise_if_invalid("DeleteOptions", field_errors)
     grace = message.gracePeriodSeconds if message.HasField("gracePeriodSeconds") else None
     return DeleteOptions(
         grace_s=1 if grace is not None and grace < 0 else grace,

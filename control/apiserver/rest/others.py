@@ -1,4 +1,4 @@
-"""The resources that other API servers serve, as the discovery documents have it. Pure.
+"""Adds the resources of extension API servers to the discovery documents. Pure.
 
 An API service is called ``VERSION.GROUP``, and its resources are those of an APIResourceList.
 """
@@ -16,46 +16,48 @@ def extended(document: dict[str, Any], served: Mapping[str, Resources]) -> dict[
     """Add what ``served`` has to an APIGroupList or an APIGroupDiscoveryList, in the same order."""
     is_list = document["kind"] == "APIGroupList"
     items: list[dict[str, Any]] = document["groups" if is_list else "items"]
-    known = {item["name"] if is_list else item["metadata"].get("name"): item for item in items}
+    by_group = {item["name"] if is_list else item["metadata"].get("name"): item for item in items}
     for name, resources in served.items():
         version, _, group = name.partition(".")
         entry: dict[str, Any] = {"groupVersion": f"{group}/{version}", "version": version}
         if not is_list:
             entry = {"version": version, "resources": _entries(resources, group, version), "freshness": "Current"}
-        if group not in known:
-            named = {"name": group, "preferredVersion": entry} if is_list else {"metadata": {"name": group}}
-            known[group] = {**named, "versions": []}
-            items.append(known[group])
-        versions = [each for each in known[group]["versions"] if each["version"] != version]
-        known[group]["versions"] = [*versions, entry]
+        if group not in by_group:
+            header = {"name": group, "preferredVersion": entry} if is_list else {"metadata": {"name": group}}
+            by_group[group] = {**header, "versions": []}
+            items.append(by_group[group])
+        versions = [existing for existing in by_group[group]["versions"] if existing["version"] != version]
+        by_group[group]["versions"] = [*versions, entry]
     return document
 
 
 def api_group(group: str, served: Mapping[str, Resources]) -> dict[str, Any] | None:
     """GET /apis/GROUP for a group that only other servers serve; None for any other."""
     groups = extended({"kind": "APIGroupList", "groups": []}, served)["groups"]
-    return next(({"kind": "APIGroup", "apiVersion": "v1", **each} for each in groups if each["name"] == group), None)
+    return next(({"kind": "APIGroup", "apiVersion": "v1", **entry} for entry in groups if entry["name"] == group), None)
 
 
 def collections(resources: Resources) -> list[str]:
     """The resources that a namespace contains and that can be listed and deleted."""
     return [
-        each["name"]
-        for each in resources
-        if each.get("namespaced") and "/" not in each["name"] and {"list", "delete"} <= set(each.get("verbs") or ())
+        resource["name"]
+        for resource in resources
+        if resource.get("namespaced")
+        and "/" not in resource["name"]
+        and {"list", "delete"} <= set(resource.get("verbs") or ())
     ]
 
 
 def sort_by_priority(served: Mapping[str, Resources], services: Iterable[APIService]) -> dict[str, Resources]:
     """``served`` in the order of discovery: groups by priority and name, the preferred version first."""
     specs = {service.metadata.name: service.spec for service in services if service.metadata.name in served}
-    of_group: dict[str, int] = {}
+    group_priority: dict[str, int] = {}
     for spec in specs.values():
-        of_group[spec.group] = max(of_group.get(spec.group, 0), spec.groupPriorityMinimum)
+        group_priority[spec.group] = max(group_priority.get(spec.group, 0), spec.groupPriorityMinimum)
 
     def rank(name: str) -> tuple[Any, ...]:
         spec = specs[name]
-        return -of_group[spec.group], spec.group, -spec.versionPriority, priority(spec.version)
+        return -group_priority[spec.group], spec.group, -spec.versionPriority, priority(spec.version)
 
     return {name: served[name] for name in sorted(specs, key=rank)}
 
@@ -63,19 +65,23 @@ def sort_by_priority(served: Mapping[str, Resources], services: Iterable[APIServ
 def _entries(resources: Resources, group: str, version: str) -> list[dict[str, Any]]:
     """The resources of an APIResourceList as an APIGroupDiscoveryList has them: subresources below their parents."""
     entries: dict[str, dict[str, Any]] = {}
-    for each in sorted(resources, key=lambda each: each["name"]):
-        plural, _, subresource = each["name"].partition("/")
-        kind = {"group": each.get("group") or group, "version": each.get("version") or version, "kind": each["kind"]}
-        entry = {"responseKind": kind, "verbs": each.get("verbs") or []}
+    for resource in sorted(resources, key=lambda resource: resource["name"]):
+        plural, _, subresource = resource["name"].partition("/")
+        kind = {
+            "group": resource.get("group") or group,
+            "version": resource.get("version") or version,
+            "kind": resource["kind"],
+        }
+        entry = {"responseKind": kind, "verbs": resource.get("verbs") or []}
         if subresource:
             entries.setdefault(plural, {"resource": plural, "verbs": [], "subresources": []})
             entries[plural]["subresources"].append({"subresource": subresource, **entry})
             continue
         entries[plural] = {
             "resource": plural,
-            "scope": "Namespaced" if each.get("namespaced") else "Cluster",
-            "singularResource": each.get("singularName", ""),
-            **{name: each[name] for name in ("shortNames", "categories") if each.get(name)},
+            "scope": "Namespaced" if resource.get("namespaced") else "Cluster",
+            "singularResource": resource.get("singularName", ""),
+            **{name: resource[name] for name in ("shortNames", "categories") if resource.get(name)},
             "subresources": [],
             **entry,
         }

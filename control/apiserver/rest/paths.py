@@ -51,7 +51,7 @@ def _is_of_namespace(group: str, rest: list[str]) -> bool:
 
 def _resource(kinds: Kinds, group: str, version: str, rest: list[str], namespace: str) -> Target | None:
     kind = kinds.by_path(group, version, rest[0])
-    is_long = len(rest) > 3 and rest[2] != PROXY  # whatever follows is for the server behind
+    is_long = len(rest) > 3 and rest[2] != PROXY  # the rest of a proxy path is for the backend
     if kind is None or is_long or (namespace and not kind.namespaced):
         return None
     name, subresource = [*rest[1:], "", ""][:2]

@@ -1,4 +1,4 @@
-"""The subresource ``proxy`` of pods, services and nodes: pass an HTTP request on to what the cluster runs.
+"""The ``proxy`` subresource of pods, services and nodes: forwards an HTTP request to a backend in the cluster.
 
 A name may be ``SCHEME:NAME:PORT``. Source: Kubernetes' page "Access Services Running on Clusters".
 """
@@ -32,11 +32,11 @@ OF_ONE_CONNECTION = frozenset(
 SECRET = ("authorization", "impersonate-")
 """Headers that are for the apiserver only."""
 ADDED = ("Content-Type", "User-Agent", "Accept", "Accept-Encoding")
-"""Headers that aiohttp would add. A body without a type is JSON for API servers, unless we say something else."""
+"""Headers that aiohttp would add. API servers treat a body without a type as JSON, so no type may be added."""
 CONNECT_S = 30.0
 _UNCHECKED = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 _UNCHECKED.check_hostname = False
-_UNCHECKED.verify_mode = ssl.CERT_NONE  # pods and services have certificates of their own, which nobody here can check
+_UNCHECKED.verify_mode = ssl.CERT_NONE  # pods and services have their own certificates, which we cannot verify
 PAGE_BYTES_MAX = 16 << 20
 """Larger HTML pages are passed on unchanged."""
 
@@ -73,23 +73,23 @@ async def find(registry: Registry, relay: NodeRelay, target: Target) -> Backend:
     if target.kind is SERVICES:
         endpoint = ready_endpoint(registry.feed, target.namespace, name, port)
     elif target.kind is PODS:
-        endpoint = _of_pod(await registry.get(PODS, target.namespace, name), port)
+        endpoint = _pod_endpoint(await registry.get(PODS, target.namespace, name), port)
     else:
         node = await registry.get(NODES, "", name)
-        endpoint = _of_node(node, port)
+        endpoint = _node_endpoint(node, port)
         if endpoint[1] == node.status.daemonEndpoints.kubeletEndpoint.Port:
             url, tls = relay.http_of(node)
             scheme = url.partition(":")[0]
     address = ipaddress.ip_address(endpoint[0])
     if address.is_loopback or address.is_link_local or address.is_multicast or address.is_unspecified:
-        raise errors.BadRequest(f"address not allowed: {address} belongs to the apiserver's own machine")
+        raise errors.BadRequest(f"address not allowed: {address} belongs to the apiserver's own host")
     return Backend(*endpoint, scheme, tls)
 
 
-def _of_pod(pod: core.Pod, port: str) -> tuple[str, int]:
-    ports = [each for container in pod.spec.containers for each in container.ports]
-    named = {each.name: each.containerPort for each in ports if each.name}
-    number = int(port) if port.isdigit() else named.get(port, 0) if port else ports[0].containerPort if ports else 80
+def _pod_endpoint(pod: core.Pod, port: str) -> tuple[str, int]:
+    ports = [entry for container in pod.spec.containers for entry in container.ports]
+    by_name_ = {entry.name: entry.containerPort for entry in ports if entry.name}
+    number = int(port) if port.isdigit() else by_name_.get(port, 0) if port else ports[0].containerPort if ports else 80
     if not number:
         raise errors.BadRequest(f"pod {pod.metadata.name} has no port {port!r}")
     if not pod.status.podIP:
@@ -97,18 +97,18 @@ def _of_pod(pod: core.Pod, port: str) -> tuple[str, int]:
     return pod.status.podIP, number
 
 
-def _of_node(node: core.Node, port: str) -> tuple[str, int]:
-    addresses = {each.type: each.address for each in node.status.addresses}
+def _node_endpoint(node: core.Node, port: str) -> tuple[str, int]:
+    addresses = {entry.type: entry.address for entry in node.status.addresses}
     address = next((addresses[type_] for type_ in ADDRESS_TYPES if type_ in addresses), "")
     if not address:
-        raise errors.Unavailable(f"node {node.metadata.name} has not told its address: is its kubelet running?")
+        raise errors.Unavailable(f"node {node.metadata.name} has not reported an address: is its kubelet running?")
     if port and not port.isdigit():
-        raise errors.BadRequest(f"the port of a node is a number, not {port!r}")
+        raise errors.BadRequest(f"the port of a node must be a number, not {port!r}")
     return address, int(port or node.status.daemonEndpoints.kubeletEndpoint.Port)
 
 
 class Proxy:
-    """Passes requests on, over connections that it keeps open. ``aclose`` ends them."""
+    """Forwards requests over persistent connections. ``aclose`` closes them."""
 
     def __init__(self, registry: Registry, relay: NodeRelay) -> None:
         self._registry, self._relay = registry, relay
@@ -129,7 +129,7 @@ class Proxy:
         return self._session
 
     async def serve(self, request: web.Request, target: Target) -> web.StreamResponse:
-        """Answer ``request`` with what the backend answers. Raises ApiError when there is no backend or no answer."""
+        """Proxy ``request`` to its backend. Raises ApiError if there is none, or if it does not respond."""
         path, prefix = _below(request, target)
         if not path and request.method in ("GET", "HEAD"):
             query = f"?{request.rel_url.raw_query_string}" if request.rel_url.raw_query_string else ""
@@ -140,11 +140,11 @@ class Proxy:
         try:
             if wants_upgrade(request):
                 return await tunnel(request, str(url), backend.tls or _UNCHECKED, headers)
-            return await self._pass(request, url, headers, prefix, backend.tls)
+            return await self._forward(request, url, headers, prefix, backend.tls)
         except (aiohttp.ClientConnectionError, TimeoutError, Unreachable) as err:
             raise errors.Unavailable(f"error trying to reach {target.kind.kind.lower()} {target.name}: {err}") from err
 
-    async def _pass(
+    async def _forward(
         self,
         request: web.Request,
         url: URL,
@@ -155,22 +155,24 @@ class Proxy:
         body = request.content if request.can_read_body else None
         options: Any = {"data": body, "allow_redirects": False, "ssl": tls or _UNCHECKED}
         call = self._client().request(request.method, url, headers=headers, **options)
-        async with call as answer:
-            kept = [(name, value) for name, value in answer.headers.items() if name.lower() not in OF_ONE_CONNECTION]
-            response = web.StreamResponse(status=answer.status, reason=answer.reason)
-            for name, value in kept:
+        async with call as upstream:
+            end_to_end = [
+                (name, value) for name, value in upstream.headers.items() if name.lower() not in OF_ONE_CONNECTION
+            ]
+            response = web.StreamResponse(status=upstream.status, reason=upstream.reason)
+            for name, value in end_to_end:
                 moved = links.below(value, prefix, url.authority) if name.lower() == "location" else value
                 response.headers.add(name, moved)
-            if _is_page(answer):
-                page = links.rewrite((await answer.read()).decode("utf-8", "surrogateescape"), prefix, url.authority)
+            if _is_page(upstream):
+                page = links.rewrite((await upstream.read()).decode("utf-8", "surrogateescape"), prefix, url.authority)
                 text = page.encode("utf-8", "surrogateescape")
                 response.content_length = len(text)
                 await response.prepare(request)
                 await response.write(text)
             else:
                 await response.prepare(request)
-                async for piece in answer.content.iter_any():
-                    await response.write(piece)
+                async for chunk in upstream.content.iter_any():
+                    await response.write(chunk)
             await response.write_eof()
             return response
 
@@ -184,10 +186,10 @@ def _below(request: web.Request, target: Target) -> tuple[str, str]:
 
 
 def passed_on(request: web.Request) -> list[tuple[str, str]]:
-    """The headers of a request that another server may get."""
+    """The headers of a request that may be forwarded to another server."""
     dropped = OF_ONE_CONNECTION | {"host"}
-    kept = ((name, value) for name, value in request.headers.items() if name.lower() not in dropped)
-    return [(name, value) for name, value in kept if not name.lower().startswith(SECRET)]
+    end_to_end = ((name, value) for name, value in request.headers.items() if name.lower() not in dropped)
+    return [(name, value) for name, value in end_to_end if not name.lower().startswith(SECRET)]
 
 
 def _forwarded(request: web.Request, prefix: str) -> list[tuple[str, str]]:
@@ -201,8 +203,8 @@ def _forwarded(request: web.Request, prefix: str) -> list[tuple[str, str]]:
     ]
 
 
-def _is_page(answer: aiohttp.ClientResponse) -> bool:
-    """Whether the answer is HTML whose links can be rewritten."""
-    if answer.content_type != "text/html" or "Content-Encoding" in answer.headers:
+def _is_page(response: aiohttp.ClientResponse) -> bool:
+    """Whether the response is HTML whose links can be rewritten."""
+    if response.content_type != "text/html" or "Content-Encoding" in response.headers:
         return False
-    return answer.content_length is None or 0 < answer.content_length <= PAGE_BYTES_MAX
+    return response.content_length is None or 0 < response.content_length <= PAGE_BYTES_MAX

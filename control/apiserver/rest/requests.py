@@ -1,4 +1,4 @@
-"""Read what an HTTP request asks for besides its path: selectors, options, an object in the body."""
+"""Parse the parts of an HTTP request other than its path: selectors, options, and the object in the body."""
 
 from dataclasses import replace
 from typing import Any
@@ -48,7 +48,7 @@ async def read_body(request: web.Request, kind: Kind, message: type[Any]) -> bod
 
 
 def check_name(target: Target, obj: Any) -> None:
-    """An object has the name in the path. Raises BadRequest."""
+    """Check that an object has the name in the path. Raises BadRequest."""
     if not obj.metadata.name:
         message = "was undeterminable: name must be provided"
         raise errors.BadRequest(f"the name of the object ({target.name} based on URL) {message}")
@@ -61,7 +61,7 @@ def check_name(target: Target, obj: Any) -> None:
 async def read_delete_options(request: web.Request, kind: Kind) -> DeleteOptions:
     """Options from the body, or else from the query. Raises BadRequest, Invalid."""
     data, type_ = await body_of(request), bodies.media_type(request.headers.get("Content-Type", ""))
-    options = await compute(_decoded_options, data, type_) if data else queried_delete_options(request.query)
+    options = await compute(_decode_options, data, type_) if data else queried_delete_options(request.query)
     if options.propagation or kind.native not in LEFT_BY_DEFAULT:
         return options
     if kind.native == "Job":
@@ -72,7 +72,7 @@ async def read_delete_options(request: web.Request, kind: Kind) -> DeleteOptions
     return replace(options, propagation=ORPHAN_BY_DEFAULT)
 
 
-def _decoded_options(data: bytes, type_: str) -> DeleteOptions:
+def _decode_options(data: bytes, type_: str) -> DeleteOptions:
     content: JSON = None
     try:
         if type_ == PROTOBUF:
@@ -83,16 +83,16 @@ def _decoded_options(data: bytes, type_: str) -> DeleteOptions:
         path, text = err.errors[0]
         if content is None and type_ != PROTOBUF:
             raise errors.BadRequest(f"couldn't get version/kind; json parse error: {syntax(data)}") from err
-        is_misfit = path and path not in TYPE
-        raise errors.BadRequest(misfit(content, DeleteOptionsMessage, path) if is_misfit else text) from err
+        is_type_error = path and path not in TYPE
+        raise errors.BadRequest(misfit(content, DeleteOptionsMessage, path) if is_type_error else text) from err
 
 
 def program_of(request: web.Request) -> str:
     """The program that makes a request, for managedFields: its ``fieldManager``, or else its User-Agent. Server-side
     apply requires a ``fieldManager``."""
-    said = request.query.get("fieldManager", "")
+    manager = request.query.get("fieldManager", "")
     is_apply = bodies.media_type(request.headers.get("Content-Type", "")) == "application/apply-patch+yaml"
-    return said if said or is_apply else request.headers.get("User-Agent", "").partition("/")[0][:128]
+    return manager if manager or is_apply else request.headers.get("User-Agent", "").partition("/")[0][:128]
 
 
 def container_ref(request: web.Request, target: Target) -> stream.ContainerRef:
@@ -109,7 +109,7 @@ def wanted_streams(request: web.Request) -> dict[str, bool]:
 def log_request(request: web.Request, target: Target) -> stream.LogRequest:
     """The log, and the part of it, that the query asks for. Raises BadRequest."""
     query = request.query
-    wanted = stream.LogRequest(
+    log_options = stream.LogRequest(
         target=container_ref(request, target),
         follow=flag(query, "follow"),
         previous=flag(query, "previous"),
@@ -118,16 +118,16 @@ def log_request(request: web.Request, target: Target) -> stream.LogRequest:
         limit_bytes=whole_number(query, "limitBytes"),
         stream=query.get("stream", ""),
     )
-    if wanted.stream not in ("", "All", "Stdout", "Stderr"):
-        raise errors.BadRequest(f"stream: {wanted.stream!r} is none of All, Stdout and Stderr")
+    if log_options.stream not in ("", "All", "Stdout", "Stderr"):
+        raise errors.BadRequest(f"stream: {log_options.stream!r} is not one of All, Stdout and Stderr")
     if query.get("tailLines"):
-        wanted.tail_lines = whole_number(query, "tailLines")
-        if wanted.stream not in ("", "All"):
-            raise errors.BadRequest("tailLines and a specific stream exclude each other")
+        log_options.tail_lines = whole_number(query, "tailLines")
+        if log_options.stream not in ("", "All"):
+            raise errors.BadRequest("tailLines and a specific stream are mutually exclusive")
     if query.get("sinceTime"):
         try:
             seconds, nanos = parse_rfc3339(query["sinceTime"])
         except ValueError as err:
             raise errors.BadRequest(f"sinceTime: {err}") from err
-        wanted.since_time_ns = seconds * 10**9 + nanos
-    return wanted
+        log_options.since_time_ns = seconds * 10**9 + nanos
+    return log_options

@@ -1,4 +1,4 @@
-"""Streams of old clients, over plain SPDY: passed on unread to the pod's kubelet, which speaks it too."""
+"""Streams of old clients over plain SPDY, which are tunneled unchanged to the pod's kubelet."""
 
 from urllib.parse import quote, urlencode
 
@@ -27,10 +27,10 @@ async def pass_on(request: web.Request, target: Target, relay: NodeRelay) -> web
         path = target.subresource
         names.append(container_of(pod, request.query.get("container", "")))
         query = [("command", word) for word in request.query.getall("command", [])]
-        flags = ((kubelets, request.query.get(ours, "")) for ours, kubelets in EXEC_NAMES.items())
+        flags = ((kubelet_name, request.query.get(api_name, "")) for api_name, kubelet_name in EXEC_NAMES.items())
         query += [(name, "1") for name, text in flags if text in ("true", "1")]
-    where = "/".join(quote(name, safe="") for name in (path, *names))
+    full_path = "/".join(quote(name, safe="") for name in (path, *names))
     try:
-        return await tunnel(request, f"{url}/{where}?{urlencode(query)}", tls)
+        return await tunnel(request, f"{url}/{full_path}?{urlencode(query)}", tls)
     except Unreachable as err:
-        raise errors.Unavailable(f"the kubelet of node {node.metadata.name} does not answer: {err}") from err
+        raise errors.Unavailable(f"the kubelet of node {node.metadata.name} is not responding: {err}") from err

@@ -23,15 +23,17 @@ BASE64 = "base64.binary.k8s.io"
 
 
 async def stream_channels(request: web.Request, message: type[Any], relay: Relay) -> web.StreamResponse:
-    """Answer ``request`` by connecting the client to ``relay`` until either side ends the stream.
+    """Connect the client of ``request`` to ``relay`` until either side closes the stream.
 
-    ``message`` is the class of the relay's requests. Raises BadRequest when ``request`` is no WebSocket upgrade.
+    ``message`` is the class of the relay's requests. Raises BadRequest if ``request`` is not a WebSocket upgrade.
     """
     async with accept_lossless(request, PROTOCOLS) as socket:
         channels = WebSocketChannels(socket, PROTOCOLS[socket.protocol or V1])
-        gone = asyncio.Event()
-        pump = asyncio.create_task(_pump(channels, relay(_requests(channels, message, gone))), name="channel-output")
-        client = asyncio.create_task(gone.wait(), name="channel-client")
+        disconnected = asyncio.Event()
+        pump = asyncio.create_task(
+            _pump(channels, relay(_requests(channels, message, disconnected))), name="channel-output"
+        )
+        client = asyncio.create_task(disconnected.wait(), name="channel-client")
         try:
             await asyncio.wait([pump, client], return_when=asyncio.FIRST_COMPLETED)
             if pump.done():
@@ -45,8 +47,8 @@ async def stream_channels(request: web.Request, message: type[Any], relay: Relay
 
 
 async def stream_log(request: web.Request, chunks: AsyncIterator[stream.LogChunk]) -> web.WebSocketResponse:
-    """Answer ``request`` with a log, a message per chunk. Raises ApiError when there is none."""
-    first = await anext(chunks, None)  # before the upgrade, while an error can still be an HTTP answer
+    """Respond to ``request`` with a log, one message per chunk. Raises ApiError when there is no log."""
+    first = await anext(chunks, None)  # before the upgrade, while an error can still be an HTTP response
     socket = await accept(request, ("binary.k8s.io", BASE64))
     try:
         if first is not None:
@@ -69,30 +71,30 @@ async def _send_text(socket: web.WebSocketResponse, data: bytes) -> None:
         await socket.send_bytes(data)
 
 
-async def _pump(channels: WebSocketChannels, answers: AsyncGenerator[stream.StreamResponse, None]) -> dict[str, Any]:
+async def _pump(channels: WebSocketChannels, output: AsyncGenerator[stream.StreamResponse, None]) -> dict[str, Any]:
     """Send output as it comes; returns the Status that ends the stream."""
     try:
-        async with aclosing(answers) as responses:
+        async with aclosing(output) as responses:
             async for response in responses:
                 which = response.WhichOneof("message")
                 if which == "exit":
                     return exit_status(response.exit)
                 channel = STDOUT if which == "stdout" else STDERR
-                with suppress(ConnectionError):  # the client has left, but its input may not have been read yet
+                with suppress(ConnectionError):  # the client has disconnected, but its input may still be unread
                     await channels.send(channel, getattr(response, which))
     except errors.ApiError as err:
         return status_json(err)
-    return status_json(errors.InternalError("the stream ended without an exit code: the node's agent may have gone"))
+    return status_json(errors.InternalError("the stream ended without an exit code: the kubelet may have stopped"))
 
 
-def exit_status(ended: stream.Exit) -> dict[str, Any]:
-    """The Status of a process that ended."""
-    if ended.message:
-        return status_json(errors.InternalError(ended.message))
-    return status.exited(ended.code)
+def exit_status(result: stream.Exit) -> dict[str, Any]:
+    """The Status of a process that has exited."""
+    if result.message:
+        return status_json(errors.InternalError(result.message))
+    return status.exited(result.code)
 
 
-async def _requests(channels: WebSocketChannels, message: type[Any], gone: asyncio.Event) -> AsyncIterator[Any]:
+async def _requests(channels: WebSocketChannels, message: type[Any], disconnected: asyncio.Event) -> AsyncIterator[Any]:
     """The client's input as ExecRequests or AttachRequests. Sets ``gone`` when the client disconnects."""
     sizes = SizeReader()
     while (received := await channels.receive()) is not None:
@@ -101,4 +103,4 @@ async def _requests(channels: WebSocketChannels, message: type[Any], gone: async
         elif received.channel == RESIZE:
             for width, height in sizes.feed(received.data):
                 yield message(resize=stream.TerminalSize(width=width, height=height))
-    gone.set()
+    disconnected.set()

@@ -1,7 +1,7 @@
 """GET /openapi/v2: a Swagger 2.0 document of all served kinds, in JSON and protobuf. Pure.
 
-It says what ``openapi.py`` says, as far as Swagger 2.0 can. Older versions of kubectl read it, and generators of client
-libraries. Source: apiextensions-apiserver, controller/openapi/v2.
+It has the content of ``openapi.py``, as far as Swagger 2.0 can express it. Older versions of kubectl and generators of
+client libraries read it. Source: apiextensions-apiserver, controller/openapi/v2.
 """
 
 import hashlib
@@ -27,7 +27,7 @@ DEPTH_MAX = 28
 """Deeper schemas allow anything. A level takes three messages of the binary form, whose parsers stop at 100."""
 JUNCTORS = ("allOf", "anyOf", "oneOf", "not")
 ONLY_TEXT = ("io.k8s.apimachinery.pkg.api.resource.Quantity", "io.k8s.apimachinery.pkg.util.intstr.IntOrString")
-"""Swagger 2.0 has no type for a number or text: these are written as text."""
+"""Swagger 2.0 has no type for "number or string", so these are written as strings."""
 UNKNOWN_FIELDS = "x-kubernetes-preserve-unknown-fields"
 OPEN: dict[str, Any] = {"type": "object"}
 HEAD: dict[str, Any] = {"swagger": "2.0", "info": {"title": "Kubernetes", "version": "v1"}}
@@ -59,7 +59,7 @@ def form_of(accept: str) -> str:
 
 
 def document(kinds: Kinds) -> Document:
-    """The document of all kinds. It is made again after a custom kind has changed."""
+    """The document of all kinds. It is rebuilt after a custom kind has changed."""
     return _document(kinds, kinds.age)
 
 
@@ -69,8 +69,8 @@ def _document(kinds: Kinds, age: int) -> Document:
     custom = _part(kind for kind in kinds.served() if kind.custom)
     for name in custom.definitions.keys() & fixed.definitions.keys():
         del custom.definitions[name]
-    whole = {**HEAD, "paths": fixed.paths | custom.paths, "definitions": fixed.definitions | custom.definitions}
-    text = json.dumps(whole, separators=(",", ":")).encode()
+    merged = {**HEAD, "paths": fixed.paths | custom.paths, "definitions": fixed.definitions | custom.definitions}
+    text = json.dumps(merged, separators=(",", ":")).encode()
     # Concatenated protobuf messages are one message with the list items of both.
     return Document(text, fixed_bytes + _binary(custom), hashlib.sha256(text).hexdigest().upper())
 
@@ -84,7 +84,7 @@ def _built_in() -> tuple[Part, bytes]:
 
 def _part(kinds: Iterable[Kind]) -> Part:
     kinds = list(kinds)
-    definitions = {name: _older(schema) for name, schema in schemas_of(kinds).items()}
+    definitions = {name: _to_v2(schema) for name, schema in schemas_of(kinds).items()}
     for name in definitions.keys() & ONLY_TEXT:
         definitions[name]["type"] = "string"
     return Part({path_of(kind, name="{name}"): _operations(kind) for kind in kinds}, definitions)
@@ -105,7 +105,7 @@ def _operations(kind: Kind) -> dict[str, Any]:
 # -- from version 3 to version 2 ---------------------------------------------------------------------------------
 
 
-def _older(schema: dict[str, Any]) -> dict[str, Any]:
+def _to_v2(schema: dict[str, Any]) -> dict[str, Any]:
     """The schema of a kind or message in Swagger 2.0."""
     if schema.get(UNKNOWN_FIELDS):  # kubectl would refuse the fields that are not declared
         return {**OPEN, GVK: schema[GVK]}
@@ -122,19 +122,21 @@ def _nested(schema: dict[str, Any], depth: int = 0) -> dict[str, Any]:
         return {}
     if "$ref" in schema:
         return {**schema, "$ref": schema["$ref"].replace(REFERENCE, DEFINITIONS)}
-    referred = [each for each in schema.get("allOf", ()) if "$ref" in each]
-    left = {name: value for name, value in schema.items() if name not in JUNCTORS}
+    referred = [member for member in schema.get("allOf", ()) if "$ref" in member]
+    result = {name: value for name, value in schema.items() if name not in JUNCTORS}
     if referred:
-        return {**_nested(referred[0]), **left}
-    if left.pop("nullable", False) or (left.get(UNKNOWN_FIELDS) and left.get("type") in (None, "object", "array")):
+        return {**_nested(referred[0]), **result}
+    if result.pop("nullable", False) or (
+        result.get(UNKNOWN_FIELDS) and result.get("type") in (None, "object", "array")
+    ):
         for name in ("type", "items", "properties"):
-            left.pop(name, None)
+            result.pop(name, None)
     for name in ("items", "additionalProperties"):
-        if isinstance(left.get(name), dict):
-            left[name] = _nested(left[name], depth + 1)
-    if "properties" in left:
-        left["properties"] = {name: _nested(value, depth + 1) for name, value in left["properties"].items()}
-    return left
+        if isinstance(result.get(name), dict):
+            result[name] = _nested(result[name], depth + 1)
+    if "properties" in result:
+        result["properties"] = {name: _nested(value, depth + 1) for name, value in result["properties"].items()}
+    return result
 
 
 # -- binary ------------------------------------------------------------------------------------------------------
@@ -153,18 +155,18 @@ def _binary(part: Part) -> bytes:
 
 def _fill_operation(message: pb.Operation, operation: Mapping[str, Any]) -> None:
     for parameter in operation.get("parameters", ()):
-        wanted = message.parameters.add().parameter
+        entry = message.parameters.add().parameter
         if parameter["in"] == "body":
             plain = {name: value for name, value in parameter.items() if name != "schema"}
-            wanted.body_parameter.MergeFrom(pb.BodyParameter(**plain, schema=_schema(parameter["schema"])))
+            entry.body_parameter.MergeFrom(pb.BodyParameter(**plain, schema=_schema(parameter["schema"])))
         else:
-            query = wanted.non_body_parameter.query_parameter_sub_schema
+            query = entry.non_body_parameter.query_parameter_sub_schema
             for name, value in parameter.items():
                 setattr(query, _snake(name), value)
-    for code, answer in operation["responses"].items():
+    for code, definition in operation["responses"].items():
         response = message.responses.response_code.add(name=code).value.response
-        response.description = answer["description"]
-        response.schema.schema.CopyFrom(_schema(answer["schema"]))
+        response.description = definition["description"]
+        response.schema.schema.CopyFrom(_schema(definition["schema"]))
     _add_extensions(message, operation)
 
 
@@ -186,7 +188,7 @@ def _schema(schema: Mapping[str, Any]) -> pb.Schema:
         elif name in ("default", "example"):
             getattr(message, name).yaml = json.dumps(value)
         elif name == "enum":
-            message.enum.extend(pb.Any(yaml=json.dumps(each)) for each in value)
+            message.enum.extend(pb.Any(yaml=json.dumps(item)) for item in value)
         elif name == "required":
             message.required.extend(value)
         elif (field := _snake(name)) in pb.Schema.DESCRIPTOR.fields_by_name:
@@ -195,9 +197,9 @@ def _schema(schema: Mapping[str, Any]) -> pb.Schema:
     return message
 
 
-def _add_schemas(named: Any, schemas: Mapping[str, Any]) -> None:
+def _add_schemas(named_schemas: Any, schemas: Mapping[str, Any]) -> None:
     for name, schema in schemas.items():
-        named.add(name=name, value=_schema(schema))
+        named_schemas.add(name=name, value=_schema(schema))
 
 
 def _add_extensions(message: Any, data: Mapping[str, Any]) -> None:

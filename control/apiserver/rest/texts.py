@@ -1,8 +1,8 @@
-"""The JSON text of stored objects: encoded once per version, for every get, list and watch that shows it.
+"""A cache of the JSON of stored objects: each version is encoded once for all gets, lists and watches.
 
-The uid and the resourceVersion of an object determine its content, also with several API servers on one store. So a
-text is never outdated. Objects that a dry run returns, and those of DELETED events, have the version of the stored
-object but other content: they must not come here.
+The uid and the resourceVersion of an object determine its content, even with several API servers on one store, so an
+entry is never stale. Objects that a dry run returns, and those of DELETED events, have the version of the stored
+object but different content: they must not use this cache.
 """
 
 import json
@@ -12,7 +12,7 @@ from control.api.encode import encode
 from control.api.kinds import type_name
 
 BYTES_MAX = 32 << 20
-"""How much text is kept."""
+"""The maximum size of the cache."""
 
 
 def dumps(data: Any) -> bytes:
@@ -21,7 +21,7 @@ def dumps(data: Any) -> bytes:
 
 
 class Texts:
-    """Texts by kind and uid. Each object has that of its latest version that somebody has read."""
+    """JSON texts by kind and uid. Each object has one entry, for the version that was read last."""
 
     def __init__(self, bytes_max: int = BYTES_MAX) -> None:
         self._bytes_max, self._bytes = bytes_max, 0
@@ -30,8 +30,8 @@ class Texts:
     def of(self, obj: Any, part: str = "") -> bytes:
         """The object without apiVersion and kind, as lists have it, or only its field ``part``."""
         key, version = (obj.DESCRIPTOR, obj.metadata.uid, part), obj.metadata.resourceVersion
-        known, text = self._texts.get(key, ("", b""))
-        if known and known == version:
+        cached_version, text = self._texts.get(key, ("", b""))
+        if cached_version and cached_version == version:
             return text
         encoded = dumps(encode(getattr(obj, part) if part else obj))
         if version and obj.metadata.uid:
@@ -44,10 +44,14 @@ class Texts:
 
     def whole(self, obj: Any) -> bytes:
         """The object with apiVersion and kind."""
-        named = type_name(obj)
+        type_meta = type_name(obj)
         text = self.of(obj)
-        return b'{"apiVersion":%b,"kind":%b,%b' % (dumps(named[0]), dumps(named[1]), text[1:]) if named else text
+        return (
+            b'{"apiVersion":%b,"kind":%b,%b' % (dumps(type_meta[0]), dumps(type_meta[1]), text[1:])
+            if type_meta
+            else text
+        )
 
 
 STORED = Texts()
-"""The texts of this process."""
+"""The cache of this process."""

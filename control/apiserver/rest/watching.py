@@ -50,8 +50,8 @@ class Renderer:
         return {"kind": self._kind.kind, "apiVersion": self._kind.api_version, "metadata": metadata}
 
     def _object(self, obj: Any, is_last: bool) -> bytes:
-        """``is_last``: the former content with the newest version. An object that only left the selection still has
-        that version, but other content."""
+        """``is_last`` marks the previous content with the newest version. It must bypass the cache, because an object
+        that only left the selection still has that version, with different content."""
         if self._form.transform == "Table":
             metadata = {"resourceVersion": obj.metadata.resourceVersion}
             return dumps(table(self._kind, [obj], time.time(), self._include, metadata, columns=self._columns))
@@ -63,7 +63,7 @@ class Renderer:
 async def stream_events(
     request: web.Request, events: AsyncGenerator[Event, None], renderer: Renderer, timeout_s: float
 ) -> web.StreamResponse:
-    """Answer ``request`` with ``events``. An error on the way becomes the last event, of type ERROR."""
+    """Respond to ``request`` with ``events``. An error during the stream becomes the last event, of type ERROR."""
     if request.headers.get("Upgrade", "").lower() == "websocket":
         return await _stream_messages(request, events, renderer, timeout_s)
     response = web.StreamResponse(headers={"Content-Type": JSON, "Cache-Control": "no-cache, private"})
@@ -81,20 +81,20 @@ async def stream_events(
 async def _stream_messages(
     request: web.Request, events: AsyncGenerator[Event, None], renderer: Renderer, timeout_s: float
 ) -> web.WebSocketResponse:
-    """The same over a WebSocket. It ends when the client closes it, even if there are no events."""
+    """Like ``stream_events``, over a WebSocket. It ends when the client closes it, even if there are no events."""
     socket = await accept(request, offered(request))
 
     async def send(event: bytes) -> None:
         await socket.send_str(event.decode())
 
     sending = asyncio.create_task(_send_all(events, renderer, timeout_s, send), name="watch-events")
-    leaving = asyncio.create_task(ClientMessages(socket).receive(), name="watch-client")
+    closing = asyncio.create_task(ClientMessages(socket).receive(), name="watch-client")
     try:
-        await asyncio.wait([sending, leaving], return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait([sending, closing], return_when=asyncio.FIRST_COMPLETED)
     finally:
-        for task in (sending, leaving):
+        for task in (sending, closing):
             task.cancel()
-        await asyncio.gather(sending, leaving, return_exceptions=True)
+        await asyncio.gather(sending, closing, return_exceptions=True)
     await socket.close()
     return socket
 
@@ -105,7 +105,7 @@ async def _send_all(
     timeout_s: float,
     send: Callable[[bytes], Awaitable[None]],
 ) -> bool:
-    """Send every event until the timeout. Whether the client is still there."""
+    """Send every event until the timeout. Returns whether the client is still connected."""
     try:
         limit_s = timeout_s or random.uniform(LIMIT_S_MIN, LIMIT_S_MAX)
         async with asyncio.timeout(limit_s), aclosing(events) as stream:

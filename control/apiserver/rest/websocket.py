@@ -1,5 +1,4 @@
-"""WebSockets of the gateway's clients: the upgrade of a request, and the messages in the form that ``knarr.streams``
-takes."""
+"""Accepts WebSocket upgrades, and adapts their messages to ``knarr.streams``."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable
@@ -24,7 +23,7 @@ def offered(request: web.Request) -> list[str]:
 
 
 def token_of(request: web.Request) -> str | None:
-    """The token of a request, from its header or the protocols of a WebSocket. None without one, "" for a wrong one."""
+    """The token of a request, from its header or its WebSocket protocols. None if missing, "" if malformed."""
     if "Authorization" in request.headers:
         scheme, _, token = request.headers["Authorization"].partition(" ")
         return token.strip() if scheme.lower() == "bearer" else ""
@@ -41,7 +40,7 @@ async def accept(request: web.Request, protocols: Iterable[str]) -> web.WebSocke
 
 @asynccontextmanager
 async def accept_lossless(request: web.Request, protocols: Iterable[str]) -> AsyncIterator[WebSocket]:
-    """Like :func:`accept`, but the messages of a client stay readable after it has left; aiohttp drops them. The
+    """Like :func:`accept`, but a client's messages stay readable after it disconnects; aiohttp drops them. The
     handler returns ``tunnel.Answered`` after the block."""
     protocol = _negotiate(request, protocols)
     reader, writer = take_over(request)

@@ -1,8 +1,8 @@
-"""Does the whole work of ctl's short commands: the rpcs of protos/knarr/answers.proto.
+"""Runs ctl's short commands on the server: the RPCs of protos/knarr/answers.proto.
 
-The functions are those of ctl (``control/answers``), with a client that calls the service within this process. So each
-call is authorized, logged and noted as if it had come over the network. If the first answer is an error, ctl does the
-command itself, so this module need not explain what is wrong with a request.
+It uses ctl's own functions (``control/answers``) with an in-process client, so each call is authorized, audited and
+journaled as if it had come over the network. If the first response is an error, ctl runs the command itself, so this
+module need not explain what is wrong with a request.
 """
 
 import asyncio
@@ -34,13 +34,13 @@ if TYPE_CHECKING:
     from control.client import Client
 
 MOST = 200
-"""This process formats at most so many objects, since other requests wait meanwhile."""
+"""The maximum number of objects that the server formats, since other requests wait in the meantime."""
 
 KindsAndObjects = list[tuple[Kind, Any]]
 
 
 class Answers(ClusterServicer):
-    """The part of the service that does the work of commands."""
+    """The RPCs of the service that run commands."""
 
     _registry: Registry
 
@@ -61,44 +61,44 @@ class Answers(ClusterServicer):
         warnings = _Warnings()
         client = _client(self, context, warnings)
         objects, _ = await _read(self._registry, client, request)
-        answer = pb.DescribeResponse(mark=secrets.token_hex(8))
-        token = parts.mark.set(answer.mark)
+        response = pb.DescribeResponse(mark=secrets.token_hex(8))
+        token = parts.mark.set(response.mark)
         try:
             for kind, obj in objects:
-                answer.descriptions.add(lines=await description_of(client, kind, obj, len(objects) == 1, compute))
+                response.descriptions.add(lines=await description_of(client, kind, obj, len(objects) == 1, compute))
                 await asyncio.sleep(0)
         finally:
             parts.mark.reset(token)
-        answer.warnings.extend(warnings.all)
-        return answer
+        response.warnings.extend(warnings.all)
+        return response
 
     @streaming
     async def Apply(self, request: pb.ApplyRequest, context: Call) -> AsyncGenerator[pb.Said, None]:
-        """Make objects be as manifests say."""
+        """Create or update objects from manifests."""
         from control.answers.applying import CLIENT_SIDE_MANAGER, apply_one
 
         warnings = _Warnings()
         client = _client(self, context, warnings, CLIENT_SIDE_MANAGER)
         for kind, manifest in await compute(_manifest, request):
             try:
-                _, done = await apply_one(client, manifest, "none", compute)
+                _, action = await apply_one(client, manifest, "none", compute)
             except errors.Unavailable:
                 raise
             except errors.ApiError as err:
                 yield pb.Said(err=f"{refusal(err)}\n", failed=True)
             else:
-                yield pb.Said(out=f"{named(kind, manifest.obj.metadata.name)} {done}\n", err=warnings.new())
+                yield pb.Said(out=f"{named(kind, manifest.obj.metadata.name)} {action}\n", err=warnings.new())
 
     @streaming
     async def Remove(self, request: pb.RemoveRequest, context: Call) -> AsyncGenerator[pb.Said, None]:
-        """Delete objects, and answer until they are gone."""
+        """Delete objects, and keep the stream open until they are gone."""
         warnings = _Warnings()
         client = _client(self, context, warnings)
         targets = await _targets(self._registry, client, request)
         if request.force or not targets:
             yield pb.Said(err=f"{FORCE_WARNING if targets else 'No resources found'}\n")
         grace_s = request.grace_period_seconds if request.HasField("grace_period_seconds") else None
-        gone = []
+        deleted_objects = []
         for kind, namespace, name in targets:
             try:
                 obj = await client.delete(kind.message, name, namespace, grace_s, "Background")
@@ -108,16 +108,16 @@ class Answers(ClusterServicer):
                 if not (request.ignore_not_found and isinstance(err, errors.NotFound)):
                     yield pb.Said(err=f"{refusal(err)}\n", failed=True)
                 continue
-            gone.append((kind, obj.metadata))
+            deleted_objects.append((kind, obj.metadata))
             line = deleted(kind, name, request.force, request.names_only)
             yield pb.Said(out=f"{line}\n", err=warnings.new())
         if request.wait and not request.force:
-            for kind, metadata in gone:
+            for kind, metadata in deleted_objects:
                 await _until_gone(self._registry, kind, metadata)
 
 
-class _Own:
-    """The methods of the service, called within this process in the name of the caller of ``context``."""
+class _LoopbackStub:
+    """An in-process stub of the service, which makes its calls as the caller of ``context``."""
 
     def __init__(self, service: Answers, context: Call) -> None:
         self._service, self._context = service, context
@@ -129,51 +129,51 @@ class _Own:
 
 
 class _Warnings:
-    """The warnings of a command's calls, each sentence once."""
+    """The warnings of a command's calls, without duplicates."""
 
     def __init__(self) -> None:
         self.all: list[str] = []
         self._sent = 0
 
     def add(self, text: str) -> None:
-        """Take the warning of a call."""
+        """Add the warning of a call."""
         if text not in self.all:
             self.all.append(text)
 
     def new(self) -> str:
-        """The lines that the command prints for those since the last time."""
+        """The lines to print for the warnings that were added since the last call."""
         start, self._sent = self._sent, len(self.all)
         return "".join(f"Warning: {text}\n" for text in self.all[start:])
 
 
 def _client(service: Answers, context: Call, warnings: _Warnings, field_manager: str = "") -> "Client":
-    """A client that may do what the caller may."""
+    """A client with the caller's permissions."""
     from control.client import Client
 
-    return Client("", service=_Own(service, context), warn=warnings.add, field_manager=field_manager)
+    return Client("", service=_LoopbackStub(service, context), warn=warnings.add, field_manager=field_manager)
 
 
 async def _read(
     registry: Registry, client: "Client", request: pb.DocumentsRequest | pb.DescribeRequest, limit: int = MOST
 ) -> tuple[KindsAndObjects, bool]:
-    """The objects that a request wants, by kind, and whether it names just one. Raises the ApiError of the first that
+    """The requested objects, by kind, and whether the request names just one. Raises the ApiError of the first that
     cannot be read, and BadRequest if there are too many."""
     by_kind: dict[Kind, list[Any]] = {}
     requests = 0
-    for wanted in request.wanted:
-        for kind in kinds_named(registry, wanted.type):
-            if kind in by_kind and not wanted.names:  # by another of its names
+    for resource in request.wanted:
+        for kind in kinds_named(registry, resource.type):
+            if kind in by_kind and not resource.names:  # by another of its names
                 continue
             requests += 1
             namespace = request.namespace if kind.namespaced else ""
             objects = by_kind.setdefault(kind, [])
-            for name in wanted.names:
+            for name in resource.names:
                 objects.append(await client.get(kind.message, name, namespace))
-            if not wanted.names:
+            if not resource.names:
                 selectors = request.label_selector, request.field_selector
                 page = await client.list(kind.message, namespace, *selectors, limit=limit)
                 if page.continue_token:
-                    raise errors.BadRequest(f"more than {limit} objects: list them, and make the text yourself")
+                    raise errors.BadRequest(f"more than {limit} objects: list them, and format them in the client")
                 objects += page.items
     is_single = requests == 1 and len(request.wanted[0].names) == 1
     return [(kind, obj) for kind, objects in by_kind.items() for obj in objects], is_single
@@ -188,12 +188,12 @@ def _text(objects: KindsAndObjects, form: str, with_owners: bool, is_single: boo
     if form == "yaml":
         return to_yaml(document)
     if form not in ("json", "data"):
-        raise errors.BadRequest(f"there is no form {form!r}: use yaml, json, name or data")
+        raise errors.BadRequest(f"unknown form {form!r}: use yaml, json, name or data")
     return json_text(document, 4) + "\n" if form == "json" else json_text(document)
 
 
 def _manifest(request: pb.ApplyRequest | pb.RemoveRequest) -> list[tuple[Kind, "Manifest"]]:
-    """The objects in manifests, each in its namespace. Raises BadRequest, also for kinds with which ctl does more."""
+    """The objects in manifests, each in its namespace. Raises BadRequest, also for kinds that only ctl can handle."""
     from control.api.codec import DecodeError
     from control.api.documents import parse_manifests
 
@@ -217,9 +217,9 @@ def _manifest(request: pb.ApplyRequest | pb.RemoveRequest) -> list[tuple[Kind, "
 
 
 def _plain(kind: Kind | None) -> Kind:
-    """The kind. Raises BadRequest if ctl does more with it than a client alone could."""
+    """Return the kind. Raises BadRequest if ctl has to do more for it than API calls."""
     if kind is None or kind.native in ("CustomResourceDefinition", "Node"):
-        raise errors.BadRequest(f"ctl itself has to do this for objects of the kind {kind.kind if kind else 'unknown'}")
+        raise errors.BadRequest(f"ctl must do this itself for objects of kind {kind.kind if kind else 'unknown'}")
     return kind
 
 
@@ -232,28 +232,28 @@ async def _targets(registry: Registry, client: "Client", request: pb.RemoveReque
         manifests = await compute(_manifest, request)
         return [(kind, manifest.obj.metadata.namespace, manifest.obj.metadata.name) for kind, manifest in manifests]
     targets: dict[tuple[Kind, str, str], None] = {}
-    for wanted in request.wanted:
-        if has_selectors == bool(wanted.names):
-            raise errors.BadRequest("name objects, or select them")
-        for kind in map(_plain, kinds_named(registry, wanted.type)):
+    for resource in request.wanted:
+        if has_selectors == bool(resource.names):
+            raise errors.BadRequest("specify either names or selectors")
+        for kind in map(_plain, kinds_named(registry, resource.type)):
             namespace = request.namespace if kind.namespaced else ""
-            chosen = [(kind, namespace, name) for name in wanted.names]
+            selected = [(kind, namespace, name) for name in resource.names]
             if has_selectors:
                 objects = await list_all(client, kind, namespace, request.label_selector, request.field_selector)
-                chosen = [(kind, obj.metadata.namespace, obj.metadata.name) for obj in objects]
-            targets.update(dict.fromkeys(chosen))
+                selected = [(kind, obj.metadata.namespace, obj.metadata.name) for obj in objects]
+            targets.update(dict.fromkeys(selected))
     return list(targets)
 
 
 async def _until_gone(registry: Registry, kind: Kind, metadata: Any) -> None:
-    """Return when the object no longer exists, also if a new one has its name."""
-    chosen = select(kind, metadata.namespace, "", f"metadata.name={metadata.name}")
+    """Return when the object no longer exists, even if a new one has its name."""
+    selection = select(kind, metadata.namespace, "", f"metadata.name={metadata.name}")
     while True:
-        page = await registry.list(chosen)
+        page = await registry.list(selection)
         if not any(obj.metadata.uid == metadata.uid for obj in page.items):
             return
         try:
-            async with aclosing(registry.watch(chosen, str(page.revision), False, False)) as events:
+            async with aclosing(registry.watch(selection, str(page.revision), False, False)) as events:
                 async for event in events:
                     if event.type == "DELETED":
                         break

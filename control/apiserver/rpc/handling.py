@@ -1,4 +1,4 @@
-"""The steps that all handlers of the gRPC service share: the audit log, a second try, and errors as gRPC has them."""
+"""Decorators for gRPC handlers: audit logging, retries, and conversion of errors to gRPC statuses."""
 
 import functools
 from collections.abc import AsyncGenerator, Awaitable, Callable
@@ -22,32 +22,32 @@ Handler = Callable[[Any, Any, grpc.aio.ServicerContext], Awaitable[Any]]
 
 
 def answering(handler: Handler) -> Handler:
-    """Turn the ApiErrors of a unary handler into gRPC errors. The server logs anything else and answers UNKNOWN."""
+    """Turn the ApiErrors of a unary handler into gRPC errors. The server logs anything else and returns UNKNOWN."""
 
     async def within(self: Any, request: Any, context: grpc.aio.ServicerContext) -> Any:
-        with _audited(self, context, handler.__name__) as entry:
+        with _audit(self, context, handler.__name__) as entry:
             if handler.__name__ in WRITES:
                 await self._registry.turns.take(f"{handler.__name__} {entry.agent}")
             return await considered(self._registry, lambda: handler(self, request, context))
 
     @functools.wraps(handler)
-    async def answer(self: Any, request: Any, context: grpc.aio.ServicerContext) -> Any:
+    async def wrapper(self: Any, request: Any, context: grpc.aio.ServicerContext) -> Any:
         try:
             return await within(self, request, context)
         except errors.ApiError as err:
             await abort(context, err)
 
-    answer.__dict__["within"] = within  # for callers in this process, who get the ApiErrors themselves
-    return answer
+    wrapper.__dict__["within"] = within  # for in-process callers, which receive the ApiErrors directly
+    return wrapper
 
 
 def streaming(handler: Callable[[Any, Any, grpc.aio.ServicerContext], AsyncGenerator[Any, None]]) -> Any:
-    """The same as ``answering``, for a handler that streams."""
+    """Like ``unary_handler``, for a handler that streams."""
 
     @functools.wraps(handler)
-    async def answer(self: Any, request: Any, context: grpc.aio.ServicerContext) -> AsyncGenerator[Any, None]:
+    async def wrapper(self: Any, request: Any, context: grpc.aio.ServicerContext) -> AsyncGenerator[Any, None]:
         try:
-            with _audited(self, context, handler.__name__):
+            with _audit(self, context, handler.__name__):
                 work = handler(self, request, context)
                 if isinstance(request, Message):  # a stream of requests cannot be read twice
                     work = considered_stream(self._registry, lambda: handler(self, request, context))
@@ -57,11 +57,11 @@ def streaming(handler: Callable[[Any, Any, grpc.aio.ServicerContext], AsyncGener
         except errors.ApiError as err:
             await abort(context, err)
 
-    return answer
+    return wrapper
 
 
-def _audited(service: Any, context: grpc.aio.ServicerContext, method: str) -> AbstractContextManager[Entry]:
-    """Log the call that is answered within the block, if there is an audit log."""
+def _audit(service: Any, context: grpc.aio.ServicerContext, method: str) -> AbstractContextManager[Entry]:
+    """Log the call that is handled within the block, if there is an audit log."""
     headers = dict(context.invocation_metadata() or ())
     trace_id.set(trace_of(str(headers.get("traceparent", ""))))
     source = unquote(context.peer()).partition(":")[2].rpartition(":")[0].strip("[]")

@@ -85,7 +85,7 @@ class Cluster(Answers):
     async def Get(self, request: pb.GetRequest, context: grpc.aio.ServicerContext) -> pb.Object:
         """Read an object or its Scale."""
         kind = self._kind(request.type)
-        self._authorized(context, "get", kind, request.namespace, request.name, request.subresource)
+        self._authorize(context, "get", kind, request.namespace, request.name, request.subresource)
         if request.subresource == "scale":
             return _object(await self._registry.get_scale(kind, request.namespace, request.name), deprecations(kind))
         if request.subresource not in READABLE:
@@ -96,12 +96,12 @@ class Cluster(Answers):
     async def List(self, request: pb.ListRequest, context: grpc.aio.ServicerContext) -> pb.ListResponse:
         """List the objects of a kind."""
         kind = self._kind(request.type)
-        self._authorized(context, "list", kind, request.namespace, fields=request.field_selector)
+        self._authorize(context, "list", kind, request.namespace, fields=request.field_selector)
         if request.limit < 0:
             raise errors.BadRequest(f"limit must not be negative, got {request.limit}")
-        chosen = await compute(select, kind, request.namespace, request.label_selector, request.field_selector)
+        selection = await compute(select, kind, request.namespace, request.label_selector, request.field_selector)
         version = request.resource_version, request.resource_version_match
-        page = await self._registry.list(chosen, request.limit, request.continue_token, *version)
+        page = await self._registry.list(selection, request.limit, request.continue_token, *version)
         return await compute(_listing, page, kind)
 
     @answering
@@ -115,8 +115,8 @@ class Cluster(Answers):
     ) -> AsyncGenerator[Table, None]:
         """Stream the objects of a kind, and their changes, as tables."""
         async with aclosing(tables.watched(self._registry, self._caller(context), request)) as updates:
-            async for each in updates:
-                yield each
+            async for table in updates:
+                yield table
 
     @streaming
     async def Watch(
@@ -124,11 +124,11 @@ class Cluster(Answers):
     ) -> AsyncGenerator[pb.WatchEvent, None]:
         """Stream the changes of a kind until the timeout."""
         kind = self._kind(request.type)
-        self._authorized(context, "watch", kind, request.namespace, fields=request.field_selector)
-        chosen = await compute(select, kind, request.namespace, request.label_selector, request.field_selector)
+        self._authorize(context, "watch", kind, request.namespace, fields=request.field_selector)
+        selection = await compute(select, kind, request.namespace, request.label_selector, request.field_selector)
         limit_s = float(request.timeout_seconds) or random.uniform(WATCH_S_MIN, WATCH_S_MAX)
         events = self._registry.watch(
-            chosen, request.resource_version, request.allow_bookmarks, request.send_initial_events
+            selection, request.resource_version, request.allow_bookmarks, request.send_initial_events
         )
         try:
             async with asyncio.timeout(limit_s), aclosing(events) as stream_of_events:
@@ -140,9 +140,9 @@ class Cluster(Answers):
     @answering
     async def Create(self, request: pb.CreateRequest, context: grpc.aio.ServicerContext) -> pb.Object:
         """Create an object."""
-        obj, kind = self._unpacked(request.object)
+        obj, kind = self._unpack(request.object)
         namespace = request.namespace or obj.metadata.namespace
-        user = _as_writer(self._authorized(context, "create", kind, namespace), request, context)
+        user = _as_writer(self._authorize(context, "create", kind, namespace), request, context)
         with collecting(kind) as warnings:
             return _object(await self._registry.create(obj, request.namespace, user, request.dry_run), warnings)
 
@@ -151,12 +151,12 @@ class Cluster(Answers):
         """Replace an object, its status or its scale."""
         if request.subresource == "scale":
             return await self._update_scale(request, context)
-        obj, kind = self._unpacked(request.object)
+        obj, kind = self._unpack(request.object)
         name, namespace = obj.metadata.name, obj.metadata.namespace
-        user = self._authorized(context, "update", kind, namespace, name, request.subresource)
+        user = self._authorize(context, "update", kind, namespace, name, request.subresource)
         user = _as_writer(user, request, context)
         with collecting(kind) as warnings:
-            # The contract says that a write of the status writes nothing else. Over HTTP, Kubernetes' rule applies.
+            # Over gRPC, a status update writes nothing else. Over HTTP, Kubernetes' rule applies.
             changed = await self._registry.update(
                 obj, request.subresource, user, request.dry_run, only_status=request.subresource == "status"
             )
@@ -166,7 +166,7 @@ class Cluster(Answers):
         kind, scale = self._kind(request.type), Scale()
         if not request.object.Unpack(scale):
             raise errors.BadRequest(f"subresource scale takes an autoscaling/v1 Scale, got {request.object.type_url!r}")
-        user = self._authorized(context, "update", kind, scale.metadata.namespace, scale.metadata.name, "scale")
+        user = self._authorize(context, "update", kind, scale.metadata.namespace, scale.metadata.name, "scale")
         user = _as_writer(user, request, context)
         return _object(await self._registry.update_scale(kind, scale, user, request.dry_run), deprecations(kind))
 
@@ -174,7 +174,7 @@ class Cluster(Answers):
     async def Patch(self, request: pb.PatchRequest, context: grpc.aio.ServicerContext) -> pb.Object:
         """Change part of an object."""
         kind = self._kind(request.type)
-        user = self._authorized(context, "patch", kind, request.namespace, request.name, request.subresource)
+        user = self._authorize(context, "patch", kind, request.namespace, request.name, request.subresource)
         patch_type = PATCH_TYPES.get(request.patch_type)
         if patch_type is None:
             raise errors.BadRequest("patch_type is not set: use JSON, MERGE, STRATEGIC or APPLY")
@@ -183,18 +183,18 @@ class Cluster(Answers):
         except ValueError as err:
             raise errors.BadRequest(f"the patch is not JSON: {err}") from err
         target = kind, request.namespace, request.name
-        how = request.subresource, _as_writer(user, request, context), request.dry_run
+        write_args = request.subresource, _as_writer(user, request, context), request.dry_run
         with collecting(kind) as warnings:
             if patch_type == "apply":
                 require_manager(request.field_manager)
-                return _object((await self._registry.apply(*target, body, *how, request.force))[0], warnings)
-            return _object(await self._registry.patch(*target, patch_type, body, *how), warnings)
+                return _object((await self._registry.apply(*target, body, *write_args, request.force))[0], warnings)
+            return _object(await self._registry.patch(*target, patch_type, body, *write_args), warnings)
 
     @answering
     async def Delete(self, request: pb.DeleteRequest, context: grpc.aio.ServicerContext) -> pb.DeleteResponse:
         """Delete an object, or mark it for deletion."""
         kind = self._kind(request.type)
-        user = self._authorized(context, "delete", kind, request.namespace, request.name)
+        user = self._authorize(context, "delete", kind, request.namespace, request.name)
         options = _options(request.options)
         obj, gone = await self._registry.delete(kind, request.namespace, request.name, options, user)
         return pb.DeleteResponse(object=pack(obj), gone=gone, warnings=deprecations(kind))
@@ -203,34 +203,34 @@ class Cluster(Answers):
     async def DeleteCollection(
         self, request: pb.DeleteCollectionRequest, context: grpc.aio.ServicerContext
     ) -> pb.ListResponse:
-        """Delete every object that the selectors choose."""
+        """Delete every object that matches the selectors."""
         kind = self._kind(request.type)
-        user = self._authorized(context, "deletecollection", kind, request.namespace, fields=request.field_selector)
-        chosen = await compute(select, kind, request.namespace, request.label_selector, request.field_selector)
-        return _listing(await self._registry.delete_collection(chosen, _options(request.options), user), kind)
+        user = self._authorize(context, "deletecollection", kind, request.namespace, fields=request.field_selector)
+        selection = await compute(select, kind, request.namespace, request.label_selector, request.field_selector)
+        return _listing(await self._registry.delete_collection(selection, _options(request.options), user), kind)
 
     @answering
     async def Bind(self, request: pb.BindRequest, context: grpc.aio.ServicerContext) -> pb.BindResponse:
         """Assign a pod to a node."""
-        user = self._authorized(context, "create", PODS, request.namespace, request.pod, "binding")
+        user = self._authorize(context, "create", PODS, request.namespace, request.pod, "binding")
         target = (request.namespace, request.pod, request.node, request.uid)
         return pb.BindResponse(has_event=await pods.bind(self._registry, *target, user, request.with_event))
 
     @answering
     async def Evict(self, request: pb.EvictRequest, context: grpc.aio.ServicerContext) -> pb.EvictResponse:
         """Delete a pod if its disruption budget allows it."""
-        user = self._authorized(context, "create", PODS, request.namespace, request.pod, "eviction")
+        user = self._authorize(context, "create", PODS, request.namespace, request.pod, "eviction")
         await pods.evict(self._registry, request.namespace, request.pod, _options(request.options), user)
         return pb.EvictResponse()
 
     @answering
     async def CreateToken(self, request: pb.CreateTokenRequest, context: grpc.aio.ServicerContext) -> pb.Object:
         """Create a token for a service account."""
-        asked, (namespace, name) = TokenRequest(), (request.namespace, request.service_account)
-        if not request.request.Unpack(asked):
+        token_request, (namespace, name) = TokenRequest(), (request.namespace, request.service_account)
+        if not request.request.Unpack(token_request):
             raise errors.BadRequest(f"not an authentication.k8s.io/v1 TokenRequest: {request.request.type_url!r}")
-        user = self._authorized(context, "create", accounts.ACCOUNTS, namespace, name, "token")
-        return _object(await accounts.create_token(self._registry, namespace, name, asked, user))
+        user = self._authorize(context, "create", accounts.ACCOUNTS, namespace, name, "token")
+        return _object(await accounts.create_token(self._registry, namespace, name, token_request, user))
 
     @streaming
     async def Log(
@@ -238,7 +238,7 @@ class Cluster(Answers):
     ) -> AsyncGenerator[stream.LogChunk, None]:
         """Stream a container's log from its node."""
         target = request.target
-        self._authorized(context, "get", PODS, target.namespace, target.pod, "log")
+        self._authorize(context, "get", PODS, target.namespace, target.pod, "log")
         async for chunk in self._relay.log(request):
             yield chunk
 
@@ -250,8 +250,8 @@ class Cluster(Answers):
         """Run a command in a container, on its node."""
         first = await _first(request_iterator, "start")
         target = first.start.target
-        user = self._authorized(context, "create", PODS, target.namespace, target.pod, "exec")
-        await self._opening(user, "exec", target, command=list(first.start.command))
+        user = self._authorize(context, "create", PODS, target.namespace, target.pod, "exec")
+        await self._admit_stream(user, "exec", target, command=list(first.start.command))
         async with aclosing(self._relay.exec(first, request_iterator)) as messages:
             async for message in messages:
                 yield message
@@ -261,11 +261,11 @@ class Cluster(Answers):
     async def Attach(
         self, request_iterator: AsyncIterator[stream.AttachRequest], context: grpc.aio.ServicerContext
     ) -> AsyncGenerator[stream.StreamResponse, None]:
-        """Attach to the first process of a container, on its node."""
+        """Attach to the main process of a container, on its node."""
         first = await _first(request_iterator, "start")
         target = first.start.target
-        user = self._authorized(context, "create", PODS, target.namespace, target.pod, "attach")
-        await self._opening(user, "attach", target)
+        user = self._authorize(context, "create", PODS, target.namespace, target.pod, "attach")
+        await self._admit_stream(user, "attach", target)
         async with aclosing(self._relay.attach(first, request_iterator)) as messages:
             async for message in messages:
                 yield message
@@ -276,7 +276,7 @@ class Cluster(Answers):
     ) -> AsyncGenerator[stream.PortForwardResponse, None]:
         """Forward one TCP connection to a pod, through its node."""
         first = await _first(request_iterator, "start")
-        user = self._authorized(context, "create", PODS, first.start.namespace, first.start.pod, "portforward")
+        user = self._authorize(context, "create", PODS, first.start.namespace, first.start.pod, "portforward")
         await self._registry.connect(
             PODS, first.start.namespace, first.start.pod, "portforward", user, {"ports": [first.start.port]}
         )
@@ -285,7 +285,7 @@ class Cluster(Answers):
 
     @answering
     async def Moment(self, request: insight_pb.MomentRequest, context: grpc.aio.ServicerContext) -> insight_pb.Moment:
-        """The version that the store had at a moment."""
+        """The store's revision at a point in time."""
         return await insight.moment(self._registry, self._caller(context), request)
 
     @answering
@@ -299,12 +299,12 @@ class Cluster(Answers):
     async def Changes(
         self, request: insight_pb.ChangesRequest, context: grpc.aio.ServicerContext
     ) -> insight_pb.ChangesResponse:
-        """The last writes of all objects."""
+        """The most recent writes of all objects."""
         return await insight.writes(self._registry, self._caller(context), request)
 
     @answering
     async def Why(self, request: insight_pb.WhyRequest, context: grpc.aio.ServicerContext) -> insight_pb.WhyResponse:
-        """Why an object is as it is, or why a user may not do something."""
+        """Explain the state of an object, or why a user may not do something."""
         return await insight.why(self._registry, self._caller(context), request)
 
     @answering
@@ -316,17 +316,17 @@ class Cluster(Answers):
     async def Trace(
         self, request: insight_pb.TraceRequest, context: grpc.aio.ServicerContext
     ) -> insight_pb.TraceResponse:
-        """The spans of all services for a pod, in time."""
+        """The spans of all services for a pod, as a timeline."""
         return await insight.trace(self._registry, self._caller(context), request)
 
     @answering
     async def Resources(self, request: pb.ResourcesRequest, context: grpc.aio.ServicerContext) -> pb.ResourcesResponse:
         """List the served kinds, and those of other API servers."""
-        self._authenticated(context)
+        self._authenticate(context)
         resources = [_resource(kind) for kind in self._registry.feed.kinds.served()]
         if self._registry.elsewhere is not None:
             others = self._registry.elsewhere.extend({"kind": "APIGroupDiscoveryList", "items": []})
-            resources += [each for each in resources_in(others) if not each.message]
+            resources += [resource for resource in resources_in(others) if not resource.message]
         return pb.ResourcesResponse(resources=resources)
 
     @answering
@@ -334,14 +334,16 @@ class Cluster(Answers):
         self, request: pb.DefinitionsRequest, context: grpc.aio.ServicerContext
     ) -> pb.DefinitionsResponse:
         """List the definitions of custom kinds, which clients need to encode and decode them."""
-        self._authenticated(context)
-        known = (entry.obj for entry in self._registry.feed.cache(DEFINITIONS).items(DEFINITIONS.registry_prefix))
-        definitions = [each for each in known if not request.name or is_named(each, request.name)]
+        self._authenticate(context)
+        cached = (entry.obj for entry in self._registry.feed.cache(DEFINITIONS).items(DEFINITIONS.registry_prefix))
+        definitions = [definition for definition in cached if not request.name or is_named(definition, request.name)]
         bare = [
-            CustomResourceDefinition(metadata={"name": each.metadata.name}, spec=each.spec, status=each.status)
-            for each in definitions
+            CustomResourceDefinition(
+                metadata={"name": definition.metadata.name}, spec=definition.spec, status=definition.status
+            )
+            for definition in definitions
         ]
-        return pb.DefinitionsResponse(definitions=[pack(each) for each in bare])
+        return pb.DefinitionsResponse(definitions=[pack(definition) for definition in bare])
 
     @answering
     async def ReadElsewhere(
@@ -350,21 +352,21 @@ class Cluster(Answers):
         """Read from a server behind an API service."""
         user = self._caller(context)
         if self._registry.elsewhere is None:
-            raise errors.NotFound("this apiserver reaches no other servers: give it --rest-listen")
+            raise errors.NotFound("this apiserver cannot reach extension API servers: set --rest-listen")
         return pb.ReadElsewhereResponse(body=await self._registry.elsewhere.read(request.path, user))
 
     @answering
     async def Version(self, request: pb.VersionRequest, context: grpc.aio.ServicerContext) -> pb.VersionResponse:
         """The versions of knarr and of the Kubernetes API."""
-        self._authenticated(context)
+        self._authenticate(context)
         return pb.VersionResponse(version=VERSION, kubernetes=KUBERNETES)
 
     @answering
     async def OpenPage(self, request: pb.OpenPageRequest, context: grpc.aio.ServicerContext) -> pb.OpenPageResponse:
-        """Start to serve the page, if nobody has opened it yet, and invite the caller's browser."""
+        """Start the web UI if it is not running yet, and return a sign-in secret for the caller's browser."""
         user = self._caller(context)
         if self._page is None:
-            raise errors.NotImplementedYet("this apiserver serves no page: give it --ui-listen")
+            raise errors.NotImplementedYet("this apiserver does not serve the web UI: set --ui-listen")
         address, secret = await self._page.invite(user, request.owner if request.HasField("owner") else None)
         return pb.OpenPageResponse(address=address, secret=secret, machine=gethostname(), boot_id=boot_id())
 
@@ -375,7 +377,7 @@ class Cluster(Answers):
         """List the images that workloads name."""
         feed = self._registry.feed
         if not self._caller(context).node:
-            self._authorized(context, "watch", PODS, "")
+            self._authorize(context, "watch", PODS, "")
         if request.wait:
             await wait_for_change(feed, request.known)
         else:
@@ -384,13 +386,13 @@ class Cluster(Answers):
 
     def _caller(self, context: grpc.aio.ServicerContext) -> User:
         """The caller, or the user whom they impersonate. Raises Unauthorized, Forbidden."""
-        return impersonated(self._authenticated(context), context.invocation_metadata() or (), self._registry.feed)
+        return impersonated(self._authenticate(context), context.invocation_metadata() or (), self._registry.feed)
 
-    def _authenticated(self, context: grpc.aio.ServicerContext) -> User:
+    def _authenticate(self, context: grpc.aio.ServicerContext) -> User:
         """The user of the caller's certificate. Raises Unauthorized."""
         return admitted(user_of(context.auth_context()), self._registry.feed)
 
-    def _authorized(
+    def _authorize(
         self,
         context: grpc.aio.ServicerContext,
         verb: str,
@@ -400,13 +402,13 @@ class Cluster(Answers):
         subresource: str = "",
         fields: str = "",
     ) -> User:
-        """The caller, if they may do this. Raises Unauthorized, Forbidden."""
+        """Authorize the request, and return the caller. Raises Unauthorized, Forbidden."""
         user = self._caller(context)
         authorize(user, Attributes.of(verb, kind, namespace, name, subresource, fields), self._registry.feed)
         return user
 
-    async def _opening(self, user: User, subresource: str, target: stream.ContainerRef, **options: JSON) -> None:
-        """Ask the admission webhooks whether a stream may be opened. Raises the ApiError of one that refuses."""
+    async def _admit_stream(self, user: User, subresource: str, target: stream.ContainerRef, **options: JSON) -> None:
+        """Run admission webhooks for opening a stream. Raises the ApiError of one that denies it."""
         options = {"container": target.container, **options}
         await self._registry.connect(PODS, target.namespace, target.pod, subresource, user, options)
 
@@ -417,7 +419,7 @@ class Cluster(Answers):
         except UnknownKind as err:
             raise errors.NotFound(str(err)) from err
 
-    def _unpacked(self, packed: AnyMessage) -> tuple[Any, Kind]:
+    def _unpack(self, packed: AnyMessage) -> tuple[Any, Kind]:
         """The object in an Any, and its kind. Raises BadRequest."""
         name = packed.type_url.rpartition("/")[2]
         try:

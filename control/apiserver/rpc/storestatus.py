@@ -1,9 +1,9 @@
-"""The state of the store's member that this server uses, as etcd's rpc Maintenance.Status. For ``ctl status``.
+"""Serves the status of this server's store member as etcd's RPC Maintenance.Status, for ``ctl status``.
 
-Each API server of a cluster has a member of its own, which only its machine can reach. So every machine can ask all
-API servers who leads, and how far the others are.
+Each API server has its own member, which only its host can reach. Through this RPC, every host can find out from the
+API servers which member leads, and how far the others have replicated.
 
-If the store is an etcd cluster of its own instead, the answer has no member id.
+If the store is an external etcd cluster, the response has no member ID.
 """
 
 import grpc
@@ -20,17 +20,17 @@ from protos.etcd.rpc_pb2_grpc import MaintenanceServicer
 
 @unimplemented
 class StoreStatus(MaintenanceServicer):
-    """Answers Status to everybody with a certificate of the cluster, and nothing else."""
+    """Serves Status, and no other RPC, to every client with a certificate of the cluster."""
 
-    def __init__(self, registry: Reader, is_apart: bool = False) -> None:
-        self._registry, self._is_apart = registry, is_apart
+    def __init__(self, registry: Reader, is_external: bool = False) -> None:
+        self._registry, self._is_external = registry, is_external
 
     async def Status(self, request: pb.StatusRequest, context: grpc.aio.ServicerContext) -> pb.StatusResponse:
-        """The member's status, also while the store has no leader."""
+        """The member's status, even while the store has no leader."""
         try:
             admitted(user_of(context.auth_context()), self._registry.feed)
             status = await self._registry.store_status()
-            if self._is_apart:
+            if self._is_external:
                 status.header.member_id = 0
             return status
         except errors.ApiError as err:

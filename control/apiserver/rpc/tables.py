@@ -1,4 +1,4 @@
-"""Answers ``ctl get`` with finished tables: the rpc Tables of protos/knarr/tables.proto."""
+"""Renders the tables of ``ctl get`` on the server: the RPCs of protos/knarr/tables.proto."""
 
 import time
 from collections.abc import AsyncGenerator
@@ -18,24 +18,24 @@ from knarr.offload import compute
 from protos.knarr import tables_pb2 as pb
 
 STEP = 50
-"""How many rows are made before other requests may get their turn."""
+"""How many rows are rendered before yielding to other requests."""
 
 
 async def tables(registry: Registry, user: User, request: pb.TablesRequest) -> pb.TablesResponse:
-    """The tables of all objects that ``request`` wants. Raises the ApiError of the first that cannot be read."""
+    """The tables of all requested objects. Raises the ApiError of the first that cannot be read."""
     by_kind: dict[Kind, list[Any]] = {}
-    for wanted in request.wanted:
-        for kind in kinds_named(registry, wanted.type):
-            if kind in by_kind and not wanted.names:  # by another of its names
+    for resource in request.wanted:
+        for kind in kinds_named(registry, resource.type):
+            if kind in by_kind and not resource.names:  # by another of its names
                 continue
-            by_kind.setdefault(kind, []).extend(await _objects(registry, user, kind, wanted.names, request))
-    answer = pb.TablesResponse(namespaced=all(kind.namespaced for kind in by_kind))
+            by_kind.setdefault(kind, []).extend(await _objects(registry, user, kind, resource.names, request))
+    response = pb.TablesResponse(namespaced=all(kind.namespaced for kind in by_kind))
     for kind, objects in by_kind.items():
-        answer.warnings.extend(deprecations(kind))
+        response.warnings.extend(deprecations(kind))
         if objects:
             columns = _columns(kind, request, len(by_kind) > 1)
-            answer.tables.append(await _table(columns, objects))
-    return answer
+            response.tables.append(await _table(columns, objects))
+    return response
 
 
 def _columns(kind: Kind, request: pb.TablesRequest, has_others: bool = False) -> Columns:
@@ -54,27 +54,27 @@ async def watched(registry: Registry, user: User, request: pb.TablesRequest) -> 
 
     Raises BadRequest for more than one kind or name, and the ApiError of what cannot be read.
     """
-    kinds = [kind for wanted in request.wanted for kind in kinds_named(registry, wanted.type)]
-    names = [name for wanted in request.wanted for name in wanted.names]
+    kinds = [kind for resource in request.wanted for kind in kinds_named(registry, resource.type)]
+    names = [name for resource in request.wanted for name in resource.names]
     if len(kinds) != 1 or len(names) > 1 or deprecations(kinds[0]):
         raise errors.BadRequest("watch one kind, or one object of it")
     [kind], name = kinds, names[0] if names else ""
     namespace = request.namespace if kind.namespaced else ""
     fields = f"metadata.name={name}" if name else request.field_selector
-    for verb in ("watch", "list"):  # the first says what the request is, and a watch needs no seat
+    for verb in ("watch", "list"):  # the first verb classifies the request, and a watch needs no seat
         authorize(user, Attributes.of(verb, kind, namespace, field_selector=fields), registry.feed)
-    chosen, columns = select(kind, namespace, request.label_selector, fields), _columns(kind, request)
+    selection, columns = select(kind, namespace, request.label_selector, fields), _columns(kind, request)
     version, only_changes = request.resource_version, request.only_changes
     while True:
         if not version:
-            page = await registry.list(chosen)
+            page = await registry.list(selection)
             if name and not page.items:
                 raise errors.not_found(kind, name)
             if page.items and not only_changes:
                 yield await _table(columns, page.items, page.revision)
             version, only_changes = str(page.revision), True
         try:
-            async with aclosing(registry.watch(chosen, version, False, False)) as events:
+            async with aclosing(registry.watch(selection, version, False, False)) as events:
                 async for event in events:
                     version = str(event.revision)
                     if event.change is not None:
@@ -96,12 +96,12 @@ def kinds_named(registry: Registry, name: str) -> list[Kind]:
 async def _objects(registry: Registry, user: User, kind: Kind, names: Any, request: pb.TablesRequest) -> list[Any]:
     namespace = request.namespace if kind.namespaced else ""
     for name in names or [""]:
-        asked = Attributes.of("get" if name else "list", kind, namespace, name, "", request.field_selector)
-        authorize(user, asked, registry.feed)
+        attributes = Attributes.of("get" if name else "list", kind, namespace, name, "", request.field_selector)
+        authorize(user, attributes, registry.feed)
     if names:
         return [await registry.get(kind, namespace, name) for name in names]
-    chosen = await compute(select, kind, namespace, request.label_selector, request.field_selector)
-    return (await registry.list(chosen)).items
+    selection = await compute(select, kind, namespace, request.label_selector, request.field_selector)
+    return (await registry.list(selection)).items
 
 
 async def _table(columns: Columns, objects: list[Any], revision: int = 0) -> pb.Table:

@@ -1,4 +1,4 @@
-"""ApiErrors as gRPC errors: one table of status codes. The Status travels in ``grpc-status-details-bin``."""
+"""Converts ApiErrors to gRPC errors. The Status is sent in ``grpc-status-details-bin``."""
 
 import logging
 from typing import NoReturn
@@ -37,7 +37,7 @@ CODES: dict[type[errors.ApiError], grpc.StatusCode] = {
 
 
 async def abort(context: grpc.aio.ServicerContext, err: errors.ApiError) -> NoReturn:
-    """End the call with ``err``."""
+    """Abort the call with ``err``."""
     code = next((CODES[cls] for cls in type(err).__mro__ if cls in CODES), grpc.StatusCode.INTERNAL)
     context.set_trailing_metadata(((DETAILS, details_of(err, code)),))
     await context.abort(code, err.message[:1000])

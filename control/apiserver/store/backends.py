@@ -16,13 +16,13 @@ SERVICE_LABEL = "kubernetes.io/service-name"
 
 
 class Elsewhere(Protocol):
-    """Other API servers, behind API services."""
+    """The extension API servers behind API services."""
 
     def empty(self, namespace: str) -> AsyncIterator[tuple[str, list[dict[str, Any]]]]:
-        """Delete what a namespace contains there, and yield what is left of each resource."""
+        """Delete their objects in a namespace, and yield the remaining objects of each resource."""
 
     async def read(self, path: str, user: User) -> bytes:
-        """Their answer to a user who reads a path of the HTTP API. Raises ApiErrors, also theirs."""
+        """Their response to a user's GET of an HTTP API path. Raises ApiErrors, including theirs."""
 
     async def measured(self, kind: Kind) -> list[Any] | None:
         """All objects of a measured kind, if one of them serves it now."""
@@ -32,7 +32,7 @@ class Elsewhere(Protocol):
 
 
 def ready_endpoint(feed: Feed, namespace: str, name: str, port: str) -> tuple[str, int]:
-    """The address and port of a ready endpoint, taken at random. Raises NotFound, Unavailable.
+    """The address and port of a random ready endpoint. Raises NotFound, Unavailable.
 
     ``port`` is the name or number of a port of the service.
     """
@@ -40,16 +40,16 @@ def ready_endpoint(feed: Feed, namespace: str, name: str, port: str) -> tuple[st
     if service is None:
         raise errors.not_found(SERVICES, name)
     if port.isdigit():
-        numbered = next((each for each in service.spec.ports if each.port == int(port)), None)
+        numbered = next((service_port for service_port in service.spec.ports if service_port.port == int(port)), None)
         if numbered is None:
             raise errors.Unavailable(f'no service port {port} found for service "{name}"')
         port = numbered.name
     endpoints = [
-        (address, each.port)
+        (address, slice_port.port)
         for item in feed.cache(SLICES).items(prefix_of(SLICES, namespace))
         if item.obj.metadata.labels.get(SERVICE_LABEL) == name
-        for each in item.obj.ports
-        if each.name == port
+        for slice_port in item.obj.ports
+        if slice_port.name == port
         for endpoint in item.obj.endpoints
         if endpoint.conditions.ready or not endpoint.conditions.HasField("ready")
         for address in endpoint.addresses

@@ -1,8 +1,8 @@
-"""The conditions that a write depends on, for the transaction that stores it.
+"""The preconditions of a write, and the additional operations of the transaction that stores it.
 
-Several apiservers share one store, and each decides from its own caches: which address is free, whether a quota has
-room. So the transaction of the write repeats in the store what the decision relied on. If another server came first,
-nothing is written, and the write is decided again.
+Several apiservers share one store, and each decides from its own caches: which address is free, whether a quota is
+exhausted. The transaction therefore checks in the store what the decision relied on. If another server has changed
+that, nothing is written and the write is retried.
 """
 
 from collections.abc import Mapping
@@ -13,7 +13,7 @@ from control.api.kind import Kind
 
 
 class Outdated(Exception):
-    """Something that a write was decided on has changed. Decide again with caches that have reached ``revision``."""
+    """A precondition of a write has changed. Retry once the caches have reached ``revision``."""
 
     def __init__(self, revision: int) -> None:
         super().__init__(f"decided on a state before revision {revision}")
@@ -24,7 +24,7 @@ class Outdated(Exception):
 class Companion:
     """Another object that the transaction writes, or deletes if ``obj`` is None. Its key must be at ``revision``.
 
-    The store deletes it when its ``lease`` ends.
+    The store deletes it when its ``lease`` expires.
     """
 
     kind: Kind
@@ -39,12 +39,12 @@ class Basis:
     """The conditions of a write's transaction, and its operations beside writing the object.
 
     Attributes:
-        tables: names and revisions. A table stands for what its writers share, such as the node ports of all services.
-            Nobody may have written it after the revision.
+        tables: names and revisions. A table represents what its writers share, such as the node ports of all services.
+            It must not have been written after the revision.
         written: tables that this write changes.
-        unchanged: keys, and the revisions at which they still must be.
-        companions: objects that exist if and only if this one says so.
-        ended: tables that nobody needs any more.
+        unchanged: keys, and the revisions at which they must still be.
+        companions: objects that are written or deleted together with this one.
+        ended: tables that are no longer needed.
     """
 
     tables: Mapping[str, int] = field(default_factory=dict)
@@ -54,7 +54,7 @@ class Basis:
     ended: tuple[str, ...] = ()
 
     def __or__(self, other: "Basis") -> "Basis":
-        """Both together."""
+        """Combine both."""
         return Basis(
             {**self.tables, **other.tables},
             self.written + other.written,

@@ -24,11 +24,11 @@ from control.apiserver.store.storage import Stored
 from protos.k8s.core_v1_pb2 import Pod
 
 RING = 2048
-"""How many changes of a kind are kept at least for watchers to catch up; if there are more objects, one for each. So a
-watcher has to list again only if that costs less than the changes that it has missed."""
+"""The minimum number of changes of a kind that are kept for watchers to catch up; one per object if that is more. A
+watcher therefore has to relist only if that costs less than the changes that it has missed."""
 PIECE = 64
 FEW, KEPT_S = 256, 300.0
-"""More than a few changes are kept for this time only, seconds: leases change all the time."""
+"""Changes beyond the first MIN_KEPT are kept only for this many seconds, because leases change all the time."""
 
 Measure = Callable[[Any], Iterable[tuple[Any, int]]]
 """Returns what an object adds to a tally: keys with amounts."""
@@ -49,7 +49,7 @@ class Change:
     _packed: dict[str, AnyMessage] = field(default_factory=dict)
 
     def packed(self, deleted: bool) -> AnyMessage:
-        """The object for the wire, serialised once for all watchers."""
+        """The object for the wire, serialized once for all watchers."""
         name = "last" if deleted else "now"
         if name not in self._packed:
             self._packed[name] = pack(self.last() if deleted else self.now)
@@ -68,7 +68,7 @@ def pack(obj: Any) -> AnyMessage:
 
 
 class Bell(asyncio.Event):
-    """Wakes the watchers that want one pod, or the pods of one node: a kubelet need not look at every other pod."""
+    """Wakes the watchers of one pod, or of the pods of one node, so that a kubelet need not check every other pod."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -77,7 +77,7 @@ class Bell(asyncio.Event):
 
 
 def topics_of(change: Change) -> set[str]:
-    """The field selectors that choose an object before or after a change, of those that have bells."""
+    """The indexed field selectors (topics) that match an object before or after a change."""
     both = [obj for obj in (change.now, change.before) if obj is not None]
     nodes = {f"spec.nodeName={obj.spec.nodeName}" for obj in both if isinstance(obj, Pod)}
     return nodes | {f"metadata.name={obj.metadata.name}" for obj in both}
@@ -100,7 +100,7 @@ class Cache:
         self._wake = asyncio.Event()
         self._bells: dict[str, Bell] = {}
         self._announced = 0
-        """The next change that bells have yet to tell."""
+        """The next change that has not been announced to the watchers of topics."""
         self._tallies: dict[str, dict[Measure, Counter[Any]]] = {}
         self.floor = self.revision = 0
         self.closed: Callable[[], Exception] | None = None
@@ -126,11 +126,11 @@ class Cache:
         self._objects[item.key] = item
         self._append(Change(item.key, item.revision, item.obj, before.obj if before else None))
 
-    def exchange(self, key: str, obj: Any, same: Any) -> None:
-        """Keep ``same`` instead of ``obj``, if that is still the object at ``key``: the same in another version."""
+    def exchange(self, key: str, obj: Any, converted: Any) -> None:
+        """Replace ``obj`` by ``converted``, its equivalent in another version, if it is still the object at ``key``."""
         item = self._objects.get(key)
         if item is not None and item.obj is obj:
-            self._objects[key] = replace(item, obj=same)
+            self._objects[key] = replace(item, obj=converted)
 
     def remove(self, key: str, revision: int) -> None:
         """Record that an object was deleted at ``revision``."""
@@ -144,9 +144,9 @@ class Cache:
         self.revision = max(self.revision, revision)
         self._notify()
 
-    def close(self, why: Callable[[], Exception]) -> None:
-        """End every watch with the exception that ``why`` makes."""
-        self.closed = why
+    def close(self, create_error: Callable[[], Exception]) -> None:
+        """End every watch with the exception that ``create_error`` returns."""
+        self.closed = create_error
         self._notify(all_=True)
 
     def _append(self, change: Change) -> None:
@@ -177,22 +177,22 @@ class Cache:
         self._announced = self._next
 
     def _wake_topic(self, topic: str, first: int) -> None:
-        bell = self._bells.pop(topic)
-        bell.first = first
-        bell.set()
+        event = self._bells.pop(topic)
+        event.first = first
+        event.set()
 
     async def heard(self, topic: str, timeout_s: float) -> int:
-        """Wait for a change that a watcher of ``topic`` must see. Returns the sequence number from which it goes on."""
-        bell = self._bells.setdefault(topic, Bell())
-        bell.waiting += 1
+        """Wait for a change that a watcher of ``topic`` must see. Returns the sequence number to resume from."""
+        event = self._bells.setdefault(topic, Bell())
+        event.waiting += 1
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(timeout_s):
-                    await bell.wait()
-            return bell.first if bell.is_set() else self._announced
+                    await event.wait()
+            return event.first if event.is_set() else self._announced
         finally:
-            bell.waiting -= 1
-            if not bell.waiting and self._bells.get(topic) is bell:
+            event.waiting -= 1
+            if not event.waiting and self._bells.get(topic) is event:
                 del self._bells[topic]
 
     # -- reading -------------------------------------------------------------------------------------------------
@@ -206,13 +206,13 @@ class Cache:
         return entry.obj if entry else None
 
     def stored(self, key: str) -> Stored | None:
-        """The same with its revision."""
+        """Like ``get``, with the object's revision."""
         return self._objects.get(key)
 
     def items(self, prefix: str, start: str = "") -> Iterator[Stored]:
         """The objects whose key starts with ``prefix``, in key order, from key ``start`` on.
 
-        The cache may change meanwhile: the keys are taken in pieces, each of which begins after the last key.
+        The cache may change in the meantime: the keys are read in batches, each of which begins after the last key.
         """
         start = max(prefix, start)
         while keys := self._keys[(at := bisect.bisect_left(self._keys, start)) : at + PIECE]:
@@ -231,7 +231,7 @@ class Cache:
     def tally(self, measure: Measure, prefix: str = "") -> Counter[Any]:
         """The sums of ``measure`` over all objects, or over those with the ``prefix`` of a namespace.
 
-        The first call counts. From then on each change updates the sums, so ask with the same function again.
+        The first call computes the sums. Each later change updates them, so always pass the same function.
         """
         tally = self._tallies.get(prefix, {}).get(measure)
         if tally is None:
@@ -242,26 +242,26 @@ class Cache:
                 self._tallies.setdefault(prefix, {})[measure] = tally
         return tally
 
-    def items_at(self, prefix: str, start: str, revision: int, most: int = 0) -> list[Stored] | None:
-        """The first ``most`` (0: all) of ``items`` as they were at ``revision``.
+    def items_at(self, prefix: str, start: str, revision: int, limit: int = 0) -> list[Stored] | None:
+        """The first ``limit`` (0: all) of ``items`` as they were at ``revision``.
 
         None if the ring no longer has all changes since, or does not yet.
         """
         if not self.floor <= revision <= self.revision:
             return None
         items: Iterable[Stored] = self.items(prefix, start)
-        if undone := self._undone(prefix, start, revision):
+        if undone := self._previous_states(prefix, start, revision):
             former = [Stored(key, obj, int(obj.metadata.resourceVersion)) for key, obj in undone.items() if obj]
             by_key = attrgetter("key")
             items = merge(sorted(former, key=by_key), (item for item in items if item.key not in undone), key=by_key)
-        return [*islice(items, most or None)]
+        return [*islice(items, limit or None)]
 
     def count_at(self, prefix: str, start: str, revision: int) -> int:
         """How many objects ``items_at`` has."""
-        undone = self._undone(prefix, start, revision).items()
+        undone = self._previous_states(prefix, start, revision).items()
         return self.count(prefix, start) + sum((obj is not None) - (key in self._objects) for key, obj in undone)
 
-    def _undone(self, prefix: str, start: str, revision: int) -> dict[str, Any | None]:
+    def _previous_states(self, prefix: str, start: str, revision: int) -> dict[str, Any | None]:
         """The objects that have changed since ``revision``, as they were then."""
         undone: dict[str, Any | None] = {}
         for at in range(self._next - 1, self._first - 1, -1):
@@ -290,8 +290,8 @@ class Cache:
         """
         if since < self.floor:
             raise expired(since, self.floor)
-        kept = range(self._first, self._next)
-        at = self._first + bisect.bisect_right(kept, since, key=lambda sequence: self._at(sequence).revision)
+        sequences = range(self._first, self._next)
+        at = self._first + bisect.bisect_right(sequences, since, key=lambda sequence: self._at(sequence).revision)
         return Cursor(self, at, since, topic)
 
     def _at(self, sequence: int) -> Change:
@@ -306,7 +306,7 @@ def _count(tally: Counter[Any], measure: Measure, obj: Any | None, sign: int) ->
 
 
 class Cursor:
-    """A watcher's place in the ring."""
+    """A watcher's position in the ring."""
 
     def __init__(self, cache: Cache, at: int, since: int, topic: str) -> None:
         self._cache, self._at, self._since, self._topic = cache, at, since, topic

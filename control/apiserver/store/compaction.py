@@ -1,7 +1,7 @@
-"""Compact the store: every five minutes, drop the history that is older than the setting.
+"""Compact the store: every five minutes, drop the history that is older than the retention period.
 
-History also goes when it makes the store too large, then the older half of it. What is younger than five minutes stays.
-Several apiservers share the work through one key: the one that finds the key unchanged since its own last turn
+If the history makes the store too large, its older half is dropped as well. The last five minutes are always kept.
+Several apiservers coordinate through one key: the one that finds the key unchanged since its own last round
 compacts; the others see that the key has changed. Source: apiserver, storage/etcd3/compact.go.
 """
 
@@ -30,9 +30,9 @@ class Retention:
 async def run_compaction(
     etcd: Client, interval_s: float = INTERVAL_S, journal: Journal | None = None, kept: Retention = Retention(0)
 ) -> None:
-    """Compact until cancelled. After a failure, try again at the next turn.
+    """Compact until cancelled. After a failure, try again in the next round.
 
-    ``journal`` knows the revisions of past times. Without it, only the last turn's history is kept.
+    ``journal`` maps past times to revisions. Without it, only the last round's history is kept.
     """
     version, revision = 0, 0
     while True:
@@ -40,23 +40,23 @@ async def run_compaction(
             if journal is not None and revision and kept.history_s > interval_s:
                 is_full = (await etcd.status()).dbSizeInUse > kept.bytes_max
                 revision = min(revision, journal.horizon(kept.history_s, is_full))
-            done = revision
+            compacted = revision
             version, revision = await _turn(etcd, version, revision)
-            if journal is not None and done:
-                await journal.forget(done)
+            if journal is not None and compacted:
+                await journal.forget(compacted)
         except etcd_errors.EtcdError as err:
             log.warning("compaction failed; trying again later", extra={"cause": str(err)})
         await asyncio.sleep(interval_s)
 
 
 async def _turn(etcd: Client, version: int, revision: int) -> tuple[int, int]:
-    """Compact at ``revision`` of the last turn if the key still has ``version``. Returns both as they are now."""
-    answer = await etcd.txn(
+    """Compact at the last round's ``revision`` if the key still has ``version``. Returns the new values of both."""
+    response = await etcd.txn(
         [compare_version(KEY, "=", version)], [op_put(KEY, str(revision).encode())], [op_range(KEY)]
     )
-    now = answer.header.revision
-    if not answer.succeeded:
-        kvs = answer.responses[0].response_range.kvs
+    now = response.header.revision
+    if not response.succeeded:
+        kvs = response.responses[0].response_range.kvs
         return kvs[0].version if kvs else 0, now
     if revision:
         try:

@@ -1,7 +1,7 @@
-"""Custom kinds whose definition names a conversion webhook: it converts objects between their versions.
+"""Conversion webhooks, which convert the objects of a custom kind between its versions.
 
-Objects are stored in the version that the definition names. They are converted when they are written or read in another
-one. The watch caches hold them as they are stored until somebody reads them.
+Objects are stored in the definition's storage version, and converted when they are written or read in another one.
+The watch caches hold them in the storage version until they are read.
 """
 
 import uuid
@@ -34,22 +34,22 @@ def has_webhook(kind: Kind) -> bool:
 class ConvertingStorage(Storage):
     """The store, with all objects in the version that the caller names."""
 
-    def __init__(self, etcd: Client, sealer: Sealer, line: Line) -> None:
+    def __init__(self, etcd: Client, sealer: Sealer, client: Line) -> None:
         super().__init__(etcd, sealer)
-        self._line = line
+        self._webhook_client = client
 
     async def get(self, kind: Kind, key: str) -> Stored | None:
         """The object at ``key`` now, linearizably."""
-        return await self._one(kind, await super().get(kind, key))
+        return await self._convert_one(kind, await super().get(kind, key))
 
     async def get_at(self, kind: Kind, key: str, revision: int) -> Stored | None:
         """The object at ``key`` as it was at ``revision``. Raises Expired."""
-        return await self._one(kind, await super().get_at(kind, key, revision))
+        return await self._convert_one(kind, await super().get_at(kind, key, revision))
 
     async def history(self, kind: Kind, key: str) -> tuple[list[Past], int]:
         """All versions of the object at ``key`` that the store still has, and the oldest revision that it has."""
         versions, oldest = await super().history(kind, key)
-        return [past._replace(stored=await self._one(kind, past.stored)) for past in versions], oldest
+        return [past._replace(stored=await self._convert_one(kind, past.stored)) for past in versions], oldest
 
     async def create(self, kind: Kind, key: str, obj: Message, lease: int = 0, basis: Basis = NOTHING) -> int:
         """Write a new key; returns its revision. Raises KeyExists, Outdated."""
@@ -62,7 +62,7 @@ class ConvertingStorage(Storage):
         try:
             return await super().replace(kind, key, await self._to_store(kind, obj), revision, lease, basis)
         except Changed as err:
-            raise Changed(await self._one(kind, err.current)) from err
+            raise Changed(await self._convert_one(kind, err.current)) from err
 
     async def delete(self, kind: Kind, key: str, revision: int, basis: Basis = NOTHING) -> int:
         """Delete ``key`` if it is still at ``revision``; returns the revision of the deletion.
@@ -72,17 +72,17 @@ class ConvertingStorage(Storage):
         try:
             return await super().delete(kind, key, revision, basis)
         except Changed as err:
-            raise Changed(await self._one(kind, err.current)) from err
+            raise Changed(await self._convert_one(kind, err.current)) from err
 
     async def page(self, kind: Kind, prefix: str, start: str, limit: int, revision: int) -> KeyPage:
         """Up to ``limit`` objects from key ``start`` on, as they were at ``revision``. Raises Expired."""
         page = await super().page(kind, prefix, start, limit, revision)
-        return replace(page, items=await self._all(kind, page.items))
+        return replace(page, items=await self._convert_all(kind, page.items))
 
-    async def _one(self, kind: Kind, stored: Stored | None) -> Stored | None:
-        return (await self._all(kind, [stored]))[0] if stored is not None else None
+    async def _convert_one(self, kind: Kind, stored: Stored | None) -> Stored | None:
+        return (await self._convert_all(kind, [stored]))[0] if stored is not None else None
 
-    async def _all(self, kind: Kind, items: list[Stored]) -> list[Stored]:
+    async def _convert_all(self, kind: Kind, items: list[Stored]) -> list[Stored]:
         if kind.custom is None or not has_webhook(kind):
             return items
         current = f"{kind.group}/{kind.custom.storage}"
@@ -94,41 +94,43 @@ class ConvertingStorage(Storage):
 
     async def convert(self, kind: Kind, objs: Sequence[Any]) -> list[Any]:
         """The objects in the version of ``kind``."""
-        return await convert(self._line, kind, objs)
+        return await convert(self._webhook_client, kind, objs)
 
     async def _to_store(self, kind: Kind, obj: Message) -> Message:
         if kind.custom is None or not has_webhook(kind) or kind.version == kind.custom.storage:
             return obj
-        wanted = f"{kind.group}/{kind.custom.storage}"
-        answers = await _ask(self._line, kind, [await compute(document, kind, obj)], wanted)
-        stored: Message = await compute(from_json, answers[0], kind.custom.versions[wanted], unknown=[])
+        storage_version = f"{kind.group}/{kind.custom.storage}"
+        results = await _call_webhook(self._webhook_client, kind, [await compute(document, kind, obj)], storage_version)
+        stored: Message = await compute(from_json, results[0], kind.custom.versions[storage_version], unknown=[])
         return stored
 
 
-async def convert(line: Line, kind: Kind, objs: Sequence[Any]) -> list[Any]:
-    """The objects in the version of ``kind``. Asks the webhook once for all that are in others."""
+async def convert(client: Line, kind: Kind, objs: Sequence[Any]) -> list[Any]:
+    """The objects in the version of ``kind``. Calls the webhook once for all that are in other versions."""
     others = [await compute(document, kind, obj) for obj in objs if not isinstance(obj, kind.message)]
-    answers = iter(await _ask(line, kind, others, kind.api_version) if others else ())
-    return [obj if isinstance(obj, kind.message) else await compute(_read, kind, next(answers)) for obj in objs]
+    results = iter(await _call_webhook(client, kind, others, kind.api_version) if others else ())
+    return [obj if isinstance(obj, kind.message) else await compute(_read, kind, next(results)) for obj in objs]
 
 
-async def _ask(line: Line, kind: Kind, objects: list[dict[str, Any]], wanted: str) -> list[dict[str, Any]]:
+async def _call_webhook(
+    client: Line, kind: Kind, objects: list[dict[str, Any]], api_version: str
+) -> list[dict[str, Any]]:
     """The objects in another version. Raises InternalError."""
     assert kind.custom is not None
     webhook = kind.custom.conversion
-    review = question(webhook.conversionReviewVersions, wanted, str(uuid.uuid4()), objects)
+    review = question(webhook.conversionReviewVersions, api_version, str(uuid.uuid4()), objects)
     try:
-        return converted(review, await line.send(webhook.clientConfig, TIMEOUT_S, review))
+        return converted(review, await client.send(webhook.clientConfig, TIMEOUT_S, review))
     except (OSError, ValueError, errors.ApiError) as err:
-        why = err.message if isinstance(err, errors.ApiError) else str(err) or type(err).__name__
-        given = f"{objects[0]['apiVersion']}, Kind={kind.kind}"
-        raise errors.InternalError(f"conversion webhook for {given} failed: {why}") from err
+        cause = err.message if isinstance(err, errors.ApiError) else str(err) or type(err).__name__
+        source = f"{objects[0]['apiVersion']}, Kind={kind.kind}"
+        raise errors.InternalError(f"conversion webhook for {source} failed: {cause}") from err
 
 
 def _read(kind: Kind, data: dict[str, Any]) -> Any:
     try:
         obj = from_json(data, kind.message, unknown=[], kind=kind)
     except DecodeError as err:
-        raise errors.InternalError(f"the conversion webhook returned no valid {kind.kind}: {err}") from err
+        raise errors.InternalError(f"the conversion webhook returned an invalid {kind.kind}: {err}") from err
     settle(kind, obj)
     return obj

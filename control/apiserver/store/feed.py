@@ -2,7 +2,7 @@
 
 Because one stream carries every kind, the feed's revision is one number: when it has reached R, every cache shows all
 writes up to R. A consistent list therefore asks the store for its revision, waits until the feed has reached it, and
-answers from memory.
+is served from memory.
 """
 
 import asyncio
@@ -31,8 +31,8 @@ log = logging.getLogger(__name__)
 
 RETRY_S = 0.2
 BACKLOG = 1000
-"""How many past revisions a new API server reads as well. Watches that began at another one, or at the one before, can
-then go on, and the clients need not list everything again."""
+"""How many past revisions a new API server also reads. Watches that began at another server, or before a restart, can
+then resume without relisting."""
 DEFINITIONS = by_name("customresourcedefinitions")
 
 
@@ -70,17 +70,17 @@ class Feed:
         """End every watch, and refuse new ones: the caches no longer follow the store."""
         for cache in self._caches.values():
             if cache.closed is None:
-                cache.close(_lost)
+                cache.close(_store_lost)
 
     @property
     def is_suspended(self) -> bool:
         """Whether watches are refused."""
-        return self._caches[DEFINITIONS].closed is _lost
+        return self._caches[DEFINITIONS].closed is _store_lost
 
     def resume(self) -> None:
         """Undo :meth:`suspend`."""
         for cache in self._caches.values():
-            if cache.closed is _lost:
+            if cache.closed is _store_lost:
                 cache.closed = None
 
     async def reach(self, revision: int, timeout_s: float) -> bool:
@@ -109,7 +109,7 @@ class Feed:
             except etcd_errors.Compacted:
                 log.warning("the watch fell behind the store's compaction; listing again")
             except etcd_errors.EtcdError as err:
-                log.warning("the store does not answer; trying again", extra={"cause": str(err)})
+                log.warning("the store is not responding; trying again", extra={"cause": str(err)})
                 await asyncio.sleep(RETRY_S)
 
     async def _list(self) -> None:
@@ -153,7 +153,7 @@ class Feed:
             revision, more = revision or page.header.revision, page.more
             for kv in page.kvs:
                 for kind in self._kinds_at(kv.key.decode(errors="replace")):
-                    if item := await compute(_decoded, kind, kv, self._sealer):
+                    if item := await compute(_try_decode, kind, kv, self._sealer):
                         by_kind[kind].append(item)
             start = page.kvs[-1].key + b"\0" if page.kvs else start
         return by_kind, revision
@@ -194,11 +194,11 @@ class Feed:
 
     async def _apply(self, events: Sequence[kv_pb2.Event]) -> None:
         touched = set()
-        for _, together in groupby(events, lambda event: event.kv.mod_revision):
+        for _, same_revision in groupby(events, lambda event: event.kv.mod_revision):
             # Decoding may let other tasks run. They must see all changes of a revision, or none.
             changes = [
                 (kind, event, await self._object_of(kind, event))
-                for event in together
+                for event in same_revision
                 for kind in self._kinds_at(event.kv.key.decode(errors="replace"))
             ]
             for kind, event, item in changes:
@@ -225,7 +225,7 @@ class Feed:
 
     async def _object_of(self, kind: Kind, event: kv_pb2.Event) -> Stored | None:
         is_gone = event.type == kv_pb2.Event.DELETE
-        return None if is_gone else await compute(_decoded, kind, event.kv, self._sealer)
+        return None if is_gone else await compute(_try_decode, kind, event.kv, self._sealer)
 
     def _advance(self, revision: int, touched: set[Kind] | None = None) -> None:
         self.revision = max(self.revision, revision)
@@ -247,8 +247,8 @@ class Feed:
         self._waiters = waiting
 
 
-def _decoded(kind: Kind, kv: kv_pb2.KeyValue, sealer: Sealer) -> Stored | None:
-    """The object of a key-value pair. Bytes that are no object are logged and give None: the rest must be served."""
+def _try_decode(kind: Kind, kv: kv_pb2.KeyValue, sealer: Sealer) -> Stored | None:
+    """Decode a key-value pair. An undecodable value is logged and yields None, so that the rest is still served."""
     try:
         return decode(kind, kv, sealer)
     except DecodeError as err:
@@ -260,7 +260,7 @@ def _decoded(kind: Kind, kv: kv_pb2.KeyValue, sealer: Sealer) -> Stored | None:
 
 
 def _is_same(one: Kind, other: Kind) -> bool:
-    """Whether all fields are equal, not only those that ``==`` compares: then all that the schema gave stays valid."""
+    """Whether all fields are equal, not only those that ``==`` compares, so that data derived from them stays valid."""
     return all(getattr(one, field.name) == getattr(other, field.name) for field in dataclasses.fields(Kind))
 
 
@@ -273,7 +273,7 @@ def _gone() -> ApiError:
     return NotFound("the server could not find the requested resource")
 
 
-def _lost() -> ApiError:
+def _store_lost() -> ApiError:
     return Unavailable("this apiserver cannot use its store: connect to another, or try again")
 
 

@@ -23,7 +23,7 @@ SERVER_MANAGER = "kube-apiserver"
 class User:
     """A user's name and groups. The journal records ``program`` for each write, and managedFields ``manager``.
 
-    Service accounts have a ``uid``, and ``extra`` says how they proved who they are.
+    Service accounts have a ``uid``, and ``extra`` describes their credential.
     """
 
     name: str
@@ -59,11 +59,11 @@ def account_groups(namespace: str) -> tuple[str, str]:
 
 
 LOCAL = User("system:local", (MASTERS, AUTHENTICATED))
-"""The user of every request on a plaintext listener, which cannot authenticate anybody: keep it on loopback."""
+"""The user of every request on a plaintext listener, which has no authentication: keep it on loopback."""
 
 
 ANONYMOUS = User("system:anonymous", (UNAUTHENTICATED,))
-"""The user of requests over HTTPS without any credentials. Only roles give it rights."""
+"""The user of requests over HTTPS without any credentials. It has only the permissions that roles grant."""
 
 
 def user_of(auth_context: Mapping[str, Any]) -> User:

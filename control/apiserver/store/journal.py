@@ -1,12 +1,12 @@
 """The journal: who wrote which object and when, for every revision that the store keeps.
 
-A store knows the order of its revisions, but neither their times nor their authors. So the journal notes each write in
-memory, and writes what it has to the store every few seconds, as one key. A kill loses at most those seconds.
+The store has the order of its revisions, but neither their times nor their authors. The journal records each write in
+memory, and flushes the entries to the store every few seconds, as one key. A crash loses at most those seconds.
 
-Several API servers write one journal. Each knows its own writes at once, and those of the others when they are stored.
+Several API servers share one journal. Each sees its own writes immediately, and those of the others once flushed.
 
-Its clock also counts seconds of its own (``up_s``), which never go back. "Ten minutes ago" is therefore right even if
-somebody sets the machine's clock.
+The journal also keeps a monotonic clock (``up_s``), so "ten minutes ago" is correct even if the system clock is
+changed.
 """
 
 import asyncio
@@ -32,29 +32,29 @@ PREFIX = b"/registry/.journal/"
 """Below the watched prefix, like the key of the compaction."""
 
 FLUSH_S = 2.0
-"""How long writes are gathered before they are stored, seconds."""
+"""How long entries are buffered before they are stored, in seconds."""
 
 MARK_S = 60.0
-"""How often the time is stored if there are only writes that are not noted, such as those of leases, seconds."""
+"""How often the time is stored if there are only unrecorded writes, such as those of leases, in seconds."""
 
 LAST_S = 1.0
-"""How long the last writes may take to be stored when the process ends, seconds."""
+"""Timeout for the last flush at shutdown, in seconds."""
 
 OVERLAP = 2000
 """How many revisions are read again: another API server may have stored a mark between them since the last time."""
 
 BATCH = 1000
-"""How many writes are stored with one key. Values of a store are limited."""
+"""How many writes are stored with one key. The size of a value is limited."""
 WORD_MAX = 128
-"""How much of a user's or program's name is noted, characters."""
+"""How many characters of a user's or program's name are recorded."""
 
 PAGE = 2000
 QUIET = ("Lease", "Event")
-"""Kinds whose writes are not noted. They are most of all writes, and nobody asks who made them."""
+"""Kinds whose writes are not recorded. They are the majority of all writes, and their authors are of no interest."""
 
 
 class Mark(NamedTuple):
-    """The revision that the store had at a time. ``up_s`` counts the seconds of the cluster's life."""
+    """The revision that the store had at a time. ``up_s`` is the age of the cluster in seconds."""
 
     revision: int
     time_s: float
@@ -91,15 +91,17 @@ _author: ContextVar[Author | None] = ContextVar("author", default=None)
 
 
 def signed(user: User, part: str = "") -> None:
-    """Say who makes the writes that follow in this task, and to which part of an object."""
+    """Set the author of the following writes in this task, and the part of the object that they change."""
     _author.set(Author(user, part, time.monotonic()))
 
 
 def trace_of(header: str) -> str:
-    """The trace id of a W3C ``traceparent`` header; "" if it is none."""
+    """The trace ID of a W3C ``traceparent`` header; "" if the header is invalid."""
     parts = header.split("-")
-    is_one = len(parts) >= 4 and len(parts[1]) == 32 and not parts[1].strip("0123456789abcdef") and parts[1].strip("0")
-    return parts[1] if is_one else ""
+    is_valid = (
+        len(parts) >= 4 and len(parts[1]) == 32 and not parts[1].strip("0123456789abcdef") and parts[1].strip("0")
+    )
+    return parts[1] if is_valid else ""
 
 
 @dataclass
@@ -115,7 +117,7 @@ class Clock:
         self._began = self.monotonic()
 
     def resume(self, last: Mark) -> None:
-        """Go on after ``last``. Only the machine's clock knows how long nobody counted; it may have been set back."""
+        """Continue after ``last``. Only the system clock can measure the downtime, and it may have been set back."""
         self._base = last.up_s + max(0.0, self.now() - last.time_s)
         self._began = self.monotonic()
 
@@ -125,7 +127,7 @@ class Clock:
 
 
 class Journal:
-    """Notes writes, and finds the time and author of a revision, and the revision of a time."""
+    """Records writes, and finds the time and author of a revision, and the revision at a time."""
 
     def __init__(self, etcd: Client, clock: Clock | None = None) -> None:
         self._etcd, self._clock = etcd, clock or Clock()
@@ -137,19 +139,19 @@ class Journal:
     # -- writing -------------------------------------------------------------------------------------------------
 
     def note(self, kind: Kind, key: str, revision: int, verb: str, commit_s: float) -> None:
-        """Note a write that the store has confirmed."""
+        """Record a write that the store has confirmed."""
         if kind.native in QUIET:
             return
         author = _author.get() or Author()
         request_s = time.monotonic() - author.began if author.began else commit_s
         verb = f"{verb} {author.part}" if author.part and verb == "update" else verb
-        who = (author.user.name[:WORD_MAX], author.user.program[:WORD_MAX], trace_id.get())
+        identity = (author.user.name[:WORD_MAX], author.user.program[:WORD_MAX], trace_id.get())
         times = (round(request_s, 6), round(commit_s, 6))
-        self._pending.append(Entry(revision, round(self._clock.now(), 6), key, verb, *who, *times))
+        self._pending.append(Entry(revision, round(self._clock.now(), 6), key, verb, *identity, *times))
         self._news.set()
 
     async def run(self) -> None:
-        """Load what is stored, then store what is noted, until cancelled."""
+        """Load the stored marks, then flush new entries until cancelled."""
         while True:
             try:
                 await self.load()
@@ -183,7 +185,7 @@ class Journal:
         self._marks, self._read_to = marks, page.header.revision
 
     async def _catch_up(self) -> None:
-        """Learn of what other API servers have stored since, in order of revisions."""
+        """Read the marks that other API servers have stored since the last call, in order of revisions."""
         start = PREFIX + f"{max(self._read_to - OVERLAP, 0):016x}".encode()
         page = await self._etcd.range(start, prefix_end(PREFIX), keys_only=True)
         self._read_to = page.header.revision
@@ -193,7 +195,7 @@ class Journal:
             self._marks[first:] = sorted({*self._marks[first:], *marks})
 
     async def flush(self) -> None:
-        """Store the noted writes, or only the time if there are none. Keeps them if the store does not answer."""
+        """Store the pending entries, or only the time if there are none. Keeps them if the store does not respond."""
         self._news.clear()
         while True:
             part = self._pending[:BATCH]
@@ -212,19 +214,19 @@ class Journal:
 
     # -- reading -------------------------------------------------------------------------------------------------
 
-    async def latest(self, most: int, after: int, wanted: Callable[[Entry], bool]) -> list[Entry]:
-        """The last noted writes that are ``wanted``, the newest first."""
+    async def latest(self, limit: int, after: int, matches: Callable[[Entry], bool]) -> list[Entry]:
+        """The most recent entries that satisfy ``matches``, newest first."""
         await self._catch_up()
-        entries = sorted(filter(wanted, self._pending), reverse=True)
+        entries = sorted(filter(matches, self._pending), reverse=True)
         step, at = 16, len(self._marks)
-        while at > 0 and len(entries) < most and self._marks[at - 1].revision > after:
+        while at > 0 and len(entries) < limit and self._marks[at - 1].revision > after:
             marks = self._marks[max(at - step, 0) : at]
-            entries += reversed([entry for entry in await self._stored(marks) if wanted(entry)])
+            entries += reversed([entry for entry in await self._stored(marks) if matches(entry)])
             step, at = step * 2, at - len(marks)
-        return sorted({entry for entry in entries if entry.revision > after}, reverse=True)[:most]
+        return sorted({entry for entry in entries if entry.revision > after}, reverse=True)[:limit]
 
     async def of(self, revisions: Sequence[int]) -> dict[int, Entry]:
-        """The notes of some revisions, as far as there are any."""
+        """The entries of those revisions that have one."""
         await self._catch_up()
         by_revision, read = {entry.revision: entry for entry in self._pending}, set[int]()
         for revision in revisions:
@@ -239,12 +241,12 @@ class Journal:
         return {revision: by_revision[revision] for revision in revisions if revision in by_revision}
 
     def _batch_of(self, revision: int) -> int | None:
-        """The index of the mark whose key has the note of a revision; None if it is not stored yet."""
+        """The index of the mark whose key has the entry of a revision; None if it is not stored yet."""
         at = bisect_left(self._marks, revision, key=_revision)
         return at if at < len(self._marks) else None
 
     def _batches_of(self, revision: int) -> Iterator[int]:
-        """The indexes of the marks that may have the note of a revision: each API server stores its own seconds."""
+        """The indexes of the marks that may have the entry of a revision: each API server flushes its own batches."""
         first = self._batch_of(revision)
         for at in range(len(self._marks) if first is None else first, len(self._marks)):
             if self._marks[at].time_s > self._marks[first or 0].time_s + 2 * FLUSH_S:
@@ -252,11 +254,11 @@ class Journal:
             yield at
 
     async def _stored(self, marks: Sequence[Mark]) -> list[Entry]:
-        """The writes that were stored with some marks, which follow each other."""
+        """The entries that were stored with some consecutive marks."""
         if not marks:
             return []
-        answer = await self._etcd.range(_key_of(marks[0]), _key_of(marks[-1]) + b"\0")
-        return [entry for kv in answer.kvs for entry in _entries(kv.value)]
+        response = await self._etcd.range(_key_of(marks[0]), _key_of(marks[-1]) + b"\0")
+        return [entry for kv in response.kvs for entry in _entries(kv.value)]
 
     def time_of(self, revision: int) -> Mark | None:
         """The first mark at or after a revision: the revision is a little older. None if there is none yet."""
@@ -267,28 +269,28 @@ class Journal:
         """The revision that the store had some seconds ago; 0 if that is before the first mark."""
         target = self._clock.up_s() - seconds
         at = bisect_right(self._marks, target, key=lambda mark: mark.up_s)
-        return await self._refined(at, self._clock.now() - seconds)
+        return await self._refine(at, self._clock.now() - seconds)
 
     async def at(self, time_s: float) -> int:
-        """The revision that the store had when the machine's clock showed a time; 0 if that is before the first mark.
+        """The revision that the store had when the system clock showed a time; 0 if that is before the first mark.
 
-        If the clock was set back, it showed some times twice. The later one counts.
+        If the clock was set back, it showed some times twice. The later occurrence is used.
         """
         at = next((at for at in range(len(self._marks), 0, -1) if self._marks[at - 1].time_s <= time_s), 0)
-        return await self._refined(at, time_s)
+        return await self._refine(at, time_s)
 
-    async def _refined(self, at: int, time_s: float) -> int:
+    async def _refine(self, at: int, time_s: float) -> int:
         """The last revision at ``time_s``, between the marks ``at`` - 1 and ``at``."""
         if at == 0:
             return 0
-        known = self._marks[at - 1].revision
+        mark_revision = self._marks[at - 1].revision
         later = await self._stored(self._marks[at : at + 1]) if at < len(self._marks) else self._pending
-        return max([known, *(entry.revision for entry in later if entry.time_s <= time_s)])
+        return max([mark_revision, *(entry.revision for entry in later if entry.time_s <= time_s)])
 
     # -- retention -----------------------------------------------------------------------------------------------
 
     def horizon(self, kept_s: float, is_full: bool = False) -> int:
-        """The revision before which history may go: that of ``kept_s`` ago, or half of the rest if ``is_full``."""
+        """The revision up to which history may be compacted: that of ``kept_s`` ago, or half-way if ``is_full``."""
         if not self._marks:
             return 0
         now = self._clock.up_s()
@@ -298,7 +300,7 @@ class Journal:
         return self._marks[at - 1].revision if at else 0
 
     async def forget(self, revision: int) -> None:
-        """Drop the notes of compacted history, but for the last one, which has the time of its end."""
+        """Drop the entries of compacted history, except for the last mark, which has the time of its end."""
         at = min(bisect_left(self._marks, revision, key=_revision), len(self._marks) - 1)
         if at > 0:
             await self._etcd.delete_range(PREFIX, _key_of(self._marks[at]))
@@ -319,7 +321,7 @@ def _key_of(mark: Mark) -> bytes:
 
 
 def _mark_of(key: bytes) -> Mark | None:
-    """The mark in a key; None for a key of somebody else."""
+    """The mark in a key; None if the key is not a mark."""
     parts = key.removeprefix(PREFIX).decode(errors="replace").split(".")
     try:
         revision, *numbers = parts
@@ -330,7 +332,7 @@ def _mark_of(key: bytes) -> Mark | None:
 
 def _entries(value: bytes) -> Iterator[Entry]:
     try:
-        for each in json.loads(value):
-            yield Entry(*each)
+        for fields in json.loads(value):
+            yield Entry(*fields)
     except (ValueError, TypeError):
         log.warning("a part of the journal cannot be read")

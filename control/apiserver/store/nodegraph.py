@@ -1,4 +1,4 @@
-"""The graph from each node to its pods, and from them to the objects that they name."""
+"""The graph from each node to its pods, and from them to the objects that they reference."""
 
 import threading
 from collections import defaultdict
@@ -13,29 +13,29 @@ PODS = by_name("pods")
 
 
 class NodeGraph:
-    """Follows the watch cache of pods by its changes, so a question costs a look at the pods of one node only."""
+    """Follows the changes of the pod watch cache, so that a lookup reads only the pods of one node."""
 
     def __init__(self, pods: Cache) -> None:
         self._pods = pods
-        self._lock = threading.Lock()  # expressions in CEL ask the authorizer, perhaps beside the event loop
+        self._lock = threading.Lock()  # CEL expressions may call the authorizer from another thread
         self._changes: Cursor | None = None
         self._nodes: defaultdict[str, dict[str, set[Reference] | None]] = defaultdict(dict)
-        """For each node, the keys of its pods and what they name: None until somebody asks."""
+        """For each node, the keys of its pods and their references, which are None until first requested."""
 
     def references(self, node: str) -> dict[str, set[Reference]]:
-        """The objects that the pods of a node name, by namespace. Mirror pods give no rights, because the node writes
-        them."""
+        """The objects that the pods of a node reference, by namespace. Mirror pods grant no access, because the node
+        writes them."""
         with self._lock:
             self._follow()
-            pods, named = self._nodes.get(node, {}), defaultdict[str, set[Reference]](set)
-            for key, known in pods.items():
+            pods, by_namespace = self._nodes.get(node, {}), defaultdict[str, set[Reference]](set)
+            for key, cached in pods.items():
                 if (pod := self._pods.get(key)) is not None and not is_mirror(pod):
-                    pods[key] = known = references.of_pod(pod) if known is None else known
-                    named[pod.metadata.namespace] |= known
-        return named
+                    pods[key] = cached = references.of_pod(pod) if cached is None else cached
+                    by_namespace[pod.metadata.namespace] |= cached
+        return by_namespace
 
     def _follow(self) -> None:
-        cursor, self._changes = self._changes, None  # if this call is interrupted, the next one begins anew
+        cursor, self._changes = self._changes, None  # if this call is interrupted, the next one rebuilds the graph
         try:
             changes = cursor.take() if cursor is not None else None
         except errors.ApiError:  # the cache no longer has all changes since the last time

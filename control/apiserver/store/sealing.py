@@ -1,4 +1,4 @@
-"""Encrypts objects in the store, in the form of Kubernetes' apiserver, which can read them, too.
+"""Encryption at rest, in the format of Kubernetes' apiserver, which can also read the values.
 
 A config file (kind EncryptionConfiguration) lists providers for each resource. The first one encrypts; all decrypt. A
 stored value begins with the provider and the name of its key: ``k8s:enc:aescbc:v1:key1:``.
@@ -32,7 +32,7 @@ class ConfigError(ValueError):
 
 @dataclass(frozen=True)
 class Key:
-    """A key of a provider, and the beginning of the values that it encrypts."""
+    """A key of a provider, and the prefix of the values that it encrypts."""
 
     prefix: bytes
     seal: Callable[[bytes, bytes], bytes]
@@ -50,15 +50,15 @@ class Sealer:
         self._keys = {key.prefix: key for _, keys in rules for key in keys}
 
     def seal(self, kind: Kind, name: str, data: bytes) -> bytes:
-        """Encrypt the value of the key ``name``, if the config says so."""
+        """Encrypt the value of the key ``name``, if the config requires it."""
         key = self._first(kind)
         return key.prefix + key.seal(data, name.encode())
 
     def open(self, kind: Kind, name: str, value: bytes) -> tuple[bytes, bool]:
-        """(data, whether it should be stored anew because another key encrypts now). Raises DecodeError."""
-        wanted = self._first(kind).prefix
+        """(data, whether it should be rewritten because another key now encrypts). Raises DecodeError."""
+        write_prefix = self._first(kind).prefix
         if not value.startswith(PREFIX):
-            return value, bool(wanted)
+            return value, bool(write_prefix)
         prefix = b":".join(value.split(b":", 5)[:5]) + b":"
         key = self._keys.get(prefix)
         if key is None:
@@ -66,9 +66,9 @@ class Sealer:
                 [("", f"it is encrypted with {prefix.decode(errors='replace')}, which is not configured")]
             )
         try:
-            return key.open(value.removeprefix(prefix), name.encode()), prefix != wanted
+            return key.open(value.removeprefix(prefix), name.encode()), prefix != write_prefix
         except (ValueError, InvalidTag) as err:
-            raise DecodeError([("", f"it cannot be decrypted with {prefix.decode()}: the key is another")]) from err
+            raise DecodeError([("", f"it cannot be decrypted with {prefix.decode()}: wrong key")]) from err
 
     def _first(self, kind: Kind) -> Key:
         names = (kind.resource, f"*.{kind.group}", "*.*")
@@ -86,8 +86,8 @@ def read_sealer(path: Path) -> Sealer:
             keys = [key for provider in entry["providers"] for key in _keys(provider)]
             rules += [(str(resource), keys) for resource in entry["resources"]]
     except (ValueError, KeyError, TypeError) as err:
-        why = f"{err} is missing" if isinstance(err, KeyError) else str(err)
-        raise ConfigError(f"{path} does not configure encryption: {why}") from err
+        cause = f"{err} is missing" if isinstance(err, KeyError) else str(err)
+        raise ConfigError(f"{path} does not configure encryption: {cause}") from err
     return Sealer(rules)
 
 
@@ -98,11 +98,11 @@ def _keys(provider: Mapping[str, Any]) -> list[Key]:
     if name not in MAKERS:
         raise ValueError(f"the provider {name} is not supported: use {', '.join(MAKERS)} or identity")
     keys = []
-    for each in settings["keys"]:
-        secret = b64decode(each["secret"], validate=True)
+    for entry in settings["keys"]:
+        secret = b64decode(entry["secret"], validate=True)
         if len(secret) not in KEY_BYTES:
-            raise ValueError(f"the secret of key {each['name']} has {len(secret)} bytes instead of 16, 24 or 32")
-        keys.append(Key(f"k8s:enc:{name}:v1:{each['name']}:".encode(), *MAKERS[name](secret)))
+            raise ValueError(f"the secret of key {entry['name']} has {len(secret)} bytes instead of 16, 24 or 32")
+        keys.append(Key(f"k8s:enc:{name}:v1:{entry['name']}:".encode(), *MAKERS[name](secret)))
     return keys
 
 
@@ -121,9 +121,9 @@ def _gcm(secret: bytes) -> Pair:
 
 def _cbc(secret: bytes) -> Pair:
     def seal(data: bytes, name: bytes) -> bytes:
-        start, padder = os.urandom(BLOCK_BYTES), PKCS7(8 * BLOCK_BYTES).padder()
-        cipher = Cipher(AES(secret), CBC(start)).encryptor()
-        return start + cipher.update(padder.update(data) + padder.finalize()) + cipher.finalize()
+        iv, padder = os.urandom(BLOCK_BYTES), PKCS7(8 * BLOCK_BYTES).padder()
+        cipher = Cipher(AES(secret), CBC(iv)).encryptor()
+        return iv + cipher.update(padder.update(data) + padder.finalize()) + cipher.finalize()
 
     def unseal(sealed: bytes, name: bytes) -> bytes:
         cipher, padder = Cipher(AES(secret), CBC(sealed[:BLOCK_BYTES])).decryptor(), PKCS7(8 * BLOCK_BYTES).unpadder()

@@ -1,6 +1,6 @@
 """Continue tokens of paged lists: where the next page starts, and the revision at which all pages are read.
 
-Revision ``LATEST`` is for a list whose own revision the store no longer has: it goes on with the objects as they are.
+Revision ``LATEST`` is for a list whose own revision has been compacted: it continues with the current objects.
 
 The format is Kubernetes': base64url of ``{"v":"meta.k8s.io/v1","rv":REVISION,"start":"KEY"}``. The key is relative to
 the list's prefix, so that a token cannot reach outside of it.
@@ -34,12 +34,12 @@ def decode_token(token: str) -> tuple[int, str]:
             raise ValueError(token)
         return revision, start
     except (binascii.Error, ValueError, KeyError, TypeError) as err:
-        raise BadRequest(f"invalid continue token: continue key is not valid: {_why(token)}") from err
+        raise BadRequest(f"invalid continue token: continue key is not valid: {_invalid_reason(token)}") from err
 
 
-def _why(token: str) -> str:
-    good = re.match("[-A-Za-z0-9_]*", token)
-    end = good.end() if good else 0
+def _invalid_reason(token: str) -> str:
+    valid_prefix = re.match("[-A-Za-z0-9_]*", token)
+    end = valid_prefix.end() if valid_prefix else 0
     if end < len(token) or end % 4 == 1:
         return f"illegal base64 data at input byte {min(end, len(token) - 1)}"
-    return "start the list again without it"
+    return "restart the list without it"

@@ -1,4 +1,4 @@
-"""Send reviews to webhooks over HTTPS."""
+"""The HTTPS client for admission and conversion webhooks."""
 
 import json
 import ssl
@@ -15,7 +15,7 @@ ANSWER_BYTES_MAX = 16 << 20
 
 
 class Line:
-    """Connections to webhooks, kept open. ``aclose`` ends them."""
+    """Persistent connections to webhooks. ``aclose`` closes them."""
 
     def __init__(self, feed: Feed) -> None:
         self._feed = feed
@@ -33,39 +33,39 @@ class Line:
         return _read(await self.send(hook.clientConfig, hook.timeoutSeconds or 10, document), review["uid"], version)
 
     async def send(self, client: Any, timeout: int, document: dict[str, JSON]) -> dict[str, Any]:
-        """Send an object to the webhook of a client configuration, and return the object that it answers.
+        """Send an object to the webhook of a client configuration, and return the object in its response.
 
         Raises OSError, ValueError, ApiError.
         """
         import aiohttp
 
         url, name = self._address(client)
-        shown = f"{url if not name else url.replace(url.split('/')[2], name, 1)}?timeout={timeout}s"
+        display_url = f"{url if not name else url.replace(url.split('/')[2], name, 1)}?timeout={timeout}s"
         if self._session is None:
             self._session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
-        sent = {
+        options = {
             "json": document,
             "params": {"timeout": f"{timeout}s"},
-            "ssl": _trust(client.caBundle),
+            "ssl": _tls_context(client.caBundle),
             "headers": {"Accept": "application/json", **({"Host": name} if name else {})},
             "server_hostname": name.partition(":")[0] or None,
             "timeout": aiohttp.ClientTimeout(total=timeout),
             "allow_redirects": False,
         }
         try:
-            async with self._session.post(url, **sent) as answer:
+            async with self._session.post(url, **options) as response:
                 text = b""
-                while part := await answer.content.read(ANSWER_BYTES_MAX - len(text)):
+                while part := await response.content.read(ANSWER_BYTES_MAX - len(text)):
                     text += part
         except TimeoutError as err:
-            raise OSError(f'Post "{shown}": context deadline exceeded') from err
+            raise OSError(f'Post "{display_url}": context deadline exceeded') from err
         except aiohttp.ClientError as err:
-            raise OSError(f'Post "{shown}": {err}') from err
-        if answer.status != 200:
-            raise ValueError(f'Post "{shown}": the server answered {answer.status} {answer.reason}')
+            raise OSError(f'Post "{display_url}": {err}') from err
+        if response.status != 200:
+            raise ValueError(f'Post "{display_url}": the server responded with {response.status} {response.reason}')
         data = json.loads(text)
         if not isinstance(data, dict):
-            raise ValueError(f'Post "{shown}": the answer is not an object')
+            raise ValueError(f'Post "{display_url}": the response is not an object')
         return data
 
     def _address(self, client: Any) -> tuple[str, str]:
@@ -81,8 +81,8 @@ class Line:
 
 
 @lru_cache(maxsize=64)
-def _trust(bundle: bytes) -> ssl.SSLContext:
-    """The TLS context for a CA bundle, or for the machine's CAs if it is empty. Raises ValueError."""
+def _tls_context(bundle: bytes) -> ssl.SSLContext:
+    """The TLS context for a CA bundle, or for the system's CAs if it is empty. Raises ValueError."""
     try:
         return default_context(cadata=bundle.decode("ascii") if bundle else None)
     except (ssl.SSLError, UnicodeDecodeError) as err:

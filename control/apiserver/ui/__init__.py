@@ -1,1 +1,1 @@
-"""The page in the browser: who may use it, and the listener that serves it with Kubernetes' HTTP API beside it."""
+"""The web UI: its sessions, and the listener that serves it together with Kubernetes' HTTP API."""

@@ -1,14 +1,14 @@
-"""Serves the page on a loopback address, with Kubernetes' HTTP API beside it for those who are signed in.
+"""Serves the web UI on a loopback address, together with Kubernetes' HTTP API for signed-in users.
 
-It is plain HTTP, because browsers trust no certificate of the cluster's own CA. So nothing in a request counts but the
-token in its header, which no other page can send:
+It uses plain HTTP, because browsers do not trust the cluster's own CA. A request is therefore authenticated only by
+the token in its header, which no other website can send:
 
-- **Other websites** cannot read or send the token, and browsers send it nowhere by themselves (no cookie).
-- **A website whose name leads to this address** (DNS rebinding) is refused by the name in its requests.
-- **Frames** around the page are forbidden, as are scripts, styles and connections of other origins.
-- **The secret in the address** works once, within a minute. It stands behind ``#``, which browsers do not send, and the
-  page removes it from the browser's history.
-- **Other users of the machine**, who see the command line of a browser that starts, cannot use the secret in it.
+- **Other websites** cannot read or send the token, and browsers never send it automatically (it is not a cookie).
+- **A website whose name resolves to this address** (DNS rebinding) is rejected by the host name in its requests.
+- **Framing** the UI is forbidden, as are scripts, styles and connections of other origins.
+- **The secret in the URL** works once, within a minute. It is in the fragment, which browsers do not send, and the UI
+  removes it from the browser's history.
+- **Other users of the host**, who can see the command line of the browser, cannot use the secret in it.
 """
 
 import asyncio
@@ -41,7 +41,7 @@ STORED = b"/registry/.page/"
 STORE_S = 2.0
 """How long the store may take to read or write the sessions, seconds."""
 NAMES = frozenset(["127.0.0.1", "localhost"])
-"""The host names in requests that were meant for this address."""
+"""The host names that requests may use."""
 
 TYPES = {
     ".html": "text/html",
@@ -75,15 +75,15 @@ class HttpApi(Protocol):
     """See ``control.apiserver.rest.gateway: Gateway``."""
 
     def application(self, before: Any = None) -> "web.Application":
-        """The application, which asks the middleware ``before`` first."""
+        """The application, which runs the middleware ``before`` first."""
 
 
 class Page:
-    """The listener. It starts with the first invitation, so a cluster whose page nobody opens does not pay for it."""
+    """The listener of the web UI. It starts with the first invitation, so an unused UI costs nothing."""
 
     def __init__(self, listen: str, gateway: Callable[[Authenticate], HttpApi], store: Client, server: str) -> None:
-        """``listen`` is ``host:port``; port 0 is any. ``gateway`` makes the HTTP API for users that we know. ``store``
-        keeps the port and the sessions, under the name of this API ``server``."""
+        """``listen`` is ``host:port``; port 0 picks a free one. ``gateway`` creates the HTTP API for signed-in users.
+        ``store`` keeps the port and the sessions, under the name of this API ``server``."""
         self._store, self._key = store, STORED + server.encode()
         host, _, port = listen.rpartition(":")
         self._host, self._port = host, int(port)
@@ -93,7 +93,7 @@ class Page:
         self._starting = asyncio.Lock()
 
     async def invite(self, user: User, owner: int | None = None) -> tuple[str, str]:
-        """The page's address, and the secret with which one browser can sign in as ``user``. Raises InternalError."""
+        """The UI's URL, and the secret with which one browser can sign in as ``user``. Raises InternalError."""
         async with self._starting:
             if self._runner is None:
                 self._runner = await self._start()
@@ -101,7 +101,7 @@ class Page:
         return f"http://{host}:{port}{PREFIX}", self._sessions.invite(user, owner)
 
     async def resume(self) -> None:
-        """Serve on the former port if sessions of an earlier process are open, so that their pages come back."""
+        """Serve on the previous port if sessions of an earlier process are open, so that their browsers reconnect."""
         try:
             async with asyncio.timeout(STORE_S):
                 stored = (await self._store.range(self._key)).kvs
@@ -111,14 +111,14 @@ class Page:
                     self._port = self._port or int(port)
                     self._runner = await self._start()
         except (etcd_errors.EtcdError, TimeoutError, ValueError, TypeError, KeyError, errors.InternalError) as err:
-            log.warning("the page's former sessions are lost", extra={"cause": str(err)})
+            log.warning("cannot restore the web UI's sessions", extra={"cause": str(err)})
 
     async def _save(self, port: int) -> None:
         try:
             async with self._starting, asyncio.timeout(STORE_S):
                 await self._store.put(self._key, f"{port} {self._sessions.dump()}".encode())
-        except (etcd_errors.EtcdError, TimeoutError) as err:  # the page has to work when the store takes no writes
-            log.warning("the page's sessions are not stored", extra={"cause": str(err)})
+        except (etcd_errors.EtcdError, TimeoutError) as err:  # the UI must work even when the store rejects writes
+            log.warning("cannot store the web UI's sessions", extra={"cause": str(err)})
 
     async def aclose(self) -> None:
         """Stop serving."""
@@ -133,33 +133,33 @@ class Page:
             return await self._before(request, handler)
 
         app = self._gateway(self._user).application(before)
-        app.on_response_prepare.append(_protect)
+        app.on_response_prepare.append(_add_security_headers)
         runner = web.AppRunner(app, access_log=None, shutdown_timeout=2.0, handler_cancellation=True)
         await runner.setup()
         try:
             await web.TCPSite(runner, self._host, self._port).start()
         except OSError as err:
-            log.warning("another program has the page's port, so it gets a free one", extra={"port": self._port})
+            log.warning("the web UI's port is in use; choosing a free one", extra={"port": self._port})
             try:
                 await web.TCPSite(runner, self._host, 0).start()
             except OSError:
                 await runner.cleanup()
-                raise errors.InternalError(f"the page cannot be served on {self._host}: {err}") from err
+                raise errors.InternalError(f"the web UI cannot be served on {self._host}: {err}") from err
         return runner
 
     def _user(self, token: str | None) -> User:
         """The user who is signed in with a token. Raises Unauthorized."""
         user = self._sessions.user_of(token) if token else None
         if user is None:
-            raise errors.Unauthorized("you are not signed in, or your session has ended: run 'ctl ui' again")
+            raise errors.Unauthorized("you are not signed in, or your session has expired: run 'ctl ui' again")
         return user
 
     async def _before(self, request: "web.Request", handler: "Handler") -> "web.StreamResponse":
-        """Answer requests for the page itself, and pass on those for the API."""
+        """Handle requests for the UI itself, and pass on those for the API."""
         from aiohttp import web
 
         if request.url.host not in NAMES:
-            raise errors.Forbidden(f"this page is at http://{self._host}, not at {request.url.host}")
+            raise errors.Forbidden(f"the web UI is at http://{self._host}, not at {request.url.host}")
         if request.path == SESSION:
             return await self._session(request)
         if request.path.startswith(PREFIX) and request.method in ("GET", "HEAD"):
@@ -184,11 +184,11 @@ class Page:
         secret, owner = await request.text(), await asyncio.to_thread(_owner, request)
         invitation = self._sessions.invited(secret)
         if invitation is not None and invitation.owner not in (None, owner):
-            raise errors.Forbidden("this address was made for the browser of another user of this machine")
+            raise errors.Forbidden("this URL was issued for the browser of another user on this host")
         ticket = self._sessions.enter(secret, owner) or secret
         token = self._sessions.token_for(ticket, owner)
         if token is None:
-            raise errors.Unauthorized("this address was used before, or is older than a minute: run 'ctl ui' again")
+            raise errors.Unauthorized("this URL was already used, or is older than a minute: run 'ctl ui' again")
         if invitation is not None:
             await self._save(port)
         session = {"token": token, "ticket": ticket, "user": self._user(token).name, "seconds": SESSION_S}
@@ -196,7 +196,7 @@ class Page:
 
 
 def _owner(request: "web.Request") -> int | None:
-    """The user of this machine who sends a request."""
+    """The local user who sent a request."""
     if request.transport is None:
         return None
     client, server = (request.transport.get_extra_info(name) for name in ("peername", "sockname"))
@@ -204,12 +204,12 @@ def _owner(request: "web.Request") -> int | None:
 
 
 def _file(name: str) -> "web.StreamResponse":
-    """A file of the page. Raises NotFound."""
+    """A static file of the UI. Raises NotFound."""
     from aiohttp import web
 
     path = FILES / name
     if "/" in name or path.suffix not in TYPES or not path.is_file():
-        raise errors.NotFound(f"the page has no file {name}")
+        raise errors.NotFound(f"the web UI has no file {name}")
     return web.Response(
         body=path.read_bytes(),
         content_type=TYPES[path.suffix],
@@ -218,7 +218,7 @@ def _file(name: str) -> "web.StreamResponse":
     )
 
 
-async def _protect(request: "web.Request", response: "web.StreamResponse") -> None:
-    """Add the headers that forbid everything which the page does not need. They are on the API's answers, too."""
+async def _add_security_headers(request: "web.Request", response: "web.StreamResponse") -> None:
+    """Add the security headers, which forbid everything that the UI does not need, also to the API's responses."""
     response.headers.update(HEADERS)
     response.headers["Content-Security-Policy"] = POLICY.format(host=request.host)

@@ -1,10 +1,10 @@
-"""The sessions of the users who are signed in to the page.
+"""The sessions of the users who are signed in to the web UI.
 
-``ctl ui`` gets a *secret* for one sign-in. The browser exchanges it for a *ticket*, which stands for the session, and
-the ticket for the *tokens* that its requests carry. The server knows all three only by their hashes.
+``ctl ui`` gets a *secret* for one sign-in. The browser exchanges it for a *ticket*, which identifies the session, and
+the ticket for the *tokens* that its requests carry. The server stores only the hashes of all three.
 
-Sessions outlive the process, and tokens do not. While the server is down, another user of the machine may listen on its
-port and collect both. Such a token is void, and a ticket works only for the Linux user whose browser signed in.
+Sessions outlive the process, and tokens do not. While the server is down, another user of the host may listen on its
+port and collect both. Such a token is invalid, and a ticket works only for the Linux user whose browser signed in.
 """
 
 import hashlib
@@ -26,15 +26,15 @@ SESSIONS_MAX = 1000
 
 @dataclass(frozen=True)
 class Pass:
-    """An invitation or a session. ``owner`` is the number of the Linux user whose browser may use it; None for any."""
+    """An invitation or a session. ``owner`` is the UID of the Linux user whose browser may use it; None for any."""
 
     user: User
     ends_at: float
     owner: int | None = None
 
-    def is_valid(self, now: float, life_s: float) -> bool:
-        """Whether it has not ended. Setting the clock back by more than a minute to before its start ends it, too."""
-        return 0 < self.ends_at - now <= life_s + 60
+    def is_valid(self, now: float, lifetime_s: float) -> bool:
+        """Whether it has not expired. Setting the clock back to over a minute before its start also invalidates it."""
+        return 0 < self.ends_at - now <= lifetime_s + 60
 
 
 class Sessions:
@@ -81,11 +81,15 @@ class Sessions:
         """The sessions that may outlive the process, as JSON: those whose browser's owner is known."""
         self._forget()
         return json.dumps(
-            {key: asdict(each, dict_factory=_stored) for key, each in self._sessions.items() if each.owner is not None}
+            {
+                key: asdict(session, dict_factory=_stored)
+                for key, session in self._sessions.items()
+                if session.owner is not None
+            }
         )
 
     def load(self, text: str) -> bool:
-        """Take the sessions of ``dump``; True if one has not ended yet. Raises ValueError, TypeError, KeyError."""
+        """Load the sessions of ``dump``; True if any is still valid. Raises ValueError, TypeError, KeyError."""
         for key, fields in json.loads(text).items():
             self._sessions[key] = Pass(_user(fields["user"]), fields["ends_at"], fields["owner"])
         self._forget()
@@ -93,8 +97,10 @@ class Sessions:
 
     def _forget(self) -> None:
         now = self._clock()
-        self._invitations = {key: each for key, each in self._invitations.items() if each.is_valid(now, INVITATION_S)}
-        self._sessions = {key: each for key, each in self._sessions.items() if each.is_valid(now, SESSION_S)}
+        self._invitations = {
+            key: invitation for key, invitation in self._invitations.items() if invitation.is_valid(now, INVITATION_S)
+        }
+        self._sessions = {key: session for key, session in self._sessions.items() if session.is_valid(now, SESSION_S)}
 
 
 def _stored(fields: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -108,7 +114,7 @@ def _user(fields: dict[str, Any]) -> User:
 
 
 def _add(table: dict[str, Any], value: Any) -> str:
-    """Store a value under the hash of a new secret, and return the secret. The oldest entry makes room."""
+    """Store a value under the hash of a new secret, and return the secret. A full table evicts its oldest entry."""
     while len(table) >= SESSIONS_MAX:
         del table[next(iter(table))]
     secret = secrets.token_urlsafe(32)
@@ -117,5 +123,5 @@ def _add(table: dict[str, Any], value: Any) -> str:
 
 
 def _hash(secret: str) -> str:
-    """The form in which a secret is looked up: the time that this takes says nothing about the secret."""
+    """Secrets are looked up by hash, so that the lookup time reveals nothing about them."""
     return hashlib.sha256(secret.encode(errors="surrogatepass")).hexdigest()
